@@ -1,39 +1,39 @@
-//! What would end a wait: words, and among them what somebody can do about it.
+//! Advice on how to clear a hold: text with embedded remedies.
 //!
-//! A remedy is a value: the API has it as a call, and as a command that can be typed.
+//! Remedies are structured values, so that the API can offer each as a call and as a CLI command.
 
 use std::fmt;
 
 use crate::{HostId, ReleaseId, RolloutId, ServiceName, fleet::Verdict};
 
-/// What somebody can do.
+/// An operator action that clears a hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Remedy {
     /// Run the waiting contract.
     Contract(ServiceName),
     /// Set the schema floor after a restore.
     SetSchema(u32, ServiceName),
-    /// Give the rollout up.
+    /// Abort the rollout.
     Abort(ServiceName),
     /// End a pause or a halt.
     Resume(ServiceName),
-    /// Look who holds which lock.
+    /// List the locks and their holders.
     ListLocks(ServiceName),
-    /// Free the slot of a host.
+    /// Force-release a host's slot.
     BreakSlot(HostId, ServiceName),
-    /// Free the migration lock.
+    /// Force-release the migration lock.
     BreakMigrationLock(ServiceName),
-    /// Say how a migration has ended; whichever way it was where none is named.
+    /// Record a migration's result. With `None`, the operator chooses the verdict.
     ResolveMigration(ReleaseId, ServiceName, Option<Verdict>),
-    /// Let a release be used again.
+    /// Lift a release's quarantine.
     ReleaseQuarantine(ReleaseId, ServiceName),
     /// Sign a release.
     Sign(ReleaseId, ServiceName),
     /// End a drain.
     Admit(HostId),
-    /// Take a host out of the sum, of one service or of all; somebody has to say which host where none is named.
+    /// Exclude a host from one service, or from all. If no host is given, the operator chooses one.
     Exclude(Option<HostId>, Option<ServiceName>),
-    /// Say that a host is no more.
+    /// Remove a host that is permanently gone.
     Remove(Option<HostId>),
     /// Form the cluster without a host.
     FormWithout(HostId),
@@ -45,12 +45,10 @@ pub enum Remedy {
     Thaw,
 }
 
-/// Words, or a remedy among them.
+/// One segment of an [`Advice`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
-    /// For people.
     Words(String),
-    /// What can be done.
     Remedy(Remedy),
 }
 
@@ -72,17 +70,17 @@ impl From<Remedy> for Part {
     }
 }
 
-/// What would end a wait, part by part.
+/// A description of how a hold clears.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Advice(pub Vec<Part>);
 
 impl Advice {
-    /// What can be done, in the order in which it is said.
+    /// The remedies, in order of appearance.
     pub fn remedies(&self) -> impl Iterator<Item = &Remedy> {
         self.0.iter().filter_map(|part| if let Part::Remedy(remedy) = part { Some(remedy) } else { None })
     }
 
-    /// In one text, with each remedy as `write` has it.
+    /// Renders the advice, formatting each remedy with `write`.
     #[must_use]
     pub fn text(&self, write: impl Fn(&Remedy) -> String) -> String {
         let part = |part: &Part| match part {
@@ -93,7 +91,7 @@ impl Advice {
     }
 }
 
-/// For tests and whoever else looks at the machines themselves.
+/// For tests and debugging.
 impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.text(|remedy| format!("<{remedy}>")))
@@ -131,7 +129,7 @@ impl fmt::Display for Remedy {
     }
 }
 
-/// Puts words and remedies one after the other.
+/// Builds an [`Advice`] from a sequence of strings and remedies.
 macro_rules! advice {
     ($($part:expr),+ $(,)?) => {
         $crate::advice::Advice(vec![$($part.into()),+])

@@ -1,5 +1,4 @@
-//! Who and what: one type for each kind of identity, so that the compiler tells them apart. Names are shared, as the state is full of them
-//! and is copied often.
+//! Newtypes for identifiers. Names are reference-counted, because the state contains many and is cloned often.
 
 use std::{
     fmt,
@@ -9,22 +8,21 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// A name that cannot be used, and what is wrong with it.
+/// An identifier that failed validation.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{kind} {value:?}: {problem}")]
 pub struct InvalidId {
-    /// What the name was meant for.
+    /// The kind of identifier, such as "host".
     pub kind: &'static str,
     /// The name as given.
     pub value: String,
-    /// What is wrong with it.
     pub problem: &'static str,
 }
 
 /// Longest name of a host, service or cluster, in bytes.
 pub const NAME_LIMIT_BYTES: usize = 63;
 
-/// The name of the service that stands for the hosts' systems.
+/// The name under which system releases are rolled out.
 pub const SYSTEM: &str = "@system";
 
 fn check(kind: &'static str, value: &str) -> Result<(), InvalidId> {
@@ -53,7 +51,6 @@ macro_rules! name {
         pub struct $type(Arc<str>);
 
         impl $type {
-            /// The name as text.
             #[must_use]
             pub fn as_str(&self) -> &str {
                 &self.0
@@ -94,11 +91,11 @@ name! {
     HostId, "host"
 }
 name! {
-    /// What a host runs one release of at a time.
+    /// The name of a service.
     ServiceName, "service"
 }
 name! {
-    /// A cluster, made once when it forms. Peers of another one are refused.
+    /// The id that a cluster gets when it forms. Peers with a different id are refused.
     ClusterId, "cluster"
 }
 
@@ -117,7 +114,7 @@ impl ServiceName {
     }
 }
 
-/// Number of an applied log entry. Grows by one with each, and orders everything that is replicated.
+/// The index of an applied log entry. It orders all replicated changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Revision(pub u64);
 
@@ -127,30 +124,31 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Which life of a cluster this is; raised by `cluster recover`, so that fences of the lost majority are always older. The upper half counts
-/// the lives. The lower half is drawn for each recovery: two halves of one cluster that are rebuilt apart never give the same fence.
+/// The epoch of a cluster. `cluster recover` raises it, so that fences from the lost majority are always older. The
+/// upper 32 bits are a counter. The lower 32 are random, so that two partitions that are recovered separately issue
+/// different fences.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Incarnation(pub u64);
 
-/// Bits of an incarnation that are drawn.
-const DRAWN_BITS: u32 = 32;
+/// The number of random bits in an incarnation.
+const NONCE_BITS: u32 = 32;
 
 impl Incarnation {
-    /// How many lives it counts. One that was never rebuilt is the first.
+    /// The counter, which is 1 for a cluster that was never rebuilt.
     #[must_use]
-    pub fn lives(self) -> u64 {
-        let counted = self.0 >> DRAWN_BITS;
+    pub fn counter(self) -> u64 {
+        let counted = self.0 >> NONCE_BITS;
         if counted == 0 { self.0 } else { counted }
     }
 
-    /// The next life, told apart by `drawn` from every other one that follows on the same.
+    /// The next incarnation. The random `nonce` distinguishes it from other successors of this one.
     #[must_use]
-    pub fn next(self, drawn: u32) -> Self {
-        let lives = self.lives().saturating_add(1).min(u64::MAX >> DRAWN_BITS);
-        Self(lives << DRAWN_BITS | u64::from(drawn))
+    pub fn next(self, nonce: u32) -> Self {
+        let counter = self.counter().saturating_add(1).min(u64::MAX >> NONCE_BITS);
+        Self(counter << NONCE_BITS | u64::from(nonce))
     }
 
-    /// What tells it apart from others of as many lives.
+    /// The random part, which distinguishes incarnations with the same counter.
     #[must_use]
     pub fn drawn(self) -> u32 {
         u32::try_from(self.0 & u64::from(u32::MAX)).unwrap_or(u32::MAX)
@@ -163,7 +161,7 @@ impl Default for Incarnation {
     }
 }
 
-/// One attempt to move a service to a release, named by the revision that made it.
+/// The id of a rollout: the revision that created it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct RolloutId(pub u64);
 
@@ -184,7 +182,7 @@ impl FromStr for RolloutId {
     }
 }
 
-/// Number of a grant. It only grows; whatever carries an older one is refused by the resource itself.
+/// The fencing token of a grant. Fences only increase, and the protected resource rejects older ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Fence {
     /// The cluster's incarnation at the grant.
@@ -228,11 +226,11 @@ mod tests {
     fn every_next_life_is_newer_than_all_that_it_follows_whatever_is_drawn() {
         let first = Incarnation::default();
         let [a, b] = [first.next(7), first.next(u32::MAX)];
-        assert!(first < a && a != b && a.lives() == 2 && b.drawn() == u32::MAX);
-        assert!(b < a.next(0) && a.next(0).lives() == 3);
-        // Numbers that were given before any was drawn.
-        assert!(Incarnation(9) < Incarnation(9).next(0) && Incarnation(9).next(0).lives() == 10);
+        assert!(first < a && a != b && a.counter() == 2 && b.drawn() == u32::MAX);
+        assert!(b < a.next(0) && a.next(0).counter() == 3);
+        // Legacy incarnations have no random part.
+        assert!(Incarnation(9) < Incarnation(9).next(0) && Incarnation(9).next(0).counter() == 10);
         let last = Incarnation(u64::MAX);
-        assert_eq!(last.next(3).lives(), last.lives(), "it ends without starting again");
+        assert_eq!(last.next(3).counter(), last.counter(), "it ends without starting again");
     }
 }

@@ -1,4 +1,4 @@
-//! TLS keys that no CA has signed, and whose they are.
+//! TLS keys that no CA has signed, and their owners.
 
 use std::{collections::BTreeMap, fmt, net::IpAddr, str::FromStr};
 
@@ -6,7 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::{HostId, ids::InvalidId, time::WallTime};
 
-/// How long a person is known by a key: an evening without STS locks no operator out, and a lost laptop is useless the next day.
+/// How long a user's key stays valid. This outlasts an STS outage of several hours, while a lost laptop's key expires
+/// by the next day.
 pub const PERSON_MS: u64 = 12 * 60 * 60 * 1000;
 
 /// The SHA-256 of a public key.
@@ -51,26 +52,25 @@ impl From<KeyId> for String {
     }
 }
 
-/// Who has proven to have a key. Only facts: each host gives names and roles by its own configuration.
+/// The verified owner of a key. Each host derives names and roles from this with its own configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Owner {
     /// The agent of a host.
     Host {
-        /// The host.
         host: HostId,
-        /// The only address that the key counts from.
+        /// The only source address from which the key is accepted.
         address: IpAddr,
     },
-    /// A role or a user of AWS.
+    /// An AWS IAM role or user.
     Aws {
-        /// As ARNs name it.
+        /// The partition in the ARN, such as `aws`.
         partition: String,
-        /// The number of the account.
+        /// The account id.
         account: String,
-        /// A role, or a user.
+        /// False for a user.
         is_role: bool,
-        /// Its name, without a path.
+        /// The role or user name, without its path.
         name: String,
         /// For the audit trail only: the caller chooses it.
         session: String,
@@ -79,21 +79,20 @@ pub enum Owner {
     },
     /// A CI job with an OIDC token.
     Token {
-        /// Who signed the token.
         issuer: String,
-        /// The claims that matter to roles and to the audit trail.
+        /// The claims used for role mapping and the audit trail.
         claims: BTreeMap<String, String>,
     },
 }
 
 impl Owner {
-    /// The host, if it is one.
+    /// The host, if the owner is an agent.
     #[must_use]
     pub fn host(&self) -> Option<&HostId> {
         if let Self::Host { host, .. } = self { Some(host) } else { None }
     }
 
-    /// What all keys have in common that one caller can have verified at will.
+    /// A grouping key shared by all TLS keys that a single caller can get verified.
     #[must_use]
     pub fn origin(&self) -> (&str, &str) {
         match self {
@@ -122,17 +121,16 @@ impl fmt::Display for Owner {
     }
 }
 
-/// What is known of a key.
+/// The result of verifying a key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Verified {
-    /// Whose it is.
     pub owner: Owner,
-    /// When that was proven.
+    /// The time of verification.
     pub at: WallTime,
 }
 
 impl Verified {
-    /// Whether it still counts. No clock ends a host's key.
+    /// Whether the verification is still valid. Host keys never expire.
     #[must_use]
     pub fn counts(&self, now: WallTime) -> bool {
         self.owner.host().is_some() || self.is_recent(now)

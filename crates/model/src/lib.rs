@@ -1,35 +1,37 @@
-//! What Deployinator decides, and nothing else.
+//! Deployinator's decision logic, as pure state machines.
 //!
 //! Three state machines live here: [`fleet`] is replicated and guards safety, [`planner`] runs on the leader and
 //! chooses what to do next, [`host`] runs on every agent and changes one service. A fourth, [`forming`], agrees on the
 //! members of a new cluster, and [`system`] changes a whole host.
 //!
-//! Absent on purpose: I/O, clocks, randomness, async. Time is an argument, and random values arrive in commands.
+//! Out of scope: I/O, clocks, randomness and async. Time is an argument, and random values arrive in commands.
 
 pub mod advice;
 mod backoff;
+pub mod distribution_tree;
 pub mod fleet;
 pub mod forming;
 pub mod host;
 pub mod ids;
 pub mod key;
-pub mod notice;
 pub mod output;
 pub mod planner;
 pub mod policy;
 pub mod release;
 mod role;
 pub mod signature;
-pub mod spread;
 pub mod system;
+pub mod termination;
 pub mod text;
 pub mod time;
 
 pub use backoff::Backoff;
+pub use distribution_tree as spread;
 pub use ids::{ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, SYSTEM, ServiceName};
 pub use policy::Policy;
 pub use release::{Release, ReleaseId, Schema, StageProgress};
 pub use role::Role;
+pub use termination as notice;
 pub use time::Timestamp;
 
 /// For serde: a field that older agents do not know is written only when it is used.

@@ -2,18 +2,19 @@
 
 use std::{borrow::Cow, fmt::Write as _};
 
-/// CI runners obey these anywhere in a line.
+/// CI runners interpret these anywhere in a line.
 const WORKFLOW_COMMANDS: [(&str, &str); 2] = [("##[", "## ["), ("##vso[", "## vso[")];
 /// A query parameter whose name contains one of these is taken to be a credential.
 const CREDENTIAL_WORDS: [&str; 8] = ["token", "key", "sig", "secret", "pass", "auth", "cred", "jwt"];
 /// Replaces a query with a credential. The result is still a valid address.
 const REDACTED: &str = "redacted";
 
-/// One line that cannot move the cursor, start another line or issue a workflow command. Control characters appear in caret notation.
+/// Escapes a line so that it cannot move the cursor, start another line or issue a workflow command. Control characters
+/// appear in caret notation.
 #[must_use]
 pub fn neutral(text: &str) -> Cow<'_, str> {
     let text = text.strip_suffix('\r').unwrap_or(text);
-    if !text.contains(is_obeyed) && !text.contains("##") {
+    if !text.contains(needs_escape) && !text.contains("##") {
         return Cow::Borrowed(text);
     }
     let mut shown = String::with_capacity(text.len() + 8);
@@ -21,7 +22,7 @@ pub fn neutral(text: &str) -> Cow<'_, str> {
         match c {
             '\x7f' => shown.push_str("^?"),
             '\0'..'\x20' if c != '\t' => shown.extend(['^', char::from(c as u8 + b'@')]),
-            c if is_obeyed(c) => drop(write!(shown, "<U+{:04X}>", u32::from(c))),
+            c if needs_escape(c) => drop(write!(shown, "<U+{:04X}>", u32::from(c))),
             c => shown.push(c),
         }
     }
@@ -37,7 +38,7 @@ pub fn neutral_lines(text: &str) -> String {
 /// The same JSON value, with everything escaped that [`neutral`] would replace.
 #[must_use]
 pub fn neutral_json(json: &str) -> Cow<'_, str> {
-    let is_raw = |c: char| c != '\n' && is_obeyed(c);
+    let is_raw = |c: char| c != '\n' && needs_escape(c);
     if !json.contains(is_raw) && !json.contains("##") {
         return Cow::Borrowed(json);
     }
@@ -45,7 +46,7 @@ pub fn neutral_json(json: &str) -> Cow<'_, str> {
     Cow::Owned(json.chars().map(escape).collect::<String>().replace("##", "#\\u0023"))
 }
 
-/// Breaks up a `::` that begins a line of finished output: GitHub's runner takes it for a command.
+/// Breaks up a `::` at the start of a line of final output, which GitHub's runner would interpret as a command.
 #[must_use]
 pub fn without_commands(output: &str) -> Cow<'_, str> {
     let is_command = |line: &str| line.trim_start().starts_with("::");
@@ -57,9 +58,10 @@ pub fn without_commands(output: &str) -> Cow<'_, str> {
 }
 
 /// Control characters, and those that change the direction of text or end its line.
-fn is_obeyed(c: char) -> bool {
-    let turns = matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
-    c != '\t' && (c.is_control() || turns)
+fn needs_escape(c: char) -> bool {
+    let is_layout_control =
+        matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    c != '\t' && (c.is_control() || is_layout_control)
 }
 
 /// Replaces the query of each web address in `text` that carries a credential. JSON stays valid.
@@ -71,7 +73,7 @@ pub fn redact(text: &str) -> Cow<'_, str> {
             continue;
         }
         let address = text[at..].split(|c: char| !c.is_ascii_graphic() || "#\"\\".contains(c)).next();
-        // Punctuation at its end belongs to the sentence.
+        // Trailing punctuation belongs to the sentence, not the URL.
         let address = address.unwrap_or_default().trim_end_matches([':', ',', ';', ')', '`']);
         if let Some((path, _)) = address.split_once('?').filter(|(_, query)| has_credential(query)) {
             redacted.extend([&text[copied..at + path.len()], "?", REDACTED]);

@@ -1,4 +1,4 @@
-//! How a service is rolled: a replicated object, one per service. The last commit sticks.
+//! A service's rollout policy. It is replicated, and the last committed version applies.
 
 mod gates;
 
@@ -12,31 +12,29 @@ pub use self::gates::{
 };
 use crate::ServiceName;
 
-/// How a service is rolled. All durations are measured by whoever waits, on its boot-time clock.
+/// A service's rollout settings. Each duration is measured on the boot-time clock of the agent that waits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Policy {
-    /// Most hosts of the service that may be out because of us, and the number of slots.
+    /// The limit on unavailable hosts that a rollout respects, and the number of slots.
     pub max_unavailable: NonZeroU32,
-    /// Hosts in the first wave. Never more at once than there are slots.
+    /// The size of the first wave. The number of slots still limits concurrency.
     pub canary: NonZeroU32,
-    /// Hosts in each later wave; all that are left when absent.
+    /// The size of each later wave; `None` for all remaining hosts.
     pub wave: Option<NonZeroU32>,
-    /// How long a changed host must stay in service before its slot passes on.
+    /// How long a changed host must stay in service before its slot is released.
     pub soak: Duration,
     /// How long a whole wave must stay in service before the next one starts.
     pub wave_soak: Duration,
-    /// Changed hosts that may fail before the rollout does.
+    /// The number of hosts that may fail without failing the rollout.
     pub failure_tolerance: u32,
-    /// What a failed rollout does.
     pub on_failure: OnFailure,
     /// Where `bin/migrate` is run.
     pub migrate: MigratePer,
-    /// Hosts that a roll back changes at once; P1's sum holds all the same.
+    /// The number of hosts that a rollback changes at once. `max_unavailable` still applies (P1).
     pub rollback_parallel: NonZeroU32,
-    /// Longest wait for each step.
     pub deadlines: Deadlines,
-    /// Wait after the drain is over, before the old process is stopped.
+    /// The delay between the end of the drain and stopping the old process.
     pub settle: Duration,
     /// Time from SIGTERM to SIGKILL for a process that is stopped.
     pub stop_grace: Duration,
@@ -49,8 +47,8 @@ pub struct Policy {
     /// When `bin/contract` runs.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub contract_after: ContractAfter,
-    /// A service whose database this one uses. Omitting it later does not separate them; the service's own name does, unless
-    /// another service's policy names this one.
+    /// A service whose database this one shares. Removing the key does not separate them. Setting it to this service's
+    /// own name does, unless another service's policy names this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_of: Option<ServiceName>,
     /// Replaces `max_unavailable` with a share of the hosts that count toward capacity.
@@ -71,14 +69,15 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// How many of so many hosts may be out. A percentage is rounded down, to at least one host.
+    /// Resolves `max_unavailable` for this number of hosts. A percentage is rounded down, to at least one host.
     #[must_use]
     pub fn unavailable_limit(&self, hosts: usize) -> u32 {
         self.max_unavailable_percent
             .map_or(self.max_unavailable.get(), |percent| (hundredths(hosts, percent) / 100).max(1))
     }
 
-    /// The size of a later wave in a rollout of so many hosts; `None` for all that are left. A percentage is rounded up.
+    /// Resolves the size of a later wave for this number of hosts; `None` for all remaining ones. A percentage is
+    /// rounded up.
     #[must_use]
     pub fn wave_size(&self, hosts: usize) -> Option<u32> {
         let share = self.wave_percent.map(|percent| hundredths(hosts, percent).div_ceil(100).max(1));
@@ -99,7 +98,7 @@ impl Policy {
         }
     }
 
-    /// Whether it has keys that agents below fleet level 3 would drop.
+    /// Whether the policy has keys that agents below fleet level 3 would drop.
     pub(crate) fn has_database_keys(&self) -> bool {
         self.downtime || self.schema_of.is_some() || !crate::is_default(&self.contract_after)
     }
@@ -120,7 +119,7 @@ pub enum HostOrder {
     Zone,
 }
 
-/// When `bin/contract` runs, once no older generation does.
+/// When `bin/contract` runs, provided that no older generation is still running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ContractAfter {
@@ -136,7 +135,7 @@ impl Default for ContractAfter {
     }
 }
 
-/// Longest wait for each step, from the step's start.
+/// The timeout of each step, measured from the step's start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Deadlines {
@@ -144,19 +143,19 @@ pub struct Deadlines {
     pub stage: Duration,
     /// For `bin/migrate`, from its exec to its exit.
     pub migrate: Duration,
-    /// Until the balancer says that the drain is over; then the host joins again.
+    /// Until the balancer reports the drain as finished. On timeout, the host registers again.
     pub drain: Duration,
     /// From exec until the probe passes.
     pub healthy: Duration,
-    /// From registration until the balancer says in service.
+    /// From registration until the balancer reports the host as in service.
     pub join: Duration,
 }
 
-/// What a failed rollout does.
+/// The action to take when a rollout fails.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum OnFailure {
-    /// The fleet goes back to the last completed release.
+    /// The fleet rolls back to the last completed release.
     Rollback,
     /// The rollout halts with a mixed fleet, and an operator decides.
     Pause,
@@ -172,16 +171,16 @@ pub enum MigratePer {
     Host,
 }
 
-/// Most hosts that a number in a policy may mean.
+/// The maximum for any host count in a policy.
 pub const HOSTS_LIMIT: u32 = 10_000;
-/// Longest wait and longest deadline: a rollout is to end while somebody remembers why it was started.
+/// The maximum for any wait or deadline, so that a rollout ends in reasonable time.
 pub const WAIT_LIMIT: Duration = Duration::from_secs(24 * 3600);
 /// Longest `contract_after`.
 pub const CONTRACT_LIMIT: Duration = Duration::from_secs(90 * 24 * 3600);
 /// Longest time from SIGTERM to SIGKILL.
 pub const GRACE_LIMIT: Duration = Duration::from_secs(3600);
 
-/// What holds where a policy is silent.
+/// The values of keys that a policy omits.
 pub const DEFAULTS: Policy = Policy {
     max_unavailable: NonZeroU32::MIN,
     canary: NonZeroU32::MIN,
@@ -231,8 +230,8 @@ mod tests {
     use super::*;
     use crate::fleet::{Command, Request};
 
-    /// What the first release writes and reads. It refuses an entry of the log that has any other key.
-    const FIRST: [&str; 12] = [
+    /// The keys known to Deployinator's first release, which rejects log entries with any other key.
+    const FIRST_RELEASE_KEYS: [&str; 12] = [
         "canary",
         "deadlines",
         "failure_tolerance",
@@ -254,7 +253,7 @@ mod tests {
     #[test]
     fn a_key_that_is_not_set_is_not_written() {
         let written = serde_json::to_value(DEFAULTS).unwrap();
-        assert_eq!(keys(&written), FIRST);
+        assert_eq!(keys(&written), FIRST_RELEASE_KEYS);
         assert_eq!(keys(&written["deadlines"]), ["drain", "healthy", "join", "migrate", "stage"]);
     }
 

@@ -1,4 +1,4 @@
-//! What is run: an immutable, content-addressed release.
+//! Immutable, content-addressed releases.
 
 use std::{fmt, sync::Arc};
 
@@ -8,14 +8,13 @@ use crate::ids::InvalidId;
 
 const UPLOAD_SCHEME: &str = "upload://";
 
-/// Name of a release, derived from its content: two with the same id are the same bytes.
-/// It names a file in the state directory, so it holds no separator.
+/// A release's id, derived from its content. It is used as a file name in the state directory, so it cannot contain a
+/// path separator.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct ReleaseId(Arc<str>);
 
 impl ReleaseId {
-    /// The id as text.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
@@ -37,11 +36,11 @@ impl ReleaseId {
 impl TryFrom<String> for ReleaseId {
     type Error = InvalidId;
     fn try_from(value: String) -> Result<Self, InvalidId> {
-        let fits = !value.is_empty()
+        let is_valid = !value.is_empty()
             && value.len() <= 255
             && !value.starts_with('.')
             && value.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.+?=".contains(&b));
-        if fits {
+        if is_valid {
             return Ok(Self(value.into()));
         }
         Err(InvalidId {
@@ -71,27 +70,27 @@ impl fmt::Display for ReleaseId {
     }
 }
 
-/// How far the staging of a release is. What is not known is 0.
+/// The progress of staging a release. Unknown values are 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StageProgress {
-    /// Parts of it, such as store paths, that are here.
+    /// The number of parts, such as store paths, fetched so far.
     pub paths_done: u64,
-    /// Of so many that were missing.
+    /// The total number of parts to fetch.
     pub paths: u64,
-    /// Bytes that are here.
+    /// The number of bytes fetched so far.
     pub bytes_done: u64,
-    /// Of so many that were missing.
+    /// The total number of bytes to fetch.
     pub bytes: u64,
 }
 
-/// A release as a push names it and as every host stages it.
+/// The description of a release that a push submits and hosts stage.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Release {
-    /// What it is.
     pub id: ReleaseId,
-    /// Where a host fetches it from: a directory, a store path, the address of an archive, or `upload://ID`. Only the store reads it.
+    /// The location to fetch from: a directory, a store path, an archive URL or `upload://ID`. Only the store
+    /// interprets it.
     pub source: String,
-    /// Whether it brings `bin/migrate`.
+    /// Whether the release has `bin/migrate`.
     pub migrates: bool,
     /// Present if its `deployinator.toml` has any of our tables, which older agents would ignore. All zero without `[schema]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -105,12 +104,12 @@ pub struct Schema {
     pub generation: u32,
     /// The oldest generation that still works after `bin/migrate`.
     pub tolerates: u32,
-    /// Whether it has `bin/contract`, after which no older generation works.
+    /// Whether the release has `bin/contract`, after which no older generation works.
     pub contracts: bool,
 }
 
 impl Release {
-    /// Its schema generation; 0 without `[schema]`.
+    /// The schema generation; 0 without `[schema]`.
     #[must_use]
     pub fn generation(&self) -> u32 {
         self.schema.unwrap_or_default().generation
@@ -122,7 +121,7 @@ impl Release {
         self.schema.unwrap_or_default().tolerates
     }
 
-    /// Whether it was uploaded, and so exists only on the fleet's hosts.
+    /// Whether the release was uploaded, and so exists only on the fleet's hosts.
     #[must_use]
     pub fn is_uploaded(&self) -> bool {
         self.source.starts_with(UPLOAD_SCHEME)

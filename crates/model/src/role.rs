@@ -1,25 +1,25 @@
-//! What people may do.
+//! Roles for access control.
 
 use std::fmt;
 
-/// What somebody may do. Whoever is more is also less.
+/// A caller's permission level. Each role includes the ones before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Looks.
+    /// Has read-only access.
     Viewer,
-    /// Begins rollouts, and goes back.
+    /// Can start rollouts and roll back.
     Deployer,
-    /// Steps in, and answers for it.
+    /// Can intervene manually in rollouts and hosts.
     Operator,
-    /// Decides about the cluster itself.
+    /// Can manage the cluster itself.
     Admin,
 }
 
 impl Role {
-    /// All of them, the least first.
+    /// All roles, from least to most privileged.
     pub const ALL: [Self; 4] = [Self::Viewer, Self::Deployer, Self::Operator, Self::Admin];
 
-    /// Its name, as configurations have it.
+    /// The name used in configuration files.
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {

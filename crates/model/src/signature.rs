@@ -1,6 +1,7 @@
-//! What people sign to release a push, and how a host says that too few have.
+//! Release signatures: the signed statement, and how hosts report missing signatures.
 //!
-//! Absent on purpose: cryptography. The fleet only carries signatures; each host checks them with `ssh-keygen`, by its own list of signers.
+//! Out of scope: cryptography. The fleet only stores signatures. Each host verifies them with `ssh-keygen`, against its
+//! own list of signers.
 
 use std::{fmt, sync::Arc};
 
@@ -10,24 +11,22 @@ use crate::{ClusterId, ReleaseId, ServiceName};
 
 /// The namespace for `ssh-keygen -Y`: a signature for anything else, such as a commit, does not count.
 pub const NAMESPACE: &str = "release@deployinator";
-/// Most people that a host may require.
+/// The maximum number of signers that a host may require.
 pub const PEOPLE_LIMIT: usize = 8;
-/// How a host's reason for not staging a release begins when only signatures are missing. It is text in an ordinary report, so that a host can
-/// require signatures while older agents read the log.
+/// The prefix of a staging error that means only signatures are missing. It is plain text in an ordinary report, so
+/// that older agents can still read the log.
 pub const UNSIGNED: &str = "too few signatures";
-/// Room for a certificate with an RSA key of 4096 bits.
+/// Large enough for a certificate with a 4096-bit RSA key.
 const SIGNATURE_LIMIT_BYTES: usize = 4096;
 
-/// What is signed.
+/// The data that a signature covers.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Statement {
     /// `cluster.name`, which stays the same after a recovery.
     pub cluster: ClusterId,
-    /// The service.
     pub service: ServiceName,
-    /// The release.
     pub release: ReleaseId,
-    /// A digest of everything in it.
+    /// A digest of the release's content.
     pub content: String,
 }
 
@@ -39,20 +38,20 @@ impl fmt::Display for Statement {
     }
 }
 
-/// A signature as it was handed in: not verified.
+/// A submitted signature, not yet verified.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signature {
-    /// The content that its statement names.
+    /// The content digest in the signed statement.
     pub content: String,
-    /// What `ssh-keygen -Y sign` printed.
+    /// The output of `ssh-keygen -Y sign`.
     pub armored: Arc<str>,
 }
 
 impl Signature {
-    /// Checks its form and size.
+    /// Checks the signature's format and size.
     ///
     /// # Errors
-    /// What is wrong with it.
+    /// Returns the violated requirement.
     pub fn check_form(&self) -> Result<(), &'static str> {
         check_content(&self.content)?;
         if SIGNATURE_LIMIT_BYTES < self.armored.len() {
@@ -68,13 +67,13 @@ impl Signature {
 /// Checks that a digest is one word, so that it cannot add lines to a statement.
 ///
 /// # Errors
-/// It is not.
+/// The digest is empty, too long, or contains anything but visible ASCII characters.
 pub fn check_content(content: &str) -> Result<(), &'static str> {
-    let fits = (1..=255).contains(&content.len()) && content.bytes().all(|byte| byte.is_ascii_graphic());
-    if fits { Ok(()) } else { Err("the content must be a digest: one word of at most 255 characters") }
+    let is_valid = (1..=255).contains(&content.len()) && content.bytes().all(|byte| byte.is_ascii_graphic());
+    if is_valid { Ok(()) } else { Err("the content must be a digest: one word of at most 255 characters") }
 }
 
-/// Who has signed so far, if a host's reason for not staging a release is that too few have.
+/// If a staging error is about missing signatures, returns its description of the signers so far.
 #[must_use]
 pub fn shortfall(reason: &str) -> Option<&str> {
     reason.strip_prefix(UNSIGNED)?.strip_prefix(": ")

@@ -1,29 +1,31 @@
-//! Text as people and their editors save it.
+//! Decodes text files that users have edited.
 //!
-//! Promise: a file says the same with a byte-order mark, in UTF-16 that is marked as such, and without either. What cannot be told for certain
-//! is refused with what to do, never guessed. Absent on purpose: other encodings; nothing in a file says which one it is in.
+//! Guarantees: UTF-8 with or without a byte-order mark, and UTF-16 with one, decode to the same text. Any other
+//! encoding is rejected with a suggested fix.
+//!
+//! Out of scope: guessing other encodings, which a file does not identify.
 
-/// Why bytes are no text.
+/// Why the input could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum NotText {
-    /// Neither UTF-8 nor marked as anything else.
+    /// The input is not UTF-8, and has no UTF-16 byte-order mark.
     #[error("must be UTF-8 text, but line {line} is in another encoding: save it as UTF-8")]
     Encoding {
-        /// Where the first byte stands that is none of UTF-8; counts from 1.
+        /// The 1-based line of the first invalid byte.
         line: usize,
     },
-    /// It begins with the mark of UTF-16, and is none.
+    /// The input has a UTF-16 byte-order mark, but is not valid UTF-16.
     #[error("must be UTF-8 text, but is damaged UTF-16: save it as UTF-8")]
     Damaged,
-    /// Every other byte is zero.
+    /// The input looks like UTF-16 without a byte-order mark.
     #[error("must be UTF-8 text, but looks like UTF-16 without a byte-order mark: save it as UTF-8")]
     Unmarked,
 }
 
-/// The text that these bytes are, without a byte-order mark.
+/// Decodes the bytes, and strips any byte-order mark.
 ///
 /// # Errors
-/// They are no text, or none whose encoding can be known.
+/// The input is neither valid UTF-8 nor valid UTF-16 with a byte-order mark.
 pub fn decode(bytes: &[u8]) -> Result<String, NotText> {
     match bytes {
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),

@@ -1,4 +1,4 @@
-//! Time as the machines see it: an argument, read from the process's own boot-time clock.
+//! Time types. The state machines take the time as an argument, which the caller reads from the boot-time clock.
 
 use std::{
     ops::{Add, Sub},
@@ -7,13 +7,13 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-/// A moment of one machine's boot-time clock (it counts while the machine sleeps), in milliseconds.
-/// Moments of two machines, or of two boots, do not compare: only durations travel.
+/// A reading of one machine's boot-time clock, in milliseconds, including time spent suspended. Readings from different
+/// machines or boots are not comparable, so hosts exchange only durations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
 
 impl Timestamp {
-    /// How long ago `earlier` was; zero when it lies ahead.
+    /// The time elapsed since `earlier`, or zero if that is in the future.
     #[must_use]
     pub fn since(self, earlier: Self) -> Duration {
         Duration::from_millis(self.0.saturating_sub(earlier.0))
@@ -34,6 +34,7 @@ impl Sub<Duration> for Timestamp {
     }
 }
 
-/// Wall-clock time for people, in milliseconds since 1970. It decides nothing but how long keys and signed calls count.
+/// Wall-clock time in milliseconds since the Unix epoch. Used only for display, and for the expiry of keys and signed
+/// calls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct WallTime(pub u64);

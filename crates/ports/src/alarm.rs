@@ -7,7 +7,7 @@ use std::str::FromStr;
 pub struct AlarmArn {
     /// The whole ARN.
     pub arn: String,
-    /// It has only letters, digits and hyphens, because it becomes part of a host name.
+    /// Restricted to letters, digits and hyphens, because it becomes part of a host name.
     pub region: String,
     /// The alarm's name, which may contain colons.
     pub name: String,

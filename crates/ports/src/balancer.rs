@@ -18,9 +18,8 @@ use crate::Fault;
 /// One host's entry in a balancer.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target {
-    /// The host.
     pub host: HostId,
-    /// Where its service listens.
+    /// The service's listen address.
     pub address: SocketAddr,
 }
 
@@ -103,7 +102,7 @@ pub fn combine_health<N: std::fmt::Display>(all: &[(N, TargetHealth)]) -> Target
         Some(bad) => bad,
         None if is(&[TargetHealth::Absent]) => TargetHealth::Absent,
         None if is(&[TargetHealth::InService]) => TargetHealth::InService,
-        // None receives new requests. If one still does, the deregistration has not taken effect.
+        // No target receives new requests. If one still does, the deregistration has not taken effect.
         None if is(&[TargetHealth::Absent, TargetHealth::Draining]) => TargetHealth::Draining,
         None => TargetHealth::Initial,
     }

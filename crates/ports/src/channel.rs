@@ -40,9 +40,8 @@ pub trait Channel: Send + Sync + 'static {
 pub enum Address {
     /// An object in S3.
     S3 {
-        /// Its bucket.
         bucket: String,
-        /// Its key, without a leading slash.
+        /// The object key, without a leading slash.
         key: String,
         /// The bucket's region, if specified.
         region: Option<String>,
@@ -142,13 +141,13 @@ fn s3(rest: &str) -> Option<Address> {
         None => (rest, None),
     };
     let (bucket, key) = object.strip_prefix("//")?.split_once('/')?;
-    let fits = |text: &str| {
+    let is_valid = |text: &str| {
         !text.is_empty()
             && text
                 .bytes()
                 .all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-.".contains(&byte))
     };
-    let named = fits(bucket) && !key.is_empty() && region.is_none_or(fits);
+    let named = is_valid(bucket) && !key.is_empty() && region.is_none_or(is_valid);
     let region = region.map(str::to_owned);
     named.then(|| Address::S3 { bucket: bucket.to_owned(), key: key.to_owned(), region })
 }
@@ -158,17 +157,17 @@ fn web(rest: &str) -> Option<Web> {
     let (authority, path) = rest.split_at(rest.find('/')?);
     let web = Web { authority: authority.to_owned(), path: path.to_owned() };
     let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.contains(']'));
-    let fits = !web.host().is_empty()
+    let is_valid = !web.host().is_empty()
         && !authority.contains(['@', '?'])
         && has_port == web.port().is_some()
         && web.port() != Some(0);
-    fits.then_some(web)
+    is_valid.then_some(web)
 }
 
 fn file(rest: &str) -> Option<Address> {
     let path = rest.strip_prefix("//").unwrap_or(rest);
-    let fits = path.starts_with('/') && 1 < path.len() && !path.contains('\0');
-    fits.then(|| Address::File(path.into()))
+    let is_valid = path.starts_with('/') && 1 < path.len() && !path.contains('\0');
+    is_valid.then(|| Address::File(path.into()))
 }
 
 /// Formats the address as it was written, without redundant slashes.

@@ -12,7 +12,6 @@ pub struct Fault {
     pub kind: FaultKind,
     /// The operation and its object, such as "deregister h1 from target group web".
     pub attempted: String,
-    /// The cause.
     pub source: Box<dyn Error + Send + Sync>,
 }
 

@@ -12,15 +12,13 @@ pub mod fake;
 /// A host as the inventory lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Listed {
-    /// The host.
     pub host: HostId,
-    /// Where its agent listens.
+    /// The agent's listen address.
     pub address: SocketAddr,
     /// Failure domain, when known.
     pub zone: Option<String>,
     /// Launch order: lower is older. A static list uses its own order.
     pub launched: u64,
-    /// Its state in the inventory.
     pub state: ListedState,
 }
 
@@ -65,13 +63,13 @@ pub trait Inventory: Send + Sync + 'static {
         Ok(BTreeSet::new())
     }
 
-    /// Returns those of `hosts`, which were reported as terminated, that still are. An inventory whose names can be
-    /// reused must ask its source again: a cached answer may be about a host's predecessor.
+    /// Rechecks hosts that were reported as terminated, and returns those that still are. An inventory whose names can
+    /// be reused must query its source again, because a cached result may describe a host's predecessor.
     async fn confirm_terminated(&self, hosts: BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
         Ok(hosts)
     }
 
-    /// This host's zone, if the settings could not know it. May wait for the first list.
+    /// This host's zone, if the configuration does not provide it. May wait for the first list.
     async fn own_zone(&self) -> Option<String> {
         None
     }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use async_trait::async_trait;
-use model::notice::Notice;
+use model::termination::Notice;
 
 use crate::Fault;
 

@@ -30,9 +30,7 @@ pub struct Head {
 /// An archive that is being read.
 #[derive(Debug)]
 pub struct Opened<B = Box<dyn Body>> {
-    /// The response's metadata.
     pub head: Head,
-    /// The response's body.
     pub body: B,
 }
 
@@ -122,8 +120,8 @@ impl Head {
         Err((kind, message))
     }
 
-    /// Checks that this response can continue a download that began with `first`, after `read` bytes. Mirrors of one file
-    /// have different tags, so another tag is left to the digest.
+    /// Checks that this response can continue a download that began with `first`, after `read` bytes. Tags are not
+    /// compared, because they differ between mirrors. The digest detects changed content.
     ///
     /// # Errors
     /// The archive has been replaced.

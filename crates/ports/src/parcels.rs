@@ -25,7 +25,6 @@ pub struct ClosurePath {
 /// A directory release that the receiver has, so that a parcel can refer to its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Base {
-    /// Its id.
     pub release: ReleaseId,
     /// The first 16 bytes of each file's SHA-256, in the order of their paths.
     pub hashes: Vec<u8>,
@@ -43,7 +42,6 @@ pub enum Missing {
 /// How much of a release to export.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Extent {
-    /// Everything.
     Whole,
     /// Everything that is neither in this release nor in a binary cache.
     Since(Option<ReleaseId>),

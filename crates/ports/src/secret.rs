@@ -20,9 +20,9 @@ pub trait SecretSource: Send + Sync + 'static {
 pub struct Secret {
     /// The service that stores the secret.
     pub provider: Provider,
-    /// Its name in that service, or its full ARN.
+    /// The secret's name at the provider, or its full ARN.
     pub id: String,
-    /// Its region, if the ARN has one.
+    /// The region, if the ARN has one.
     pub region: Option<String>,
 }
 
@@ -69,9 +69,9 @@ impl FromStr for Secret {
             None => (text, None),
         };
         // The characters that both providers allow in names and versions.
-        let fits = |c: char| c.is_ascii_alphanumeric() || "/_+=.@-:".contains(c);
+        let is_valid = |c: char| c.is_ascii_alphanumeric() || "/_+=.@-:".contains(c);
         let (word, name) = address.split_once(':').ok_or(InvalidSecret)?;
-        if name.is_empty() || !name.chars().all(fits) {
+        if name.is_empty() || !name.chars().all(is_valid) {
             return Err(InvalidSecret);
         }
         let (word, id, region) = if word == "arn" {

@@ -10,10 +10,9 @@ use crate::Fault;
 pub mod contract;
 pub mod fake;
 
-/// What a store's releases are for. This decides which program they must have.
+/// The purpose of a store's releases, which determines the program that they must contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Target {
-    /// A service.
     Service,
     /// The host's system. Such a release has neither a migration nor a schema.
     System,
@@ -81,11 +80,7 @@ pub trait ReleaseStore: Send + Sync + 'static {
     /// Starts fetching a source that [`Self::resolve`] must read completely, such as an archive, and waits at most the
     /// given time. Returns the progress, or `None` once there is nothing to wait for. The fetch continues if the caller
     /// gives up, and another call joins it.
-    async fn prepare(
-        &self,
-        _source: &str,
-        _patience: Duration,
-    ) -> Result<Option<StageProgress>, NotARelease> {
+    async fn prepare(&self, _source: &str, _timeout: Duration) -> Result<Option<StageProgress>, NotARelease> {
         Ok(None)
     }
     /// Fetches, verifies and pins the release. Idempotent, and safe to interrupt. Reports to `progress` as often as the store can.

@@ -38,12 +38,7 @@ pub enum SupervisorError {
     },
     /// The program could not be started at all (missing, not executable, no such interpreter).
     #[error("start {program}")]
-    Exec {
-        /// The program.
-        program: PathBuf,
-        /// The cause.
-        source: std::io::Error,
-    },
+    Exec { program: PathBuf, source: std::io::Error },
     /// The keeper could not be reached or did not answer.
     #[error(transparent)]
     Fault(#[from] Fault),

@@ -1,58 +1,49 @@
-//! Why forming waits, and what would end it.
+//! The reasons why forming waits, and their remedies.
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Former, FormingState, Gone, Heard, Refusal, Roster, StateUuid, former::Attempt};
+use super::{Former, FormingState, Gone, PeerState, Refusal, Roster, StateUuid, machine::Attempt};
 use crate::{
     ClusterId, HostId, Timestamp,
     advice::{Advice, Remedy, advice},
 };
 
-/// One reason why a group has not formed yet. Its text says what is waited for; [`FormingHold::ends_when`] says
-/// what would end it.
+/// A reason why the cluster has not formed yet. [`FormingHold::ends_when`] describes how it clears.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum FormingHold {
-    /// No list has this host.
+    /// The inventory has not listed this host.
     #[error("the inventory has not listed this host")]
     NotListed,
     /// Fewer hosts are listed than are needed.
     #[error("{listed} of {needed} hosts are listed")]
-    WaitingForHosts {
-        /// How many are listed.
-        listed: usize,
-        /// How many are needed.
-        needed: usize,
-    },
+    WaitingForHosts { listed: usize, needed: usize },
     /// A host has not answered.
     #[error("{host} has not answered")]
     NoAnswer {
-        /// The host.
         host: HostId,
-        /// When it was first asked in vain.
+        /// The time of the first unanswered request.
         since: Timestamp,
     },
     /// The inventory lists one host at two addresses.
     #[error("{host} is listed twice, at {} and at {}", .addresses[0], .addresses[1])]
     ListedTwice {
-        /// The host.
         host: HostId,
         /// Two of its addresses.
         addresses: [SocketAddr; 2],
     },
-    /// Two hosts say they are the same one, or one has lost its state directory.
+    /// Two hosts use the same id, or one has lost its state directory.
     #[error("{host} has answered from two state directories, {was} and {now}")]
     DuplicateHost {
-        /// The host.
         host: HostId,
-        /// The state directory known before, or agreed to.
+        /// The state directory in the roster or in an earlier response.
         was: StateUuid,
-        /// The one that it spoke for last.
+        /// The state directory in the latest message.
         now: StateUuid,
     },
-    /// Another host than the listed one answers at its address.
+    /// A different host responds at a listed host's address.
     #[error("{answered} answers at the address of {listed}")]
     Misnamed {
         /// The host as listed.
@@ -62,83 +53,54 @@ pub enum FormingHold {
     },
     /// Two hosts run on copies of one state directory.
     #[error("{} and {} have the same state directory, {state}", .hosts[0], .hosts[1])]
-    SharedState {
-        /// The hosts.
-        hosts: [HostId; 2],
-        /// Their state directory.
-        state: StateUuid,
-    },
+    SharedState { hosts: [HostId; 2], state: StateUuid },
     /// A host is bound to another roster.
     #[error("{host} has agreed to the member list of {cluster}")]
-    Bound {
-        /// The host.
-        host: HostId,
-        /// The roster's cluster.
-        cluster: ClusterId,
-    },
+    Bound { host: HostId, cluster: ClusterId },
     /// A host refused the last roster.
     #[error("{host} rejected the last member list: {why}")]
-    Disagrees {
-        /// The host.
-        host: HostId,
-        /// Why it did not.
-        why: Refusal,
-    },
-    /// An older host is to propose the roster.
+    Disagrees { host: HostId, why: Refusal },
+    /// An older host has priority to propose the roster.
     #[error("waiting for an older host to propose a member list")]
     WaitingForProposal {
-        /// When this host does it.
+        /// When this host will propose instead.
         until: Timestamp,
     },
-    /// All agree; the oldest voter is to start the group.
+    /// All hosts agree, and the oldest voter has priority to start the cluster.
     #[error("waiting for {oldest} to start cluster {cluster}")]
     HeadStart {
         /// The oldest voter.
         oldest: HostId,
-        /// The roster's cluster.
         cluster: ClusterId,
-        /// When this host does it.
+        /// When this host will start the cluster instead.
         until: Timestamp,
     },
     /// This host does not vote in the roster that it agreed to.
     #[error("the voters of {cluster} have not started it")]
-    WaitingForVoters {
-        /// The roster's cluster.
-        cluster: ClusterId,
-    },
+    WaitingForVoters { cluster: ClusterId },
     /// A roster has failed, and not all its hosts have withdrawn from it.
     #[error("withdrawing from the member list of {cluster}")]
-    Withdrawing {
-        /// The roster's cluster.
-        cluster: ClusterId,
-    },
-    /// The group is being started.
+    Withdrawing { cluster: ClusterId },
+    /// The cluster is being initialised.
     #[error("starting cluster {cluster}{}", problem.as_ref().map(|p| format!(": {p}")).unwrap_or_default())]
     Initialising {
-        /// The roster's cluster.
         cluster: ClusterId,
-        /// Why the last try failed.
+        /// The error of the last attempt.
         problem: Option<String>,
     },
-    /// A group is asked to take this host in.
+    /// This host is asking to join a cluster.
     #[error("joining cluster {cluster}")]
-    Joining {
-        /// The group's cluster.
-        cluster: ClusterId,
-    },
-    /// Hosts have different groups.
+    Joining { cluster: ClusterId },
+    /// Two peers belong to different clusters.
     #[error("{} is in cluster {}, but {} is in {}", .0[0].0, .0[0].1, .0[1].0, .0[1].1)]
     TwoGroups([(HostId, ClusterId); 2]),
-    /// This host was set aside.
+    /// This host was excluded, or reported as terminated.
     #[error("this host is left out: {why}")]
-    SetAside {
-        /// Why.
-        why: Gone,
-    },
+    SetAside { why: Gone },
 }
 
 impl FormingHold {
-    /// What would end it, for people.
+    /// Describes how the hold clears, including any remedies.
     #[must_use]
     pub fn ends_when(&self) -> Advice {
         let without = |host: &HostId| Remedy::FormWithout(host.clone());
@@ -194,10 +156,10 @@ impl FormingHold {
     }
 }
 
-/// So many hosts are named, and the rest is counted.
-const NAMED: usize = 10;
+/// The maximum number of host names in one message.
+const MAX_NAMES: usize = 10;
 
-/// The holds in words, each with the hold that says what would end it. Many hosts that have not answered are told in one line.
+/// Formats the holds, and pairs each line with its hold. A long list of unresponsive hosts is merged into one line.
 #[must_use]
 pub fn told(holds: &[FormingHold]) -> Vec<(String, &FormingHold)> {
     let silent: Vec<(&FormingHold, &str)> = holds
@@ -207,7 +169,7 @@ pub fn told(holds: &[FormingHold]) -> Vec<(String, &FormingHold)> {
             _ => None,
         })
         .collect();
-    if silent.len() <= NAMED {
+    if silent.len() <= MAX_NAMES {
         return holds.iter().map(|hold| (hold.to_string(), hold)).collect();
     }
     let others = holds.iter().filter(|hold| !matches!(hold, FormingHold::NoAnswer { .. }));
@@ -217,11 +179,11 @@ pub fn told(holds: &[FormingHold]) -> Vec<(String, &FormingHold)> {
     told
 }
 
-/// Some of these names, and how many more there are.
+/// Joins the first few names, followed by a count of the rest.
 #[must_use]
 pub fn some_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
     let mut names = names.into_iter();
-    let shown: Vec<&str> = names.by_ref().take(NAMED).collect();
+    let shown: Vec<&str> = names.by_ref().take(MAX_NAMES).collect();
     let shown = shown.join(", ");
     match names.count() {
         0 => shown,
@@ -230,7 +192,7 @@ pub fn some_of<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
 }
 
 impl Former {
-    /// Why this host waits, most telling first; nothing once it is a member.
+    /// The current holds, most informative first. Empty once the host is a member.
     #[must_use]
     pub fn holds(&self) -> Vec<FormingHold> {
         let mut holds = match &self.record.standing {
@@ -269,7 +231,7 @@ impl Former {
 
     fn agreed_holds(&self, roster: &Roster) -> Vec<FormingHold> {
         let cluster = roster.cluster.clone();
-        if !self.votes() {
+        if !self.is_voter() {
             return vec![FormingHold::WaitingForVoters { cluster }];
         }
         let oldest = roster.voters().next().map(|seat| seat.identity.host.clone());
@@ -285,8 +247,11 @@ impl Former {
         if !self.known.contains_key(&self.me.host) {
             holds.push(FormingHold::NotListed);
         }
-        if self.known.len() < self.needed() {
-            holds.push(FormingHold::WaitingForHosts { listed: self.known.len(), needed: self.needed() });
+        if self.known.len() < self.min_roster_size() {
+            holds.push(FormingHold::WaitingForHosts {
+                listed: self.known.len(),
+                needed: self.min_roster_size(),
+            });
         }
         let twice = |(host, at): (&HostId, &[SocketAddr; 2])| FormingHold::ListedTwice {
             host: host.clone(),
@@ -302,7 +267,7 @@ impl Former {
         let mut owners = BTreeMap::from([(self.me.state, &self.me.host)]);
         let mut holds = Vec::new();
         for (host, heard) in &self.heard {
-            let Heard::NoGroup { state, .. } = heard else { continue };
+            let PeerState::NoGroup { state, .. } = heard else { continue };
             if let Some(other) = owners.insert(*state, host).filter(|other| *other != host) {
                 holds.push(FormingHold::SharedState { hosts: [other.clone(), host.clone()], state: *state });
             }
@@ -311,7 +276,7 @@ impl Former {
     }
 }
 
-impl Heard {
+impl PeerState {
     fn hold(&self, host: &HostId) -> Option<FormingHold> {
         let host = host.clone();
         match self {

@@ -1,37 +1,36 @@
-//! Decides how a new cluster forms: which hosts, with which voters, and that no second one forms beside it.
+//! Forms a new cluster: agrees on its hosts and voters, and prevents a second cluster from forming.
 //!
-//! Every host runs one [`Former`] until it is in a group. They ask each other ([`Ask`]), write down what they
-//! promise ([`Record`]) before they say it ([`Answer`]), and start the group only when every host of one
-//! [`Roster`] has agreed to it. When a roster may leave out hosts that do not answer is in `later`.
+//! Every host runs a [`Former`] until it belongs to a cluster (a Raft *group*). Hosts poll each other ([`Ask`]), and
+//! persist each promise ([`Record`]) before they send it ([`Answer`]). The cluster starts only when every host of a
+//! [`Roster`] has agreed. The `quorum` module decides when a roster may omit unresponsive hosts.
 //!
-//! Promise: two groups never form from rosters that share a host, unless that host is terminated or an operator
-//! set it aside. This holds for any order, delay, loss and duplication of messages, crashes anywhere between two
-//! effects, and lists that differ from host to host. The rules that it rests on are in `crates/dev/sim/mutants.toml`, by
-//! how two groups form without each.
+//! Guarantees: two clusters never form from rosters that share a host, unless that host was terminated or excluded by
+//! an operator. This holds despite reordered, delayed, lost or duplicated messages, crashes between any two effects,
+//! and host lists that differ. `crates/dev/sim/mutants.toml` lists the rules that this depends on, and how two clusters
+//! form without each.
 //!
-//! Absent on purpose: I/O, clocks, randomness, the membership of a group that has formed, and a guard against
-//! lists that have no host in common: two halves that have never heard of each other cannot know, so
-//! `bootstrap_expect` must be more than half of the hosts.
+//! Out of scope: I/O, clocks, randomness, membership changes after forming, and disjoint host lists. Two sets of hosts
+//! that are unaware of each other cannot detect the split, so `bootstrap_expect` must be more than half of the hosts.
 
-mod asked;
-mod asking;
-mod former;
-mod heard;
 mod hold;
-mod later;
+mod machine;
 mod message;
+mod peers;
+mod polling;
+mod quorum;
 mod record;
+mod request_handlers;
 mod roster;
-mod step;
 mod succession;
 #[cfg(test)]
 mod tests;
+mod transitions;
 mod voters;
 
-use heard::Heard;
+use peers::PeerState;
 
-pub use former::{Effect, Event, Former, Options, Refused};
 pub use hold::{FormingHold, some_of, told};
+pub use machine::{Effect, Event, Former, Options, Refused};
 pub use message::{Answer, Ask, Listing, Question, Refusal, Said};
 pub use record::{FormingState, Gone, Record};
 pub use roster::{Identity, InvalidStateUuid, Malformed, Roster, Seat, StateUuid};

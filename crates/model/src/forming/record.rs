@@ -1,4 +1,4 @@
-//! What a host promised: all that outlives a crash.
+//! The forming state that survives a crash.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,52 +10,45 @@ use serde::{Deserialize, Serialize};
 use super::Roster;
 use crate::{ClusterId, HostId};
 
-/// What a host has written down about forming. It is stored before anything that follows from it is said or done.
+/// A host's durable forming state. It is persisted before any message or action that depends on it.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Record {
-    /// The highest round of a roster that this host agreed to, or said it would never take part in. It agrees
-    /// only to later ones.
+    /// The highest round that this host has agreed to or permanently refused. It agrees only to later rounds.
     pub round: u64,
-    /// How far it is.
     pub standing: FormingState,
-    /// Hosts that are gone for good, whose word counts no more. Kept because a cloud forgets them.
+    /// Hosts that are permanently gone, and whose messages are ignored. Stored because clouds eventually stop listing
+    /// them.
     pub gone: BTreeMap<HostId, Gone>,
-    /// The clusters that the one it is in was rebuilt from, oldest first.
+    /// The clusters that the current one was rebuilt from, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<ClusterId>,
 }
 
-/// How far a host is with forming.
+/// A host's progress in forming a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum FormingState {
-    /// It has no group, and is bound to no roster.
+    /// The host has no cluster, and is not bound to a roster.
     #[default]
     Free,
-    /// It agreed to this roster, and to no other.
+    /// The host has agreed to this roster exclusively.
     Agreed(Roster),
-    /// It will not start this roster; it is bound until every other host of it said the same.
+    /// The host will not start this roster, but stays bound until all of the roster's other hosts have withdrawn too.
     Withdrawn(Roster),
-    /// It starts the group of this roster, or has started it. There is no way back.
+    /// The host is starting this roster's cluster, or has started it. Irreversible.
     Initialising(Roster),
-    /// It is in a group. There is no way back.
-    Member {
-        /// The group's cluster.
-        cluster: ClusterId,
-    },
+    /// The host belongs to a cluster. Irreversible.
+    Member { cluster: ClusterId },
 }
 
-/// Why a host is out of forming for good.
+/// Why a host was permanently removed from forming.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Gone {
-    /// The inventory said that it is terminated.
+    /// The inventory reported the host as terminated.
     Terminated,
-    /// An operator set it aside.
-    Excluded {
-        /// Why he did.
-        reason: String,
-    },
+    /// An operator excluded the host.
+    Excluded { reason: String },
 }
 
 impl fmt::Display for Gone {
@@ -68,7 +61,7 @@ impl fmt::Display for Gone {
 }
 
 impl Record {
-    /// The group that this host is in, or is starting.
+    /// The cluster that this host belongs to or is initialising.
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterId> {
         match &self.standing {
@@ -78,7 +71,7 @@ impl Record {
         }
     }
 
-    /// The roster that this host is bound to while it has no group.
+    /// The roster that this host is bound to while it has no cluster.
     #[must_use]
     pub fn bound(&self) -> Option<&Roster> {
         match &self.standing {
@@ -87,7 +80,7 @@ impl Record {
         }
     }
 
-    /// The hosts that an operator set aside.
+    /// The hosts that an operator excluded, with the reasons.
     pub(super) fn excluded(&self) -> BTreeMap<HostId, String> {
         let reason = |gone: &Gone| match gone {
             Gone::Excluded { reason } => Some(reason.clone()),

@@ -1,4 +1,4 @@
-//! The roster: exactly who forms the group.
+//! The roster: the initial member list of a cluster.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,13 +13,13 @@ use serde::{Deserialize, Serialize};
 use super::{Candidate, Listing, choose_voters};
 use crate::{ClusterId, HostId};
 
-/// Names one state directory, drawn when it is made. A host that lost its disk is another one to its peers,
-/// because what it promised is lost too.
+/// The random id of a state directory. Peers treat a host that lost its disk as a different host, because it has also
+/// lost its promises.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct StateUuid(pub u128);
 
-/// Text that is no UUID.
+/// A string that is not a valid UUID.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("state directory's UUID {0:?}: must be 32 hexadecimal digits, with or without hyphens")]
 pub struct InvalidStateUuid(pub String);
@@ -59,9 +59,7 @@ impl From<StateUuid> for String {
 /// A host together with the state directory that holds its promises.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Identity {
-    /// The host.
     pub host: HostId,
-    /// Its state directory.
     pub state: StateUuid,
 }
 
@@ -74,55 +72,53 @@ impl fmt::Display for Identity {
 /// One host of a roster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Seat {
-    /// The host and its state directory.
     pub identity: Identity,
-    /// Where its agent listens.
+    /// The agent's listen address.
     pub address: SocketAddr,
     /// Failure domain, when known.
     pub zone: Option<String>,
     /// Launch order: lower is older.
     pub launched: u64,
-    /// Whether it votes in the new group.
+    /// Whether the host is a voter in the new cluster.
     pub voter: bool,
 }
 
-/// Exactly who forms the group. A roster is never changed: another list is another roster, of a higher round.
+/// The initial members of a cluster. A roster is immutable; changing the list requires a new roster with a higher
+/// round.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Roster {
-    /// The cluster that it forms, and what tells this roster from every other: round and proposer's state UUID.
+    /// The new cluster's id, made of the round and the proposer's state UUID. It also identifies the roster.
     pub cluster: ClusterId,
-    /// Grows with every proposal that its proposer knows of.
+    /// Higher than every round that the proposer knew of.
     pub round: u64,
-    /// The hosts, oldest first. Shared, as one roster is kept and sent for each of many hosts.
+    /// The hosts, oldest first. Shared, because the roster is cloned into a request for every host.
     pub seats: Arc<Vec<Seat>>,
-    /// Hosts that were known and are left out, with the reason: an operator set them aside, or they did not answer.
+    /// Known hosts that are omitted, with the reason: excluded by an operator, or unresponsive.
     pub without: BTreeMap<HostId, String>,
 }
 
-/// Why a roster that was received is none.
+/// Why a roster is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Malformed {
-    /// Nobody is in it.
     #[error("it has no hosts")]
     Empty,
-    /// Its hosts are not in launch order, or one is in it twice.
+    /// The hosts are duplicated or not in launch order.
     #[error("its hosts are duplicated or not in launch order")]
     Order,
     /// Two hosts share a state directory.
     #[error("two of its hosts have the same state directory")]
     SharedState,
-    /// Its voters are not those that its hosts give.
+    /// The voters differ from the result of [`choose_voters`].
     #[error("its voters do not match its hosts")]
     Voters,
-    /// Its cluster is named for no host of it.
+    /// The cluster id does not match the round and one of the hosts.
     #[error("its cluster id does not match its round and hosts")]
     Cluster,
 }
 
 impl Roster {
-    /// The roster that `proposer` proposes for these hosts, in this round. Gives nothing when it would be
-    /// [`Malformed`].
+    /// Builds the roster that `proposer` proposes in `round`. Returns `None` if it would be [`Malformed`].
     #[must_use]
     pub fn new(
         proposer: StateUuid,
@@ -141,18 +137,18 @@ impl Roster {
             })
             .collect();
         seats.sort_by(|a, b| (a.launched, &a.identity.host).cmp(&(b.launched, &b.identity.host)));
-        let voters = chosen(&seats);
+        let voters = initial_voters(&seats);
         for seat in &mut seats {
             seat.voter = voters.contains(&seat.identity.host);
         }
-        let roster = Self { cluster: name(round, proposer)?, round, seats: Arc::new(seats), without };
+        let roster = Self { cluster: cluster_id(round, proposer)?, round, seats: Arc::new(seats), without };
         roster.check().is_ok().then_some(roster)
     }
 
-    /// Whether it keeps its own rules; what a peer sent is checked before it is agreed to.
+    /// Validates the roster. A host does this before it agrees to a peer's roster.
     ///
     /// # Errors
-    /// The first rule that it breaks.
+    /// Returns the first violated rule.
     pub fn check(&self) -> Result<(), Malformed> {
         let mut hosts = BTreeSet::new();
         let mut states = BTreeSet::new();
@@ -167,11 +163,11 @@ impl Roster {
         if !self.seats.iter().all(|seat| states.insert(seat.identity.state)) {
             return Err(Malformed::SharedState);
         }
-        let voters = chosen(&self.seats);
+        let voters = initial_voters(&self.seats);
         if self.seats.iter().any(|seat| seat.voter != voters.contains(&seat.identity.host)) {
             return Err(Malformed::Voters);
         }
-        if !states.iter().any(|state| name(self.round, *state).as_ref() == Some(&self.cluster)) {
+        if !states.iter().any(|state| cluster_id(self.round, *state).as_ref() == Some(&self.cluster)) {
             return Err(Malformed::Cluster);
         }
         Ok(())
@@ -183,7 +179,7 @@ impl Roster {
         self.seats.iter().find(|seat| &seat.identity.host == host)
     }
 
-    /// Its hosts, as a list would have them.
+    /// The roster's hosts as inventory entries.
     pub(super) fn listings(&self) -> impl Iterator<Item = Listing> {
         self.seats.iter().map(|seat| Listing {
             host: seat.identity.host.clone(),
@@ -194,13 +190,13 @@ impl Roster {
         })
     }
 
-    /// The voters, oldest first. The first of them starts the group; the others give it a head start.
+    /// The voters, oldest first. The first one gets a head start to initialise the cluster.
     pub fn voters(&self) -> impl Iterator<Item = &Seat> {
         self.seats.iter().filter(|seat| seat.voter)
     }
 }
 
-fn chosen(seats: &[Seat]) -> BTreeSet<HostId> {
+fn initial_voters(seats: &[Seat]) -> BTreeSet<HostId> {
     let candidates: Vec<Candidate> = seats
         .iter()
         .map(|seat| Candidate {
@@ -212,8 +208,8 @@ fn chosen(seats: &[Seat]) -> BTreeSet<HostId> {
     choose_voters(&candidates, &BTreeSet::new(), &BTreeSet::new())
 }
 
-/// Names the cluster of a roster. A proposer writes down a round before it speaks of it and never uses it
-/// again, and no two state directories share a UUID: so no two rosters share a name.
-fn name(round: u64, proposer: StateUuid) -> Option<ClusterId> {
+/// Derives a roster's cluster id. The id is unique, because state UUIDs are unique, and a proposer persists each round
+/// before use and never reuses it.
+fn cluster_id(round: u64, proposer: StateUuid) -> Option<ClusterId> {
     format!("c{round}-{proposer}").parse().ok()
 }

@@ -1,4 +1,4 @@
-//! Clusters that were rebuilt: which one took the place of which, and when a host goes over.
+//! The lineage of rebuilt clusters, which decides when a host switches to a successor.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,30 +8,28 @@ use crate::ClusterId;
 /// A cluster, and those that it was rebuilt from.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Succession {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Those whose place it took, oldest first.
+    /// The clusters that this one replaced, oldest first.
     pub predecessors: Vec<ClusterId>,
 }
 
-/// What a cluster that a host hears of is to the one that the host is in.
+/// The relation of another cluster to the host's own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Lineage {
-    /// It is the same.
     Same,
-    /// It took the place of the host's own.
+    /// The other cluster replaced the host's.
     Successor,
-    /// The host's own took its place.
+    /// The host's cluster replaced the other.
     Predecessor,
-    /// Both took the place of one cluster: it was rebuilt twice, and only an operator can say which one is to go on.
+    /// Both were rebuilt from the same cluster. An operator must choose which one to keep.
     Rival,
-    /// They have nothing to do with each other.
+    /// The clusters are unrelated.
     Stranger,
 }
 
 impl Succession {
-    /// What this one is to `mine`.
+    /// The relation of this cluster to `mine`.
     #[must_use]
     pub fn lineage(&self, mine: &Self) -> Lineage {
         if self.cluster == mine.cluster {
@@ -57,9 +55,9 @@ impl Record {
         Some(Succession { cluster, predecessors: self.predecessors.clone() })
     }
 
-    /// What this host has written down once it has gone over to a cluster that was rebuilt. Whoever it was in, it never goes back.
+    /// The record after this host has switched to a rebuilt cluster. The host never returns to its previous cluster.
     #[must_use]
-    pub fn gone_over(&self, to: Succession) -> Self {
+    pub fn switched_to(&self, to: Succession) -> Self {
         let Succession { cluster, predecessors } = to;
         Self { standing: FormingState::Member { cluster }, predecessors, ..self.clone() }
     }
@@ -98,7 +96,7 @@ mod tests {
             ..Record::default()
         };
         let to = succession("r2", "c1");
-        let record = record.gone_over(to.clone());
+        let record = record.switched_to(to.clone());
         assert_eq!((record.round, record.succession()), (4, Some(to)));
         let written = serde_json::to_string(&record).unwrap();
         assert_eq!(serde_json::from_str::<Record>(&written).unwrap(), record);

@@ -1,4 +1,4 @@
-//! Which hosts vote.
+//! Chooses the cluster's voters.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,15 +7,14 @@ use crate::HostId;
 /// A host that could be a voter.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Candidate {
-    /// The host.
     pub host: HostId,
-    /// Failure domain, when known. Hosts without one share one.
+    /// The failure domain, if known. Hosts without a zone are treated as one zone.
     pub zone: Option<String>,
     /// Launch order: lower is older.
     pub launched: u64,
 }
 
-/// How many voters a fleet of `hosts` hosts wants: one for 1 or 2, three for 3 or 4, five from 5 on.
+/// The target number of voters: one for 1 or 2 hosts, three for 3 or 4, and five for more.
 #[must_use]
 pub fn voters_wanted(hosts: usize) -> usize {
     match hosts {
@@ -26,11 +25,10 @@ pub fn voters_wanted(hosts: usize) -> usize {
     }
 }
 
-/// Chooses the voters among `hosts`, given the `current` ones and the hosts that are `gone` for good.
+/// Chooses the voters among `hosts`, given the `current` voters and the hosts that are permanently `gone`.
 ///
-/// Only hosts that are gone stop voting: a current voter stays even if it is not among `hosts` (a list may be
-/// partial) and even if the fleet has shrunk below what its voters were chosen for. Free places go to the zones
-/// with the fewest voters, and there to the oldest host.
+/// Only voters that are gone are removed. A voter stays even if `hosts` omits it (the list may be partial), or if the
+/// fleet has shrunk. Each vacancy goes to the oldest host in the zones with the fewest voters.
 #[must_use]
 pub fn choose_voters(
     hosts: &[Candidate],
@@ -42,26 +40,27 @@ pub fn choose_voters(
         hosts.iter().filter(|c| !gone.contains(&c.host)).map(|c| (&c.host, c)).collect();
     let all = free.keys().copied().chain(&voters).collect::<BTreeSet<_>>().len();
 
-    let mut crowd: BTreeMap<Option<&str>, usize> = BTreeMap::new();
+    let mut voters_per_zone: BTreeMap<Option<&str>, usize> = BTreeMap::new();
     for voter in &voters {
         if let Some(candidate) = free.remove(voter) {
-            *crowd.entry(candidate.zone.as_deref()).or_default() += 1;
+            *voters_per_zone.entry(candidate.zone.as_deref()).or_default() += 1;
         }
     }
     while voters.len() < voters_wanted(all) {
-        let beside = |c: &Candidate| crowd.get(&c.zone.as_deref()).copied().unwrap_or(0);
-        let Some(next) = free.values().copied().min_by_key(|c| (beside(c), c.launched, &c.host)) else {
+        let voters_in_zone = |c: &Candidate| voters_per_zone.get(&c.zone.as_deref()).copied().unwrap_or(0);
+        let Some(next) = free.values().copied().min_by_key(|c| (voters_in_zone(c), c.launched, &c.host))
+        else {
             break;
         };
         free.remove(&next.host);
-        *crowd.entry(next.zone.as_deref()).or_default() += 1;
+        *voters_per_zone.entry(next.zone.as_deref()).or_default() += 1;
         voters.insert(next.host.clone());
     }
     voters
 }
 
-/// Chooses the voters as [`choose_voters`] does, but so that hosts which are about to leave pass their vote on where another host can take
-/// it. Without another one they keep it: fewer voters would make the group weaker, not safer.
+/// Like [`choose_voters`], but replaces voters that are about to leave. A voter without a replacement stays, because
+/// fewer voters would tolerate fewer failures.
 #[must_use]
 pub fn relieve_voters(
     hosts: &[Candidate],
@@ -75,7 +74,7 @@ pub fn relieve_voters(
         let (seated, free): (Vec<&Candidate>, Vec<&Candidate>) =
             staying.iter().partition(|other| voters.contains(&other.host));
         if voters.contains(&candidate.host)
-            && let Some(best) = best(&seated, &free)
+            && let Some(best) = best_replacement(&seated, &free)
         {
             voters.remove(&candidate.host);
             voters.insert(best);
@@ -84,10 +83,10 @@ pub fn relieve_voters(
     voters
 }
 
-/// The one of `free` for the next place: of the zone with the fewest voters, and there the oldest.
-fn best(seated: &[&Candidate], free: &[&Candidate]) -> Option<HostId> {
-    let beside = |c: &Candidate| seated.iter().filter(|seated| seated.zone == c.zone).count();
-    free.iter().min_by_key(|c| (beside(c), c.launched, &c.host)).map(|c| c.host.clone())
+/// The oldest host of `free` in the zones with the fewest voters.
+fn best_replacement(seated: &[&Candidate], free: &[&Candidate]) -> Option<HostId> {
+    let voters_in_zone = |c: &Candidate| seated.iter().filter(|seated| seated.zone == c.zone).count();
+    free.iter().min_by_key(|c| (voters_in_zone(c), c.launched, &c.host)).map(|c| c.host.clone())
 }
 
 #[cfg(test)]
@@ -106,7 +105,7 @@ mod tests {
             ("h1 h2 h3 h4",                 "h1 h2 h3",         "h1 h2",  "h2 h3 h4"),
             ("h1/a h2/b h3/c h4/a h5/b h6/b h7/c", "h1 h2 h3 h4 h5", "h2", "h1 h3 h4 h5 h6"),
             ("h1/a h2/b h3/c h4/a h5/b h6/b h7/c", "h1 h2 h3 h4 h5", "h3", "h1 h2 h4 h5 h7"),
-            // Who leaves is not chosen as long as another can be.
+            // A leaving host is chosen only if there is no alternative.
             ("h1 h2 h3 h4",                 "h2 h3",            "h1",     "h2 h3 h4"),
             ("h1 h2 h3",                    "h2 h3",            "h1",     "h1 h2 h3"),
         ];
@@ -153,20 +152,20 @@ mod tests {
             ("h1 h2 h3",                    "",                 "",       "h1 h2 h3"),
             ("h1 h2 h3 h4",                 "",                 "",       "h1 h2 h3"),
             ("h1 h2 h3 h4 h5 h6",           "",                 "",       "h1 h2 h3 h4 h5"),
-            // Zones before age.
+            // Zone balance takes precedence over age.
             ("h1/a h2/a h3/a h4/b",         "",                 "",       "h1 h2 h4"),
             ("h1/a h2/a h3/a h4/b h5/b h6/c h7/c", "",          "",       "h1 h2 h4 h5 h6"),
-            // Current voters stay, though others would be chosen today.
+            // Current voters stay, even if a fresh choice would differ.
             ("h1/a h2/b h3/c h4/a",         "h4 h2 h3",         "",       "h2 h3 h4"),
-            // One and two hosts grow to three: the first voter stays.
+            // The first voter stays when the fleet grows to three hosts.
             ("h1 h2 h3",                    "h2",               "",       "h1 h2 h3"),
             // A voter that is gone is replaced, in its own zone for balance.
             ("h1/a h2/b h3/c h4/a h5/c",    "h1 h2 h3",         "h3",     "h1 h2 h5"),
-            // Only gone hosts are removed: not the unlisted, not the too many.
+            // Unlisted and surplus voters stay unless they are gone.
             ("h1 h2",                       "h1 h2 h3",         "",       "h1 h2 h3"),
             ("h1 h2 h3",                    "h1 h2 h3 h4 h5",   "h4",     "h1 h2 h3 h5"),
             ("h1 h2",                       "h1 h2 h3",         "h3",     "h1 h2"),
-            // What is gone is not chosen, even while it is still listed.
+            // A host that is gone is not chosen, even while it is still listed.
             ("h1 h2 h3 h4",                 "",                 "h1",     "h2 h3 h4"),
         ];
         for (listed, current, gone, expected) in table {

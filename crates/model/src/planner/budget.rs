@@ -1,26 +1,26 @@
-//! How much more may be taken out, counted down while a plan is made. The fleet machine counts again.
+//! Tracks how many more hosts a plan may take out of service. The fleet machine checks the limits again.
 
 use crate::{
     HostId, RolloutId, ServiceName,
     fleet::{Availability, Fleet, HostService, PhaseKind, Service},
 };
 
-/// What is left of P1's sum and of the slots.
+/// The remaining slots and `max_unavailable` budget (P1) of one service.
 pub(super) struct CapacityBudget {
     pub(super) out: Vec<(HostId, String)>,
     pub(super) holders: Vec<(HostId, PhaseKind)>,
     /// `max_unavailable`, with a percentage resolved.
     pub(super) limit: u32,
-    /// Whom it was refused, and why: once is enough for each rollout.
-    refused: Vec<(Option<RolloutId>, Full)>,
+    /// The refusals so far, so that each is reported only once per rollout.
+    refused: Vec<(Option<RolloutId>, CapacityLimit)>,
 }
 
-/// Why there is no room.
+/// The limit that prevents a grant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Full {
+pub(super) enum CapacityLimit {
     /// All slots are taken.
     Slots,
-    /// The budget is spent.
+    /// `max_unavailable` is reached.
     Budget,
 }
 
@@ -31,41 +31,46 @@ impl CapacityBudget {
         let out = summed
             .iter()
             .filter(|(_, here)| here.is_out())
-            .map(|(host, here)| ((*host).clone(), why_out(here)));
+            .map(|(host, here)| ((*host).clone(), unavailable_reason(here)));
         let holders =
             summed.iter().filter_map(|(host, here)| Some(((*host).clone(), here.change.as_ref()?.phase)));
         let limit = service.policy.unavailable_limit(summed.len());
         Self { out: out.collect(), holders: holders.collect(), limit, refused: Vec::new() }
     }
 
-    /// Whether this is the first time that it is said of the rollout.
-    pub(super) fn is_news(&mut self, rollout: Option<RolloutId>, full: Full) -> bool {
-        let news = !self.refused.contains(&(rollout, full));
-        if news {
+    /// Records a refusal. Returns whether it is the first of its kind for this rollout.
+    pub(super) fn record_refusal(&mut self, rollout: Option<RolloutId>, full: CapacityLimit) -> bool {
+        let is_first = !self.refused.contains(&(rollout, full));
+        if is_first {
             self.refused.push((rollout, full));
         }
-        news
+        is_first
     }
 
-    /// Whether there is a slot for the host, and a share of the budget if it is in service.
-    pub(super) fn check(&self, here: &HostService, slots: u32) -> Result<(), Full> {
+    /// Checks that a slot is free and, if the host may be in service, that the budget allows taking it out.
+    pub(super) fn check(&self, here: &HostService, slots: u32) -> Result<(), CapacityLimit> {
         if !here.counts_toward_capacity() {
             return Ok(());
         }
         if slots as usize <= self.holders.len() {
-            return Err(Full::Slots);
+            return Err(CapacityLimit::Slots);
         }
-        // One that nobody has heard from counts as out already, but may well be in service.
+        // A host of unknown availability already counts as unavailable, but may still be in service.
         let may_serve = here.availability != Availability::Out;
         let others = self.out.len() - usize::from(here.is_out());
         if may_serve && self.limit as usize <= others {
-            return Err(Full::Budget);
+            return Err(CapacityLimit::Budget);
         }
         Ok(())
     }
 
-    /// Takes what [`Self::check`] asks for.
-    pub(super) fn take(&mut self, host: &HostId, here: &HostService, slots: u32) -> Result<(), Full> {
+    /// Reserves a slot and budget for the host, if [`Self::check`] passes.
+    pub(super) fn take(
+        &mut self,
+        host: &HostId,
+        here: &HostService,
+        slots: u32,
+    ) -> Result<(), CapacityLimit> {
         self.check(here, slots)?;
         if !here.counts_toward_capacity() {
             return Ok(());
@@ -78,8 +83,8 @@ impl CapacityBudget {
     }
 }
 
-/// Why a host counts as out.
-pub(super) fn why_out(here: &HostService) -> String {
+/// The reason why a host counts as unavailable.
+pub(super) fn unavailable_reason(here: &HostService) -> String {
     match (&here.change, &here.out_reason) {
         (Some(change), _) => change.phase.to_string(),
         (None, Some(reason)) => reason.clone(),

@@ -11,21 +11,17 @@ use crate::{
     policy::MigratePer,
 };
 
-/// A contract waits for hours, so a new leader may lose this much of it.
+/// How often a contract's elapsed wait is committed. The wait takes hours, so losing this much on failover is harmless.
 const CONTRACT_CHECKPOINT: Duration = Duration::from_secs(60);
 
 impl ServicePlanner<'_> {
-    /// Gives the turn of a host that waits for the budget to a stopped host outside the wave. That one spends the budget until its
-    /// turn, so the wave would never end.
+    /// Replaces a host that waits for the budget with a stopped host from outside the wave. The stopped host uses up
+    /// the budget until it is updated, so the wave would otherwise never end.
     pub(super) fn swap_in_stopped(&mut self, rollout: &Rollout) {
         let Some(replaces) = self.next.hosts.last().filter(|_| !self.name.is_system()) else { return };
-        if self.here(replaces).is_none_or(|here| self.budget.check(here, u32::MAX).is_ok())
-            || self
-                .budget
-                .holders
-                .iter()
-                .any(|(_, phase)| !matches!(phase, PhaseKind::Parked | PhaseKind::Stuck))
-        {
+        let has_budget = self.here(replaces).is_none_or(|here| self.budget.check(here, u32::MAX).is_ok());
+        let will_free_slot = |phase| !matches!(phase, PhaseKind::Parked | PhaseKind::Stuck);
+        if has_budget || self.budget.holders.iter().any(|(_, phase)| will_free_slot(*phase)) {
             return;
         }
         let stopped = self.fleet.declaring(self.name).find(|(host, here)| {
@@ -40,8 +36,8 @@ impl ServicePlanner<'_> {
         }
     }
 
-    /// Returns whether there is no obstacle; otherwise shows it as a hold.
-    pub(super) fn is_clear(&mut self, rollout: Option<&Rollout>, checked: Result<(), Obstacle>) -> bool {
+    /// Returns whether the check passed. Otherwise records the obstacle as a hold.
+    pub(super) fn is_unblocked(&mut self, rollout: Option<&Rollout>, checked: Result<(), Obstacle>) -> bool {
         checked.map_err(|obstacle| self.hold(rollout, Why::Blocked { obstacle })).is_ok()
     }
 
@@ -53,7 +49,7 @@ impl ServicePlanner<'_> {
         {
             return self.migrate_on(Some(rollout), host, target);
         }
-        if !self.is_clear(Some(rollout), self.view.check_stop(rollout)) || !self.all_answer(rollout) {
+        if !self.is_unblocked(Some(rollout), self.view.check_stop(rollout)) || !self.may_stop_hosts(rollout) {
             return false;
         }
         for (host, here) in self.fleet.declaring(self.name) {
@@ -61,7 +57,7 @@ impl ServicePlanner<'_> {
                 self.steps.push(Step::StopHost { rollout: rollout.id, host: host.clone() });
             }
         }
-        // A host that is stopping is named as such.
+        // A host that is stopping already has its own hold.
         let is_stopping = |host| self.here(host).is_some_and(|here| self.is_changing(here));
         if !matches!(&running, Obstacle::OldRelease { host, .. } if is_stopping(host))
             && self.steps.is_empty()
@@ -71,8 +67,9 @@ impl ServicePlanner<'_> {
         false
     }
 
-    /// A new leader stops nothing until it knows that no host is silent. A system change would prolong the downtime.
-    fn all_answer(&mut self, rollout: &Rollout) -> bool {
+    /// Whether the downtime may stop hosts. A new leader must first learn which hosts are silent, and system changes
+    /// must finish, because they would prolong the downtime.
+    fn may_stop_hosts(&mut self, rollout: &Rollout) -> bool {
         let companions = self.view.companions(rollout);
         let hosts = companions.iter().flat_map(|it| self.fleet.declaring(&it.service)).map(|(host, _)| host);
         let hosts: Vec<&HostId> = hosts.collect();
@@ -80,7 +77,7 @@ impl ServicePlanner<'_> {
         {
             return false;
         }
-        let left = self.sightings.learns_for(hosts, self.now).filter(|_| !rollout.downtime.stopped);
+        let left = self.sightings.first_report_wait(hosts, self.now).filter(|_| !rollout.downtime.stopped);
         if left.is_some() {
             self.hold_until(None, Why::LeaderLearning, left);
         }
@@ -97,25 +94,26 @@ impl ServicePlanner<'_> {
         }
     }
 
-    /// The host that runs the migration that `host` waits for: another one if only that can make the backup.
+    /// Chooses the host that runs the migration for `host`: `host` itself, unless only another host can make the
+    /// backup.
     pub(super) fn migrator_for(&self, host: &HostId, release: &Release) -> HostId {
         if self.check_backs_up(host, release).is_ok() {
             return host.clone();
         }
-        let mut able = self
+        let mut eligible = self
             .fleet
             .declaring(self.name)
             .filter(|(_, it)| it.declaration.backs_up && it.excluded.is_none());
-        able.find(|(other, _)| !self.is_silent(other)).map_or(host, |(other, _)| other).clone()
+        eligible.find(|(other, _)| !self.is_silent(other)).map_or(host, |(other, _)| other).clone()
     }
 
     /// In a joint push, the first service migrates, or the first that can make the backup.
     pub(super) fn check_migrator(&self, rollout: &Rollout) -> Result<(), Obstacle> {
-        let is_able = |it: &&Rollout| {
+        let is_eligible = |it: &&Rollout| {
             it.phase == RolloutPhase::Migrating
                 && (self.backup_service.is_none() || self.view.can_back_up(it))
         };
-        match self.view.joint_members(rollout).find(is_able) {
+        match self.view.joint_members(rollout).find(is_eligible) {
             Some(first) if first.service != *self.name => {
                 Err(Obstacle::OtherService { service: first.service.clone() })
             }
@@ -162,7 +160,7 @@ impl ServicePlanner<'_> {
         let is_taken = self.steps.iter().any(|step| matches!(step, Step::GrantMigration { .. }));
         if is_taken
             || self.is_contract_frozen()
-            || !self.is_clear(None, self.view.check_task(Task::Contract, release))
+            || !self.is_unblocked(None, self.view.check_task(Task::Contract, release))
         {
             return;
         }
@@ -177,7 +175,7 @@ impl ServicePlanner<'_> {
             )
         });
         let Some((host, here)) = best else { return self.hold(None, Why::NoHosts) };
-        if !self.is_clear(None, self.check_backs_up(host, release)) || !self.may_leave(host, here) {
+        if !self.is_unblocked(None, self.check_backs_up(host, release)) || !self.may_leave(host, here) {
             return;
         }
         if self.is_staged(host, release) {

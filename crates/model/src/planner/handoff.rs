@@ -1,6 +1,7 @@
-//! Who is next, named before a slot is free: the entry that frees it grants it, which saves a commit for each host.
+//! Chooses the next hosts in advance, so that the log entry that frees a slot also grants it. This saves one commit per
+//! host.
 //!
-//! The names are not replicated, so a new leader grants only to hosts that it has heard itself.
+//! The choice is not replicated, so a new leader grants slots only to hosts that have reported to it.
 
 use std::collections::BTreeMap;
 
@@ -10,27 +11,27 @@ use crate::{
     fleet::{Act, PartState, Report, Rollout, Step},
 };
 
-/// So many hosts are named: several slots may be freed before the next plan.
-pub(super) const NAMED: usize = 16;
+/// The maximum number of successors. Several slots may be freed before the next plan.
+pub(super) const MAX_SUCCESSORS: usize = 16;
 
 /// For each service, the hosts that wait only for another host to finish, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Successors(pub(super) BTreeMap<ServiceName, (RolloutId, Next)>);
+pub struct Successors(pub(super) BTreeMap<ServiceName, (RolloutId, NextHosts)>);
 
-/// Who is next in one rollout.
+/// The successors in one rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Next {
+pub(super) struct NextHosts {
     pub(super) hosts: Vec<HostId>,
-    /// Their wave, if it has not begun.
+    /// The hosts of their wave, if that wave has not started.
     wave: Vec<HostId>,
 }
 
 impl Successors {
-    /// Adds them to a report that frees a slot, before it goes into the log.
+    /// Attaches the successors to a report that frees a slot, before the report is proposed.
     pub fn add_to(&self, act: &mut Act) {
         if let Act::Report { service, report, .. } = act
             && let Report::Changed { fence } = *report
-            && let Some((rollout, Next { hosts: next, wave })) = self.0.get(service).cloned()
+            && let Some((rollout, NextHosts { hosts: next, wave })) = self.0.get(service).cloned()
         {
             *report = Report::HandedOff { fence, rollout, next, wave };
         }
@@ -39,7 +40,7 @@ impl Successors {
 
 impl ServicePlanner<'_> {
     /// While the last host of a wave changes, plans the next wave as if that host had succeeded.
-    pub(super) fn name_next_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
+    pub(super) fn preplan_next_wave(&mut self, rollout: &Rollout, later: Vec<&HostId>) {
         let changing = rollout.parts.values().filter(|part| part.state == PartState::Changing).count();
         if changing != 1
             || later.is_empty()
@@ -48,22 +49,22 @@ impl ServicePlanner<'_> {
         {
             return;
         }
-        let mut hoped = rollout.clone();
-        for part in hoped.parts.values_mut().filter(|part| part.state == PartState::Changing) {
+        let mut assumed = rollout.clone();
+        for part in assumed.parts.values_mut().filter(|part| part.state == PartState::Changing) {
             part.state = PartState::Changed;
         }
-        // A planner of its own: its holds and steps are not due yet.
-        let mut ahead =
+        // Use a scratch planner, because these holds and steps do not apply yet.
+        let mut scratch =
             ServicePlanner::new(self.fleet, self.name, self.service, self.sightings, self.silent, self.now);
-        ahead.next_wave(&hoped, later);
-        for step in ahead.steps {
+        scratch.next_wave(&assumed, later);
+        for step in scratch.steps {
             match step {
                 Step::StartWave { hosts, .. } => self.next.wave = hosts,
                 Step::Grant { host, .. } => self.next.hosts.push(host),
                 _ => (),
             }
         }
-        self.next.hosts.extend(ahead.next.hosts);
-        self.next.hosts.truncate(NAMED);
+        self.next.hosts.extend(scratch.next.hosts);
+        self.next.hosts.truncate(MAX_SUCCESSORS);
     }
 }

@@ -1,7 +1,7 @@
-//! Why the planner waits. `status` prints these word for word.
+//! Holds: the reasons why the planner waits. `status` prints them verbatim.
 
-mod ends;
 mod gates;
+mod remedies;
 mod system;
 
 use std::{fmt, time::Duration};
@@ -14,35 +14,34 @@ use crate::{
     fleet::{Halt, Obstacle, PhaseKind, Rollout, Service, Task},
 };
 
-/// One wait of one service.
+/// A reason why a service is waiting.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Hold {
-    /// The service.
     pub service: ServiceName,
-    /// The rollout that waits; none for what is outside of rollouts.
+    /// `None` for work outside a rollout.
     pub rollout: Option<RolloutId>,
-    /// Whether `abort` is about that rollout: it is the one under way, and no roll back.
+    /// Whether `abort` applies to the rollout, which must be active and not a rollback.
     #[serde(default)]
     pub abortable: bool,
-    /// Whether no deadline and no work in progress will end it. [`plan`](super::plan) sets it, as it depends on the fleet.
+    /// Whether neither a deadline nor work in progress will clear the hold. Set by [`plan`](super::plan), because it
+    /// depends on the fleet's state.
     #[serde(default)]
     pub needs_person: bool,
-    /// Why.
     pub why: Why,
 }
 
 impl Hold {
-    /// A wait of the service, or of this rollout of it.
+    /// Creates a hold for the service, or for one of its rollouts.
     #[must_use]
-    pub fn of(service: &ServiceName, known: &Service, rollout: Option<&Rollout>, why: Why) -> Self {
-        let migrates = |host: &HostId| known.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
+    pub fn of(service: &ServiceName, state: &Service, rollout: Option<&Rollout>, why: Why) -> Self {
+        let migrates = |host: &HostId| state.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
         let why = match why {
-            // That lock is no slot, and is broken by another command.
+            // The migration lock is force-released with a different command than a slot.
             Why::HostSilent { host, holds_slot: true } if migrates(&host) => Why::MigratorSilent { host },
             why => why,
         };
-        let under_way = |rollout: &Rollout| known.active == Some(rollout.id);
-        let abortable = rollout.is_some_and(|rollout| under_way(rollout) && !rollout.is_rollback());
+        let is_active = |rollout: &Rollout| state.active == Some(rollout.id);
+        let abortable = rollout.is_some_and(|rollout| is_active(rollout) && !rollout.is_rollback());
         Self {
             service: service.clone(),
             rollout: rollout.map(|rollout| rollout.id),
@@ -52,210 +51,133 @@ impl Hold {
         }
     }
 
-    /// Why a rollout that is halted for this reason waits.
+    /// Creates the hold for a halted rollout.
     #[must_use]
-    pub fn of_halt(service: &ServiceName, known: &Service, rollout: &Rollout, halt: &Halt) -> Self {
+    pub fn of_halt(service: &ServiceName, state: &Service, rollout: &Rollout, halt: &Halt) -> Self {
         let target = rollout.target.as_ref().map(|target| &target.id);
         let why = match (halt, target) {
             (Halt::MigrationUnknown { host }, Some(release)) => {
                 Why::MigrationUnknown { host: host.clone(), release: release.clone() }
             }
-            (Halt::NoWayBack { .. } | Halt::Failed { .. }, _) if !known.may_undo(rollout) => {
+            (Halt::NoWayBack { .. } | Halt::Failed { .. }, _) if !state.may_undo(rollout) => {
                 let generation =
-                    rollout.before.as_ref().filter(|it| !known.allows(it)).map(|it| it.generation());
+                    rollout.before.as_ref().filter(|it| !state.allows(it)).map(|it| it.generation());
                 let backup = if generation.is_some() {
-                    &known.database.floor.backup
+                    &state.database.floor.backup
                 } else {
-                    &known.database.last_backup
+                    &state.database.last_backup
                 };
                 Why::NoWayBack { reason: halt.to_string(), generation, backup: backup.clone() }
             }
             _ => {
-                let quarantined = target.filter(|target| known.quarantine.contains_key(*target));
+                let quarantined = target.filter(|target| state.quarantine.contains_key(*target));
                 Why::Halted { reason: halt.to_string(), quarantined: quarantined.cloned() }
             }
         };
-        Self::of(service, known, Some(rollout), why)
+        Self::of(service, state, Some(rollout), why)
     }
 }
 
-/// Why the planner waits.
+/// The cause of a hold.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "why")]
 pub enum Why {
     /// A gate, an alarm or a freeze.
-    Gate {
-        /// The cause.
-        wait: GateWait,
-    },
-    /// A system change waits, or is waited for.
-    System {
-        /// The cause.
-        wait: SystemWait,
-    },
+    Gate { wait: GateWait },
+    /// A system change is blocked, or blocks this service.
+    System { wait: SystemWait },
     /// The database, or another service, is not ready.
-    Blocked {
-        /// The cause.
-        obstacle: Obstacle,
-    },
+    Blocked { obstacle: Obstacle },
     /// A host runs the backup or the contract.
-    RunningTask {
-        /// The host.
-        host: HostId,
-        /// The program.
-        task: Task,
-    },
+    RunningTask { host: HostId, task: Task },
     /// The contract or its backup has failed, or its result is unknown.
-    ContractFailed {
-        /// The release.
-        release: ReleaseId,
-        /// The result.
-        reason: String,
-    },
+    ContractFailed { release: ReleaseId, reason: String },
     /// Halted after a migration that the previous release may not survive.
     NoWayBack {
-        /// The halt.
         reason: String,
         /// The previous release's generation, if it is below the floor.
         generation: Option<u32>,
         /// The backup from before the migration.
         backup: Option<String>,
     },
-    /// A new leader does not know yet who is silent.
+    /// A new leader does not know yet which hosts are silent.
     LeaderLearning,
-    /// The host fetches the release.
+    /// The host is fetching the release.
     Staging {
-        /// The host.
         host: HostId,
-        /// What went wrong last.
+        /// The last fetch error.
         trouble: Option<String>,
     },
     /// The host has the release, and requires more signatures for it.
     Unsigned {
-        /// The host.
         host: HostId,
-        /// The release.
         release: ReleaseId,
-        /// How many have signed and who, in the host's words.
+        /// The host's description of the signatures so far.
         signed: String,
     },
     /// The host runs `bin/migrate`.
-    Migrating {
-        /// The host.
-        host: HostId,
-    },
-    /// Nobody saw the end of a migration.
+    Migrating { host: HostId },
+    /// A migration's result is unknown.
     MigrationUnknown {
-        /// Where it was started.
+        /// The host that started the migration.
         host: HostId,
-        /// The release.
         release: ReleaseId,
     },
     /// A joiner's own migration failed.
-    MigrationFailed {
-        /// The host.
-        host: HostId,
-        /// The release.
-        release: ReleaseId,
-    },
-    /// The host is in the middle of its change.
-    Changing {
-        /// The host.
-        host: HostId,
-        /// How far it is.
-        phase: PhaseKind,
-    },
+    MigrationFailed { host: HostId, release: ReleaseId },
+    /// The host's change is in progress.
+    Changing { host: HostId, phase: PhaseKind },
     /// An earlier release still drains on the host's other port.
-    Retiring {
-        /// The host.
-        host: HostId,
-        /// That release.
-        release: ReleaseId,
-    },
+    Retiring { host: HostId, release: ReleaseId },
     /// All slots are taken.
     NoFreeSlot {
-        /// How many there are.
         limit: u32,
-        /// Who has them, and how far each is.
+        /// The hosts that hold a slot, with their phases.
         holders: Vec<(HostId, PhaseKind)>,
-        /// Those of them that an operator has drained: they keep theirs until they are admitted.
+        /// The holders that an operator has drained. They keep their slots until they are admitted.
         drained: Vec<HostId>,
     },
-    /// P1: as many hosts are out as may be.
+    /// `max_unavailable` is reached (P1).
     BudgetSpent {
-        /// Who is out, with the reason.
+        /// The unavailable hosts, with the reasons.
         out: Vec<(HostId, String)>,
-        /// How many may be.
+        /// The resolved `max_unavailable`.
         limit: u32,
     },
-    /// The host is silent; unknown counts as out.
-    HostSilent {
-        /// The host.
-        host: HostId,
-        /// Whether it has a slot.
-        holds_slot: bool,
-    },
+    /// The host is silent, so it counts as unavailable.
+    HostSilent { host: HostId, holds_slot: bool },
     /// The host is silent, and has the migration lock.
-    MigratorSilent {
-        /// The host.
-        host: HostId,
-    },
-    /// The host could not go back; it keeps its slot.
-    HostStuck {
-        /// The host.
-        host: HostId,
-        /// Why.
-        reason: String,
-    },
-    /// The release failed on this host before, so it is not tried there again.
-    HostFailed {
-        /// The host.
-        host: HostId,
-        /// How.
-        reason: String,
-    },
-    /// The host gave a change up for reasons outside of the release, and is asked again later.
-    RetryLater {
-        /// The host.
-        host: HostId,
-        /// Why.
-        reason: String,
-    },
-    /// The wave must stay in service for a while.
-    WaveSoak {
-        /// Its number.
-        wave: u32,
-    },
-    /// An operator asked to wait.
-    Paused {
-        /// Who.
-        by: String,
-    },
+    MigratorSilent { host: HostId },
+    /// The host failed to revert, and keeps its slot.
+    HostStuck { host: HostId, reason: String },
+    /// The release has already failed on this host, and is not retried there.
+    HostFailed { host: HostId, reason: String },
+    /// The host abandoned a change for a reason other than the release, and will retry after a backoff.
+    RetryLater { host: HostId, reason: String },
+    /// The wave must stay in service for `wave_soak`.
+    WaveSoak { wave: u32 },
+    /// An operator has paused the rollout.
+    Paused { by: String },
     /// Stopped until an operator decides.
     Halted {
-        /// Why.
         reason: String,
-        /// The release, when it is quarantined: it has to be released before it can go on.
+        /// The target release, if its quarantine must be lifted before the rollout can resume.
         quarantined: Option<ReleaseId>,
     },
     /// Another rollout must end first.
-    Queued {
-        /// That one.
-        behind: RolloutId,
-    },
+    Queued { behind: RolloutId },
     /// The hosts' configurations of the service differ.
     ConfigurationDiffers {
-        /// The key.
         key: String,
         /// Each host's value.
         values: Vec<(HostId, String)>,
     },
-    /// None of the hosts that were there at the push is left.
+    /// No hosts are left in the rollout.
     NoHosts,
 }
 
 impl Why {
-    /// A short, stable name: `deployinator explain` takes it.
+    /// A short, stable name, as accepted by `deployinator explain`.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -286,7 +208,7 @@ impl Why {
         }
     }
 
-    /// The host it names, if it names one.
+    /// The host that the hold refers to, if any.
     #[must_use]
     pub fn host(&self) -> Option<&HostId> {
         match self {
@@ -378,13 +300,12 @@ impl fmt::Display for Why {
     }
 }
 
-/// A hold with what the leader knows of its time.
+/// A hold with its timing, as measured by the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TimedHold {
-    /// The hold.
     pub hold: Hold,
-    /// How long it has lasted.
+    /// The time since this leader first saw the hold.
     pub lasted: Duration,
-    /// When it ends by itself, if it does.
+    /// The time until the hold expires, if it has a deadline.
     pub ends_in: Option<Duration>,
 }

@@ -1,4 +1,4 @@
-//! Drains of hosts, and stops of services.
+//! Plans host drains and service stops.
 
 use std::collections::BTreeSet;
 
@@ -10,18 +10,17 @@ use crate::{
 
 /// Plans the drains of hosts that have to leave several services: each takes all of its slots, or none.
 pub(super) fn drain_hosts(fleet: &Fleet, planners: &mut [ServicePlanner]) -> Vec<Act> {
-    let hosts: BTreeSet<HostId> =
-        planners.iter().flat_map(|planner| planner.drains_together.clone()).collect();
+    let hosts: BTreeSet<HostId> = planners.iter().flat_map(|planner| planner.joint_drains.clone()).collect();
     let mut acts = Vec::new();
     for host in hosts {
         let services = fleet.awaiting_drain(&host);
         let mut concerned: Vec<_> = planners.iter_mut().filter(|it| services.contains(&it.name)).collect();
-        // Each one is asked, so that each says why it waits.
+        // Do not short-circuit, so that every service records its hold.
         let ready =
             concerned.iter_mut().map(|planner| planner.could_drain(&host)).filter(|could| *could).count();
         if ready == concerned.len() {
             for planner in concerned {
-                planner.take_room(None, &host, planner.budget.limit);
+                planner.reserve_capacity(None, &host, planner.budget.limit);
             }
             acts.push(Act::ParkHost { host });
         }
@@ -30,7 +29,7 @@ pub(super) fn drain_hosts(fleet: &Fleet, planners: &mut [ServicePlanner]) -> Vec
 }
 
 impl ServicePlanner<'_> {
-    /// Takes hosts out of service that an operator asked to drain, or all of them if the service is stopped.
+    /// Takes drained hosts out of service, or all hosts if the service is stopped.
     pub(super) fn maintain(&mut self) {
         let slots = self.budget.limit;
         for (host, here) in self.fleet.declaring(self.name) {
@@ -39,26 +38,26 @@ impl ServicePlanner<'_> {
                     self.steps.push(Step::Park { host: host.clone() });
                 }
             } else if here.parked.is_none() || here.change.is_some() {
-                // It stays in service, has its slot, or finishes another change first.
+                // The host is not being drained, already has its slot, or must finish another change first.
             } else if LEVEL_3 <= self.fleet.level && 1 < self.fleet.awaiting_drain(host).len() {
-                self.drains_together.push(host.clone());
-            } else if self.may_leave(host, here) && self.take_room(None, host, slots) {
+                self.joint_drains.push(host.clone());
+            } else if self.may_leave(host, here) && self.reserve_capacity(None, host, slots) {
                 self.steps.push(Step::Park { host: host.clone() });
             }
         }
     }
 
-    /// Whether the host could have a slot now; takes none.
+    /// Whether the host could get a slot now. Reserves nothing.
     fn could_drain(&mut self, host: &HostId) -> bool {
         let Some(here) = self.here(host).filter(|here| here.change.is_none()) else { return false };
         let slots = self.budget.limit;
         self.may_leave(host, here)
-            && (self.budget.check(here, slots).is_ok() || self.take_room(None, host, slots))
+            && (self.budget.check(here, slots).is_ok() || self.reserve_capacity(None, host, slots))
     }
 
-    /// Whether the host answers and is not between two attempts; otherwise says so.
+    /// Whether the host is responsive and not in a retry backoff. Otherwise records a hold.
     pub(super) fn may_leave(&mut self, host: &HostId, here: &HostService) -> bool {
-        if !self.answers(None, host) {
+        if !self.is_responsive(None, host) {
             return false;
         }
         let Some(left) = self.sightings.retry_in(self.name, host, self.now) else { return true };

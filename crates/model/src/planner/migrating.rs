@@ -1,4 +1,4 @@
-//! Who runs `bin/migrate`, and when.
+//! Chooses when and on which host `bin/migrate` runs.
 
 use super::{ServicePlanner, Why};
 use crate::{
@@ -11,7 +11,7 @@ impl ServicePlanner<'_> {
     pub(super) fn migrate(&mut self, rollout: &Rollout) {
         let Some(target) = &rollout.target else { return };
         let is_ready = self.may_start(rollout)
-            && self.is_clear(Some(rollout), self.view.check_contracted(target))
+            && self.is_unblocked(Some(rollout), self.view.check_contracted(target))
             && (!rollout.downtime.requested || self.stop_all(rollout, target));
         if !is_ready {
             return;
@@ -30,18 +30,18 @@ impl ServicePlanner<'_> {
             self.steps.push(Step::EndMigrating { rollout: rollout.id });
             return;
         }
-        if !self.is_clear(Some(rollout), self.check_migrator(rollout)) {
+        if !self.is_unblocked(Some(rollout), self.check_migrator(rollout)) {
             return;
         }
-        let able: Vec<&HostId> =
+        let eligible: Vec<&HostId> =
             hosts.iter().copied().filter(|host| self.check_backs_up(host, target).is_ok()).collect();
-        for host in if able.is_empty() { hosts } else { able } {
+        for host in if eligible.is_empty() { hosts } else { eligible } {
             self.migrate_on(Some(rollout), host, target);
         }
     }
 
-    /// Grants the migration lock if the release waits for it on this host, or says what it waits for. Returns whether the host
-    /// may start the release.
+    /// Returns whether the host may start the release. If a migration must finish first, grants the migration lock or
+    /// records a hold.
     pub(super) fn migrate_on(&mut self, rollout: Option<&Rollout>, host: &HostId, release: &Release) -> bool {
         let state = self.service.migration(release, host);
         let why = match &state {
@@ -77,10 +77,11 @@ impl ServicePlanner<'_> {
         if let Some(lock) = &self.service.migration_lock {
             return self.hold(rollout, self.why_locked(&lock.host));
         }
-        if !self.answers(rollout, host) {
+        if !self.is_responsive(rollout, host) {
             return;
         }
-        // A migration has to suit the release in service, but may remove what the one before that needs.
+        // A migration must be compatible with the release in service, but may break an older one that is still
+        // retiring.
         let retiring = self.fleet.declaring(self.name).find_map(|(other, here)| {
             let shares = other == host || self.service.policy.migrate == MigratePer::Fleet;
             let counts = shares && here.excluded.is_none() && !self.is_silent(other);
@@ -95,10 +96,10 @@ impl ServicePlanner<'_> {
             _ => None,
         });
         let reason = self.here(host).and_then(|here| here.abandoned_reason.clone()).unwrap_or_default();
-        let later = self.sightings.retry_in(self.name, host, self.now);
+        let backoff = self.sightings.retry_in(self.name, host, self.now);
         match granted {
-            _ if later.is_some() => {
-                self.hold_until(rollout, Why::RetryLater { host: host.clone(), reason }, later);
+            _ if backoff.is_some() => {
+                self.hold_until(rollout, Why::RetryLater { host: host.clone(), reason }, backoff);
             }
             Some(host) => self.hold(rollout, Why::Migrating { host }),
             None if !self.is_staged(host, release) => {
@@ -114,8 +115,8 @@ impl ServicePlanner<'_> {
         }
     }
 
-    /// Names every host whose migration's end nobody saw. Returns whether there is one.
-    pub(super) fn unknown_migration(&mut self, rollout: &Rollout) -> bool {
+    /// Records a hold for each migration with an unknown result. Returns whether there are any.
+    pub(super) fn hold_unknown_migrations(&mut self, rollout: &Rollout) -> bool {
         let Some(target) = &rollout.target else { return false };
         let Some(known) = self.service.migrations.get(&target.id) else { return false };
         let mut any = false;

@@ -1,14 +1,17 @@
-//! Chooses what to do next. The leader calls [`plan`] after every change of the fleet and when its wake-up time has come.
+//! Chooses the fleet's next steps. The leader calls [`plan`] after every state change, and at the plan's wake-up time.
 //!
-//! Promise: policy and order. Canary wave, waves, sick hosts first, joiners, and for every wait a [`Hold`] that says why (P10).
-//! Absent on purpose: safety (the fleet machine checks every step again), I/O, clocks, memory: what outlives a call is in [`Sightings`].
+//! Guarantees: steps follow the policy and its order (canary wave, later waves, unhealthy hosts first, joiners), and
+//! every wait has a [`Hold`] that explains it (P10).
+//!
+//! Out of scope: safety (the fleet machine checks every step again), I/O and clocks. State that outlives a call is kept
+//! in [`Sightings`].
 
 mod budget;
 mod database;
 mod gates;
 mod handoff;
 pub mod hold;
-mod joining;
+mod joiners;
 mod maintenance;
 mod migrating;
 mod needs_person;
@@ -25,7 +28,7 @@ use std::{collections::BTreeSet, time::Duration};
 use self::budget::CapacityBudget;
 pub use self::{
     gates::{
-        AlarmQuery, AlarmReading, GateState, GateStatus, WINDOW_FRESH, WindowReading, gate_statuses,
+        AlarmQuery, AlarmReading, GateState, GateStatus, WINDOW_READING_TTL, WindowReading, gate_statuses,
         wanted_alarms, wanted_windows,
     },
     handoff::Successors,
@@ -41,20 +44,20 @@ use crate::{
     },
 };
 
-/// What to propose, why to wait, and when to look again.
+/// The result of one planning pass.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
-    /// To be proposed, in this order.
+    /// The commands to propose, in order.
     pub acts: Vec<Act>,
-    /// Every wait, with the time until it ends by itself, if it does.
+    /// Every hold, with the time until its deadline if it has one.
     pub holds: Vec<(Hold, Option<Duration>)>,
     /// When to plan again, even if nothing changes.
     pub wake: Option<Timestamp>,
-    /// Who gets a slot that is freed before the next plan.
+    /// The hosts that get slots freed before the next plan.
     pub successors: Successors,
 }
 
-/// Chooses what to do next, given what is committed, what was heard, and the time.
+/// Plans the next steps from the committed state, the leader's sightings and the current time.
 #[must_use]
 pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
     let mut plan = Plan { wake: sightings.next_silence(fleet, now), ..Plan::default() };
@@ -77,10 +80,10 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
     }
     let planner = |(name, service)| ServicePlanner::new(fleet, name, service, sightings, &silent, now);
     let mut planners: Vec<ServicePlanner> = fleet.services.iter().map(planner).collect();
-    planners.iter_mut().for_each(ServicePlanner::lead);
+    planners.iter_mut().for_each(ServicePlanner::plan_rollouts_and_drains);
     let drains = maintenance::drain_hosts(fleet, &mut planners);
     for mut planner in planners {
-        planner.follow_up();
+        planner.plan_joiners_and_contract();
         let (name, service) = (planner.name, planner.service);
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.extend(planner.take_holds());
@@ -97,7 +100,7 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
             });
         }
     }
-    // Last: they change their services, whose plans would then be refused.
+    // Drains go last, because they modify their services and would invalidate those services' plans.
     plan.acts.extend(drains);
     plan
 }
@@ -106,7 +109,7 @@ fn earliest(one: Option<Timestamp>, other: Option<Timestamp>) -> Option<Timestam
     one.into_iter().chain(other).min()
 }
 
-/// The planning of one service.
+/// The planning state of one service.
 struct ServicePlanner<'a> {
     fleet: &'a Fleet,
     name: &'a ServiceName,
@@ -119,12 +122,12 @@ struct ServicePlanner<'a> {
     now: Timestamp,
     budget: CapacityBudget,
     steps: Vec<Step>,
-    next: handoff::Next,
+    next: handoff::NextHosts,
     /// Hosts whose drain needs slots of other services too.
-    drains_together: Vec<HostId>,
+    joint_drains: Vec<HostId>,
     holds: Vec<(Hold, Option<Duration>)>,
-    /// The same, to be found at once: a large fleet has many.
-    told: BTreeSet<Hold>,
+    /// An index of `holds` for fast deduplication in large fleets.
+    seen_holds: BTreeSet<Hold>,
     wake: Option<Timestamp>,
 }
 
@@ -150,17 +153,17 @@ impl<'a> ServicePlanner<'a> {
             now,
             budget,
             steps: Vec::new(),
-            next: handoff::Next::default(),
-            drains_together: Vec::new(),
+            next: handoff::NextHosts::default(),
+            joint_drains: Vec::new(),
             holds: Vec::new(),
-            told: BTreeSet::new(),
+            seen_holds: BTreeSet::new(),
             wake: None,
         }
     }
 
-    /// Plans what has the first claim on slots: rollouts, then maintenance.
-    fn lead(&mut self) {
-        self.learning();
+    /// Plans the work that has priority for slots: rollouts, then maintenance.
+    fn plan_rollouts_and_drains(&mut self) {
+        self.hold_for_first_reports();
         if let Some(active) = self.service.active() {
             self.checkpoint(active);
             self.advance(active);
@@ -172,11 +175,11 @@ impl<'a> ServicePlanner<'a> {
         self.maintain();
     }
 
-    /// Plans with the slots that are left.
-    fn follow_up(&mut self) {
-        self.join();
+    /// Plans joiners and contracts with the remaining slots.
+    fn plan_joiners_and_contract(&mut self) {
+        self.plan_joiners();
         self.contract();
-        self.changing(self.service.active());
+        self.hold_changing_hosts(self.service.active());
     }
 
     fn advance(&mut self, rollout: &Rollout) {
@@ -189,7 +192,7 @@ impl<'a> ServicePlanner<'a> {
             RolloutPhase::Migrating => self.migrate(rollout),
             RolloutPhase::Rolling => self.roll(rollout),
             RolloutPhase::Halted { why, .. } => {
-                if !self.unknown_migration(rollout) {
+                if !self.hold_unknown_migrations(rollout) {
                     let hold = Hold::of_halt(self.name, self.service, rollout, why);
                     self.hold(Some(rollout), hold.why);
                 }
@@ -200,15 +203,15 @@ impl<'a> ServicePlanner<'a> {
 
     fn advance_next(&mut self, next: &Rollout) {
         let behind = self.service.active.unwrap_or(next.id);
-        let may = self.service.may_be_superseded();
+        let may_supersede = self.service.may_be_superseded();
         let paused = self.service.active().and_then(|active| active.paused.as_ref());
         match paused {
-            _ if !may => self.hold(Some(next), Why::Queued { behind }),
+            _ if !may_supersede => self.hold(Some(next), Why::Queued { behind }),
             Some(by) => self.hold(Some(next), Why::Paused { by: by.attribution() }),
             None => (),
         }
         match &next.phase {
-            RolloutPhase::Staging => self.stage(next, may && paused.is_none()),
+            RolloutPhase::Staging => self.stage(next, may_supersede && paused.is_none()),
             RolloutPhase::Halted { why, .. } => {
                 let hold = Hold::of_halt(self.name, self.service, next, why);
                 self.hold(Some(next), hold.why);
@@ -223,7 +226,7 @@ impl<'a> ServicePlanner<'a> {
 
     fn hold_until(&mut self, rollout: Option<&Rollout>, why: Why, ends_in: Option<Duration>) {
         let hold = Hold::of(self.name, self.service, rollout, why);
-        if !self.told.insert(hold.clone()) {
+        if !self.seen_holds.insert(hold.clone()) {
             return;
         }
         if let Some(ends_in) = ends_in.filter(|ends_in| !ends_in.is_zero()) {
@@ -236,18 +239,18 @@ impl<'a> ServicePlanner<'a> {
         self.wake = earliest(self.wake, Some(self.now + after.max(Duration::from_millis(1))));
     }
 
-    /// A new leader waits one interval before it calls anyone silent.
-    fn learning(&mut self) {
+    /// Records a hold while a new leader waits for first status reports, which takes at most `silent_after`.
+    fn hold_for_first_reports(&mut self) {
         let members = self.fleet.declaring(self.name).map(|(host, _)| host);
-        let left = self.sightings.learns_for(members, self.now);
+        let left = self.sightings.first_report_wait(members, self.now);
         if left.is_some() && self.service.active.is_some() {
             self.hold_until(None, Why::LeaderLearning, left);
         }
     }
 
-    /// Whether the host has spoken to this leader, and not too long ago; otherwise says so. Who was not heard may be long dead: what it
-    /// were given now, those that live would wait for.
-    fn answers(&mut self, rollout: Option<&Rollout>, host: &HostId) -> bool {
+    /// Whether the host has recently reported to this leader and is not blocked by a system change. Otherwise records a
+    /// hold. A host that has not reported may be down, and a grant to it would block the others.
+    fn is_responsive(&mut self, rollout: Option<&Rollout>, host: &HostId) -> bool {
         if !self.is_free_of_system(rollout, host) {
             return false;
         }
@@ -257,12 +260,12 @@ impl<'a> ServicePlanner<'a> {
         }
         let heard = self.sightings.heard(host);
         if !heard {
-            self.hold_until(None, Why::LeaderLearning, self.sightings.learns_for([host], self.now));
+            self.hold_until(None, Why::LeaderLearning, self.sightings.first_report_wait([host], self.now));
         }
         heard
     }
 
-    /// Whether no earlier release drains in the way of a change to `to`; otherwise says so.
+    /// Whether the host has no retiring release that blocks a change to `to`. Otherwise records a hold.
     fn has_drained(&mut self, rollout: Option<&Rollout>, host: &HostId, to: Option<&Release>) -> bool {
         let Some(release) = self.here(host).and_then(|here| here.drains_before(self.service, to)) else {
             return true;
@@ -271,20 +274,20 @@ impl<'a> ServicePlanner<'a> {
         false
     }
 
-    /// Commits from time to time how long a wait has lasted, so that the next leader goes on from there.
+    /// Periodically commits the elapsed time of the rollout's timers, so that a new leader can resume them.
     fn checkpoint(&mut self, rollout: &Rollout) {
         const INTERVAL: Duration = Duration::from_secs(10);
         for timer in timers(rollout) {
             let elapsed = self.sightings.elapsed(self.name, rollout.id, timer, self.now);
-            let untold = elapsed.saturating_sub(rollout.elapsed(timer));
+            let uncommitted = elapsed.saturating_sub(rollout.elapsed(timer));
             if rollout.paused.is_some() || self.sightings.is_stopped(self.name, rollout.id, timer) {
                 continue;
             }
-            if INTERVAL <= untold {
+            if INTERVAL <= uncommitted {
                 let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
                 self.steps.push(Step::Elapsed { rollout: rollout.id, timer, elapsed_ms });
             } else {
-                self.wake_in(INTERVAL - untold);
+                self.wake_in(INTERVAL - uncommitted);
             }
         }
     }
@@ -306,7 +309,7 @@ impl<'a> ServicePlanner<'a> {
         self.here(host)?.stage_trouble.get(&release.id).cloned()
     }
 
-    /// Why a host that has a slot is not done.
+    /// The hold for a host that has a slot.
     fn why_changing(&self, host: &HostId, here: &HostService) -> Why {
         let host = host.clone();
         if !self.name.is_system() && self.changes_system(&host) {
@@ -326,12 +329,12 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn is_changing(&self, here: &HostService) -> bool {
-        let rests = |phase| phase == PhaseKind::Parked && here.is_wanted_out(self.service);
-        here.change.as_ref().is_some_and(|change| !rests(change.phase))
+        let stays_parked = |phase| phase == PhaseKind::Parked && here.is_wanted_out(self.service);
+        here.change.as_ref().is_some_and(|change| !stays_parked(change.phase))
     }
 
-    /// Names every host that is in the middle of a change.
-    fn changing(&mut self, rollout: Option<&Rollout>) {
+    /// Records a hold for every host with a change in progress.
+    fn hold_changing_hosts(&mut self, rollout: Option<&Rollout>) {
         for (host, here) in self.fleet.declaring(self.name) {
             if self.is_changing(here) {
                 let why = self.why_changing(host, here);
@@ -341,7 +344,7 @@ impl<'a> ServicePlanner<'a> {
     }
 }
 
-/// The leader's waits in this phase of a rollout.
+/// The timers that run in the rollout's current phase.
 fn timers(rollout: &Rollout) -> Vec<Timer> {
     match rollout.phase {
         RolloutPhase::Staging => vec![Timer::Staging],

@@ -11,7 +11,7 @@ use crate::{
     fleet::{Availability, HostService, Obstacle, PartState, PhaseKind, RolloutPhase, Service},
 };
 
-/// Abandoned updates are retried without limit. After this many in a row, the cause is unlikely to pass by itself.
+/// Abandoned updates are retried without limit. After this many in a row, the cause is unlikely to be transient.
 const PERSISTENT_FAILURES: u32 = 5;
 
 impl Hold {
@@ -84,8 +84,10 @@ impl ServicePlanner<'_> {
             Obstacle::OldRelease { host, service, release } => self.keeps_release(service, host, release),
             Obstacle::ContractPending { service, .. } => {
                 self.fleet.services.get(service).is_some_and(|service| {
-                    let due_in =
-                        service.contract.as_ref().and_then(|it| it.due_in(&service.policy, it.waited));
+                    let due_in = service
+                        .contract
+                        .as_ref()
+                        .and_then(|contract| contract.due_in(&service.policy, contract.waited));
                     due_in.is_none() || service.stopped.is_some()
                 })
             }
@@ -113,7 +115,7 @@ impl ServicePlanner<'_> {
         self.here(host).is_some_and(|here| PERSISTENT_FAILURES <= here.abandoned)
     }
 
-    /// Whether `limit` of these hosts will still be out when all orderly changes have finished.
+    /// Whether at least `limit` of these hosts will still be unavailable after all healthy changes have finished.
     fn stays_full<'h>(
         &self,
         name: &ServiceName,
@@ -138,10 +140,10 @@ impl ServicePlanner<'_> {
             .active()
             .and_then(|active| active.parts.get(host))
             .is_some_and(|part| part.state == PartState::Pending && part.wave.is_some());
-        !(is_granted_now || is_in_wave && here.availability == Availability::Out)
+        !(is_granted_now || (is_in_wave && here.availability == Availability::Out))
     }
 
-    /// Whether nothing is going to stop or replace `release` on the host.
+    /// Whether the host will keep running `release` unless an operator intervenes.
     fn keeps_release(&self, name: &ServiceName, host: &HostId, release: &ReleaseId) -> bool {
         let Some((service, here)) = self.service_on(name, host) else { return false };
         if self.is_stranded(host, here) {

@@ -1,18 +1,19 @@
-//! What a push would do, played ahead and changed nowhere.
+//! Previews a push by simulating it on a copy of the fleet.
 //!
-//! Promise: what is shown comes from the shipped [`Fleet::apply`] and the shipped [`super::plan`], on a copy of the fleet, so it cannot drift
-//! from what is done. Only the hosts are imagined: whoever is heard fetches, migrates and changes at once, nothing fails, and alarms are quiet.
-//! Absent on purpose: guesses of how long things take, and of what will go wrong.
+//! Guarantees: the simulation runs the real [`Fleet::apply`] and [`super::plan`], so it cannot drift from real
+//! rollouts. Only the hosts are simulated: those that are not silent complete every step at once, and alarms are quiet.
+//!
+//! Out of scope: predicting durations or failures.
 
-mod ahead;
-mod ideal;
-mod play;
-mod words;
+mod forecast;
+mod simulated_hosts;
+mod simulation;
+mod skipped_hosts;
 
 use std::{collections::BTreeSet, time::Duration};
 
-pub use self::ahead::{End, Forecast, Going, MigrationAhead, Start, Turn, Wave};
-use self::play::Played;
+pub use self::forecast::{End, Forecast, Going, MigrationAhead, Start, Turn, Wave};
+use self::simulation::Simulation;
 use super::{GateStatus, Hold, Sightings, gate_statuses};
 use crate::{
     HostId, Policy, Release, Revision, RolloutId, ServiceName, Timestamp,
@@ -23,24 +24,24 @@ use crate::{
     time::WallTime,
 };
 
-/// Looks at hosts before a preview is cut short: a second or two of work, and more than any fleet needs that rolls in a day.
-const LOOKS_LIMIT: usize = 6_000_000;
+/// The number of host visits after which a preview is truncated. This is a second or two of work, and enough for any
+/// fleet that rolls out within a day.
+const WORK_LIMIT: usize = 6_000_000;
 
-/// What a push would do.
+/// The result of simulating a push.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Preview {
-    /// How it would go.
     pub ahead: Forecast,
-    /// The gates and alarms that it would meet, in their present state.
+    /// The gates and alarms that would apply, in their current state.
     pub gates: Vec<GateStatus>,
-    /// What stands against it, in the order it is met, with the time until it ends by itself, if it does.
+    /// The holds that the rollout would encounter, in order, each with the time until its deadline if it has one.
     pub holds: Vec<(Hold, Option<Duration>)>,
 }
 
-/// Says what pushing `release` to `service` would do now. The copy that it is played on is all that is changed.
+/// Simulates pushing `release` to `service` now.
 ///
 /// # Errors
-/// The push would be rejected, for this reason.
+/// Returns the refusal if the push would be rejected.
 pub fn preview(
     fleet: &Fleet,
     sightings: &Sightings,
@@ -50,13 +51,13 @@ pub fn preview(
     policy: Option<&Policy>,
 ) -> Result<Preview, Refusal> {
     let push = Push { service, release, policy, options: &PushOptions::default() };
-    within(LOOKS_LIMIT, fleet, sightings, now, push, service)
+    preview_with_limit(WORK_LIMIT, fleet, sightings, now, push, service)
 }
 
 /// Like [`preview`], with all options of a push. Returns one preview for each of its services, in their order.
 ///
 /// # Errors
-/// The push would be rejected, for this reason.
+/// Returns the refusal if the push would be rejected.
 pub fn preview_each(
     fleet: &Fleet,
     sightings: &Sightings,
@@ -64,25 +65,24 @@ pub fn preview_each(
     push: Push<'_>,
 ) -> Result<Vec<Preview>, Refusal> {
     let services = [push.service].into_iter().chain(&push.options.also);
-    services.map(|shown| within(LOOKS_LIMIT, fleet, sightings, now, push, shown)).collect()
+    services.map(|shown| preview_with_limit(WORK_LIMIT, fleet, sightings, now, push, shown)).collect()
 }
 
-/// What is asked about.
+/// The push to preview.
 #[derive(Clone, Copy)]
 pub struct Push<'a> {
     /// The first service.
     pub service: &'a ServiceName,
-    /// The release.
     pub release: &'a Release,
     /// The new policy, if any.
     pub policy: Option<&'a Policy>,
-    /// Further services, and downtime.
+    /// Additional services and the downtime flag.
     pub options: &'a PushOptions,
 }
 
-/// The preview for `service`, with so many looks at hosts.
-pub(super) fn within(
-    looks: usize,
+/// Builds the preview for `service`, with at most `work_left` host visits.
+pub(super) fn preview_with_limit(
+    work_left: usize,
     fleet: &Fleet,
     sightings: &Sightings,
     now: Timestamp,
@@ -90,7 +90,7 @@ pub(super) fn within(
     service: &ServiceName,
 ) -> Result<Preview, Refusal> {
     let Push { service: first, release, policy, options } = push;
-    let mut stage = Stage {
+    let mut sandbox = Sandbox {
         others: [first].into_iter().chain(&options.also).filter(|name| *name != service).collect(),
         fleet: fleet.clone(),
         sightings: sightings.clone(),
@@ -99,7 +99,7 @@ pub(super) fn within(
         silent: sightings.silent(fleet, now),
         sequence: 0,
     };
-    stage.sightings.readings.is_preview = true;
+    sandbox.sightings.readings.is_preview = true;
     let request = Request::Push {
         release: release.clone(),
         policy: policy.cloned(),
@@ -111,23 +111,24 @@ pub(super) fn within(
         by: Operator { rights: Rights::ALL, ..Operator::default() },
         request,
     };
-    let (rollout, accepted) = match stage.apply(ask) {
+    let (rollout, accepted) = match sandbox.apply(ask) {
         Reply::Accepted(rollout) => (rollout, true),
         Reply::Joined(rollout) => (rollout, false),
         Reply::Refused(refusal) => return Err(refusal),
         Reply::Done | Reply::Planned(_) => return Err(Refusal::NotNow("a push was not answered".into())),
     };
-    let start = start(&fleet.services[service], &stage.fleet.services[service], rollout, accepted);
+    let start = start(&fleet.services[service], &sandbox.fleet.services[service], rollout, accepted);
     let replaces = fleet.services[service].next.filter(|next| accepted && *next != rollout);
-    let ahead = stage.before(release, rollout, start, replaces);
-    let gates = stage
+    let ahead = sandbox.initial_forecast(release, rollout, start, replaces);
+    let gates = sandbox
         .rollout(rollout)
-        .map(|it| gate_statuses(&stage.fleet, &stage.sightings, now, it))
+        .map(|it| gate_statuses(&sandbox.fleet, &sandbox.sightings, now, it))
         .unwrap_or_default();
-    let mut played = Played { stage, rollout, looks, preview: Preview { ahead, gates, holds: Vec::new() } };
-    played.learning(sightings);
-    played.preview.ahead.end = played.run();
-    Ok(played.done(accepted))
+    let mut simulation =
+        Simulation { sandbox, rollout, work_left, preview: Preview { ahead, gates, holds: Vec::new() } };
+    simulation.hold_for_first_reports(sightings);
+    simulation.preview.ahead.end = simulation.run();
+    Ok(simulation.finish(accepted))
 }
 
 fn start(before: &Service, after: &Service, rollout: RolloutId, accepted: bool) -> Start {
@@ -141,20 +142,20 @@ fn start(before: &Service, after: &Service, rollout: RolloutId, accepted: bool) 
     }
 }
 
-/// The copy that the push is played on.
-struct Stage<'a> {
+/// The copy of the fleet that the push is simulated on.
+struct Sandbox<'a> {
     fleet: Fleet,
     sightings: Sightings,
     now: Timestamp,
     service: &'a ServiceName,
-    /// Who is silent now stays silent.
+    /// Hosts that are silent at the start stay silent.
     silent: BTreeSet<HostId>,
     /// The other services of the push.
     others: Vec<&'a ServiceName>,
     sequence: u64,
 }
 
-impl Stage<'_> {
+impl Sandbox<'_> {
     fn apply(&mut self, act: Act) -> Reply {
         self.sequence += 1;
         let (proposer, sequence, at) = ("preview".to_owned(), self.sequence, WallTime::default());
@@ -170,8 +171,8 @@ impl Stage<'_> {
         self.service().rollouts.get(&id).map(|rollout| &**rollout)
     }
 
-    /// What is known before anything moves.
-    fn before(
+    /// The parts of the forecast that are known before the simulation runs.
+    fn initial_forecast(
         &self,
         release: &Release,
         rollout: RolloutId,
@@ -200,7 +201,7 @@ impl Stage<'_> {
             replaces,
             downtime: self.rollout(rollout).is_some_and(|it| it.downtime.requested && !over),
             max_unavailable: self.fleet.max_unavailable(self.service),
-            out: out.map(|(host, here)| (host.clone(), super::budget::why_out(here))).collect(),
+            out: out.map(|(host, here)| (host.clone(), super::budget::unavailable_reason(here))).collect(),
             busy: busy.collect(),
             there: there.map(|(host, _)| host.clone()).collect(),
             fetch: to_fetch.filter(|_| !over).map(|(host, _)| host.clone()).collect(),

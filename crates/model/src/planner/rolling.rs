@@ -1,13 +1,13 @@
-//! Waves and turns.
+//! Plans the rolling phase: forms waves, orders their hosts and grants slots.
 
-use super::{ServicePlanner, Why, budget::Full, handoff::NAMED};
+use super::{ServicePlanner, Why, budget::CapacityLimit, handoff::MAX_SUCCESSORS};
 use crate::{
     HostId,
     fleet::{Advance, Availability, HostService, PartState, PhaseKind, Rollout, RolloutKind, Step, Timer},
     policy::HostOrder,
 };
 
-/// Whether every host of the present wave is through, one way or the other.
+/// Whether every host of the current wave has finished, successfully or not.
 pub(super) fn wave_is_done(rollout: &Rollout) -> bool {
     let wave = rollout.waves.checked_sub(1);
     let mut parts = rollout.parts.values().filter(|part| part.wave == wave);
@@ -16,7 +16,7 @@ pub(super) fn wave_is_done(rollout: &Rollout) -> bool {
 
 impl ServicePlanner<'_> {
     pub(super) fn roll(&mut self, rollout: &Rollout) {
-        self.changing(Some(rollout));
+        self.hold_changing_hosts(Some(rollout));
         if self.halt_if_lost(rollout)
             || self.halt_if_refused(rollout)
             || self.stop_for_alarm(rollout)
@@ -25,7 +25,7 @@ impl ServicePlanner<'_> {
             return;
         }
         let above_floor = rollout.target.as_ref().map_or(Ok(()), |target| self.view.check_floor(target));
-        if !self.is_clear(Some(rollout), self.view.check_turn(rollout).and(above_floor)) {
+        if !self.is_unblocked(Some(rollout), self.view.check_turn(rollout).and(above_floor)) {
             return;
         }
         let wave = rollout.waves.checked_sub(1);
@@ -43,12 +43,12 @@ impl ServicePlanner<'_> {
                 return;
             }
             let blocked = self.grant_each(rollout, &turn);
-            self.give_up_if_spent(rollout, blocked);
+            self.fail_blocked_rollback(rollout, blocked);
             if self.steps.is_empty() {
                 self.swap_in_stopped(rollout);
             }
             if turn.is_empty() {
-                self.name_next_wave(rollout, later);
+                self.preplan_next_wave(rollout, later);
             }
         } else {
             self.soak_wave(rollout, later);
@@ -60,7 +60,7 @@ impl ServicePlanner<'_> {
         if later.is_empty() && !(is_gated && rollout.is_proven()) {
             return self.finish(rollout);
         }
-        // Each host has soaked by itself, so the last wave soaks only to give alarms time.
+        // Each host has already soaked individually, so the last wave soaks only to give alarms time to fire.
         let soaks = rollout.has_canary() && !(later.is_empty() && policy.alarms.is_empty());
         let wave = rollout.waves.saturating_sub(1);
         let elapsed = self.sightings.elapsed(self.name, rollout.id, Timer::WaveSoak(wave), self.now);
@@ -69,17 +69,18 @@ impl ServicePlanner<'_> {
             return self.hold_until(Some(rollout), Why::WaveSoak { wave }, Some(left));
         }
         self.steps.push(Step::EndWave { rollout: rollout.id });
-        // Gates are checked in the next plan, when the end of the soak is a fact.
+        // Gates are checked in the next plan, after the end of the soak is committed.
         if !is_gated {
             self.next_wave(rollout, later);
         }
     }
 
-    /// Under `order = "zone"`, keeps only the first zone's hosts. Those that are out stay too, as they spend the budget.
+    /// Under `order = "zone"`, keeps only the first zone's hosts. Unavailable hosts are kept too, because they use up
+    /// the budget.
     fn keep_first_zone(&self, hosts: &mut Vec<&HostId>) {
         let zone = |host: &HostId| self.fleet.hosts.get(host).and_then(|record| record.zone.as_ref());
         let is_out = |host: &HostId| {
-            self.has_sick_service(host)
+            self.has_unavailable_service(host)
                 || self
                     .here(host)
                     .is_some_and(|here| here.availability == Availability::Out && here.change.is_none())
@@ -89,32 +90,42 @@ impl ServicePlanner<'_> {
         hosts.retain(|host| is_out(host) || Some(zone(host)) == first);
     }
 
-    /// Sick hosts first: they have nothing to lose, and a release that heals them shows it before the others are touched. In a roll
-    /// back those on the failed release go before them. Who is still busy with an older change waits anyway.
+    /// Sorts hosts into update order. Unhealthy hosts go first, because updating them costs no capacity and shows early
+    /// whether the release fixes them. In a rollback, hosts on the failed release precede them. Hosts that are busy
+    /// with an older change go later, because they have to wait anyway.
     fn in_order<'h>(&self, rollout: &Rollout, mut hosts: Vec<&'h HostId>) -> Vec<&'h HostId> {
         let failed = match rollout.kind {
             RolloutKind::RollbackOf { rollout, .. } => self.service.rollouts.get(&rollout),
             _ => None,
         };
         let failed = failed.and_then(|failed| failed.target.as_ref());
-        // The canary of an earlier push is used again, because a further one would meet the wave gates.
+        // Reuse the canary of an earlier push, because the wave gates would apply to an additional one.
         let reuses_canary =
             rollout.waves == 0 && self.service.policy.is_gated() && !self.service.is_exempt(rollout);
         hosts.sort_by_cached_key(|host| {
             let here = self.here(host);
             let serves = here.is_some_and(|here| here.availability == Availability::In)
-                && !self.has_sick_service(host);
+                && !self.has_unavailable_service(host);
             let good = failed.is_some() && here.is_none_or(|here| here.current.as_ref() != failed);
             let busy = here.is_some_and(|here| {
                 here.change.is_some() || here.drains_before(self.service, rollout.target.as_ref()).is_some()
             });
-            let leads = self.name.is_system() && self.sightings.is_leader(host);
+            let is_leader = self.name.is_system() && self.sightings.is_leader(host);
             let is_reusable = |here: &HostService| {
                 self.service.is_exposed(here)
                     && here.change.as_ref().is_none_or(|change| change.phase != PhaseKind::Stuck)
             };
-            let spreads = reuses_canary && (serves || busy) && !here.is_some_and(is_reusable);
-            (self.is_silent(host), !self.sightings.heard(host), spreads, busy, good, serves, leads, *host)
+            let adds_canary = reuses_canary && (serves || busy) && !here.is_some_and(is_reusable);
+            (
+                self.is_silent(host),
+                !self.sightings.heard(host),
+                adds_canary,
+                busy,
+                good,
+                serves,
+                is_leader,
+                *host,
+            )
         });
         hosts
     }
@@ -124,37 +135,38 @@ impl ServicePlanner<'_> {
             self.finish(rollout);
             return;
         }
-        let mut there: Vec<&HostId> =
+        let mut candidates: Vec<&HostId> =
             self.in_order(rollout, later.clone()).into_iter().filter(|host| !self.is_silent(host)).collect();
-        if there.is_empty() {
+        if candidates.is_empty() {
             for host in later {
                 self.hold(Some(rollout), Why::HostSilent { host: host.clone(), holds_slot: false });
             }
             return;
         }
         if self.service.policy.order == HostOrder::Zone && rollout.has_canary() {
-            self.keep_first_zone(&mut there);
+            self.keep_first_zone(&mut candidates);
         }
-        let canaries = self.system_canaries(rollout, &there);
+        let canaries = self.system_canaries(rollout, &candidates);
         let size = match rollout.waves {
             _ if canaries.is_some() => Some(self.service.policy.canary.get()),
-            // A canary wave that no host came through has shown nothing: the next one is a canary again.
+            // If no host has passed the canary wave, the release is untested, so the next wave is a canary too.
             waves if rollout.has_canary() && (waves == 0 || !rollout.is_proven()) => {
                 Some(self.service.policy.canary.get())
             }
             _ if rollout.has_canary() => rollout.wave_size(&self.service.policy),
             _ => None,
         };
-        let there = canaries.unwrap_or(there);
+        let candidates = canaries.unwrap_or(candidates);
         let size = size.map_or(usize::MAX, |size| size as usize);
-        // The next waves wait for each host of this one: where it cannot take all of them, it takes none that may be dead.
-        let unheard = there.iter().find(|host| !self.sightings.heard(host)).copied();
-        let heard = there.iter().filter(|host| self.sightings.heard(host)).count();
-        if let Some(unheard) = unheard.filter(|_| heard < size && size < there.len()) {
-            self.answers(Some(rollout), unheard);
+        // Later waves wait for every host of this one. Unless it takes all remaining hosts, it must not include one
+        // that has not reported and may be down.
+        let unheard = candidates.iter().find(|host| !self.sightings.heard(host)).copied();
+        let heard = candidates.iter().filter(|host| self.sightings.heard(host)).count();
+        if let Some(unheard) = unheard.filter(|_| heard < size && size < candidates.len()) {
+            self.is_responsive(Some(rollout), unheard);
             return;
         }
-        let hosts: Vec<&HostId> = there.into_iter().take(size).collect();
+        let hosts: Vec<&HostId> = candidates.into_iter().take(size).collect();
         let wave: Vec<HostId> = hosts.iter().copied().cloned().collect();
         let advance = self.view.wave_advance(rollout, &wave);
         if self.may_advance(rollout, advance) {
@@ -165,30 +177,30 @@ impl ServicePlanner<'_> {
         }
     }
 
-    /// Grants as many slots as there is room for. Returns whether room is all that the others wait for.
+    /// Grants as many slots as capacity allows. Returns whether all hosts are blocked by capacity alone.
     fn grant_each(&mut self, rollout: &Rollout, hosts: &[&HostId]) -> bool {
         let slots = rollout.slots(&self.service.policy, self.budget.limit);
         let mut blocked = true;
         for host in hosts {
             if !self.is_ready(rollout, host) {
                 blocked = false;
-            } else if self.take_room(Some(rollout), host, slots) {
+            } else if self.reserve_capacity(Some(rollout), host, slots) {
                 self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 blocked = false;
-            } else if self.next.hosts.len() < NAMED {
+            } else if self.next.hosts.len() < MAX_SUCCESSORS {
                 self.next.hosts.push((*host).clone());
             }
         }
         blocked
     }
 
-    /// Whether a host could be changed now; otherwise says what it waits for.
+    /// Whether the host is ready for its change. Otherwise records a hold.
     fn is_ready(&mut self, rollout: &Rollout, host: &HostId) -> bool {
         let Some(here) = self.here(host) else { return false };
         if here.change.is_some() {
-            return false; // named already
+            return false; // The hold is already recorded.
         }
-        if !self.answers(Some(rollout), host)
+        if !self.is_responsive(Some(rollout), host)
             || !self.has_drained(Some(rollout), host, rollout.target.as_ref())
         {
             return false;
@@ -206,24 +218,24 @@ impl ServicePlanner<'_> {
         self.migrate_on(Some(rollout), host, target)
     }
 
-    /// Takes room for the host, or says why there is none.
-    pub(super) fn take_room(&mut self, rollout: Option<&Rollout>, host: &HostId, slots: u32) -> bool {
+    /// Reserves a slot and budget for the host, or records a hold. Returns whether it succeeded.
+    pub(super) fn reserve_capacity(&mut self, rollout: Option<&Rollout>, host: &HostId, slots: u32) -> bool {
         let Some(here) = self.here(host) else { return false };
         if self.budget.check(here, slots).is_ok() && !self.may_take_host(rollout, host, here) {
             return false;
         }
         let Err(full) = self.budget.take(host, here, slots) else { return true };
-        if !self.budget.is_news(rollout.map(|rollout| rollout.id), full) {
+        if !self.budget.record_refusal(rollout.map(|rollout| rollout.id), full) {
             return false;
         }
         let why = match full {
-            Full::Slots => {
+            CapacityLimit::Slots => {
                 let holders = self.budget.holders.clone();
-                let rest = holders.iter().filter(|(_, phase)| *phase == PhaseKind::Parked);
-                let drained = rest.map(|(host, _)| host.clone()).collect();
+                let parked = holders.iter().filter(|(_, phase)| *phase == PhaseKind::Parked);
+                let drained = parked.map(|(host, _)| host.clone()).collect();
                 Why::NoFreeSlot { limit: slots, holders, drained }
             }
-            Full::Budget => {
+            CapacityLimit::Budget => {
                 let limit = self.budget.limit;
                 Why::BudgetSpent { out: self.budget.out.clone(), limit }
             }
@@ -257,8 +269,8 @@ impl ServicePlanner<'_> {
         self.steps.push(step);
     }
 
-    /// A roll back whose stuck hosts hold all that it may take ends with the truth instead of waiting for ever.
-    fn give_up_if_spent(&mut self, rollout: &Rollout, blocked: bool) {
+    /// Fails a rollback whose capacity is entirely held by stuck hosts, because it would otherwise wait forever.
+    fn fail_blocked_rollback(&mut self, rollout: &Rollout, blocked: bool) {
         let any = |state| rollout.parts.values().any(|part| part.state == state);
         let stuck = any(PartState::Failed) && !any(PartState::Changing);
         let is_stuck =
@@ -271,10 +283,10 @@ impl ServicePlanner<'_> {
             .fleet
             .declaring(self.name)
             .filter(|(_, here)| here.counts_toward_capacity() && here.is_out());
-        let mut in_the_way = out.filter(|(host, here)| !waits(host, here));
-        // A system can also wait for a service or a voter, which ends by itself.
+        let mut blockers = out.filter(|(host, here)| !waits(host, here));
+        // A system rollback may instead be waiting for a service or a voter, which is temporary.
         let blocked = blocked && !(self.name.is_system() && self.budget.holders.is_empty());
-        if rollout.is_rollback() && stuck && blocked && in_the_way.all(|(_, here)| is_stuck(here)) {
+        if rollout.is_rollback() && stuck && blocked && blockers.all(|(_, here)| is_stuck(here)) {
             self.steps.push(Step::GiveUp { rollout: rollout.id });
         }
     }

@@ -1,5 +1,5 @@
-//! What the leader has heard and how long it has waited. Never replicated: the next leader learns it anew, and goes on from the elapsed times
-//! that were committed.
+//! The leader's local state: report times and timers. It is not replicated. A new leader rebuilds it, and resumes the
+//! timers from their committed checkpoints.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,17 +16,17 @@ use crate::{
     fleet::{Fleet, Rollout, Timer},
 };
 
-/// What the leader has heard and how long it has waited.
+/// The leader's record of status reports, timers and gate readings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sightings {
-    /// How long a host may say nothing.
+    /// The time without a report after which a host counts as silent.
     silent_after: Duration,
-    led_since: Timestamp,
-    last: BTreeMap<HostId, Timestamp>,
-    /// When this leader learned that the host is there.
+    elected_at: Timestamp,
+    last_report: BTreeMap<HostId, Timestamp>,
+    /// When this leader first saw each host in the fleet.
     known: BTreeMap<HostId, Timestamp>,
-    watches: BTreeMap<(ServiceName, RolloutId, Timer), Stopwatch>,
-    /// When a host gave its change up for the so many-th time in a row.
+    stopwatches: BTreeMap<(ServiceName, RolloutId, Timer), Stopwatch>,
+    /// Each host's number of consecutive abandoned changes, and the time of the last one.
     abandoned: BTreeMap<(ServiceName, HostId), (u32, Timestamp)>,
     holds: BTreeMap<HoldKey, Timestamp>,
     voters: BTreeSet<HostId>,
@@ -34,14 +34,14 @@ pub struct Sightings {
     pub(super) readings: Readings,
 }
 
-/// What makes a hold the same one as before: service, rollout, name and host, not its changing words.
+/// Identifies a hold across plans. Excludes its message, which may change.
 type HoldKey = (ServiceName, Option<RolloutId>, &'static str, Option<HostId>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Stopwatch {
     before: Duration,
     running_since: Option<Timestamp>,
-    /// The elapsed time that the fleet had at the last plan.
+    /// The committed elapsed time as of the last plan.
     committed: Duration,
 }
 
@@ -52,15 +52,15 @@ impl Stopwatch {
 }
 
 impl Sightings {
-    /// Of a leader that was elected now.
+    /// Creates the state for a leader that was elected at `now`.
     #[must_use]
     pub fn new(silent_after: Duration, now: Timestamp) -> Self {
         Self {
             silent_after,
-            led_since: now,
-            last: BTreeMap::new(),
+            elected_at: now,
+            last_report: BTreeMap::new(),
             known: BTreeMap::new(),
-            watches: BTreeMap::new(),
+            stopwatches: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             holds: BTreeMap::new(),
             voters: BTreeSet::new(),
@@ -69,7 +69,7 @@ impl Sightings {
         }
     }
 
-    /// Notes the cluster's voters, which the fleet does not know. Call it before each plan.
+    /// Sets the cluster's voters, which are not part of the fleet's state. Call it before each plan.
     pub fn set_voters(&mut self, leader: HostId, voters: BTreeSet<HostId>) {
         (self.leader, self.voters) = (Some(leader), voters);
     }
@@ -80,7 +80,7 @@ impl Sightings {
 
     /// The time until which the fleet level waits for voters to enrol. An older agent would stop at the entry that raises it.
     pub(super) fn awaits_voters(&self, fleet: &Fleet, now: Timestamp) -> Option<Timestamp> {
-        let deadline = self.led_since + self.silent_after;
+        let deadline = self.elected_at + self.silent_after;
         (now < deadline && self.voters.iter().any(|voter| !fleet.hosts.contains_key(voter)))
             .then_some(deadline)
     }
@@ -89,12 +89,12 @@ impl Sightings {
         self.leader.as_ref() == Some(host)
     }
 
-    /// A host said something, by the leader's own clock of receipt.
+    /// Records a status report, received at `now` on the leader's clock.
     pub fn hear(&mut self, host: &HostId, now: Timestamp) {
-        self.last.insert(host.clone(), now);
+        self.last_report.insert(host.clone(), now);
     }
 
-    /// People may take days to sign, and the deadline of staging is for fetching.
+    /// Whether a host lacks signatures. Signing may take days, so it does not count against the staging deadline.
     fn awaits_signatures(
         &self,
         fleet: &Fleet,
@@ -110,7 +110,7 @@ impl Sightings {
         })
     }
 
-    /// Whether a start gate is closed, and every host that answers has the release.
+    /// Whether a start gate is closed, and every responsive host has staged the release.
     fn awaits_gates(&self, fleet: &Fleet, rollout: &Rollout, now: Timestamp) -> bool {
         !GateCheck::new(fleet, self, now, rollout).current_waits().is_empty()
             && fleet.declaring(&rollout.service).all(|(host, here)| {
@@ -120,14 +120,14 @@ impl Sightings {
             })
     }
 
-    /// Whether a wait does not count time now.
+    /// Whether the timer is paused.
     pub(super) fn is_stopped(&self, service: &ServiceName, rollout: RolloutId, timer: Timer) -> bool {
-        self.watches
+        self.stopwatches
             .get(&(service.clone(), rollout, timer))
             .is_some_and(|watch| watch.running_since.is_none())
     }
 
-    /// Starts, stops and forgets stopwatches as the fleet asks for. Called before each plan.
+    /// Starts, stops and removes timers to match the fleet's state. Call it before each plan.
     pub fn observe(&mut self, fleet: &Fleet, now: Timestamp) {
         self.readings.observe(fleet, now);
         let mut wanted = BTreeSet::new();
@@ -135,7 +135,7 @@ impl Sightings {
             if let Some(contract) = &service.contract {
                 let key = (name.clone(), contract.rollout, Timer::Contract);
                 wanted.insert(key.clone());
-                self.watches.entry(key).or_insert(Stopwatch::new(contract.waited, Some(now)));
+                self.stopwatches.entry(key).or_insert(Stopwatch::new(contract.waited, Some(now)));
             }
             for rollout in [service.active(), service.next()].into_iter().flatten() {
                 for timer in timers(rollout) {
@@ -145,7 +145,7 @@ impl Sightings {
                             && (self.awaits_signatures(fleet, name, rollout, now)
                                 || self.awaits_gates(fleet, rollout, now)));
                     let fresh = Stopwatch::new(rollout.elapsed(timer), None);
-                    let watch = self.watches.entry((name.clone(), rollout.id, timer)).or_insert(fresh);
+                    let watch = self.stopwatches.entry((name.clone(), rollout.id, timer)).or_insert(fresh);
                     // The rollout was halted and resumed between two plans.
                     if std::mem::replace(&mut watch.committed, fresh.committed) > fresh.committed {
                         *watch = fresh;
@@ -160,10 +160,11 @@ impl Sightings {
                 }
             }
         }
-        self.watches.retain(|key, _| wanted.contains(key));
-        let there = |host: &HostId| fleet.hosts.get(host).is_some_and(|record| record.departed.is_none());
-        self.last.retain(|host, _| there(host));
-        self.known.retain(|host, _| there(host));
+        self.stopwatches.retain(|key, _| wanted.contains(key));
+        let is_present =
+            |host: &HostId| fleet.hosts.get(host).is_some_and(|record| record.departed.is_none());
+        self.last_report.retain(|host, _| is_present(host));
+        self.known.retain(|host, _| is_present(host));
         for (host, _) in fleet.present() {
             self.known.entry(host.clone()).or_insert(now);
         }
@@ -180,7 +181,7 @@ impl Sightings {
         }
     }
 
-    /// How long this wait has lasted, with what earlier leaders committed, without pauses.
+    /// The timer's elapsed time, including the time committed by earlier leaders and excluding pauses.
     #[must_use]
     pub fn elapsed(
         &self,
@@ -189,25 +190,27 @@ impl Sightings {
         timer: Timer,
         now: Timestamp,
     ) -> Duration {
-        let Some(watch) = self.watches.get(&(service.clone(), rollout, timer)) else { return Duration::ZERO };
+        let Some(watch) = self.stopwatches.get(&(service.clone(), rollout, timer)) else {
+            return Duration::ZERO;
+        };
         watch.before + watch.running_since.map_or(Duration::ZERO, |since| now.since(since))
     }
 
     /// Whether this leader has heard from the host.
     #[must_use]
     pub fn heard(&self, host: &HostId) -> bool {
-        self.last.contains_key(host)
+        self.last_report.contains_key(host)
     }
 
-    /// How long ago the host said something to this leader; since the leader knows of it when it never did.
+    /// The time since the host's last report or, if there was none, since this leader first saw the host.
     #[must_use]
     pub fn quiet_for(&self, host: &HostId, now: Timestamp) -> Duration {
-        let heard = self.last.get(host).or_else(|| self.known.get(host));
-        heard.map_or(Duration::ZERO, |since| now.since((*since).max(self.led_since)))
+        let heard = self.last_report.get(host).or_else(|| self.known.get(host));
+        heard.map_or(Duration::ZERO, |since| now.since((*since).max(self.elected_at)))
     }
 
-    /// How much longer this leader waits for a first word from any of these hosts, before it calls silent who said none.
-    pub(super) fn learns_for<'a>(
+    /// The time until all of these hosts that have not reported count as silent; `None` if there is none to wait for.
+    pub(super) fn first_report_wait<'a>(
         &self,
         hosts: impl IntoIterator<Item = &'a HostId>,
         now: Timestamp,
@@ -217,27 +220,27 @@ impl Sightings {
         left.max().filter(|left| !left.is_zero())
     }
 
-    /// Whether the host has said nothing for too long.
+    /// Whether the host has not reported for `silent_after`.
     #[must_use]
     pub fn is_silent(&self, host: &HostId, now: Timestamp) -> bool {
         self.silent_after <= self.quiet_for(host, now)
     }
 
-    /// The hosts that have said nothing for too long.
+    /// The fleet's silent hosts.
     #[must_use]
     pub fn silent(&self, fleet: &Fleet, now: Timestamp) -> BTreeSet<HostId> {
         fleet.present().filter(|(host, _)| self.is_silent(host, now)).map(|(host, _)| host.clone()).collect()
     }
 
-    /// The hosts that have said nothing for too long, and for how long.
+    /// The silent hosts, with the time since each last reported.
     #[must_use]
     pub fn silences(&self, now: Timestamp) -> BTreeMap<HostId, Duration> {
-        let known = self.known.keys().chain(self.last.keys());
+        let known = self.known.keys().chain(self.last_report.keys());
         let quiet = known.map(|host| (host.clone(), self.quiet_for(host, now)));
         quiet.filter(|(_, quiet)| self.silent_after <= *quiet).collect()
     }
 
-    /// When the next host would be silent.
+    /// The earliest time at which another host can become silent.
     pub(super) fn next_silence(&self, fleet: &Fleet, now: Timestamp) -> Option<Timestamp> {
         let quiet = fleet
             .present()
@@ -246,7 +249,7 @@ impl Sightings {
         quiet.max().map(|quiet| now + self.silent_after.saturating_sub(quiet))
     }
 
-    /// How much longer a host that gave up is left alone: a second, doubled with each time in a row, a minute at most.
+    /// The remaining backoff after an abandoned change. It starts at one second, and doubles up to one minute.
     pub(super) fn retry_in(&self, service: &ServiceName, host: &HostId, now: Timestamp) -> Option<Duration> {
         let (times, since) = self.abandoned.get(&(service.clone(), host.clone()))?;
         let pause = Duration::from_secs(1 << times.saturating_sub(1).min(6)).min(Duration::from_secs(60));
@@ -254,7 +257,7 @@ impl Sightings {
         (!left.is_zero()).then_some(left)
     }
 
-    /// Adds to each hold how long it has lasted. A hold is the same as long as its name, rollout and host are.
+    /// Adds each hold's age. Holds are matched across plans by service, rollout, name and host.
     pub fn time(&mut self, holds: &[(Hold, Option<Duration>)], now: Timestamp) -> Vec<TimedHold> {
         let key =
             |hold: &Hold| (hold.service.clone(), hold.rollout, hold.why.name(), hold.why.host().cloned());

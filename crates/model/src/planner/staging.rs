@@ -1,4 +1,4 @@
-//! Nothing is touched before all is staged (P9).
+//! Plans the staging phase. No host changes until all hosts have the release (P9).
 
 use super::{ServicePlanner, Why};
 use crate::{
@@ -12,9 +12,9 @@ impl ServicePlanner<'_> {
     /// the rollout waits behind another one.
     pub(super) fn stage(&mut self, rollout: &Rollout, may_end: bool) {
         let Some(target) = &rollout.target else { return };
-        let takes_part = rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped);
+        let participants = rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped);
         let hosts: Vec<&HostId> =
-            takes_part.map(|(host, _)| host).filter(|host| self.here(host).is_some()).collect();
+            participants.map(|(host, _)| host).filter(|host| self.here(host).is_some()).collect();
         if let Some(why) = self.wrong_system(&hosts, target) {
             return self.steps.push(Step::Halt { rollout: rollout.id, why });
         }
@@ -32,7 +32,7 @@ impl ServicePlanner<'_> {
         if may_end && fetching.is_empty() && !self.may_start(rollout) {
             return;
         }
-        // Who is silent at the deadline is dropped, also if it has the release: nobody knows when it is back.
+        // A host that is silent at the deadline is dropped even if it has the release, because it may not return soon.
         let all_silent: Vec<&HostId> = hosts.iter().copied().filter(|host| self.is_silent(host)).collect();
 
         let elapsed = self.sightings.elapsed(self.name, rollout.id, Timer::Staging, self.now);
@@ -62,12 +62,12 @@ impl ServicePlanner<'_> {
             let hosts = missing.iter().map(why).collect::<Vec<_>>();
             self.steps.push(Step::Halt { rollout: rollout.id, why: Halt::NotStaged { hosts } });
         } else if may_end && agrees && !hosts.is_empty() && (missing.is_empty() || expired) {
-            // Silence must be a committed fact before a host is left behind.
+            // A host may be dropped only after its silence is committed.
             let dropped = if expired { all_silent } else { Vec::new() };
-            let known = dropped
+            let is_silence_committed = dropped
                 .iter()
                 .all(|host| self.here(host).is_some_and(|here| here.availability == Availability::Unknown));
-            if known {
+            if is_silence_committed {
                 let dropped = dropped.into_iter().cloned().collect();
                 self.steps.push(Step::EndStaging { rollout: rollout.id, dropped });
             }
@@ -83,11 +83,12 @@ impl ServicePlanner<'_> {
         }
     }
 
-    /// One service is one thing: where its hosts differ in port, probe or balancer, somebody made a mistake.
+    /// Whether all hosts declare the same port, probe and balancer. Each mismatch is a configuration error, and gets a
+    /// hold.
     fn configurations_agree(&mut self, rollout: &Rollout) -> bool {
-        // Who is excluded takes no part, however it is configured.
-        let taking_part = self.fleet.declaring(self.name).filter(|(_, here)| here.excluded.is_none());
-        let declarations: Vec<_> = taking_part.map(|(host, here)| (host, &here.declaration)).collect();
+        // Excluded hosts are not in the rollout, so their configuration is ignored.
+        let included = self.fleet.declaring(self.name).filter(|(_, here)| here.excluded.is_none());
+        let declarations: Vec<_> = included.map(|(host, here)| (host, &here.declaration)).collect();
         if declarations.windows(2).all(|pair| pair[0].1 == pair[1].1) {
             return true;
         }

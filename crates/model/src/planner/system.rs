@@ -14,15 +14,16 @@ impl ServicePlanner<'_> {
         self.fleet.hosts.get(host).is_some_and(|record| record.system_change().is_some())
     }
 
-    /// For `@system`: whether a service of the host is out. That spends the budget which a healthy canary would wait for.
-    pub(super) fn has_sick_service(&self, host: &HostId) -> bool {
+    /// For `@system`: whether one of the host's services is unavailable. Such a host uses up the budget that a healthy
+    /// canary would need.
+    pub(super) fn has_unavailable_service(&self, host: &HostId) -> bool {
         let record = self.fleet.hosts.get(host).filter(|_| self.name.is_system());
         record.into_iter().flat_map(|record| record.services.values()).any(|here| {
             here.counts_toward_capacity() && here.change.is_none() && here.availability == Availability::Out
         })
     }
 
-    /// For a service: whether the host's system is not changing; otherwise shows a hold.
+    /// Whether a service may act on the host. Records a hold if the host's system is changing.
     pub(super) fn is_free_of_system(&mut self, rollout: Option<&Rollout>, host: &HostId) -> bool {
         let is_free = self.name.is_system() || !self.changes_system(host);
         if !is_free {
@@ -31,7 +32,8 @@ impl ServicePlanner<'_> {
         is_free
     }
 
-    /// For a service: whether the host is new and about to take the completed system. A host that cannot take it serves without it.
+    /// Whether a service must wait for a new host to install the last completed system. If the host cannot install it,
+    /// the service starts anyway.
     pub(super) fn awaits_system(&mut self, host: &HostId, here: &HostService) -> bool {
         let Some((system, record)) =
             self.fleet.services.get(&ServiceName::system()).zip(self.fleet.hosts.get(host))
@@ -51,7 +53,7 @@ impl ServicePlanner<'_> {
         is_new && can_take
     }
 
-    /// For `@system`: whether the host's services and the voters can spare it now; otherwise shows a hold.
+    /// For `@system`: whether the host's services and the voters can spare the host now. Otherwise records a hold.
     pub(super) fn may_take_host(
         &mut self,
         rollout: Option<&Rollout>,
@@ -62,7 +64,7 @@ impl ServicePlanner<'_> {
         if !self.name.is_system() || here.keeps_system(to, rollout.is_some_and(Rollout::goes_back)) {
             return true;
         }
-        // One grant for each plan, because the checks do not see earlier steps. The grant causes the next plan.
+        // Grant at most once per plan, because the checks do not see earlier steps. The grant triggers the next plan.
         if self.steps.iter().any(|step| matches!(step, Step::Grant { .. } | Step::Converge { .. })) {
             return false;
         }
@@ -73,12 +75,12 @@ impl ServicePlanner<'_> {
         let declared = self.fleet.hosts.get(host).into_iter().flat_map(|record| &record.services);
         for (name, here) in declared.filter(|(name, _)| !name.is_system()) {
             let Some(service) = self.fleet.services.get(name) else { continue };
-            let rolls = service.active().is_some_and(|it| {
-                it.has_host(host)
-                    && it.paused.is_none()
-                    && matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling)
-                    // A gate can hold it for days, which must not hold a rollback of the system.
-                    && !self.may_wait_long(it)
+            let rolls = service.active().is_some_and(|active| {
+                active.has_host(host)
+                    && active.paused.is_none()
+                    && matches!(active.phase, RolloutPhase::Migrating | RolloutPhase::Rolling)
+                    // A gate can hold a rollout for days, and that must not block a system rollback.
+                    && !self.is_held_at_gate(active)
             });
             let stops = service.stopped.is_some() && here.awaits_stop();
             if rolls || stops || here.is_busy(host, service) || here.awaits_drain(service) {
@@ -96,37 +98,38 @@ impl ServicePlanner<'_> {
         self.check_voters(host)
     }
 
-    /// P17: one voter at a time, and only if the others that answer are a majority. One or two voters can never spare one.
+    /// P17: changes one voter at a time, and only if the other reachable voters are a majority. With fewer than three
+    /// voters that is impossible, so the majority is not required.
     fn check_voters(&self, host: &HostId) -> Result<(), SystemWait> {
         let voters = self.sightings.voters();
         if !voters.contains(host) {
-            // The trial needs a leader, which a sole voter's change takes away.
+            // The trial needs a leader, and with fewer than three voters there is none while one of them changes.
             let needed = voters.iter().find(|voter| voters.len() < 3 && self.changes_system(voter));
             return needed.map_or(Ok(()), |voter| Err(SystemWait::Changing(voter.clone())));
         }
         let mut changing =
             self.fleet.present().map(|(other, _)| other).filter(|other| self.changes_system(other));
         let is_included =
-            |other: &HostId| self.fleet.hosts[other].system().is_some_and(|it| it.excluded.is_none());
+            |other: &HostId| self.fleet.hosts[other].system().is_some_and(|system| system.excluded.is_none());
         if let Some(other) =
             changing.find(|other| is_included(other) && (voters.len() < 3 || voters.contains(*other)))
         {
             return Err(SystemWait::Changing(other.clone()));
         }
-        let answers = |other: &&HostId| {
+        let is_reachable = |other: &&HostId| {
             *other != host
                 && self.sightings.heard(other)
                 && !self.is_silent(other)
                 && !self.changes_system(other)
         };
-        if voters.len() < 3 || voters.len() < 2 * voters.iter().filter(answers).count() {
+        if voters.len() < 3 || voters.len() < 2 * voters.iter().filter(is_reachable).count() {
             Ok(())
         } else {
             Err(SystemWait::VoterNeeded(host.clone()))
         }
     }
 
-    /// For a silent host with a begun system change: the time until it counts as lost.
+    /// The time until a host that fell silent during its system change counts as lost.
     pub(super) fn lost_in(&self, host: &HostId, here: &HostService) -> Option<Duration> {
         here.change.as_ref().filter(|change| change.phase != PhaseKind::Granted && self.is_silent(host))?;
         Some(here.system.as_ref()?.silence_limit.saturating_sub(self.sightings.quiet_for(host, self.now)))
@@ -146,7 +149,8 @@ impl ServicePlanner<'_> {
         true
     }
 
-    /// Halts the rollout if a host refuses the system after staging; a rollback fails on that host instead. Returns whether one refuses.
+    /// Halts the rollout if a host refuses the system after staging. A rollback fails on that host instead. Returns
+    /// whether a host refused.
     pub(super) fn halt_if_refused(&mut self, rollout: &Rollout) -> bool {
         let Some(target) = rollout.target.as_ref().filter(|_| self.name.is_system()) else {
             return false;
@@ -162,7 +166,7 @@ impl ServicePlanner<'_> {
         false
     }
 
-    /// The halt for a system that one of `hosts` refuses, or that names none of them.
+    /// The reason to halt if one of `hosts` refuses the system, or if its index has an entry for none of them.
     pub(super) fn wrong_system(&self, hosts: &[&HostId], target: &Release) -> Option<Halt> {
         let verdict = |host: &HostId| self.here(host)?.verdict(target);
         let names_none = hosts.iter().all(|host| verdict(host) == Some(&Verdict::Unnamed));
@@ -189,7 +193,7 @@ impl ServicePlanner<'_> {
         };
         let changed = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Changed);
         let proven: BTreeSet<&String> = changed.filter_map(|(host, _)| system(host)).collect();
-        let unproven = hosts.iter().filter_map(|host| system(host)).find(|it| !proven.contains(it))?;
+        let unproven = hosts.iter().filter_map(|host| system(host)).find(|path| !proven.contains(path))?;
         Some(hosts.iter().copied().filter(|host| system(host) == Some(unproven)).collect())
     }
 }

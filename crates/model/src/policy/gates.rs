@@ -14,26 +14,25 @@ pub const CHANGED: &str = "$changed";
 pub const UNCHANGED: &str = "$unchanged";
 /// The default of [`Alarm::lasting`].
 pub const DEFAULT_LASTING: Duration = Duration::from_secs(60);
-/// Most gates in a policy, and most alarms.
+/// The maximum number of gates in a policy, and likewise of alarms.
 pub const GATES_LIMIT: usize = 16;
-/// Most approvals that a gate may require.
+/// The maximum number of approvals that a gate may require.
 pub const APPROVALS_LIMIT: u32 = 10;
 const NAME_LIMIT: usize = 64;
-/// Most bytes in one window or alarm source, because the policy is replicated.
+/// The maximum size in bytes of a window or an alarm source. Limited because the policy is replicated.
 const TEXT_LIMIT: usize = 8192;
 
-/// A condition for a rollout to go on. With both approvals and a window, both must be met.
+/// A condition for a rollout to proceed. If it has both approvals and a window, both must be met.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Gate {
     /// Unique among the policy's gates and alarms.
     pub name: String,
-    /// The point at which it applies.
     pub at: GatePoint,
     /// The number of people who must approve the rollout.
     pub approvals: u32,
     /// Whether the pusher and unauthenticated callers count too.
     pub self_approval: bool,
-    /// The times at which it is open.
+    /// The times at which the gate is open.
     pub window: Option<Window>,
 }
 
@@ -51,7 +50,7 @@ pub enum GatePoint {
 }
 
 impl GatePoint {
-    /// Its value in a policy file.
+    /// The value as written in a policy file.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -67,26 +66,26 @@ impl GatePoint {
 pub struct Window {
     /// Weekdays and hours; always open if empty.
     pub open: Vec<String>,
-    /// Dates and ranges of dates on which it is closed.
+    /// Dates and date ranges on which the window is closed.
     pub closed: Vec<String>,
     /// The time zone; UTC if absent.
     pub zone: Option<String>,
-    /// It opens only in one week out of this many.
+    /// The window opens only in one week out of this many.
     pub every_weeks: Option<u32>,
     /// The first day of the first such week.
     pub starting: Option<String>,
 }
 
-/// An outside signal that must be quiet throughout a rollout.
+/// An external check that must be quiet throughout a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
     /// Unique among the policy's gates and alarms.
     pub name: String,
     /// The source that the leader reads.
     pub source: AlarmSource,
-    /// How long it must fire to stop the rollout, and how long it must be quiet after a wave.
+    /// How long the alarm must fire to stop the rollout, and how long it must be quiet after a wave.
     pub lasting: Duration,
-    /// The reaction when it has fired for that long.
+    /// The action once the alarm has fired for `lasting`.
     pub then: AlarmAction,
 }
 
@@ -98,22 +97,16 @@ pub enum AlarmSource {
     Prometheus {
         /// The server's base URL.
         url: String,
-        /// It may contain [`CHANGED`] and [`UNCHANGED`].
+        /// May contain [`CHANGED`] and [`UNCHANGED`].
         query: String,
     },
     /// An alarm on AWS.
-    CloudWatch {
-        /// Its ARN.
-        arn: String,
-    },
+    CloudWatch { arn: String },
     /// The status of a GET request.
-    Url {
-        /// The address.
-        url: String,
-    },
+    Url { url: String },
     /// The exit code of a program.
     Program {
-        /// Its name in the hosts' files.
+        /// The program's name in the hosts' configuration.
         name: String,
     },
 }
@@ -136,7 +129,7 @@ pub enum AlarmAction {
 }
 
 impl AlarmAction {
-    /// Its value in a policy file.
+    /// The value as written in a policy file.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -147,13 +140,14 @@ impl AlarmAction {
 }
 
 impl Policy {
-    /// Whether it has gates or alarms.
+    /// Whether the policy has gates or alarms.
     #[must_use]
     pub fn is_gated(&self) -> bool {
         !self.gates.is_empty() || !self.alarms.is_empty()
     }
 
-    /// The mistakes in its gates, alarms and percentages, each with its key. The syntax of windows and sources is not checked.
+    /// Validates gates, alarms and percentages, and returns each error with its key. Does not check the syntax of
+    /// windows and sources.
     #[must_use]
     pub fn problems(&self) -> Vec<(String, String)> {
         let mut problems = Vec::new();

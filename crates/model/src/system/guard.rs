@@ -1,9 +1,10 @@
-//! Switches a host to a new system, and goes back unless it is confirmed.
+//! Switches a host to a new system, and reverts unless the new system is confirmed.
 //!
-//! Promise: only a system that has soaked becomes the boot default (P15). While the kernel runs, a trial ends without agent or network,
-//! and goes back with at most one reboot (P16).
+//! Guarantees: only a system that has soaked becomes the boot default (P15). As long as the kernel runs, a trial ends
+//! even without the agent or the network, and reverts with at most one reboot (P16).
 //!
-//! The caller repeats: [`Guard::advance`], write the record if it changed, perform [`Guard::action`]. Every action can be repeated.
+//! The caller loops: call [`Guard::advance`], persist the record if it changed, and perform [`Guard::action`]. Every
+//! action is idempotent.
 
 use super::trial::{Blame, Fault, Method, Outcome, Signal, Stage, Trial};
 use crate::{Timestamp, host::words};
@@ -42,13 +43,12 @@ pub enum Action {
 /// The result of an [`Action`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ActionResult {
-    /// It succeeded.
     Done,
     /// `bin/apply` succeeded, and the host needs a reboot.
     NeedsReboot,
     /// Another switch holds the lock, so this one changed nothing.
     Busy,
-    /// It failed or timed out.
+    /// The action failed or timed out.
     Failed(Fault),
 }
 
@@ -73,19 +73,18 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// Continues from the record.
+    /// Resumes from the stored trial record.
     #[must_use]
     pub fn new(trial: Trial) -> Self {
         Self { first_step: trial.step, trial, has_booted: false }
     }
 
-    /// The record.
     #[must_use]
     pub fn trial(&self) -> &Trial {
         &self.trial
     }
 
-    /// The action of the current step; `None` while it waits.
+    /// The action of the current step; `None` if the step only waits.
     #[must_use]
     pub fn action(&self, now: Timestamp) -> Option<Action> {
         let Trial { plan, stage, fault, deadline, .. } = &self.trial;
@@ -138,7 +137,7 @@ impl Guard {
         facts.boot.clone_into(&mut self.trial.boot);
     }
 
-    /// The end of a waiting step: by the agent's signal, or by its deadline.
+    /// The result of a waiting step, once the agent has signalled or the deadline has passed.
     fn answer(&self, facts: &Facts<'_>) -> Option<Result<(), Fault>> {
         let Trial { fence, step, stage, deadline, plan, .. } = &self.trial;
         let overdue = match stage {
@@ -164,7 +163,7 @@ impl Guard {
             (Stage::Confirming, Err(_)) if is_back => {
                 self.reboot_back().unwrap_or(Stage::Ended(Outcome::Unconfirmed))
             }
-            // The way back continues after a failed drain, because the new system may be its cause.
+            // The revert continues after a failed drain, because the new system may have caused the failure.
             (Stage::DrainingToReboot, _) if is_back => Stage::Rebooting,
             _ if is_back => self.next_undo(),
             (Stage::Preparing, Err(fault)) => self.give_up(fault),
@@ -230,13 +229,13 @@ impl Guard {
         self.next_undo()
     }
 
-    /// The next step of the way back.
+    /// The next step of the revert.
     fn next_undo(&mut self) -> Stage {
         let Trial { plan, progress, .. } = &self.trial;
         if progress.committed {
             Stage::RestoringBoot
         } else if !progress.activated {
-            // Only now, because a broken system may be unable to write /boot.
+            // Restore the boot entry last, because a broken system may be unable to write /boot.
             if progress.boot_changed { Stage::RestoringBoot } else { Stage::Confirming }
         } else if plan.old.is_none() {
             self.leave_damaged("there is no previous bin/apply".into())
@@ -262,7 +261,7 @@ impl Guard {
                 .filter(|_| self.is_nixos())
                 .unwrap_or_else(|| self.leave_damaged(fault.reason)),
             (Stage::RestoringBoot, fault) => {
-                // A first attempt from the new system is repeated on the old one.
+                // If the attempt failed on the new system, retry it on the old one.
                 let retries = std::mem::take(&mut self.trial.progress.committed) && fault.is_some();
                 self.trial.progress.boot_changed = retries;
                 if let Some(fault) = fault.filter(|_| !retries) {

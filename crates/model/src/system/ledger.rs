@@ -1,4 +1,4 @@
-//! The durable state of a host's system machine. An older agent reads it after going back, so new fields need defaults.
+//! The system machine's ledger. An older agent reads it after a revert, so new fields need defaults.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -33,9 +33,8 @@ pub struct Ledger {
 /// A system change in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Change {
-    /// The grant.
     pub fence: Fence,
-    /// The wanted release.
+    /// The target release.
     pub to: Option<Release>,
     /// The services that were in service before. Only their failure counts against the system.
     pub required: BTreeSet<ServiceName>,

@@ -12,7 +12,7 @@ use crate::{
     fleet::{Failure, PhaseKind},
 };
 
-/// The kind of system releases that a host takes.
+/// The kind of system releases that a host accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
@@ -37,16 +37,16 @@ pub enum Reboot {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It can be installed.
+    /// The release can be installed.
     Ready {
         /// This host's system: a store path, or the id of a script release.
         system: String,
     },
-    /// It is an index without an entry for this host.
+    /// The release is an index without an entry for this host.
     Unnamed,
-    /// It is wrong for this host.
+    /// The release is unsuitable for this host.
     Refused(String),
-    /// It cannot be fetched, or lacks signatures.
+    /// The release cannot be fetched, or lacks signatures.
     Unavailable(String),
 }
 
@@ -63,22 +63,21 @@ impl Verdict {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SystemState {
-    /// The kind of releases that it takes.
     pub kind: Kind,
-    /// The last release that it kept.
+    /// The last release that the host kept.
     pub current: Option<Release>,
-    /// The system that it runs, if that is also its boot default.
+    /// The running system, if it is also the boot default.
     pub installed: Option<String>,
-    /// Its system was changed by hand after the last release.
+    /// The system was changed manually after the last release.
     pub drifted: bool,
     /// A failed release could not be undone.
     pub damaged: bool,
-    /// The fleet level that the agent of its previous system supports.
+    /// The fleet level that the previous system's agent supports.
     pub fallback_level: Option<u32>,
-    /// The last grant that has ended. It tells a delayed report from a current one.
+    /// The last grant that has ended. Used to detect stale reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_grant: Option<Fence>,
-    /// Its verdicts on the releases that the fleet wants staged.
+    /// The host's verdicts on the releases that the fleet wants staged.
     pub verdicts: BTreeMap<ReleaseId, Verdict>,
 }
 
@@ -109,25 +108,20 @@ pub enum SystemReport {
     State(SystemState),
     /// Asks for permission to begin.
     Begin {
-        /// The grant.
         fence: Fence,
         /// The longest time that the trial can keep the host silent.
         silence_limit: Duration,
     },
     /// The change has reached another phase.
     Moved {
-        /// The grant.
         fence: Fence,
-        /// The phase.
         to: PhaseKind,
-        /// Why the host goes back, or is stuck.
+        /// Why the host is reverting or stuck.
         reason: Option<String>,
     },
     /// The change is over. Frees all slots of the host.
     Ended {
-        /// The grant.
         fence: Fence,
-        /// The result.
         end: End,
         /// The host's state afterwards.
         state: SystemState,
@@ -140,12 +134,12 @@ pub enum SystemReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum End {
-    /// The host runs and boots the wanted system.
+    /// The target system is running and is the boot default.
     Changed,
     /// The system was not touched.
     Abandoned(String),
-    /// The host went back because the fleet asked for it.
+    /// The host reverted at the fleet's request.
     Reverted,
-    /// The trial failed. The host is on its old system, unless its state says *damaged*.
+    /// The trial failed. The host is on its old system, unless [`SystemState::damaged`] is set.
     Failed(Failure),
 }

@@ -1,4 +1,5 @@
-//! The guard and the agent are of different releases in every upgrade, so their files must stay readable.
+//! Format tests. During an upgrade the guard and the agent have different versions, so their files must stay
+//! compatible.
 
 mod guard;
 mod machine;

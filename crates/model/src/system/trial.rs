@@ -69,11 +69,10 @@ pub struct Plan {
     pub method: Method,
     /// The new system: a store path, or the id of a script release. Empty for a reboot.
     pub new: String,
-    /// The system to go back to.
+    /// The system to revert to.
     pub old: Option<String>,
     /// Whether the services are drained even if there is no reboot.
     pub drains: bool,
-    /// The time limits.
     pub limits: Limits,
 }
 
@@ -101,7 +100,7 @@ pub enum Stage {
     Soaking,
     /// Makes the new system the boot default.
     Committing,
-    /// Waits for the drain before going back.
+    /// Waits for the drain before reverting.
     DrainingToRevert,
     /// Makes the old system the boot default, and clears the trial entry.
     RestoringBoot,
@@ -117,9 +116,9 @@ pub enum Outcome {
     Kept,
     /// Nothing was changed.
     Untouched,
-    /// The guard went back, and a witness has reached the host.
+    /// The guard reverted, and a witness has reached the host.
     Back,
-    /// The guard can do no more, and no witness has reached the host since the failure.
+    /// The guard has no recovery steps left, and no witness has reached the host since the failure.
     Unconfirmed,
 }
 
@@ -129,18 +128,17 @@ pub enum Outcome {
 pub enum Blame {
     /// The new system, provided that the old one works.
     Release,
-    /// Something else, or it is not known.
+    /// Another or an unknown cause.
     Unknown,
-    /// The fleet asked the host to go back.
+    /// The fleet requested a revert.
     Asked,
 }
 
-/// Why a trial goes back.
+/// Why a trial reverts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Fault {
-    /// The cause.
     pub blame: Blame,
-    /// The failure, for people.
+    /// A description for display.
     pub reason: String,
     /// The end of the failed program's output.
     pub output: String,
@@ -156,7 +154,7 @@ impl Fault {
 /// The effects of a trial so far. Each is recorded before it can happen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Progress {
-    /// The services are to stay down.
+    /// The services must stay down.
     pub drained: bool,
     /// The new system may be active.
     pub activated: bool,
@@ -166,7 +164,7 @@ pub struct Progress {
     pub boot_changed: bool,
     /// The new system may be the boot default.
     pub committed: bool,
-    /// The way back has used its one reboot.
+    /// The revert has used its one reboot.
     pub rebooted_back: bool,
 }
 
@@ -175,9 +173,7 @@ pub struct Progress {
 pub struct Trial {
     /// See [`FORMAT`].
     pub format: u32,
-    /// The grant.
     pub fence: Fence,
-    /// The fixed part.
     pub plan: Plan,
     /// The current step.
     pub stage: Stage,
@@ -187,9 +183,8 @@ pub struct Trial {
     pub boot: String,
     /// The end of the step's wait, on that boot's clock.
     pub deadline: Timestamp,
-    /// The effects so far.
     pub progress: Progress,
-    /// Set once the trial goes back, with the stage that failed.
+    /// Set once the trial reverts, with the stage that failed.
     pub fault: Option<(Stage, Fault)>,
     /// Why the old system could not be restored completely.
     pub damage: Option<String>,

@@ -8,7 +8,7 @@ use super::{Balancer, Target, TargetHealth};
 use crate::FaultKind;
 
 /// The number of calls to [`Fixture::pass_time`] after which a wait fails.
-pub const PATIENCE: u32 = 1_000;
+pub const MAX_POLLS: u32 = 1_000;
 
 /// The test setup of a balancer. Initially both targets are healthy and unregistered.
 pub trait Fixture: Sync {
@@ -32,7 +32,7 @@ pub trait Fixture: Sync {
     fn fail_next(&self, kind: FaultKind) -> impl Future<Output = ()> + Send;
     /// Makes the next call take effect, but lose its response.
     fn lose_next_answer(&self) -> impl Future<Output = ()> + Send;
-    /// Lets a little time pass, at most a tenth of a drain's.
+    /// Advances time by at most a tenth of the drain time.
     fn pass_time(&self) -> impl Future<Output = ()> + Send;
 }
 
@@ -43,7 +43,7 @@ pub trait Fixture: Sync {
 pub async fn check<S: Fixture>(fixture: &S) {
     let [one, two] = fixture.targets();
     joins_and_leaves(fixture, &one).await;
-    targets_are_apart(fixture, &one, &two).await;
+    targets_are_independent(fixture, &one, &two).await;
     health_decides(fixture, &one).await;
     drain_waits_for_requests(fixture, &one).await;
     joining_ends_a_drain(fixture, &one).await;
@@ -57,12 +57,12 @@ async fn checking_changes_nothing<S: Fixture>(fixture: &S, target: &Target) {
     check().await;
     assert_eq!(health(fixture, target).await, TargetHealth::Absent, "after a check");
     join(fixture, target).await;
-    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
+    wait_until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     check().await;
     assert_eq!(health(fixture, target).await, TargetHealth::InService, "after a check in service");
     fixture.fail_next(FaultKind::Permanent).await;
     fixture.balancer().check(target).await.expect_err("the check passed although the balancer refused it");
-    gone(fixture, target).await;
+    leave_and_drain(fixture, target).await;
 }
 
 async fn joins_and_leaves<S: Fixture>(fixture: &S, target: &Target) {
@@ -71,12 +71,12 @@ async fn joins_and_leaves<S: Fixture>(fixture: &S, target: &Target) {
     assert_eq!(health(fixture, target).await, TargetHealth::Absent, "after it left without having joined");
     join(fixture, target).await;
     assert_ne!(health(fixture, target).await, TargetHealth::Absent, "after it joined");
-    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
+    wait_until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     join(fixture, target).await;
     assert_eq!(health(fixture, target).await, TargetHealth::InService, "after it joined twice");
     leave(fixture, target).await;
     leave(fixture, target).await;
-    for _ in 0..PATIENCE {
+    for _ in 0..MAX_POLLS {
         match health(fixture, target).await {
             TargetHealth::Draining => fixture.pass_time().await,
             TargetHealth::Absent => return,
@@ -86,21 +86,21 @@ async fn joins_and_leaves<S: Fixture>(fixture: &S, target: &Target) {
     panic!("{} still drains, with nothing in flight", target.host);
 }
 
-async fn targets_are_apart<S: Fixture>(fixture: &S, one: &Target, two: &Target) {
+async fn targets_are_independent<S: Fixture>(fixture: &S, one: &Target, two: &Target) {
     join(fixture, one).await;
     join(fixture, two).await;
-    until(fixture, one, "joining", |s| *s == TargetHealth::InService).await;
-    until(fixture, two, "joining", |s| *s == TargetHealth::InService).await;
+    wait_until(fixture, one, "joining", |s| *s == TargetHealth::InService).await;
+    wait_until(fixture, two, "joining", |s| *s == TargetHealth::InService).await;
     leave(fixture, two).await;
-    until(fixture, two, "leaving", |s| *s == TargetHealth::Absent).await;
+    wait_until(fixture, two, "leaving", |s| *s == TargetHealth::Absent).await;
     assert_eq!(health(fixture, one).await, TargetHealth::InService, "when only the other one left");
-    gone(fixture, one).await;
+    leave_and_drain(fixture, one).await;
 }
 
 async fn health_decides<S: Fixture>(fixture: &S, target: &Target) {
     fixture.set_healthy(target, false).await;
     join(fixture, target).await;
-    for _ in 0..PATIENCE {
+    for _ in 0..MAX_POLLS {
         match health(fixture, target).await {
             TargetHealth::Initial => fixture.pass_time().await,
             TargetHealth::Unhealthy { reason } => {
@@ -111,16 +111,16 @@ async fn health_decides<S: Fixture>(fixture: &S, target: &Target) {
         }
     }
     fixture.set_healthy(target, true).await;
-    until(fixture, target, "getting healthy", |s| *s == TargetHealth::InService).await;
+    wait_until(fixture, target, "getting healthy", |s| *s == TargetHealth::InService).await;
     fixture.set_healthy(target, false).await;
-    until(fixture, target, "getting unhealthy", |s| matches!(s, TargetHealth::Unhealthy { .. })).await;
+    wait_until(fixture, target, "getting unhealthy", |s| matches!(s, TargetHealth::Unhealthy { .. })).await;
     fixture.set_healthy(target, true).await;
-    gone(fixture, target).await;
+    leave_and_drain(fixture, target).await;
 }
 
 async fn drain_waits_for_requests<S: Fixture>(fixture: &S, target: &Target) {
     join(fixture, target).await;
-    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
+    wait_until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     fixture.begin_request(target).await;
     leave(fixture, target).await;
     for _ in 0..3 {
@@ -128,21 +128,21 @@ async fn drain_waits_for_requests<S: Fixture>(fixture: &S, target: &Target) {
         fixture.pass_time().await;
     }
     fixture.end_request(target).await;
-    until(fixture, target, "draining", |s| *s == TargetHealth::Absent).await;
+    wait_until(fixture, target, "draining", |s| *s == TargetHealth::Absent).await;
 }
 
 async fn joining_ends_a_drain<S: Fixture>(fixture: &S, target: &Target) {
     join(fixture, target).await;
-    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
+    wait_until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     fixture.begin_request(target).await;
     leave(fixture, target).await;
     assert_eq!(health(fixture, target).await, TargetHealth::Draining, "while a request is in flight");
     join(fixture, target).await;
-    until(fixture, target, "joining again", |s| *s == TargetHealth::InService).await;
+    wait_until(fixture, target, "joining again", |s| *s == TargetHealth::InService).await;
     fixture.end_request(target).await;
     fixture.pass_time().await;
     assert_eq!(health(fixture, target).await, TargetHealth::InService, "after its drain was ended");
-    gone(fixture, target).await;
+    leave_and_drain(fixture, target).await;
 }
 
 async fn faults_are_classified<S: Fixture>(fixture: &S, target: &Target) {
@@ -163,10 +163,10 @@ async fn lost_answers_do_no_harm<S: Fixture>(fixture: &S, target: &Target) {
     assert_eq!(fault.kind, FaultKind::Transient, "a lost answer");
     assert_ne!(health(fixture, target).await, TargetHealth::Absent, "the call had its effect");
     join(fixture, target).await;
-    until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
+    wait_until(fixture, target, "joining", |s| *s == TargetHealth::InService).await;
     fixture.lose_next_answer().await;
     fixture.balancer().leave(target).await.expect_err("the answer was lost");
-    gone(fixture, target).await;
+    leave_and_drain(fixture, target).await;
 }
 
 async fn join<S: Fixture>(fixture: &S, target: &Target) {
@@ -176,13 +176,13 @@ async fn join<S: Fixture>(fixture: &S, target: &Target) {
 async fn leave<S: Fixture>(fixture: &S, target: &Target) {
     fixture.balancer().leave(target).await.expect("leave");
     if S::LEAVES_LATE {
-        until(fixture, target, "in service after it left", |s| *s != TargetHealth::InService).await;
+        wait_until(fixture, target, "in service after it left", |s| *s != TargetHealth::InService).await;
     }
 }
 
-async fn gone<S: Fixture>(fixture: &S, target: &Target) {
+async fn leave_and_drain<S: Fixture>(fixture: &S, target: &Target) {
     leave(fixture, target).await;
-    until(fixture, target, "leaving", |s| *s == TargetHealth::Absent).await;
+    wait_until(fixture, target, "leaving", |s| *s == TargetHealth::Absent).await;
 }
 
 async fn health<S: Fixture>(fixture: &S, target: &Target) -> TargetHealth {
@@ -190,14 +190,14 @@ async fn health<S: Fixture>(fixture: &S, target: &Target) -> TargetHealth {
 }
 
 /// Waits until the target's health is as `wanted`. `doing` names the step in the panic message.
-async fn until<S: Fixture>(
+async fn wait_until<S: Fixture>(
     fixture: &S,
     target: &Target,
     doing: &str,
     wanted: impl Fn(&TargetHealth) -> bool,
 ) {
     let mut last = health(fixture, target).await;
-    for _ in 0..PATIENCE {
+    for _ in 0..MAX_POLLS {
         if wanted(&last) {
             return;
         }

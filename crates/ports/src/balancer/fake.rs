@@ -204,7 +204,7 @@ mod tests {
     use super::*;
     use crate::balancer::contract::{self, Fixture};
 
-    /// Nothing here ever waits, so one poll is enough.
+    /// The fake never blocks, so one poll is enough.
     fn finish<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(done) => done,

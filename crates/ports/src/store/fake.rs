@@ -94,7 +94,7 @@ impl FakeStore {
     }
 
     /// Returns a scripted failure, or else records the call.
-    fn arrive(&self, attempted: &str, call: Option<Call>) -> Result<MutexGuard<'_, State>, Fault> {
+    fn begin_call(&self, attempted: &str, call: Option<Call>) -> Result<MutexGuard<'_, State>, Fault> {
         let mut state = self.lock();
         if let Some(kind) = state.failures.pop_front().or(state.outage) {
             return Err(Fault::new(kind, attempted, "scripted failure"));
@@ -105,7 +105,7 @@ impl FakeStore {
 }
 
 impl State {
-    fn is_whole(&self, release: &ReleaseId) -> bool {
+    fn is_intact(&self, release: &ReleaseId) -> bool {
         self.staged.contains(release) && !self.broken.contains(release)
     }
 }
@@ -113,7 +113,7 @@ impl State {
 #[async_trait::async_trait]
 impl ReleaseStore for FakeStore {
     async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
-        let state = self.arrive(&format!("resolve {source}"), Some(Call::Resolve(source.to_owned())))?;
+        let state = self.begin_call(&format!("resolve {source}"), Some(Call::Resolve(source.to_owned())))?;
         state.sources.get(source).cloned().ok_or_else(|| NotARelease::Invalid {
             source_name: source.to_owned(),
             problem: "is not available".to_owned(),
@@ -123,8 +123,8 @@ impl ReleaseStore for FakeStore {
 
     async fn stage(&self, release: &Release, _: &Progress) -> Result<(), Fault> {
         let attempted = format!("stage {} from {}", release.id, release.source);
-        let mut state = self.arrive(&attempted, Some(Call::Stage(release.id.clone())))?;
-        if !state.is_whole(&release.id) {
+        let mut state = self.begin_call(&attempted, Some(Call::Stage(release.id.clone())))?;
+        if !state.is_intact(&release.id) {
             match state.sources.get(&release.source) {
                 Some(offered) if offered.id == release.id => (),
                 Some(_) => {
@@ -141,8 +141,8 @@ impl ReleaseStore for FakeStore {
 
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
         let attempted = format!("verify {release}");
-        let state = self.arrive(&attempted, Some(Call::Verify(release.clone())))?;
-        if state.is_whole(release) {
+        let state = self.begin_call(&attempted, Some(Call::Verify(release.clone())))?;
+        if state.is_intact(release) {
             return Ok(PathBuf::from("/releases").join(release.as_str()));
         }
         let why = if state.staged.contains(release) { "its content was changed" } else { "it is not staged" };
@@ -150,12 +150,12 @@ impl ReleaseStore for FakeStore {
     }
 
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
-        let state = self.arrive("list the staged releases", None)?;
-        Ok(state.staged.iter().filter(|release| state.is_whole(release)).cloned().collect())
+        let state = self.begin_call("list the staged releases", None)?;
+        Ok(state.staged.iter().filter(|release| state.is_intact(release)).cloned().collect())
     }
 
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
-        let mut state = self.arrive("collect old releases", Some(Call::Collect))?;
+        let mut state = self.begin_call("collect old releases", Some(Call::Collect))?;
         let surplus = state.staged.len().saturating_sub(state.limit);
         let removed: Vec<ReleaseId> =
             state.staged.iter().filter(|staged| !keep.contains(staged)).take(surplus).cloned().collect();
@@ -175,7 +175,7 @@ mod tests {
     use super::*;
     use crate::store::contract::{self, Fixture};
 
-    /// Nothing here ever waits, so one poll is enough.
+    /// The fake never blocks, so one poll is enough.
     fn finish<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(done) => done,

@@ -22,17 +22,12 @@ use crate::{Fault, FaultKind};
 /// The scripted behaviour of a program.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Program {
-    /// It runs until it is stopped.
+    /// The program runs until it is stopped.
     #[default]
     Runs,
-    /// It writes output and exits.
-    Exits {
-        /// How it exits.
-        exit: Exit,
-        /// Its output.
-        output: String,
-    },
-    /// It cannot be started, because the file does not exist.
+    /// The program writes output and exits.
+    Exits { exit: Exit, output: String },
+    /// The program cannot be started, because the file does not exist.
     Missing,
 }
 

@@ -10,7 +10,6 @@ use serde::{Deserialize, Serialize};
 pub struct Launch {
     /// The grant that authorises the launch. A fence older than the newest seen is refused.
     pub fence: Fence,
-    /// The release it belongs to.
     pub release: ReleaseId,
     /// The program: an absolute path, or a name to look up in the `PATH` of `environment`.
     pub program: PathBuf,
@@ -18,7 +17,6 @@ pub struct Launch {
     pub environment: BTreeMap<String, String>,
     /// The working directory.
     pub working_directory: PathBuf,
-    /// Further options.
     #[serde(default)]
     pub manner: ExecOptions,
 }
@@ -30,7 +28,7 @@ pub struct ExecOptions {
     /// The program's arguments. They are an option so that an older keeper refuses them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub arguments: Vec<String>,
-    /// When it counts as ready. Services only.
+    /// When the program counts as ready. Services only.
     #[serde(default)]
     pub readiness: Readiness,
     /// The account to run as. `None` is the supervisor's own.
@@ -91,10 +89,10 @@ pub struct Limits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Readiness {
-    /// As soon as it runs.
+    /// As soon as the process runs.
     #[default]
     Up,
-    /// When it has sent `READY=1` to `NOTIFY_SOCKET`, as `sd_notify` does.
+    /// When the process has sent `READY=1` to `NOTIFY_SOCKET`, as `sd_notify` does.
     Notify,
 }
 
@@ -142,7 +140,6 @@ impl KillMode {
 /// A signal that tells a service to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "each is the signal of its name")]
 pub enum StopSignal {
     Hup,
     Int,

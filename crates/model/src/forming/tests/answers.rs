@@ -1,4 +1,4 @@
-//! What a host answers, by what it has promised.
+//! A host's responses in each stored state.
 
 use super::*;
 
@@ -10,12 +10,12 @@ fn withdrawn(round: u64, names: &str) -> Record {
     standing(round, FormingState::Withdrawn(roster(round, names)))
 }
 
-/// The answer of a host that expects two hosts and was never told of any.
+/// The response of a host that expects two hosts and knows of none.
 #[track_caller]
 fn answer(record: Record, question: Question) -> (Said, Record) {
     let mut former = former_with("h2", 2, record);
     former.due = at(1_000_000);
-    let effects = former.handle(asks("h1", question), at(0));
+    let effects = former.handle(request_from("h1", question), at(0));
     let replies: Vec<_> = effects.iter().filter(|e| matches!(e, Effect::Reply(_))).collect();
     let [Effect::Reply(answer)] = replies[..] else { panic!("not one reply in {effects:?}") };
     (answer.said.clone(), former.record().clone())
@@ -25,8 +25,13 @@ fn answer(record: Record, question: Question) -> (Said, Record) {
 fn an_agreement_is_stored_and_then_answered() {
     let mut h2 = former("h2", 2);
     let question = Question::Agree(roster(1, "h1 h2"));
-    expect(&mut h2, 0, asks("h1", question.clone()), "persist(agreed 1) reply(agreed) ask(h1 agree?)");
-    expect(&mut h2, 1, asks("h1", question), "reply(agreed)");
+    expect(
+        &mut h2,
+        0,
+        request_from("h1", question.clone()),
+        "persist(agreed 1) reply(agreed) ask(h1 agree?)",
+    );
+    expect(&mut h2, 1, request_from("h1", question), "reply(agreed)");
 }
 
 #[test]
@@ -68,7 +73,7 @@ fn a_roster_without_a_host_that_is_known_is_refused_with_that_host() {
     let _ = h2.handle(list("h1 h2 h3"), at(0));
     let _ = h2.handle(list("h2"), at(1));
     let offered = roster(1, "h1 h2");
-    let effects = h2.handle(asks("h1", Question::Agree(offered.clone())), at(2));
+    let effects = h2.handle(request_from("h1", Question::Agree(offered.clone())), at(2));
     let why = Refusal::LeavesOut(vec![listing("h3")]);
     let said = Said::Refused { cluster: offered.cluster, why };
     assert!(matches!(&effects[..], [Effect::Reply(answer)] if answer.said == said), "{effects:?}");
@@ -78,9 +83,9 @@ fn a_roster_without_a_host_that_is_known_is_refused_with_that_host() {
 fn a_roster_is_refused_by_a_host_that_knows_a_group() {
     let mut h2 = former("h2", 2);
     let _ = h2.handle(list("h1 h2 h3"), at(0));
-    let _ = h2.handle(says("h3", Said::Group { cluster: cluster("c9") }), at(1));
+    let _ = h2.handle(response_from("h3", Said::Group { cluster: cluster("c9") }), at(1));
     let offered = roster(1, "h1 h2 h3");
-    let effects = h2.handle(asks("h1", Question::Agree(offered.clone())), at(2));
+    let effects = h2.handle(request_from("h1", Question::Agree(offered.clone())), at(2));
     let why = Refusal::KnowsGroup { host: id("h3"), cluster: cluster("c9") };
     let said = Said::Refused { cluster: offered.cluster, why };
     assert!(matches!(&effects[..], [Effect::Reply(answer)] if answer.said == said), "{effects:?}");
@@ -120,9 +125,9 @@ fn whoever_has_no_group_withdraws_and_remembers() {
 fn a_late_request_to_agree_finds_the_withdrawal_kept() {
     let mut h2 = former("h2", 2);
     let late = roster(1, "h1 h2");
-    let _ = h2.handle(asks("h1", withdraw(&late)), at(0));
+    let _ = h2.handle(request_from("h1", withdraw(&late)), at(0));
     let mut h2 = former_with("h2", 2, h2.record().clone());
-    let effects = short(&h2.handle(asks("h1", Question::Agree(late)), at(1)));
+    let effects = short(&h2.handle(request_from("h1", Question::Agree(late)), at(1)));
     assert!(effects.contains("reply(refused)"), "{effects}");
 }
 
@@ -131,7 +136,7 @@ fn a_host_speaks_for_its_own_state_directory_only() {
     let mut wiped = roster(3, "h1 h3");
     Arc::make_mut(&mut wiped.seats)[1].identity.host = id("h2");
     let mut h2 = former("h2", 2);
-    let effects = short(&h2.handle(asks("h1", Question::Agree(wiped)), at(0)));
+    let effects = short(&h2.handle(request_from("h1", Question::Agree(wiped)), at(0)));
     assert!(effects.contains("reply(refused)"), "{effects}");
 }
 

@@ -1,4 +1,4 @@
-//! The operator's way out.
+//! Forming without hosts that an operator excludes.
 
 use std::collections::BTreeSet;
 
@@ -12,13 +12,13 @@ fn without(names: &str, reason: &str) -> Event {
 fn a_host_set_aside_is_not_waited_for() {
     let mut h1 = former("h1", 3);
     let _ = h1.handle(list("h1 h2 h3"), at(0));
-    let _ = h1.handle(says("h2", no_group()), at(1));
+    let _ = h1.handle(response_from("h2", no_group()), at(1));
     expect(&mut h1, 2, without("h3", "its disk is broken"), "persist(agreed 1) ask(h2 agree?)");
     let roster = h1.record().bound().unwrap();
     assert_eq!(roster.without, BTreeMap::from([(id("h3"), "its disk is broken".to_owned())]));
     assert_eq!(roster.seats.len(), 2);
 
-    // The other host learns of it with the question, and needs no word of the operator.
+    // The other host learns of the exclusion from the request, without operator action.
     let mut h2 = former("h2", 3);
     let _ = h2.handle(list("h1 h2 h3"), at(0));
     let gone = h1.record().gone.clone();
@@ -41,10 +41,10 @@ fn a_host_that_was_set_aside_proposes_nothing_and_joins() {
     let ask = Ask { from: identity("h1"), gone: excluded, question: Question::Group };
     let _ = h3.handle(Event::Asked(ask), at(0));
     expect(&mut h3, 1, list("h1 h3"), "ask(h1 group?)");
-    expect(&mut h3, 2, says("h1", no_group()), "");
+    expect(&mut h3, 2, response_from("h1", no_group()), "");
     assert_eq!(h3.holds()[0].to_string(), "this host is left out: an operator left it out: slow");
     let group = Said::Group { cluster: cluster("c9") };
-    expect(&mut h3, 3, says("h1", group), "ask(h1 group?) join(c9)");
+    expect(&mut h3, 3, response_from("h1", group), "ask(h1 group?) join(c9)");
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! What a host does by itself, from the first list to the group.
+//! A host's transitions, from the first inventory list to membership.
 
 use super::*;
 
@@ -25,24 +25,24 @@ fn the_oldest_proposes_once_all_have_answered_and_initialises_once_all_have_agre
     let mut h1 = former("h1", 3);
     expect(&mut h1, 0, list("h1 h2"), "ask(h2 group?)");
     expect(&mut h1, 1, list("h3"), "ask(h2 group?) ask(h3 group?)");
-    expect(&mut h1, 2, says("h2", no_group()), "");
-    expect(&mut h1, 3, says("h3", no_group()), "persist(agreed 1) ask(h2 agree?) ask(h3 agree?)");
-    expect(&mut h1, 4, says("h2", AGREED(&all)), "");
+    expect(&mut h1, 2, response_from("h2", no_group()), "");
+    expect(&mut h1, 3, response_from("h3", no_group()), "persist(agreed 1) ask(h2 agree?) ask(h3 agree?)");
+    expect(&mut h1, 4, response_from("h2", AGREED(&all)), "");
     expect(&mut h1, 103, Event::DeadlinePassed, "ask(h3 agree?)");
-    expect(&mut h1, 104, says("h3", AGREED(&all)), "persist(initialising 1) initialise(1)");
+    expect(&mut h1, 104, response_from("h3", AGREED(&all)), "persist(initialising 1) initialise(1)");
 }
 
 #[test]
 fn a_younger_host_proposes_when_the_head_starts_of_all_older_ones_are_over() {
     let mut h3 = former("h3", 3);
     let _ = h3.handle(list("h1 h2 h3"), at(0));
-    let _ = h3.handle(says("h1", no_group()), at(1));
-    expect(&mut h3, 2, says("h2", Said::NoGroup { round: 4, agreed: None }), "");
+    let _ = h3.handle(response_from("h1", no_group()), at(1));
+    expect(&mut h3, 2, response_from("h2", Said::NoGroup { round: 4, agreed: None }), "");
     expect(&mut h3, 2001, Event::DeadlinePassed, "ask(h1 group?) ask(h2 group?)");
     expect(&mut h3, 2002, Event::DeadlinePassed, "persist(agreed 5) ask(h1 agree?) ask(h2 agree?)");
 }
 
-/// Which hosts are asked by these effects.
+/// The recipients of the requests in `effects`.
 fn asked(effects: &[Effect]) -> Vec<&str> {
     let mut asked = Vec::new();
     for effect in effects {
@@ -61,11 +61,11 @@ fn of_many_hosts_the_oldest_asks_all_and_a_younger_one_a_few_old_ones() {
     assert_eq!(asked(&h1.handle(list(&all), at(0))).len(), 29);
     let mut h30 = former("h30", 30);
     assert_eq!(asked(&h30.handle(list(&all), at(0))), ["h1", "h2", "h3"]);
-    let _ = h30.handle(says("h1", no_group()), at(1));
-    let _ = h30.handle(says("h3", no_group()), at(1));
-    // One does not answer, so that another one is asked in its place.
+    let _ = h30.handle(response_from("h1", no_group()), at(1));
+    let _ = h30.handle(response_from("h3", no_group()), at(1));
+    // h2 does not respond, so h4 is polled as well.
     assert_eq!(asked(&h30.handle(Event::DeadlinePassed, at(100))), ["h2", "h4"]);
-    let _ = h30.handle(says("h4", no_group()), at(101));
+    let _ = h30.handle(response_from("h4", no_group()), at(101));
     assert_eq!(asked(&h30.handle(Event::DeadlinePassed, at(200))), ["h2"]);
 }
 
@@ -75,7 +75,7 @@ fn a_younger_host_asks_everybody_when_the_older_ones_had_their_turns() {
     let mut h3 = former("h3", 30);
     let _ = h3.handle(list(&names.join(" ")), at(0));
     for older in ["h1", "h2", "h4"] {
-        let _ = h3.handle(says(older, no_group()), at(1));
+        let _ = h3.handle(response_from(older, no_group()), at(1));
     }
     assert!(asked(&h3.handle(Event::DeadlinePassed, at(79_999))).len() < 5);
     assert!(25 < asked(&h3.handle(Event::DeadlinePassed, at(80_099))).len());
@@ -86,8 +86,8 @@ fn a_younger_voter_initialises_when_the_head_start_is_over() {
     let all = roster(1, "h1 h2 h3");
     let mut h2 = former_with("h2", 3, standing(1, FormingState::Agreed(all.clone())));
     expect(&mut h2, 0, Event::DeadlinePassed, "ask(h1 agree?) ask(h3 agree?)");
-    let _ = h2.handle(says("h1", AGREED(&all)), at(1));
-    expect(&mut h2, 2, says("h3", AGREED(&all)), "");
+    let _ = h2.handle(response_from("h1", AGREED(&all)), at(1));
+    expect(&mut h2, 2, response_from("h3", AGREED(&all)), "");
     assert_eq!(h2.deadline(), Some(at(100)));
     expect(&mut h2, 1001, Event::DeadlinePassed, "");
     assert_eq!(h2.deadline(), Some(at(1002)));
@@ -99,10 +99,10 @@ fn who_does_not_vote_waits_for_the_voters_and_joins() {
     let both = roster(1, "h1 h2");
     let group = Said::Group { cluster: both.cluster.clone() };
     let mut h2 = former_with("h2", 2, standing(1, FormingState::Agreed(both.clone())));
-    expect(&mut h2, 0, says("h1", AGREED(&both)), "ask(h1 agree?)");
+    expect(&mut h2, 0, response_from("h1", AGREED(&both)), "ask(h1 agree?)");
     expect(&mut h2, 5000, Event::DeadlinePassed, "ask(h1 agree?)");
     let join = format!("ask(h1 agree?) join({})", both.cluster);
-    expect(&mut h2, 5001, says("h1", group), &join);
+    expect(&mut h2, 5001, response_from("h1", group), &join);
     expect(&mut h2, 5101, Event::DeadlinePassed, &join);
     let member = format!("persist(member {})", both.cluster);
     expect(&mut h2, 5102, Event::Joined { cluster: both.cluster }, &member);
@@ -113,7 +113,7 @@ fn a_free_host_joins_the_first_group_it_hears_of_however_few_are_listed() {
     let mut h2 = former("h2", 5);
     let _ = h2.handle(list("h1 h2"), at(0));
     let group = Said::Group { cluster: cluster("c9") };
-    expect(&mut h2, 1, says("h1", group), "ask(h1 group?) join(c9)");
+    expect(&mut h2, 1, response_from("h1", group), "ask(h1 group?) join(c9)");
     expect(
         &mut h2,
         2,
@@ -159,31 +159,31 @@ fn a_refusal_withdraws_and_the_next_roster_has_the_host_left_out() {
     let why = Refusal::LeavesOut(vec![listing("h3")]);
     let refused = Said::Refused { cluster: two.cluster.clone(), why };
     let ask = "persist(withdrawn 1) ask(h2 withdraw?) ask(h3 group?)";
-    expect(&mut h1, 0, says("h2", refused), ask);
-    expect(&mut h1, 1, says("h2", WITHDRAWN(&two)), "persist(free)");
+    expect(&mut h1, 0, response_from("h2", refused), ask);
+    expect(&mut h1, 1, response_from("h2", WITHDRAWN(&two)), "persist(free)");
     expect(&mut h1, 101, Event::DeadlinePassed, "ask(h2 group?) ask(h3 group?)");
-    let _ = h1.handle(says("h2", Said::NoGroup { round: 1, agreed: None }), at(102));
+    let _ = h1.handle(response_from("h2", Said::NoGroup { round: 1, agreed: None }), at(102));
     let proposed = "persist(agreed 2) ask(h2 agree?) ask(h3 agree?)";
-    expect(&mut h1, 103, says("h3", no_group()), proposed);
+    expect(&mut h1, 103, response_from("h3", no_group()), proposed);
 }
 
 #[test]
 fn an_agreement_ends_only_when_all_that_are_not_gone_have_withdrawn() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
-    let _ = h1.handle(says("h2", WITHDRAWN(&all)), at(0));
+    let _ = h1.handle(response_from("h2", WITHDRAWN(&all)), at(0));
     assert_eq!(h1.record().standing, FormingState::Withdrawn(all.clone()));
-    expect(&mut h1, 1, says("h3", WITHDRAWN(&all)), "persist(free) ask(h2 group?) ask(h3 group?)");
+    expect(&mut h1, 1, response_from("h3", WITHDRAWN(&all)), "persist(free) ask(h2 group?) ask(h3 group?)");
 }
 
 #[test]
 fn a_withdrawal_counts_only_from_who_knows_all_that_are_gone() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
-    // Said before, and said again after, h3 was known to be gone: only h2's knowing of it makes it count.
-    let _ = h1.handle(says("h2", WITHDRAWN(&all)), at(0));
+    // h2 withdraws both before and after h1 learns that h3 is gone. Neither counts until h2 also knows.
+    let _ = h1.handle(response_from("h2", WITHDRAWN(&all)), at(0));
     let _ = h1.handle(list("h1 h2 -h3"), at(1));
-    let _ = h1.handle(says("h2", WITHDRAWN(&all)), at(2));
+    let _ = h1.handle(response_from("h2", WITHDRAWN(&all)), at(2));
     assert_eq!(h1.record().standing, FormingState::Withdrawn(all.clone()));
     let answer = Answer { from: identity("h2"), gone: terminated("h3"), said: WITHDRAWN(&all) };
     let _ = h1.handle(Event::Answered { to: id("h2"), answer }, at(3));
@@ -195,7 +195,7 @@ fn a_terminated_host_of_the_roster_ends_it() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 2, standing(1, FormingState::Agreed(all)));
     expect(&mut h1, 0, list("-h3"), "persist(withdrawn 1) ask(h2 withdraw?)");
-    let gone = h1.handle(says("h3", no_group()), at(1));
+    let gone = h1.handle(response_from("h3", no_group()), at(1));
     assert_eq!(short(&gone), "refuse(h3 is ignored: the inventory reports it terminated)");
 }
 
@@ -205,9 +205,9 @@ fn a_host_with_another_group_ends_a_roster_and_is_joined() {
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Agreed(all.clone())));
     let other = Said::Group { cluster: cluster("c9") };
     let ask = "persist(withdrawn 1) ask(h2 withdraw?) ask(h3 withdraw?)";
-    expect(&mut h1, 0, says("h2", other), ask);
+    expect(&mut h1, 0, response_from("h2", other), ask);
     let joins = "persist(free) ask(h2 group?) ask(h3 group?) join(c9)";
-    expect(&mut h1, 1, says("h3", WITHDRAWN(&all)), joins);
+    expect(&mut h1, 1, response_from("h3", WITHDRAWN(&all)), joins);
 }
 
 #[test]
@@ -219,7 +219,7 @@ fn late_and_foreign_answers_change_nothing() {
     let refused = Said::Refused { cluster: other.cluster.clone(), why: Refusal::Outdated { round: 1 } };
     for said in [no_group(), AGREED(&other), refused, WITHDRAWN(&other), WITHDRAWN(&all)] {
         for host in ["h2", "h3"] {
-            expect(&mut h1, 1, says(host, said.clone()), "");
+            expect(&mut h1, 1, response_from(host, said.clone()), "");
         }
     }
     assert!(h1.heard.is_empty(), "{:?}", h1.heard);
@@ -255,7 +255,7 @@ fn a_state_directory_is_named_by_the_same_text_that_it_is_read_from() {
 fn a_host_that_joins_is_bound_by_the_group_it_was_told_of_and_by_no_other() {
     let mut h3 = former("h3", 3);
     let _ = h3.handle(list("h1 h2 h3"), at(0));
-    let told = says("h2", Said::Group { cluster: cluster("c1") });
+    let told = response_from("h2", Said::Group { cluster: cluster("c1") });
     let effects = short(&h3.handle(told, at(1)));
     assert!(effects.contains("join(c1)"), "{effects}");
     let contact = |name: &str| Event::Contacted { cluster: cluster(name), from: id("h1") };

@@ -1,9 +1,9 @@
-//! What a host that waits says.
+//! The holds that a forming host reports.
 
 use super::*;
 
 #[track_caller]
-fn held(former: &Former, expected: &[&str]) {
+fn assert_holds(former: &Former, expected: &[&str]) {
     let holds: Vec<String> = former.holds().iter().map(ToString::to_string).collect();
     assert_eq!(holds, expected);
     assert!(former.holds().iter().all(|hold| !hold.ends_when().to_string().trim().is_empty()));
@@ -12,9 +12,9 @@ fn held(former: &Former, expected: &[&str]) {
 #[test]
 fn a_host_alone_says_how_many_it_waits_for() {
     let mut h1 = former("h1", 3);
-    held(&h1, &["the inventory has not listed this host", "0 of 3 hosts are listed"]);
+    assert_holds(&h1, &["the inventory has not listed this host", "0 of 3 hosts are listed"]);
     let _ = h1.handle(list("h1 h2"), at(0));
-    held(&h1, &["2 of 3 hosts are listed", "h2 has not answered"]);
+    assert_holds(&h1, &["2 of 3 hosts are listed", "h2 has not answered"]);
 }
 
 #[test]
@@ -22,10 +22,10 @@ fn a_silent_host_is_named_since_it_was_first_asked() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2 h3"), at(7));
     let _ = h1.handle(Event::DeadlinePassed, at(900));
-    let _ = h1.handle(says("h2", no_group()), at(901));
+    let _ = h1.handle(response_from("h2", no_group()), at(901));
     assert_eq!(h1.holds(), [FormingHold::NoAnswer { host: id("h3"), since: at(7) }]);
     assert!(h1.holds()[0].ends_when().to_string().contains("<form without h3>"));
-    // A list without it changes nothing: it is waited for until it is known to be gone.
+    // Omitting h3 from the list changes nothing. Only its termination removes the hold.
     let _ = h1.handle(list("h1 h2"), at(902));
     assert_eq!(h1.holds().len(), 1);
     let _ = h1.handle(list("-h3"), at(903));
@@ -37,22 +37,22 @@ fn two_hosts_of_one_name_are_both_named() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2 h3"), at(0));
     let other = Identity { host: id("h2"), state: StateUuid(99) };
-    let _ = h1.handle(says("h2", no_group()), at(1));
+    let _ = h1.handle(response_from("h2", no_group()), at(1));
     let answer = Answer { from: other.clone(), gone: BTreeMap::new(), said: no_group() };
     let _ = h1.handle(Event::Answered { to: id("h2"), answer }, at(2));
-    let _ = h1.handle(says("h3", no_group()), at(3));
+    let _ = h1.handle(response_from("h3", no_group()), at(3));
     assert_eq!(
         h1.holds(),
         [FormingHold::DuplicateHost { host: id("h2"), was: StateUuid(2), now: StateUuid(99) }]
     );
-    // A host that asks under another state directory is found out too.
-    let _ = h1.handle(asks("h2", Question::Group), at(4));
+    // A changed state directory is also detected in requests.
+    let _ = h1.handle(request_from("h2", Question::Group), at(4));
     assert_eq!(
         h1.holds(),
         [FormingHold::DuplicateHost { host: id("h2"), was: StateUuid(99), now: StateUuid(2) }]
     );
-    // One of them alone is no longer held.
-    let _ = h1.handle(says("h2", no_group()), at(5));
+    // The hold clears once the same state directory responds again.
+    let _ = h1.handle(response_from("h2", no_group()), at(5));
     assert!(h1.record().bound().is_some());
 }
 
@@ -73,7 +73,7 @@ fn a_wrong_host_behind_an_address_is_named() {
     let _ = h1.handle(list("h1 h2"), at(0));
     let answer = Answer { from: identity("h3"), gone: BTreeMap::new(), said: no_group() };
     let _ = h1.handle(Event::Answered { to: id("h2"), answer }, at(1));
-    held(&h1, &["h3 answers at the address of h2"]);
+    assert_holds(&h1, &["h3 answers at the address of h2"]);
 }
 
 #[test]
@@ -81,8 +81,8 @@ fn a_host_listed_twice_holds_until_it_is_listed_once() {
     let mut h1 = former("h1", 2);
     let twice = Listing { address: ([10, 0, 0, 9], 7000).into(), ..listing("h2") };
     let _ = h1.handle(Event::Listed(vec![listing("h1"), listing("h2"), twice]), at(0));
-    let _ = h1.handle(says("h2", no_group()), at(1));
-    held(&h1, &["h2 is listed twice, at 10.0.0.2:7000 and at 10.0.0.9:7000"]);
+    let _ = h1.handle(response_from("h2", no_group()), at(1));
+    assert_holds(&h1, &["h2 is listed twice, at 10.0.0.2:7000 and at 10.0.0.9:7000"]);
     let _ = h1.handle(list("h1 h2"), at(2));
     assert!(h1.record().bound().is_some());
 }
@@ -95,15 +95,15 @@ fn copies_of_a_state_directory_are_named() {
     let answer = Answer { from: copy, gone: BTreeMap::new(), said: no_group() };
     let _ = h1.handle(Event::Answered { to: id("h2"), answer }, at(1));
     let text = "h1 and h2 have the same state directory, 00000000-0000-0000-0000-000000000001";
-    held(&h1, &[text]);
+    assert_holds(&h1, &[text]);
 }
 
 #[test]
 fn two_groups_are_named_and_none_is_joined() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2 h3"), at(0));
-    let _ = h1.handle(says("h2", Said::Group { cluster: cluster("c8") }), at(1));
-    let effects = short(&h1.handle(says("h3", Said::Group { cluster: cluster("c9") }), at(2)));
+    let _ = h1.handle(response_from("h2", Said::Group { cluster: cluster("c8") }), at(1));
+    let effects = short(&h1.handle(response_from("h3", Said::Group { cluster: cluster("c9") }), at(2)));
     assert!(!effects.contains("join"), "{effects}");
     assert_eq!(h1.holds()[0].to_string(), "h2 is in cluster c8, but h3 is in c9");
 }
@@ -112,14 +112,14 @@ fn two_groups_are_named_and_none_is_joined() {
 fn a_host_bound_elsewhere_and_a_refusal_are_named() {
     let mut h1 = former("h1", 2);
     let _ = h1.handle(list("h1 h2"), at(0));
-    let _ = h1.handle(says("h2", Said::NoGroup { round: 1, agreed: Some(cluster("c7")) }), at(1));
-    held(&h1, &["h2 has agreed to the member list of c7"]);
+    let _ = h1.handle(response_from("h2", Said::NoGroup { round: 1, agreed: Some(cluster("c7")) }), at(1));
+    assert_holds(&h1, &["h2 has agreed to the member list of c7"]);
 
     let two = roster(1, "h1 h2");
     let mut h1 = former_with("h1", 2, standing(1, FormingState::Agreed(two.clone())));
     let refused = Said::Refused { cluster: two.cluster.clone(), why: Refusal::TooFew { expected: 4 } };
-    let _ = h1.handle(says("h2", refused), at(0));
-    held(
+    let _ = h1.handle(response_from("h2", refused), at(0));
+    assert_holds(
         &h1,
         &[
             &format!("withdrawing from the member list of {}", two.cluster),

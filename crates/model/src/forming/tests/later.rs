@@ -1,13 +1,13 @@
-//! Hosts that do not answer, and are left for later.
+//! Forming without unresponsive hosts.
 
 use super::*;
 
-/// A host that has heard from all others but `silent`, for so long that it would propose.
+/// Creates a host that has responses from all peers except `silent`.
 fn waits(name: &str, expected: usize, listed: &str, silent: &str) -> Former {
     let mut former = former(name, expected);
     let _ = former.handle(list(listed), at(0));
     for other in listed.split_whitespace().filter(|other| *other != name && !silent.contains(other)) {
-        let _ = former.handle(says(other, no_group()), at(1));
+        let _ = former.handle(response_from(other, no_group()), at(1));
     }
     former
 }
@@ -35,7 +35,7 @@ fn nobody_is_left_out_by_table() {
         for now in (500..100_000).step_by(500) {
             let _ = former.handle(Event::DeadlinePassed, at(now));
             for other in listed.split(' ').filter(|other| *other != name && !silent.contains(other)) {
-                let _ = former.handle(says(other, no_group()), at(now));
+                let _ = former.handle(response_from(other, no_group()), at(now));
             }
         }
         assert_eq!(former.record().standing, FormingState::Free, "{what}");
@@ -48,20 +48,20 @@ fn the_oldest_is_left_out_where_all_were_launched_together() {
         let mut h2 = waits("h2", 2, "h1 h2 h3", "h1");
         h2.options.together = together;
         let _ = h2.handle(Event::DeadlinePassed, at(20_499));
-        let _ = h2.handle(says("h3", no_group()), at(20_500));
+        let _ = h2.handle(response_from("h3", no_group()), at(20_500));
         let _ = h2.handle(Event::DeadlinePassed, at(22_000));
         assert_eq!(h2.record().bound().is_some(), is_bound, "launched at most {together:?} apart");
     }
 }
 
-/// What a host that lists `listed` answers to a roster of h1 to h3 without h4.
+/// The response of a host that knows `listed` to a roster of h1 to h3 that omits h4.
 fn asked(expected: usize, listed: &str, patience: Option<Duration>) -> Said {
     let mut h2 = former("h2", expected);
     h2.options.patience = patience;
     let _ = h2.handle(list(listed), at(0));
     let mut roster = roster(1, "h1 h2 h3");
     roster.without.insert(id("h4"), "it has not answered".into());
-    let effects = h2.handle(asks("h1", Question::Agree(roster)), at(1));
+    let effects = h2.handle(request_from("h1", Question::Agree(roster)), at(1));
     let said = effects.into_iter().find_map(|effect| match effect {
         Effect::Reply(answer) => Some(answer.said),
         _ => None,
@@ -91,14 +91,14 @@ fn who_is_insisted_on_is_waited_for_again() {
     let offered = h1.record().bound().expect("it proposes").clone();
     let why = Refusal::LeavesOut(vec![listing("h4")]);
     let cluster = offered.cluster.clone();
-    let _ = h1.handle(says("h2", Said::Refused { cluster: cluster.clone(), why }), at(20_001));
+    let _ = h1.handle(response_from("h2", Said::Refused { cluster: cluster.clone(), why }), at(20_001));
     for other in ["h2", "h3"] {
-        let _ = h1.handle(says(other, Said::Withdrawn { cluster: cluster.clone() }), at(20_002));
+        let _ = h1.handle(response_from(other, Said::Withdrawn { cluster: cluster.clone() }), at(20_002));
     }
     for (now, is_bound) in [(21_000, false), (39_999, false), (40_600, true)] {
         let _ = h1.handle(Event::DeadlinePassed, at(now));
         for other in ["h2", "h3"] {
-            let _ = h1.handle(says(other, Said::NoGroup { round: 1, agreed: None }), at(now));
+            let _ = h1.handle(response_from(other, Said::NoGroup { round: 1, agreed: None }), at(now));
         }
         assert_eq!(h1.record().bound().is_some(), is_bound, "at {now}");
     }
@@ -110,7 +110,7 @@ fn who_answered_and_is_gone_since_is_left_out_too() {
     for now in (100..22_000).step_by(100) {
         let _ = h1.handle(Event::DeadlinePassed, at(now));
         for host in ["h2", "h5"] {
-            let _ = h1.handle(says(host, no_group()), at(now));
+            let _ = h1.handle(response_from(host, no_group()), at(now));
         }
     }
     let roster = h1.record().bound().expect("it proposes");

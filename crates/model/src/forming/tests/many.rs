@@ -1,24 +1,24 @@
-//! Fleets that are large: how many questions it takes, and that one host which never starts keeps nobody waiting for ever.
+//! Large fleets: the number of requests, and forming when some hosts never start.
 
 use super::*;
 
-/// From one host to another, and from one look at the clock to the next.
+/// The network latency and the clock tick, in milliseconds.
 const STEP: u64 = 10;
 
-/// How a fleet formed.
+/// The cost of forming a cluster.
 #[derive(Debug)]
 struct Formed {
     millis: u64,
     questions: usize,
 }
 
-/// Hosts that all start at once and list each other, but for those that never start.
+/// Forms a cluster of hosts that all list each other. All start at once, except the `absent` ones.
 fn form(hosts: u8, absent: &[u8]) -> Option<Formed> {
     let names: Vec<String> = (1..=hosts).map(|number| format!("h{number}")).collect();
     let expected = usize::from(hosts) / 2 + 1;
     let mut formers: Vec<Former> = names.iter().map(|name| former(name, expected)).collect();
     let there: Vec<usize> =
-        (0..usize::from(hosts)).filter(|host| !absent.contains(&names_number(*host))).collect();
+        (0..usize::from(hosts)).filter(|host| !absent.contains(&host_number(*host))).collect();
     let mut mail: Vec<(usize, Event, Option<usize>)> =
         there.iter().map(|host| (*host, list(&names.join(" ")), None)).collect();
     let mut questions = 0;
@@ -59,7 +59,7 @@ fn form(hosts: u8, absent: &[u8]) -> Option<Formed> {
     None
 }
 
-fn names_number(host: usize) -> u8 {
+fn host_number(host: usize) -> u8 {
     u8::try_from(host + 1).unwrap()
 }
 

@@ -1,4 +1,4 @@
-//! Tests of forming: tables of single hosts, and many hosts under every disorder.
+//! Forming tests: table-driven for single hosts, and randomised with faults for whole fleets.
 
 mod answers;
 mod bootstrap;
@@ -71,7 +71,7 @@ pub(super) fn at(millis: u64) -> Timestamp {
     Timestamp(millis)
 }
 
-pub(super) fn says(name: &str, said: Said) -> Event {
+pub(super) fn response_from(name: &str, said: Said) -> Event {
     Event::Answered { to: id(name), answer: Answer { from: identity(name), gone: BTreeMap::new(), said } }
 }
 
@@ -83,7 +83,7 @@ pub(super) fn no_group() -> Said {
     Said::NoGroup { round: 0, agreed: None }
 }
 
-pub(super) fn asks(name: &str, question: Question) -> Event {
+pub(super) fn request_from(name: &str, question: Question) -> Event {
     Event::Asked(Ask { from: identity(name), gone: BTreeMap::new(), question })
 }
 
@@ -95,7 +95,7 @@ pub(super) fn cluster(name: &str) -> ClusterId {
     name.parse().unwrap()
 }
 
-/// Effects in short, one word each: `persist(agreed c1) ask(h2 agree) reply(agreed) initialise join refuse`.
+/// Summarises effects, for example as `persist(agreed 1) reply(agreed) ask(h2 agree?)`.
 pub(super) fn short(effects: &[Effect]) -> String {
     let words = effects.iter().map(|effect| match effect {
         Effect::Persist(record) => format!("persist({})", short_standing(&record.standing)),
@@ -136,7 +136,7 @@ fn short_question(question: &Question) -> &'static str {
     }
 }
 
-/// One event for a host, and the effects that it must have.
+/// Handles one event, and asserts its effects.
 #[track_caller]
 pub(super) fn expect(former: &mut Former, now: u64, event: Event, effects: &str) {
     let what = format!("{event:?}");

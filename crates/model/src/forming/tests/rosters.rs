@@ -1,4 +1,4 @@
-//! What a roster must keep, and what its voters and its other hosts do by it.
+//! Roster validation, and the behaviour of hosts that are bound to a roster.
 
 use super::*;
 
@@ -39,7 +39,7 @@ fn all_voters_but_the_oldest_give_it_one_head_start_whatever_their_age() {
     let all = roster(1, "h1 h2 h3");
     let mut h3 = former_with("h3", 3, standing(1, FormingState::Agreed(all.clone())));
     for (other, now) in [("h1", 1), ("h2", 2)] {
-        let _ = h3.handle(says(other, Said::Agreed { cluster: all.cluster.clone() }), at(now));
+        let _ = h3.handle(response_from(other, Said::Agreed { cluster: all.cluster.clone() }), at(now));
     }
     expect(&mut h3, 1001, Event::DeadlinePassed, "");
     assert_eq!(h3.deadline(), Some(at(1002)));
@@ -51,7 +51,7 @@ fn who_has_withdrawn_is_not_asked_to_do_so_again() {
     let all = roster(1, "h1 h2 h3");
     let mut h1 = former_with("h1", 3, standing(1, FormingState::Withdrawn(all.clone())));
     let withdrawn = Said::Withdrawn { cluster: all.cluster };
-    expect(&mut h1, 0, says("h2", withdrawn), "ask(h3 withdraw?)");
+    expect(&mut h1, 0, response_from("h2", withdrawn), "ask(h3 withdraw?)");
     expect(&mut h1, 100, Event::DeadlinePassed, "ask(h3 withdraw?)");
 }
 
@@ -62,7 +62,7 @@ fn a_member_stays_what_it_is() {
     for now in [0, 100, 10_000] {
         expect(&mut h1, now, Event::DeadlinePassed, "");
         expect(&mut h1, now, list("h1 h2 h3"), "");
-        expect(&mut h1, now, says("h2", Said::Group { cluster: cluster("c9") }), "");
+        expect(&mut h1, now, response_from("h2", Said::Group { cluster: cluster("c9") }), "");
     }
     assert_eq!(h1, before);
 }
@@ -71,7 +71,7 @@ fn a_member_stays_what_it_is() {
 fn a_host_without_its_clock_asks_after_one_retry_and_keeps_what_it_heard() {
     let mut h2 = former("h2", 2);
     let _ = h2.handle(list("h1 h2 h3"), at(700));
-    let _ = h2.handle(says("h1", no_group()), at(800));
+    let _ = h2.handle(response_from("h1", no_group()), at(800));
     let _ = h2.handle(list("-h3"), at(900));
     assert!(h2.ready.is_some(), "it waits for the head start of h1");
     let timeless = h2.clone().timeless();

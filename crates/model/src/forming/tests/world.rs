@@ -1,18 +1,18 @@
-//! Several hosts, a network that loses, delays and doubles, crashes between any two effects, lists that leave
-//! hosts out: one seed gives one run.
+//! A seeded simulation of several hosts, with lost, delayed and duplicated messages, crashes between any two effects,
+//! and partial inventory lists.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::*;
 
-/// What a run is made of.
+/// The parameters of a run.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Scenario {
     pub(super) hosts: usize,
     pub(super) expected: usize,
-    /// Lists may leave hosts out.
+    /// Whether inventory lists may omit hosts.
     pub(super) partial: bool,
-    /// One host may be terminated for good; a new one is launched for it.
+    /// Whether one host may be terminated and replaced.
     pub(super) terminates: bool,
 }
 
@@ -25,26 +25,26 @@ enum Body {
 }
 
 #[derive(Debug, Clone)]
-struct Mail {
+struct Message {
     from: usize,
     to: usize,
     body: Body,
 }
 
-/// How disorderly a run is: drawn anew for each, so that some runs have much of one fault and none of another.
+/// Event weights and fault rates. They are randomised per run, so that runs stress different faults.
 #[derive(Debug, Default)]
-struct Disorder {
+struct FaultRates {
     deliver: usize,
     list: usize,
     wake: usize,
     crash: usize,
-    /// Of ten lists of one host, how many leave another one out.
+    /// For each pair of hosts, the probability in tenths that one's list omits the other.
     unlisted: Vec<usize>,
-    /// Of a hundred effects, how many are followed by a crash.
-    cut_short: usize,
-    /// Of ten messages, how many come twice.
+    /// The probability in percent of a crash before an effect.
+    interrupted: usize,
+    /// The probability in tenths that a message is duplicated.
     doubled: usize,
-    /// Of ten messages between two hosts, how many are held back when they could be delivered.
+    /// For each pair of hosts, the probability in tenths that a message is delayed.
     held_back: Vec<usize>,
 }
 
@@ -52,42 +52,42 @@ struct Node {
     former: Former,
     stored: Record,
     terminated: bool,
-    /// Groups that were started on this host's disk.
+    /// The clusters that were initialised on this host's disk.
     started: BTreeSet<ClusterId>,
 }
 
 pub(super) struct World {
     scenario: Scenario,
     nodes: Vec<Node>,
-    mail: Vec<Mail>,
+    mail: Vec<Message>,
     rosters: BTreeMap<ClusterId, Roster>,
     now: u64,
-    chance: u64,
-    disorder: Disorder,
-    calm: bool,
+    rng: u64,
+    disorder: FaultRates,
+    faults_stopped: bool,
 }
 
-/// How a run ended well.
+/// The acceptable outcomes of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum End {
     Formed,
-    /// The hosts that started the group are gone, as nobody can prevent.
+    /// The cluster lost its majority to a termination, which forming cannot prevent.
     Lost,
 }
 
 impl World {
     pub(super) fn new(scenario: Scenario, seed: u64) -> Self {
-        let chance = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
+        let rng = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15).wrapping_add(1);
         let (nodes, mail, rosters) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let disorder = Disorder::default();
-        let mut world = Self { scenario, nodes, mail, rosters, now: 0, chance, disorder, calm: false };
-        world.disorder = Disorder {
+        let disorder = FaultRates::default();
+        let mut world = Self { scenario, nodes, mail, rosters, now: 0, rng, disorder, faults_stopped: false };
+        world.disorder = FaultRates {
             deliver: 5 + world.below(30),
             list: 1 + world.below(8),
             wake: 1 + world.below(10),
             crash: world.below(4),
             unlisted: (0..64).map(|_| [0, 3, 9][world.below(3)]).collect(),
-            cut_short: world.below(10),
+            interrupted: world.below(10),
             doubled: world.below(6),
             held_back: (0..64).map(|_| [0, 5, 9][world.below(3)]).collect(),
         };
@@ -116,18 +116,17 @@ impl World {
     }
 
     fn below(&mut self, limit: usize) -> usize {
-        self.chance =
-            self.chance.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        usize::try_from((self.chance >> 33) % limit as u64).unwrap()
+        self.rng = self.rng.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        usize::try_from((self.rng >> 33) % limit as u64).unwrap()
     }
 
-    /// Faults, then none: gives how it ended, or what went wrong.
+    /// Runs `turns` steps with faults, then continues without faults until there is an outcome.
     pub(super) fn run(mut self, turns: usize) -> Result<End, String> {
         for _ in 0..turns {
             self.disturb();
             self.check()?;
         }
-        self.calm = true;
+        self.faults_stopped = true;
         for _ in 0..600 {
             if let Some(end) = self.end() {
                 return Ok(end);
@@ -141,7 +140,7 @@ impl World {
 
     fn disturb(&mut self) {
         let node = self.below(self.nodes.len());
-        let Disorder { deliver, list, wake, crash, .. } = self.disorder;
+        let FaultRates { deliver, list, wake, crash, .. } = self.disorder;
         let choice = self.below(deliver + list + wake + crash + 3);
         if choice < deliver {
             self.deliver_any();
@@ -192,7 +191,7 @@ impl World {
         }
     }
 
-    fn deliver(&mut self, mail: Mail) {
+    fn deliver(&mut self, mail: Message) {
         let event = match mail.body {
             Body::Ask(ask) => Event::Asked(ask),
             Body::Answer(answer) => Event::Answered { to: id(&name(mail.from)), answer },
@@ -203,7 +202,7 @@ impl World {
     }
 
     fn list(&mut self, node: usize) {
-        let whole = self.calm || !self.scenario.partial;
+        let whole = self.faults_stopped || !self.scenario.partial;
         let unlisted = |world: &Self, other| world.disorder.unlisted[node * 8 + other];
         let there: Vec<usize> =
             (0..self.nodes.len()).filter(|other| whole || self.below(10) >= unlisted(self, *other)).collect();
@@ -224,7 +223,7 @@ impl World {
         self.nodes[node].former = self.start(node, self.nodes[node].stored.clone());
     }
 
-    /// A host that started a group asks the other voters for their votes.
+    /// Sends Raft vote requests to the other voters, if the host has started a cluster.
     fn contact(&mut self, node: usize) {
         let Some(roster) = self.nodes[node].former.cluster().and_then(|c| self.rosters.get(c)) else {
             return;
@@ -234,7 +233,7 @@ impl World {
         }
         let voters = roster.voters().map(|seat| number(seat.identity.host.as_str()) as usize - 1);
         let body = Body::Contact(roster.cluster.clone());
-        let mail = voters.filter(|to| *to != node).map(|to| Mail { from: node, to, body: body.clone() });
+        let mail = voters.filter(|to| *to != node).map(|to| Message { from: node, to, body: body.clone() });
         self.mail.extend(mail.collect::<Vec<_>>());
     }
 
@@ -244,7 +243,7 @@ impl World {
         }
         let effects = self.nodes[node].former.handle(event, at(self.now));
         for effect in effects {
-            if !self.calm && self.below(100) < self.disorder.cut_short {
+            if !self.faults_stopped && self.below(100) < self.disorder.interrupted {
                 return self.crash(node);
             }
             self.perform(node, effect, asker);
@@ -256,17 +255,17 @@ impl World {
             Effect::Persist(record) => self.nodes[node].stored = record,
             Effect::Reply(answer) => {
                 let to = asker.expect("only a question is replied to");
-                self.mail.push(Mail { from: node, to, body: Body::Answer(answer) });
+                self.mail.push(Message { from: node, to, body: Body::Answer(answer) });
             }
             Effect::Ask { to, ask, .. } => {
                 let to = number(to.as_str()) as usize - 1;
-                self.mail.push(Mail { from: node, to, body: Body::Ask(ask) });
+                self.mail.push(Message { from: node, to, body: Body::Ask(ask) });
             }
             Effect::Initialise(roster) => {
                 let cluster = roster.cluster.clone();
                 self.nodes[node].started.insert(cluster.clone());
                 self.rosters.insert(cluster.clone(), roster);
-                let event = match !self.calm && self.below(4) == 0 {
+                let event = match !self.faults_stopped && self.below(4) == 0 {
                     true => Event::InitialiseFailed { problem: "disk is full".into() },
                     false => Event::Initialised { cluster },
                 };
@@ -275,7 +274,7 @@ impl World {
             }
             Effect::Join { cluster, via } if self.is_alive(&cluster) => {
                 let member = via.keys().map(|host| number(host.as_str()) as usize - 1).next().unwrap();
-                self.mail.push(Mail { from: member, to: node, body: Body::Joined(cluster) });
+                self.mail.push(Message { from: member, to: node, body: Body::Joined(cluster) });
             }
             Effect::Join { .. } | Effect::Refuse(_) => {}
         }
@@ -285,7 +284,7 @@ impl World {
         !node.terminated && node.former.cluster() == Some(cluster)
     }
 
-    /// Whether most voters of a group are there.
+    /// Whether a majority of the cluster's voters is running.
     fn is_alive(&self, cluster: &ClusterId) -> bool {
         let Some(roster) = self.rosters.get(cluster) else { return false };
         let voter = |seat: &Seat| &self.nodes[number(seat.identity.host.as_str()) as usize - 1];
@@ -293,7 +292,7 @@ impl World {
         there > roster.voters().count() / 2
     }
 
-    /// The promise: hosts that are not terminated are never in two groups.
+    /// Checks the invariant that live hosts never belong to two different clusters.
     fn check(&self) -> Result<(), String> {
         let alive = self.nodes.iter().filter(|node| !node.terminated);
         let groups: BTreeSet<_> = alive.flat_map(|n| n.started.iter().chain(n.former.cluster())).collect();

@@ -1,8 +1,10 @@
-//! Evaluates the conditions of a step against the leader's readings. A missing or stale reading holds.
+//! Evaluates a step's gates against the leader's readings. A missing or stale reading holds the rollout.
 
 use std::time::Duration;
 
-use super::readings::{AlarmQuery, AlarmReading, Readings, Streak, WINDOW_FRESH, WindowReading, is_baseline};
+use super::readings::{
+    AlarmQuery, AlarmReading, Readings, Streak, WINDOW_READING_TTL, WindowReading, is_baseline,
+};
 use crate::{
     Timestamp,
     fleet::{Advance, Fleet, Freeze, PartState, Rollout, Service, View},
@@ -10,7 +12,7 @@ use crate::{
     policy::{Alarm, Gate},
 };
 
-/// A reason to wait, with the time until it ends by itself, if that is known.
+/// A reason to wait, and the remaining time if known.
 pub(super) type Wait = (GateWait, Option<Duration>);
 
 /// The gates of one rollout at one moment.
@@ -46,7 +48,7 @@ impl<'a> GateCheck<'a> {
         self.fleet.view(&self.rollout.service, self.service)
     }
 
-    /// The rollout's own reasons not to take this step.
+    /// The conditions of this rollout alone that block `advance`.
     pub(super) fn waits(&self, advance: Advance) -> Vec<Wait> {
         let conditions = self.view().conditions(self.rollout, advance);
         let approvals = conditions.unapproved.iter().map(|gate| self.approval_wait(gate));
@@ -91,9 +93,9 @@ impl<'a> GateCheck<'a> {
             .get(gate.window.as_ref()?)
             .map(|(reading, at)| (reading, self.now.since(*at)));
         let (gate, is_preview) = (gate.name.clone(), self.readings.is_preview);
-        match seen.filter(|(_, age)| is_preview || *age < WINDOW_FRESH) {
+        match seen.filter(|(_, age)| is_preview || *age < WINDOW_READING_TTL) {
             Some((WindowReading::Open { closes_in }, age)) if closes_in.is_none_or(|it| age < it) => None,
-            // Timestamps have no fractions of a millisecond.
+            // Timestamps have millisecond resolution.
             Some((WindowReading::Closed { opens_in, opens_at }, age))
                 if age.as_millis() < opens_in.as_millis() =>
             {
@@ -134,7 +136,7 @@ impl<'a> GateCheck<'a> {
                 return None;
             }
             AlarmReading::Quiet if self.watch_left(&query, streak, advance).is_none() => return None,
-            // One hold for all states, so that it needs a person without interruption.
+            // Use one hold for all states of a flapping alarm, so that `needs_person` stays set.
             _ if !is_lasting && streak.is_flapping() => {
                 GateWait::Unknown { alarm, reason: "its state keeps changing".into(), is_lasting: true }
             }
@@ -153,7 +155,8 @@ impl<'a> GateCheck<'a> {
         Some((wait, None))
     }
 
-    /// For a query that lacks hosts: holds after the canary, unless the alarm has already let a later wave begin.
+    /// The wait for an alarm whose query has no hosts to compare. It applies after the canary, unless the alarm has
+    /// already allowed a later wave to start.
     pub(super) fn comparison_wait(&self, alarm: &Alarm, advance: Advance) -> Option<GateWait> {
         let rollout = self.rollout;
         let was_read = rollout.gating.compared.contains(&alarm.name);
@@ -161,7 +164,8 @@ impl<'a> GateCheck<'a> {
             return None;
         }
         let may_serve_soon = self.fleet.declaring(&rollout.service).any(|(host, here)| {
-            here.change.is_some() && rollout.parts.get(host).is_some_and(|it| it.state == PartState::Pending)
+            here.change.is_some()
+                && rollout.parts.get(host).is_some_and(|part| part.state == PartState::Pending)
         });
         Some(GateWait::Unknown {
             alarm: alarm.name.clone(),

@@ -6,7 +6,7 @@ mod status;
 
 pub(super) use self::{check::GateCheck, readings::Readings};
 pub use self::{
-    readings::{AlarmQuery, AlarmReading, WINDOW_FRESH, WindowReading, wanted_alarms, wanted_windows},
+    readings::{AlarmQuery, AlarmReading, WINDOW_READING_TTL, WindowReading, wanted_alarms, wanted_windows},
     status::{GateState, GateStatus, gate_statuses},
 };
 use super::{GateWait, ServicePlanner, Why};
@@ -17,12 +17,12 @@ impl ServicePlanner<'_> {
         GateCheck::new(self.fleet, self.sightings, self.now, rollout)
     }
 
-    /// Whether the rollout may take this step; otherwise shows all reasons as holds.
+    /// Whether the rollout may take this step. Otherwise records each reason as a hold.
     pub(super) fn may_advance(&mut self, rollout: &Rollout, advance: Advance) -> bool {
         let others = self.view.advancing_with(rollout, advance);
         let other = others.into_iter().find(|it| !self.gates(it).waits(advance).is_empty());
         self.own_gates_are_open(rollout, advance)
-            && self.is_clear(
+            && self.is_unblocked(
                 Some(rollout),
                 other.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() })),
             )
@@ -33,14 +33,15 @@ impl ServicePlanner<'_> {
         let waits = if self.view.is_gated(rollout) { self.gates(rollout).waits(advance) } else { Vec::new() };
         let is_open = waits.is_empty();
         for (wait, ends_in) in waits {
-            // Readings expire, and the wall clock may be set.
-            self.wake_in(WINDOW_FRESH / 2);
+            // Readings expire, and the wall clock may jump.
+            self.wake_in(WINDOW_READING_TTL / 2);
             self.hold_until(Some(rollout), Why::Gate { wait }, ends_in);
         }
         is_open
     }
 
-    /// Start gates apply until the rollout first disturbs something, so that a pause cannot carry it past a window.
+    /// Checks the start gates. They apply until the rollout's first disruptive step, so that a paused rollout cannot
+    /// start after its window has closed.
     pub(super) fn may_start(&mut self, rollout: &Rollout) -> bool {
         rollout.next_advance() != Advance::Start || self.may_advance(rollout, Advance::Start)
     }
@@ -55,8 +56,8 @@ impl ServicePlanner<'_> {
                 .any(|(hold, _)| hold.rollout == Some(rollout.id) && matches!(hold.why, Why::Gate { .. }))
     }
 
-    /// Whether more than the watch of a quiet alarm holds a rollout of another service.
-    pub(super) fn may_wait_long(&self, rollout: &Rollout) -> bool {
+    /// Whether another service's rollout is held at a gate. Watching a quiet alarm is brief, and does not count.
+    pub(super) fn is_held_at_gate(&self, rollout: &Rollout) -> bool {
         let is_long = |wait: &GateWait| !matches!(wait, GateWait::Watching { .. });
         let gates = self.gates(rollout);
         if gates.current_waits().iter().any(is_long) {
@@ -65,7 +66,7 @@ impl ServicePlanner<'_> {
         if 0 < rollout.waves || rollout.phase != RolloutPhase::Rolling || !gates.service.policy.is_gated() {
             return false;
         }
-        // Whether a first wave meets the wave gates depends on the hosts that its planner chooses.
+        // Whether the wave gates apply to a first wave depends on the hosts that its planner chooses.
         let mut planner = ServicePlanner::new(
             self.fleet,
             &rollout.service,
@@ -93,7 +94,7 @@ impl ServicePlanner<'_> {
         true
     }
 
-    /// Whether a freeze holds the contract, which is then shown.
+    /// Whether a freeze blocks the contract. If so, records a hold.
     pub(super) fn is_contract_frozen(&mut self) -> bool {
         let Some(freeze) = &self.fleet.freeze else { return false };
         self.hold(None, Why::Gate { wait: check::frozen(freeze) });

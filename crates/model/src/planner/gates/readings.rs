@@ -1,4 +1,4 @@
-//! The leader's readings of windows and alarms. They are not replicated, so a new leader watches each alarm anew.
+//! The leader's readings of windows and alarms. They are not replicated, so a new leader restarts each alarm's watch.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,44 +12,36 @@ use crate::{
     policy::{Alarm, CHANGED, UNCHANGED, Window},
 };
 
-/// How long the reading of a window counts. The wall clock may be set meanwhile.
-pub const WINDOW_FRESH: Duration = Duration::from_secs(120);
+/// How long a window reading stays valid. Limited because the wall clock may jump.
+pub const WINDOW_READING_TTL: Duration = Duration::from_secs(120);
 
-/// An alarm flaps if its streak breaks this often, over this many times `lasting`, without being quiet for `lasting`.
-const FLAPPING: u32 = 3;
+/// An alarm is flapping once its streak has broken this many times, over at least this multiple of `lasting`, without a
+/// quiet period of `lasting`.
+const FLAPPING_THRESHOLD: u32 = 3;
 
 /// The state of a time window by the leader's clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WindowReading {
-    /// It is open.
     Open {
-        /// The time until it closes, if it does.
+        /// `None` if the window never closes.
         closes_in: Option<Duration>,
     },
-    /// It is closed.
     Closed {
-        /// The time until it opens.
         opens_in: Duration,
-        /// That moment in the window's zone, for display.
+        /// The opening time in the window's time zone, for display.
         opens_at: String,
     },
-    /// It cannot be evaluated, or never opens again.
-    Unreadable {
-        /// The cause.
-        reason: String,
-    },
+    /// The window cannot be evaluated, or never opens again.
+    Unreadable { reason: String },
 }
 
-/// The answer of an alarm's source.
+/// The result of polling an alarm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AlarmReading {
-    /// All is well.
     Quiet,
-    /// The alarm's condition is met.
     Firing,
-    /// The source gave no usable answer.
+    /// The source returned no usable response.
     Unknown {
-        /// The cause.
         reason: String,
     },
 }
@@ -57,13 +49,10 @@ pub enum AlarmReading {
 /// An alarm that the leader has to read for a rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AlarmQuery {
-    /// The service.
     pub service: ServiceName,
-    /// The rollout.
     pub rollout: RolloutId,
-    /// The alarm.
     pub alarm: Alarm,
-    /// The hosts that have soaked on the release. Before the first wave, `$changed` stands for all that serve.
+    /// The hosts that have soaked on the release. Before the first wave, all hosts in service.
     pub changed: Vec<HostId>,
     /// The hosts that serve a completed release and wait for their turn.
     pub unchanged: Vec<HostId>,
@@ -82,8 +71,8 @@ impl AlarmQuery {
                 _ => (),
             }
         }
-        let lacks_hosts = changed.is_empty() && alarm.source.mentions(CHANGED)
-            || unchanged.is_empty() && alarm.source.mentions(UNCHANGED);
+        let lacks_hosts = (changed.is_empty() && alarm.source.mentions(CHANGED))
+            || (unchanged.is_empty() && alarm.source.mentions(UNCHANGED));
         (!lacks_hosts).then(|| Self {
             service: rollout.service.clone(),
             rollout: rollout.id,
@@ -98,7 +87,7 @@ impl AlarmQuery {
     }
 }
 
-/// Whether a query on changed hosts is asked of the old release instead, to find an alarm that is already firing.
+/// Whether a `$changed` query runs against the old release instead, to detect an alarm that is already firing.
 pub(super) fn is_baseline(rollout: &Rollout, alarm: &Alarm) -> bool {
     rollout.waves == 0 && !rollout.is_proven() && alarm.source.mentions(CHANGED)
 }
@@ -129,7 +118,7 @@ pub fn wanted_alarms(fleet: &Fleet) -> Vec<AlarmQuery> {
     queries
 }
 
-/// The latest readings of one alarm that all had the same state.
+/// The latest run of consecutive readings with the same state, for one alarm.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Streak {
     pub(super) query: AlarmQuery,
@@ -145,8 +134,9 @@ pub(super) struct Streak {
 
 impl Streak {
     pub(super) fn is_flapping(&self) -> bool {
-        let limit = self.query.alarm.lasting.saturating_mul(FLAPPING);
-        self.breaks.is_some_and(|(since, count)| FLAPPING <= count && limit <= self.last.since(since))
+        let limit = self.query.alarm.lasting.saturating_mul(FLAPPING_THRESHOLD);
+        self.breaks
+            .is_some_and(|(since, count)| FLAPPING_THRESHOLD <= count && limit <= self.last.since(since))
     }
 }
 
@@ -155,7 +145,7 @@ impl Streak {
 pub(in crate::planner) struct Readings {
     pub(super) windows: BTreeMap<Window, (WindowReading, Timestamp)>,
     alarms: Vec<Streak>,
-    /// When this leader first saw that so many waves of a rollout had soaked.
+    /// When this leader first saw each rollout's latest wave finish its soak, keyed by wave count.
     soaked: BTreeMap<(ServiceName, RolloutId, u32), Timestamp>,
     /// In a preview, alarms are quiet, and a window stays open once it has opened.
     pub(in crate::planner) is_preview: bool,
@@ -170,7 +160,7 @@ impl Readings {
         self.soaked.get(&(rollout.service.clone(), rollout.id, rollout.waves)).copied()
     }
 
-    /// Notes the waves that have soaked, and forgets readings that are no longer needed.
+    /// Records which waves have soaked, and drops readings that are no longer needed.
     pub(in crate::planner) fn observe(&mut self, fleet: &Fleet, now: Timestamp) {
         let (windows, alarms) = (wanted_windows(fleet), wanted_alarms(fleet));
         self.windows.retain(|window, _| windows.contains(window));
@@ -190,7 +180,7 @@ impl Sightings {
         self.readings.windows.insert(window.clone(), (reading, now));
     }
 
-    /// Records the answer to a query that was sent at `asked_at`. It counts for `valid_for` from then.
+    /// Records the result of a query that was sent at `asked_at`. The reading expires `valid_for` after that.
     pub fn see_alarm(
         &mut self,
         query: &AlarmQuery,

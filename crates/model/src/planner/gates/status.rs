@@ -14,13 +14,11 @@ use crate::{
 /// A gate, an alarm or the freeze, as it applies to one rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GateStatus {
-    /// Its name.
     pub name: String,
-    /// The point of a gate; `None` for an alarm and the freeze.
+    /// Where a gate applies; `None` for an alarm or the freeze.
     pub at: Option<GatePoint>,
-    /// Its state.
     pub state: GateState,
-    /// The state in a sentence.
+    /// A description of the state, for display.
     pub text: String,
 }
 
@@ -29,15 +27,13 @@ pub struct GateStatus {
 pub enum GateState {
     /// The gate's conditions are met.
     Open,
-    /// The gate holds the rollout, or would at its point.
+    /// The gate holds the rollout, or will once the rollout reaches it.
     Closed,
     /// The rollout is past the gate.
     Passed,
-    /// An operator has opened it for this rollout.
+    /// An operator has overridden the gate for this rollout.
     Overridden,
-    /// The alarm is quiet.
     Quiet,
-    /// The alarm is firing.
     Firing,
     /// The alarm cannot be read.
     Unknown,

@@ -1,4 +1,4 @@
-//! The holds of gates, alarms and freezes, and what ends each.
+//! Holds caused by gates, alarms and freezes, and their remedies.
 
 use std::fmt;
 
@@ -15,15 +15,9 @@ use crate::{
 #[serde(rename_all = "snake_case")]
 pub enum GateWait {
     /// The fleet is frozen.
-    Frozen {
-        /// The operator.
-        by: String,
-        /// The operator's reason.
-        reason: String,
-    },
+    Frozen { by: String, reason: String },
     /// A gate lacks approvals.
     Approval {
-        /// Its name.
         gate: String,
         /// The approvals so far.
         has: u32,
@@ -34,41 +28,33 @@ pub enum GateWait {
     },
     /// A gate's window is closed.
     Closed {
-        /// Its name.
         gate: String,
         /// The next opening, in the window's zone.
         opens_at: String,
     },
     /// The leader does not know when a gate's window is open.
     Unreadable {
-        /// Its name.
         gate: String,
         /// The cause; `None` if the leader has yet to evaluate it.
         reason: Option<String>,
     },
     /// An alarm is firing.
     Firing {
-        /// Its name.
         alarm: String,
-        /// The reaction if it lasts; `None` if it is not armed, and only holds.
+        /// The action if the alarm keeps firing; `None` if it is not armed, and only holds the rollout.
         then: Option<AlarmAction>,
-        /// Whether it has fired for `lasting`.
+        /// Whether the alarm has fired for `lasting`.
         is_lasting: bool,
     },
     /// An alarm cannot be read.
     Unknown {
-        /// Its name.
         alarm: String,
-        /// The cause.
         reason: String,
-        /// Whether it has been unknown for `lasting`.
+        /// Whether the alarm has been unknown for `lasting`.
         is_lasting: bool,
     },
-    /// An alarm has not been seen quiet for long enough.
-    Watching {
-        /// Its name.
-        alarm: String,
-    },
+    /// An alarm has not been quiet for long enough yet.
+    Watching { alarm: String },
 }
 
 impl GateWait {
@@ -125,7 +111,7 @@ impl fmt::Display for GateWait {
 }
 
 impl Hold {
-    pub(super) fn gate_ends(&self, wait: &GateWait) -> Advice {
+    pub(super) fn gate_advice(&self, wait: &GateWait) -> Advice {
         let mut advice = match wait {
             GateWait::Frozen { .. } => advice!["an operator ends the freeze: ", Remedy::Thaw],
             GateWait::Approval { other_than, .. } => {

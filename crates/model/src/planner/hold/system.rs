@@ -7,28 +7,27 @@ use crate::{
     advice::{Advice, Remedy, advice},
 };
 
-/// A wait of a system change, or for one.
+/// Why a system change is blocked, or blocks a service.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum SystemWait {
     /// A service of the host has a rollout, a migration, a stop or a drain in progress.
     #[error("{0} is changing, and services go before the system")]
     ServicesFirst(ServiceName),
-    /// P1 of a service of the host.
+    /// One of the host's services has reached `max_unavailable` (P1).
     #[error("max_unavailable of {service} is reached; out of service: {}", .out.iter().map(HostId::as_str).collect::<Vec<_>>().join(", "))]
     ServiceCapacity {
-        /// The service.
         service: ServiceName,
-        /// Its hosts that are out.
+        /// The service's unavailable hosts.
         out: Vec<HostId>,
     },
-    /// P17: the other voters that answer are no majority.
+    /// The other reachable voters are not a majority (P17).
     #[error("the cluster would lose its majority without {0}")]
     VoterNeeded(HostId),
-    /// This host's system changes first.
+    /// This host's system change must finish first.
     #[error("{0} is changing its system")]
     Changing(HostId),
-    /// A new host takes the completed system before its services start.
+    /// A new host installs the last completed system release before its services start.
     #[error("{0} is new, and takes the fleet's system first")]
     SystemFirst(HostId),
     /// The host is silent within the limits of its trial.

@@ -1,4 +1,4 @@
-//! A host as the planner's tests imagine it: it does what its assignment says, in fixed times, and fails where it is told to.
+//! A fake host for planner tests. It follows its assignment with fixed delays, and supports fault injection.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -13,34 +13,33 @@ use crate::{
 };
 
 const NEVER: Timestamp = Timestamp(u64::MAX);
-/// A host that heard nothing but refusals, or whose word was not believed, says it again after this pause.
-const AGAIN: Duration = Duration::from_secs(2);
-/// An answer that took longer than this is no leave to begin.
-const FRESH: Duration = Duration::from_secs(3);
+/// The delay before a refused or ignored report is repeated.
+const RESEND_DELAY: Duration = Duration::from_secs(2);
+/// A reply that takes longer than this does not authorise the start of a change.
+const REPLY_TTL: Duration = Duration::from_secs(3);
 
 fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
 
-/// What the host is like.
+/// The host's scripted timing and faults.
 #[derive(Debug, Clone)]
-pub(super) struct Traits {
-    /// Time to fetch a release; none: it cannot.
+pub(super) struct Behaviour {
+    /// The time to fetch a release; `None` if fetching fails.
     pub(super) stage: Option<Duration>,
-    /// Time that `bin/migrate` takes; none: it does not end.
+    /// The duration of `bin/migrate`; `None` if it hangs.
     pub(super) migrate: Option<Duration>,
     pub(super) migration_end: MigrationEnd,
-    /// Releases that do not get healthy here.
+    /// Releases that fail their probe on this host.
     pub(super) fails: BTreeSet<ReleaseId>,
-    /// The old release does not come back.
+    /// Whether reverting to the old release fails.
     pub(super) stuck: bool,
-    /// How many more drains go wrong for a fault of the balancer.
-    pub(super) balks: u32,
-    /// How long a drain lasts.
+    /// The number of upcoming drains that fail with a balancer fault.
+    pub(super) drain_failures: u32,
     pub(super) drain: Duration,
 }
 
-impl Default for Traits {
+impl Default for Behaviour {
     fn default() -> Self {
         Self {
             stage: Some(secs(2)),
@@ -48,108 +47,108 @@ impl Default for Traits {
             migration_end: MigrationEnd::Succeeded,
             fails: BTreeSet::new(),
             stuck: false,
-            balks: 0,
+            drain_failures: 0,
             drain: secs(5),
         }
     }
 }
 
 #[derive(Debug, Clone)]
-struct Doing {
+struct ActiveChange {
     grant: ChangeGrant,
     phase: PhaseKind,
     until: Timestamp,
 }
 
 #[derive(Debug, Clone)]
-struct Run {
+struct MigrationRun {
     fence: Fence,
     until: Timestamp,
 }
 
 /// One service on one host.
 #[derive(Debug, Clone)]
-pub(super) struct Actor {
+pub(super) struct FakeHost {
     pub(super) host: HostId,
     pub(super) service: ServiceName,
-    pub(super) traits: Traits,
+    pub(super) behaviour: Behaviour,
     view: Option<ServiceAssignment>,
     pub(super) serving: Option<Release>,
     in_service: bool,
     cause: Cause,
     begun: Option<Fence>,
-    doing: Option<Doing>,
+    active: Option<ActiveChange>,
     staged: BTreeSet<ReleaseId>,
     fetch: Option<(ReleaseId, Timestamp)>,
-    complained: Option<ReleaseId>,
-    run: Option<Run>,
+    failed_fetch: Option<ReleaseId>,
+    run: Option<MigrationRun>,
     migrated: Option<Fence>,
     outbox: VecDeque<Report>,
     asked: Option<(Timestamp, bool)>,
-    waits: bool,
+    awaits_reply: bool,
     quiet_until: Timestamp,
 }
 
-impl Actor {
+impl FakeHost {
     pub(super) fn new(host: HostId, service: ServiceName) -> Self {
         Self {
             host,
             service,
-            traits: Traits::default(),
+            behaviour: Behaviour::default(),
             view: None,
             serving: None,
             in_service: false,
             cause: Cause::Surroundings,
             begun: None,
-            doing: None,
+            active: None,
             staged: BTreeSet::new(),
             fetch: None,
-            complained: None,
+            failed_fetch: None,
             run: None,
             migrated: None,
             outbox: VecDeque::new(),
             asked: None,
-            waits: false,
+            awaits_reply: false,
             quiet_until: Timestamp(0),
         }
     }
 
-    /// When something happens here by itself.
+    /// The time of the host's next timer.
     pub(super) fn next(&self) -> Option<Timestamp> {
-        let doing = self.doing.as_ref().map(|doing| doing.until);
+        let active = self.active.as_ref().map(|active| active.until);
         let run = self.run.as_ref().map(|run| run.until);
         let fetch = self.fetch.as_ref().map(|(_, until)| *until);
-        let times = [doing, run, fetch, Some(self.quiet_until)];
+        let times = [active, run, fetch, Some(self.quiet_until)];
         times.into_iter().flatten().filter(|at| *at != NEVER).min()
     }
 
-    /// The process dies, or comes back.
-    pub(super) fn falls(&mut self, cause: Cause) {
+    /// Takes the service down.
+    pub(super) fn go_down(&mut self, cause: Cause) {
         (self.in_service, self.cause) = (false, cause);
     }
 
-    pub(super) fn recovers(&mut self) {
+    pub(super) fn recover(&mut self) {
         self.in_service = self.serving.is_some();
     }
 
-    /// Comes back, unless a change has it anyway.
-    pub(super) fn recovers_if_steady(&mut self) {
-        if self.doing.is_none() {
-            self.recovers();
+    /// Restores the service, unless a change is in progress.
+    pub(super) fn recover_if_steady(&mut self) {
+        if self.active.is_none() {
+            self.recover();
         }
     }
 
-    /// Takes the newest assignment.
-    pub(super) fn see(&mut self, view: ServiceAssignment, now: Timestamp) {
-        self.obey(&view, now);
+    /// Applies the latest assignment.
+    pub(super) fn assign(&mut self, view: ServiceAssignment, now: Timestamp) {
+        self.follow_grant(&view, now);
         if let Some(grant) = &view.migrate
             && self.migrated.is_none_or(|known| known < grant.fence)
         {
             self.migrated = Some(grant.fence);
-            let refuses = matches!(self.traits.migration_end, MigrationEnd::NotStarted { .. });
+            let refuses = matches!(self.behaviour.migration_end, MigrationEnd::NotStarted { .. });
             if self.staged.contains(&grant.release.id) && !refuses {
-                let until = self.traits.migrate.map_or(NEVER, |time| now + time);
-                self.run = Some(Run { fence: grant.fence, until });
+                let until = self.behaviour.migrate.map_or(NEVER, |time| now + time);
+                self.run = Some(MigrationRun { fence: grant.fence, until });
                 self.outbox.push_back(Report::MigrationStarted { fence: grant.fence });
             } else {
                 let end = MigrationEnd::NotStarted { reason: "it is not staged here".into() };
@@ -157,12 +156,12 @@ impl Actor {
             }
         }
         let wanted = view.stage.iter().map(|release| &release.id).find(|id| !self.staged.contains(*id));
-        match (wanted, &self.fetch, self.traits.stage) {
+        match (wanted, &self.fetch, self.behaviour.stage) {
             (None, ..) => self.fetch = None,
             (Some(_), Some((id, _)), _) if view.stage.iter().any(|release| release.id == *id) => (),
             (Some(id), _, Some(time)) => self.fetch = Some((id.clone(), now + time)),
-            (Some(id), _, None) if self.complained.as_ref() != Some(id) => {
-                self.complained = Some(id.clone());
+            (Some(id), _, None) if self.failed_fetch.as_ref() != Some(id) => {
+                self.failed_fetch = Some(id.clone());
                 let reason = "no space left on device".to_owned();
                 self.outbox.push_back(Report::NotStaged { release: id.clone(), reason });
             }
@@ -171,20 +170,20 @@ impl Actor {
         self.view = Some(view);
     }
 
-    fn obey(&mut self, view: &ServiceAssignment, now: Timestamp) {
-        let Some(doing) = &self.doing else { return };
-        let same = view.change.as_ref().filter(|grant| grant.fence == doing.grant.fence);
+    fn follow_grant(&mut self, view: &ServiceAssignment, now: Timestamp) {
+        let Some(active) = &self.active else { return };
+        let same = view.change.as_ref().filter(|grant| grant.fence == active.grant.fence);
         let Some(grant) = same else {
-            // Its slot was broken, and the maintenance is over: nobody else would tell it to come back.
-            if doing.phase == PhaseKind::Parked && !view.parked && view.change.is_none() {
-                self.goes(PhaseKind::Starting, now);
+            // The slot was force-released and the maintenance is over, so no grant will restart the service.
+            if active.phase == PhaseKind::Parked && !view.parked && view.change.is_none() {
+                self.enter(PhaseKind::Starting, now);
             }
             return;
         };
         let may_revert = grant.from.is_none() || grant.fallback;
-        match doing.phase {
-            PhaseKind::Parked if !grant.park => self.goes(PhaseKind::Starting, now),
-            PhaseKind::Draining if grant.revert => self.goes(PhaseKind::Aborting, now),
+        match active.phase {
+            PhaseKind::Parked if !grant.park => self.enter(PhaseKind::Starting, now),
+            PhaseKind::Draining if grant.revert => self.enter(PhaseKind::Aborting, now),
             PhaseKind::Stopping
             | PhaseKind::Starting
             | PhaseKind::Probing
@@ -192,23 +191,23 @@ impl Actor {
             | PhaseKind::Soaking
                 if grant.revert && may_revert =>
             {
-                self.goes(PhaseKind::Reverting, now);
+                self.enter(PhaseKind::Reverting, now);
             }
             _ => (),
         }
-        if let Some(doing) = &mut self.doing {
-            doing.grant.park = grant.park;
+        if let Some(active) = &mut self.active {
+            active.grant.park = grant.park;
         }
     }
 
     /// Enters a phase and reports it.
-    fn goes(&mut self, to: PhaseKind, now: Timestamp) {
+    fn enter(&mut self, to: PhaseKind, now: Timestamp) {
         let soak = self.view.as_ref().map_or(secs(5), |view| view.policy.soak);
-        let Some(doing) = &mut self.doing else { return };
-        let (from, fence) = (doing.phase, doing.grant.fence);
-        doing.phase = to;
-        doing.until = match to {
-            PhaseKind::Draining => now + self.traits.drain,
+        let Some(active) = &mut self.active else { return };
+        let (from, fence) = (active.phase, active.grant.fence);
+        active.phase = to;
+        active.until = match to {
+            PhaseKind::Draining => now + self.behaviour.drain,
             PhaseKind::Probing => now + secs(2),
             PhaseKind::Joining | PhaseKind::Aborting => now + secs(3),
             PhaseKind::Soaking => now + soak,
@@ -226,29 +225,29 @@ impl Actor {
         self.outbox.push_back(report);
     }
 
-    fn ends(&mut self, report: Report, serving: Option<Release>) {
+    fn finish(&mut self, report: Report, serving: Option<Release>) {
         self.in_service = serving.is_some();
         self.serving = serving;
-        self.doing = None;
+        self.active = None;
         self.outbox.push_back(report);
         if let Some(view) = &self.view {
             self.staged.retain(|release| view.keep.contains(release));
         }
     }
 
-    /// Lets pass what is over by now.
+    /// Fires all timers that are due.
     pub(super) fn tick(&mut self, now: Timestamp) {
-        if let Some(doing) = self.doing.as_mut().filter(|doing| doing.phase == PhaseKind::Stuck)
-            && !self.traits.stuck
-            && doing.until == NEVER
+        if let Some(active) = self.active.as_mut().filter(|active| active.phase == PhaseKind::Stuck)
+            && !self.behaviour.stuck
+            && active.until == NEVER
         {
-            doing.until = now + secs(5);
+            active.until = now + secs(5);
         }
-        while let Some(doing) = self.doing.clone().filter(|doing| doing.until <= now) {
-            self.steps(&doing, now);
+        while let Some(active) = self.active.clone().filter(|active| active.until <= now) {
+            self.finish_phase(&active, now);
         }
         if let Some(run) = self.run.take_if(|run| run.until <= now) {
-            let end = self.traits.migration_end.clone();
+            let end = self.behaviour.migration_end.clone();
             self.outbox.push_back(Report::MigrationEnded { fence: run.fence, end, tail: "log".into() });
         }
         if let Some((release, _)) = self.fetch.take_if(|(_, until)| *until <= now) {
@@ -259,57 +258,64 @@ impl Actor {
         }
     }
 
-    fn steps(&mut self, doing: &Doing, now: Timestamp) {
-        let ChangeGrant { fence, to, from, fallback, park, .. } = doing.grant.clone();
-        match doing.phase {
-            PhaseKind::Draining if 0 < self.traits.balks => {
-                self.traits.balks -= 1;
-                self.goes(PhaseKind::Aborting, now);
+    fn finish_phase(&mut self, active: &ActiveChange, now: Timestamp) {
+        let ChangeGrant { fence, to, from, fallback, park, .. } = active.grant.clone();
+        match active.phase {
+            PhaseKind::Draining if 0 < self.behaviour.drain_failures => {
+                self.behaviour.drain_failures -= 1;
+                self.enter(PhaseKind::Aborting, now);
             }
-            PhaseKind::Draining => self.goes(PhaseKind::Stopping, now),
+            PhaseKind::Draining => self.enter(PhaseKind::Stopping, now),
             PhaseKind::Aborting => {
-                self.ends(Report::Abandoned { fence, reason: "the drain did not end".into() }, from);
+                self.finish(Report::Abandoned { fence, reason: "the drain did not end".into() }, from);
             }
-            PhaseKind::Stopping if park => self.goes(PhaseKind::Parked, now),
-            PhaseKind::Stopping if to.is_none() => self.ends(Report::Changed { fence }, None),
-            PhaseKind::Stopping => self.goes(PhaseKind::Starting, now),
-            PhaseKind::Starting => self.goes(PhaseKind::Probing, now),
-            PhaseKind::Probing if to.as_ref().is_some_and(|to| self.traits.fails.contains(&to.id)) => {
+            PhaseKind::Stopping if park => self.enter(PhaseKind::Parked, now),
+            PhaseKind::Stopping if to.is_none() => self.finish(Report::Changed { fence }, None),
+            PhaseKind::Stopping => self.enter(PhaseKind::Starting, now),
+            PhaseKind::Starting => self.enter(PhaseKind::Probing, now),
+            PhaseKind::Probing if to.as_ref().is_some_and(|to| self.behaviour.fails.contains(&to.id)) => {
                 let failure = failure(PhaseKind::Probing, "the probe answered 503");
                 self.outbox.push_back(Report::Failed { fence, failure });
                 let back = from.is_none() || fallback;
                 let to = if back { PhaseKind::Reverting } else { PhaseKind::Stuck };
                 let reports = self.outbox.len();
-                self.goes(to, now);
+                self.enter(to, now);
                 if back {
                     self.outbox.truncate(reports);
                 }
             }
-            PhaseKind::Probing => self.goes(PhaseKind::Joining, now),
-            PhaseKind::Joining => self.goes(PhaseKind::Soaking, now),
-            PhaseKind::Soaking => self.ends(Report::Changed { fence }, to),
-            PhaseKind::Reverting if self.traits.stuck && from.is_some() => self.goes(PhaseKind::Stuck, now),
+            PhaseKind::Probing => self.enter(PhaseKind::Joining, now),
+            PhaseKind::Joining => self.enter(PhaseKind::Soaking, now),
+            PhaseKind::Soaking => self.finish(Report::Changed { fence }, to),
+            PhaseKind::Reverting if self.behaviour.stuck && from.is_some() => {
+                self.enter(PhaseKind::Stuck, now)
+            }
             PhaseKind::Reverting | PhaseKind::Stuck => {
-                self.ends(Report::Reverted { fence }, from.filter(|_| fallback));
+                self.finish(Report::Reverted { fence }, from.filter(|_| fallback));
             }
             phase => panic!("{} has no end of {phase}", self.host),
         }
     }
 
-    /// What it says next, if it is not waiting for an answer.
-    pub(super) fn speak(&mut self, now: Timestamp) -> Option<Report> {
-        if self.waits {
+    /// The next report to send, unless one is still in flight.
+    pub(super) fn next_report(&mut self, now: Timestamp) -> Option<Report> {
+        if self.awaits_reply {
             return None;
         }
-        let report = self.outbox.front().cloned().or_else(|| self.asks(now)).or_else(|| self.differs(now))?;
-        self.waits = true;
+        let report = self
+            .outbox
+            .front()
+            .cloned()
+            .or_else(|| self.request_start(now))
+            .or_else(|| self.correction(now))?;
+        self.awaits_reply = true;
         Some(report)
     }
 
-    fn asks(&mut self, now: Timestamp) -> Option<Report> {
+    fn request_start(&mut self, now: Timestamp) -> Option<Report> {
         let grant = self.view.as_ref()?.change.clone()?;
         let may = |phase| matches!(phase, PhaseKind::Stuck | PhaseKind::Parked);
-        let free = self.doing.as_ref().is_none_or(|doing| may(doing.phase));
+        let free = self.active.as_ref().is_none_or(|active| may(active.phase));
         if !free || self.begun.is_some_and(|begun| grant.fence <= begun) || self.quiet_until != NEVER {
             return None;
         }
@@ -327,8 +333,8 @@ impl Actor {
         Some(Report::Moved { fence, from, to: PhaseKind::Draining, reason: None })
     }
 
-    /// What the fleet believes and is not so.
-    fn differs(&mut self, now: Timestamp) -> Option<Report> {
+    /// A report that corrects the fleet's view of this host, if that is out of date.
+    fn correction(&mut self, now: Timestamp) -> Option<Report> {
         let view = self.view.as_ref()?;
         if let Some(release) = self
             .staged
@@ -337,11 +343,11 @@ impl Actor {
         {
             return Some(Report::Staged { release: release.clone() });
         }
-        let steady = self.doing.is_none() && view.change.is_none();
+        let steady = self.active.is_none() && view.change.is_none();
         if !steady || self.quiet_until != NEVER {
             return None;
         }
-        self.quiet_until = now + AGAIN;
+        self.quiet_until = now + RESEND_DELAY;
         if view.current != self.serving {
             return Some(Report::Runs { release: self.serving.clone() });
         }
@@ -360,9 +366,9 @@ impl Actor {
         None
     }
 
-    /// The fleet has answered what it said last.
+    /// Handles the fleet's reply to the last report.
     pub(super) fn hear(&mut self, report: &Report, reply: &Reply, now: Timestamp) {
-        self.waits = false;
+        self.awaits_reply = false;
         if self.outbox.front() == Some(report) {
             self.outbox.pop_front();
             return;
@@ -371,16 +377,19 @@ impl Actor {
         let Some((asked, _)) = self.asked.take() else { return };
         let grant = self.view.as_ref().and_then(|view| view.change.clone());
         match (reply, grant) {
-            (Reply::Done, _) if FRESH < now.since(asked) => self.asked = Some((now, true)),
+            (Reply::Done, _) if REPLY_TTL < now.since(asked) => self.asked = Some((now, true)),
             (Reply::Done, Some(grant)) if grant.fence == *fence => {
                 self.begun = Some(*fence);
                 self.in_service = false;
-                self.doing =
-                    Some(Doing { grant, phase: PhaseKind::Draining, until: now + self.traits.drain });
+                self.active = Some(ActiveChange {
+                    grant,
+                    phase: PhaseKind::Draining,
+                    until: now + self.behaviour.drain,
+                });
             }
-            // Taken back meanwhile: the fleet believes that it has begun, and its word is another grant's.
+            // The fleet accepted the start, but has since withdrawn or replaced the grant.
             (Reply::Done, _) => (),
-            _ => self.quiet_until = now + AGAIN,
+            _ => self.quiet_until = now + RESEND_DELAY,
         }
     }
 }

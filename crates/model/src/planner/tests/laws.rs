@@ -1,4 +1,4 @@
-//! What holds after every log entry, whatever was asked and in whatever order.
+//! Invariants that must hold after every log entry, for any sequence of commands.
 
 use std::collections::BTreeMap;
 
@@ -11,15 +11,15 @@ use crate::{
     },
 };
 
-/// What is compared with the state after an entry.
-pub(super) struct Before {
+/// A snapshot taken before an entry is applied, for comparison afterwards.
+pub(super) struct Snapshot {
     hosts: BTreeMap<HostId, (Option<Change>, Availability, bool)>,
     lock: Option<MigrationLock>,
     migrations: BTreeMap<(ReleaseId, Option<HostId>), MigrationState>,
     completed: Option<ReleaseId>,
 }
 
-impl Before {
+impl Snapshot {
     pub(super) fn of(fleet: &Fleet, name: &ServiceName) -> Self {
         let service = fleet.services.get(name);
         Self {
@@ -44,11 +44,11 @@ impl Before {
             if let Some(granted) = &here.change
                 && change.map(fence) != Some(granted.fence)
             {
-                grants(fleet, name, service, (host, here), granted)?;
+                check_grant(fleet, name, service, (host, here), granted)?;
             }
             let begun = here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Draining);
             if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
-                capacity(fleet, name, service, host, availability)?;
+                check_capacity(fleet, name, service, host, availability)?;
             }
             if let Some(change) = change
                 && here.change.as_ref().map(fence) != Some(change.fence)
@@ -57,7 +57,8 @@ impl Before {
             {
                 return Err(format!("P5: {host} lost the slot of fence {} by {act:?}", change.fence));
             }
-            // Only where nothing has ever completed may a host be sent back to nothing, and then there is nothing to be out of.
+            // A host stops counting toward capacity only if it reverts to no release, which requires that none has
+            // completed.
             let nothing = here.current.is_none() && service.last_completed().is_none();
             if before.is_some_and(|(_, _, counted)| *counted) && !here.counted && !nothing {
                 return Err(format!("P1: {host} no longer counts"));
@@ -67,7 +68,8 @@ impl Before {
         self.rollouts(fleet, name, service)
     }
 
-    /// P2: a migration that was started is never started again by itself, and only evidence frees its lock.
+    /// P2: a started migration is never retried automatically. Only its result, its host's departure or an operator
+    /// frees its lock.
     fn migration(&self, service: &Service, act: &Act) -> Result<(), String> {
         let after = migrations(service);
         for (key, state) in &after {
@@ -124,9 +126,9 @@ impl Before {
         }
         let Some(active) = service.active() else { return Ok(()) };
         let target = active.target.as_ref().map(|target| &target.id);
-        let condemned = target.is_some_and(|target| service.quarantine.contains_key(target));
+        let is_quarantined = target.is_some_and(|target| service.quarantine.contains_key(target));
         let stopped = matches!(active.phase, RolloutPhase::Halted { during: Halting::Rolling, .. });
-        if condemned && !stopped {
+        if is_quarantined && !stopped {
             return Err(format!("P6: {} is {}, to a condemned release", active.id, active.phase));
         }
         if matches!(active.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Queued) {
@@ -162,15 +164,15 @@ fn migrations(service: &Service) -> BTreeMap<(ReleaseId, Option<HostId>), Migrat
     service.migrations.iter().flat_map(each).collect()
 }
 
-/// P1, P3, P6 and P9 at a grant.
-fn grants(
+/// Checks P1, P3, P6 and P9 for a new grant.
+fn check_grant(
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
     (host, here): (&HostId, &HostService),
     change: &Change,
 ) -> Result<(), String> {
-    capacity(fleet, name, service, host, here.availability)?;
+    check_capacity(fleet, name, service, host, here.availability)?;
     let policy = &service.policy;
     let back = service.active().is_some_and(|active| {
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
@@ -202,8 +204,8 @@ fn grants(
     Ok(())
 }
 
-/// P1: a host that may be in service is taken out only while the policy has room for it.
-fn capacity(
+/// P1: a host that may be in service is taken out only within `max_unavailable`.
+fn check_capacity(
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,

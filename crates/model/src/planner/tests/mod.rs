@@ -1,7 +1,7 @@
-//! The planner, the fleet and imagined hosts together: what comes of a policy, told as text.
+//! Tests of the planner together with the fleet machine and fake hosts.
 //!
-//! A scenario that comes out otherwise than its file says is printed whole; with `SCENARIOS=<folder of the files>` in the environment
-//! it is written there instead.
+//! A scenario whose output differs from its file is printed in full. Set `SCENARIOS=<scenario directory>` to update the
+//! file instead.
 
 mod actor;
 mod database;

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::script::played;
+use super::script::run_commands;
 use crate::{Policy, fleet::PhaseKind};
 
 /// Whether the hold needs a person after these commands, on four hosts that run `r1`.
 #[track_caller]
 fn needs_person(name: &str, commands: &str) -> bool {
-    let play = played(&format!("fleet hosts=4 running=r1; {commands}").replace("; ", "\n"));
+    let play = run_commands(&format!("fleet hosts=4 running=r1; {commands}").replace("; ", "\n"));
     let found = play.holds.iter().find(|(hold, _)| hold.why.name() == name);
     found.unwrap_or_else(|| panic!("no {name} after {commands}: {:?}", play.holds)).0.needs_person
 }
@@ -16,9 +16,9 @@ fn needs_person(name: &str, commands: &str) -> bool {
 #[test]
 fn a_good_rollout_never_needs_a_person_even_if_it_repairs_hosts() {
     for before in ["policy wave_soak=5s", "host h2 sick\nhost h3 sick\nhost h4 sick\nadvance 1s"] {
-        let mut play = played(&format!("fleet hosts=4 running=r1\n{before}\npush m2"));
+        let mut play = run_commands(&format!("fleet hosts=4 running=r1\n{before}\npush m2"));
         while play.fleet.services.values().any(|service| service.active.is_some()) {
-            play.react();
+            play.run_until_idle();
             assert!(play.holds.iter().all(|(hold, _)| !hold.needs_person), "{:?}", play.holds);
             play.step(play.now + Duration::from_secs(1));
         }
@@ -64,7 +64,7 @@ fn the_budget_needs_a_person_if_broken_hosts_alone_spend_it() {
 #[test]
 fn endless_retries_need_a_person_without_interruption() {
     let after = |seconds: u32| {
-        let play = played(&format!("fleet running=r1\nhost h1 balks=99\npush r2\nadvance {seconds}s"));
+        let play = run_commands(&format!("fleet running=r1\nhost h1 balks=99\npush r2\nadvance {seconds}s"));
         play.holds.iter().any(|(hold, _)| hold.needs_person)
     };
     assert!(!after(5));
@@ -73,7 +73,7 @@ fn endless_retries_need_a_person_without_interruption() {
 
 #[test]
 fn a_host_that_joins_far_beyond_its_deadline_is_stalled() {
-    let play = played("fleet running=r1\npush r2\nadvance 5s");
+    let play = run_commands("fleet running=r1\npush r2\nadvance 5s");
     let (changing, policy) = (&play.holds[0].0, Policy::default());
     let is_stalled =
         |phase, deadlines: u32| changing.is_stalled(&policy, phase, policy.deadlines.join * deadlines);

@@ -1,8 +1,8 @@
-//! A leader and its hosts in virtual time.
+//! A test harness that runs a leader and its hosts in virtual time.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use super::actor::Actor;
+use super::actor::FakeHost;
 use crate::{
     HostId, Revision, ServiceName, Timestamp,
     fleet::{Act, Command, Declaration, Enrolment, Event, Fleet, Operator, Reply, Request, SUPPORTED_LEVEL},
@@ -12,21 +12,20 @@ use crate::{
 
 pub(super) const SILENT_AFTER: Duration = Duration::from_secs(10);
 
-/// A leader and its hosts in virtual time.
-pub(super) struct Play {
+pub(super) struct Harness {
     pub(super) fleet: Fleet,
     pub(super) sightings: Sightings,
     pub(super) now: Timestamp,
-    pub(super) actors: Vec<Actor>,
+    pub(super) actors: Vec<FakeHost>,
     pub(super) silent: BTreeSet<HostId>,
     pub(super) holds: Vec<(Hold, Option<Duration>)>,
-    /// What happened since it was read last.
-    pub(super) told: Vec<(Timestamp, Event)>,
+    /// The events that the test has not consumed yet.
+    pub(super) events: Vec<(Timestamp, Event)>,
     wake: Option<Timestamp>,
     sequence: u64,
 }
 
-impl Play {
+impl Harness {
     pub(super) fn new() -> Self {
         Self {
             fleet: Fleet::default(),
@@ -35,21 +34,21 @@ impl Play {
             actors: Vec::new(),
             silent: BTreeSet::new(),
             holds: Vec::new(),
-            told: Vec::new(),
+            events: Vec::new(),
             wake: None,
             sequence: 0,
         }
     }
 
-    /// A host comes up, with these services.
-    pub(super) fn joins(&mut self, host: &HostId, services: &[ServiceName], port: u16) {
-        self.enrols(host, services, port);
+    /// Enrols and starts a host with these services.
+    pub(super) fn join(&mut self, host: &HostId, services: &[ServiceName], port: u16) {
+        self.enrol(host, services, port);
         for service in services {
-            self.actors.push(Actor::new(host.clone(), service.clone()));
+            self.actors.push(FakeHost::new(host.clone(), service.clone()));
         }
     }
 
-    pub(super) fn enrols(&mut self, host: &HostId, services: &[ServiceName], port: u16) {
+    pub(super) fn enrol(&mut self, host: &HostId, services: &[ServiceName], port: u16) {
         let declaration =
             || Declaration { port, probe: None, balancer: None, channel: None, backs_up: false };
         let enrolment = Enrolment {
@@ -75,7 +74,7 @@ impl Play {
         let news = self.fleet.events.iter().rev().take_while(|event| event.revision == revision);
         let mut news: Vec<Event> = news.map(|event| Event::clone(event)).collect();
         news.reverse();
-        self.told.extend(news.into_iter().map(|event| (self.now, event)));
+        self.events.extend(news.into_iter().map(|event| (self.now, event)));
         reply
     }
 
@@ -84,18 +83,18 @@ impl Play {
         self.apply(Act::Ask { service: service.clone(), by, request })
     }
 
-    /// A new leader, who has heard nothing.
-    pub(super) fn another_leader(&mut self) {
+    /// Simulates a leader change, which discards all sightings.
+    pub(super) fn change_leader(&mut self) {
         self.sightings = Sightings::new(SILENT_AFTER, self.now);
     }
 
-    /// Lets everybody react until nothing more happens at this moment.
-    pub(super) fn react(&mut self) {
+    /// Runs the hosts and the planner until they are idle, without advancing time.
+    pub(super) fn run_until_idle(&mut self) {
         for round in 0.. {
-            let spoke = self.hosts_react();
+            let has_reported = self.run_hosts();
             self.sightings.observe(&self.fleet, self.now);
             let plan = plan(&self.fleet, &self.sightings, self.now);
-            let busy = spoke || !plan.acts.is_empty();
+            let busy = has_reported || !plan.acts.is_empty();
             (self.holds, self.wake) = (plan.holds, plan.wake);
             for act in plan.acts {
                 let reply = self.apply(act.clone());
@@ -107,8 +106,8 @@ impl Play {
         }
     }
 
-    fn hosts_react(&mut self) -> bool {
-        let mut spoke = false;
+    fn run_hosts(&mut self) -> bool {
+        let mut has_reported = false;
         for at in 0..self.actors.len() {
             self.actors[at].tick(self.now);
             let (host, service) = (self.actors[at].host.clone(), self.actors[at].service.clone());
@@ -118,32 +117,32 @@ impl Play {
             let mut assignment = self.fleet.assignment(&host);
             let Some(view) = assignment.services.remove(&service) else { continue };
             self.sightings.hear(&host, self.now);
-            self.actors[at].see(view, self.now);
-            if let Some(report) = self.actors[at].speak(self.now) {
+            self.actors[at].assign(view, self.now);
+            if let Some(report) = self.actors[at].next_report(self.now) {
                 let reply = self.apply(Act::Report { host, service, report: report.clone() });
                 self.actors[at].hear(&report, &reply, self.now);
-                spoke = true;
+                has_reported = true;
             }
         }
-        spoke
+        has_reported
     }
 
-    /// When something happens next.
+    /// The time of the next timer.
     pub(super) fn next(&self) -> Option<Timestamp> {
-        let hosts = self.actors.iter().filter_map(Actor::next);
+        let hosts = self.actors.iter().filter_map(FakeHost::next);
         hosts.chain(self.wake).filter(|at| self.now < *at).min()
     }
 
-    /// Goes on to the next moment at which something happens, `until` at the latest. Returns whether there was one before it.
+    /// Advances to the next timer, or to `until` if that is earlier. Returns whether a timer was due.
     pub(super) fn step(&mut self, until: Timestamp) -> bool {
-        self.react();
+        self.run_until_idle();
         let next = self.next().filter(|next| *next <= until);
         self.now = next.unwrap_or(until);
-        self.react();
+        self.run_until_idle();
         next.is_some()
     }
 
-    pub(super) fn actors_of<'a>(&'a mut self, host: &'a HostId) -> impl Iterator<Item = &'a mut Actor> {
+    pub(super) fn actors_of<'a>(&'a mut self, host: &'a HostId) -> impl Iterator<Item = &'a mut FakeHost> {
         self.actors.iter_mut().filter(move |actor| actor.host == *host)
     }
 }

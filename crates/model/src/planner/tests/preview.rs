@@ -1,8 +1,8 @@
-//! What a push would do is what it then does.
+//! Checks that previews match the real rollouts.
 
 use std::fmt::Write as _;
 
-use super::{play::Play, script};
+use super::{play::Harness, script};
 use crate::{
     HostId, Policy, Release, ServiceName,
     fleet::{EventKind, Outcome, Reply, Request, RolloutPhase},
@@ -12,7 +12,7 @@ use crate::{
     },
 };
 
-/// A preview as the scenarios show it.
+/// Renders a preview for the scenario files.
 pub(super) fn shown(preview: &Preview) -> String {
     let mut text = String::new();
     let ahead = &preview.ahead;
@@ -77,15 +77,20 @@ fn turn(turn: &Turn, limit: u32) -> String {
     format!("{} with {} of {limit} out", hosts.join(", "), turn.out)
 }
 
-pub(super) fn of(play: &Play, service: &ServiceName, release: &Release, policy: Option<&Policy>) -> String {
+pub(super) fn of(
+    play: &Harness,
+    service: &ServiceName,
+    release: &Release,
+    policy: Option<&Policy>,
+) -> String {
     match preview(&play.fleet, &play.sightings, play.now, service, release, policy) {
         Ok(preview) => shown(&preview),
         Err(refusal) => format!("rejected: {refusal}\n"),
     }
 }
 
-/// Who is in which wave and in which order the hosts have their turns, as it was shown.
-fn foretold(preview: &Preview) -> (Vec<Vec<HostId>>, Vec<HostId>) {
+/// The predicted hosts of each wave, and the predicted order of grants.
+fn predicted_order(preview: &Preview) -> (Vec<Vec<HostId>>, Vec<HostId>) {
     let waves = &preview.ahead.waves;
     let turns = |wave: &crate::planner::preview::Wave| {
         wave.turns.iter().flat_map(|turn| turn.hosts.iter().map(|going| going.host.clone())).collect()
@@ -99,9 +104,9 @@ fn foretold(preview: &Preview) -> (Vec<Vec<HostId>>, Vec<HostId>) {
     (sorted.collect(), in_turn.concat())
 }
 
-/// The same, as it came about.
-fn happened(play: &Play, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>, Vec<HostId>) {
-    let ours = || play.told.iter().map(|(_, event)| event).filter(|event| event.rollout == Some(rollout));
+/// The actual hosts of each wave, and the actual order of grants.
+fn actual_order(play: &Harness, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>, Vec<HostId>) {
+    let ours = || play.events.iter().map(|(_, event)| event).filter(|event| event.rollout == Some(rollout));
     let waves = ours().filter_map(|event| match &event.kind {
         EventKind::WaveStarted { hosts, .. } => {
             let mut hosts = hosts.clone();
@@ -116,13 +121,15 @@ fn happened(play: &Play, rollout: crate::RolloutId) -> (Vec<Vec<HostId>>, Vec<Ho
 
 #[test]
 fn a_preview_of_a_large_fleet_is_cut_short_and_says_so() {
-    let play = script::played("fleet hosts=30 running=r1\n");
+    let play = script::run_commands("fleet hosts=30 running=r1\n");
     let (web, r2) = ("web".parse().unwrap(), script::release("r2"));
     let options = Default::default();
     let push = || Push { service: &web, release: &r2, policy: None, options: &options };
-    let cut = within(600, &play.fleet, &play.sightings, play.now, push(), push().service).unwrap();
+    let cut =
+        preview_with_limit(600, &play.fleet, &play.sightings, play.now, push(), push().service).unwrap();
     assert_eq!(cut.ahead.end, End::Cut);
-    let whole = within(30 * 200, &play.fleet, &play.sightings, play.now, push(), push().service).unwrap();
+    let whole =
+        preview_with_limit(30 * 200, &play.fleet, &play.sightings, play.now, push(), push().service).unwrap();
     assert_eq!(whole.ahead.end, End::Over(Outcome::Completed));
     let turns =
         |shown: &Preview| shown.ahead.waves.iter().flat_map(|wave| wave.turns.clone()).collect::<Vec<_>>();
@@ -144,13 +151,13 @@ fn what_is_shown_then_happens() {
                         let _ = writeln!(fleet, "host h{} sick", hosts - host);
                     }
                     fleet.push_str("advance 15s\n");
-                    let mut play = script::played(&fleet);
+                    let mut play = script::run_commands(&fleet);
                     let (web, release) = ("web".parse().unwrap(), script::release(name));
                     let now = play.now;
                     let before = play.fleet.clone();
                     let shown = preview(&play.fleet, &play.sightings, now, &web, &release, None).unwrap();
                     assert!(before == play.fleet, "a preview changes nothing");
-                    play.told.clear();
+                    play.events.clear();
                     let push = Request::Push {
                         release,
                         policy: None,
@@ -164,7 +171,7 @@ fn what_is_shown_then_happens() {
                     }
                     let came = &play.fleet.services[&web].rollouts[&rollout];
                     let setting = format!("{fleet}push {name}\n{}", self::shown(&shown));
-                    assert_eq!(foretold(&shown), happened(&play, rollout), "{setting}");
+                    assert_eq!(predicted_order(&shown), actual_order(&play, rollout), "{setting}");
                     let RolloutPhase::Ended { outcome } = &came.phase else {
                         assert_eq!(shown.ahead.end, End::Held, "{setting}");
                         continue;

@@ -1,8 +1,8 @@
-//! What a rollout of many hosts costs, in entries and copies. How long that takes is never asserted.
+//! The cost of a large rollout in log entries and copied state. Run time is not asserted.
 
 use std::sync::Arc;
 
-use super::{play::Play, script::release};
+use super::{play::Harness, script::release};
 use crate::{
     Fence, HostId, Policy, Revision, ServiceName,
     fleet::{Act, Command, Fleet, PhaseKind, Report, Request, RolloutPhase},
@@ -19,9 +19,9 @@ const STEPS: [(PhaseKind, PhaseKind); 6] = [
     (PhaseKind::Joining, PhaseKind::Soaking),
 ];
 
-/// A voter that leads: each entry finds a reader who still looks at the state before.
+/// A leader that applies each entry while a reader still holds the previous state.
 struct Leader {
-    play: Play,
+    play: Harness,
     fleet: Arc<Fleet>,
     web: ServiceName,
     entries: u64,
@@ -29,10 +29,10 @@ struct Leader {
 
 impl Leader {
     fn of(hosts: u32) -> Self {
-        let (mut play, web) = (Play::new(), "web".parse().unwrap());
+        let (mut play, web) = (Harness::new(), "web".parse().unwrap());
         for number in 0..hosts {
             let host: HostId = format!("i-0123456789abcd{number:04}").parse().unwrap();
-            play.enrols(&host, std::slice::from_ref(&web), 80);
+            play.enrol(&host, std::slice::from_ref(&web), 80);
             play.sightings.hear(&host, play.now);
         }
         let fleet = Arc::new(play.fleet.clone());
@@ -65,7 +65,7 @@ impl Leader {
         self.plan();
     }
 
-    /// Pushes, and lets every host go through all that it goes through.
+    /// Pushes a release, and takes every host through all phases.
     fn rolls(&mut self, name: &str) {
         let slots = u32::try_from(self.fleet.hosts.len() / 10).unwrap().max(1);
         let policy = Some(Policy { max_unavailable: slots.try_into().unwrap(), ..Policy::default() });

@@ -1,9 +1,9 @@
-//! Scenarios as text: commands, `----`, and what came of them.
+//! Runs scenario files, which consist of commands, `----` and the expected output.
 
 use std::{fmt::Write as _, time::Duration};
 
 use super::{
-    play::{Play, SILENT_AFTER},
+    play::{Harness, SILENT_AFTER},
     preview,
 };
 use crate::{
@@ -13,7 +13,7 @@ use crate::{
     policy::{MigratePer, OnFailure},
 };
 
-/// Plays the scenario and compares.
+/// Runs the scenario, and compares its output with `text`.
 #[track_caller]
 pub(super) fn check(name: &str, text: &str) {
     let actual = run(text);
@@ -29,7 +29,7 @@ pub(super) fn check(name: &str, text: &str) {
     panic!("scenario {name} differs from line {} on; it came out as\n\n{actual}", line + 1);
 }
 
-/// The scenario with what came of it.
+/// Returns the scenario's text with the actual output filled in.
 fn run(text: &str) -> String {
     let (mut out, mut script) = (String::new(), Script::new());
     let (mut expected, mut result) = (false, String::new());
@@ -55,15 +55,15 @@ fn run(text: &str) -> String {
     out + "\n"
 }
 
-/// What has come of these commands.
-pub(super) fn played(commands: &str) -> Play {
+/// Runs the commands, and returns the resulting state.
+pub(super) fn run_commands(commands: &str) -> Harness {
     let (mut script, mut result) = (Script::new(), String::new());
     commands.lines().for_each(|line| script.command(line, &mut result));
     script.play
 }
 
 struct Script {
-    play: Play,
+    play: Harness,
     service: ServiceName,
     services: Vec<ServiceName>,
     began: Timestamp,
@@ -71,7 +71,7 @@ struct Script {
     verbose: bool,
 }
 
-/// `5s`, `2m`.
+/// Parses a duration such as `5s` or `2m`.
 fn duration(text: &str) -> Duration {
     let (number, unit) = text.split_at(text.len() - 1);
     let number: u64 = number.parse().unwrap_or_else(|_| panic!("{text:?} is no duration"));
@@ -82,7 +82,7 @@ fn duration(text: &str) -> Duration {
     }
 }
 
-/// A release; one whose name starts with `m` brings a migration.
+/// Creates a release, with a migration if its name starts with `m`.
 pub(super) fn release(name: &str) -> Release {
     Release {
         id: name.parse().unwrap(),
@@ -100,7 +100,7 @@ impl Script {
     fn new() -> Self {
         let service: ServiceName = "web".parse().unwrap();
         Self {
-            play: Play::new(),
+            play: Harness::new(),
             services: vec![service.clone()],
             service,
             began: Timestamp(0),
@@ -122,19 +122,19 @@ impl Script {
                 }
                 self.ask(Request::SetPolicy { policy }, out);
             }
-            ["host", name, ref traits @ ..] => self.host(&host(name), traits),
-            ["join", name] => self.play.joins(&host(name), &self.services.clone(), 80),
+            ["host", name, ref behaviour @ ..] => self.host(&host(name), behaviour),
+            ["join", name] => self.play.join(&host(name), &self.services.clone(), 80),
             ["join", name, port] => {
-                self.play.joins(&host(name), &self.services.clone(), port.parse().unwrap());
+                self.play.join(&host(name), &self.services.clone(), port.parse().unwrap());
             }
             ["enrol", name, port] => {
-                self.play.enrols(&host(name), &self.services.clone(), port.parse().unwrap());
+                self.play.enrol(&host(name), &self.services.clone(), port.parse().unwrap());
             }
             ["terminate", name] => {
                 self.play.apply(Act::Depart { host: host(name), evidence: Evidence::Terminated });
                 self.play.actors.retain(|actor| actor.host != host(name));
             }
-            ["leader"] => self.play.another_leader(),
+            ["leader"] => self.play.change_leader(),
             ["advance", time] => self.advance(duration(time), false),
             ["run"] => self.advance(Duration::from_secs(3600), true),
             ["status"] => self.status(out),
@@ -142,10 +142,10 @@ impl Script {
             ["preview", name, ref options @ ..] => {
                 let mut policy = self.play.fleet.services[&self.service].policy.clone();
                 options.iter().for_each(|option| set(&mut policy, option));
-                self.play.react();
-                let told = self.play.told.len();
+                self.play.run_until_idle();
+                let events = self.play.events.len();
                 out.push_str(&preview::of(&self.play, &self.service, &release(name), Some(&policy)));
-                assert_eq!(self.play.told.len(), told, "a preview tells nobody anything");
+                assert_eq!(self.play.events.len(), events, "a preview tells nobody anything");
             }
             _ => self.ask(request(&words), out),
         }
@@ -166,7 +166,7 @@ impl Script {
             }
         }
         for number in 1..=hosts {
-            self.play.joins(&host(&format!("h{number}")), &self.services.clone(), 80);
+            self.play.join(&host(&format!("h{number}")), &self.services.clone(), 80);
         }
         for service in self.services.clone() {
             self.play.ask(&service, Request::SetPolicy { policy: policy.clone() });
@@ -175,33 +175,33 @@ impl Script {
                 self.advance(Duration::from_secs(3600), true);
             }
         }
-        self.play.told.clear();
+        self.play.events.clear();
         self.holds.clear();
         self.began = self.play.now;
     }
 
-    fn host(&mut self, host: &HostId, traits: &[&str]) {
-        for word in traits {
+    fn host(&mut self, host: &HostId, behaviour: &[&str]) {
+        for word in behaviour {
             let (key, value) = word.split_once('=').unwrap_or((word, ""));
             match key {
                 "silent" => drop(self.play.silent.insert(host.clone())),
                 "back" => drop(self.play.silent.remove(host)),
                 _ => {
                     for actor in self.play.actors_of(host) {
-                        let traits = &mut actor.traits;
+                        let behaviour = &mut actor.behaviour;
                         match key {
-                            "stage" if value == "never" => traits.stage = None,
-                            "stage" => traits.stage = Some(duration(value)),
-                            "migrate" if value == "never" => traits.migrate = None,
-                            "migrate" => traits.migration_end = migration_end(value),
-                            "drain" => traits.drain = duration(value),
-                            "fails" => drop(traits.fails.insert(value.parse().unwrap())),
-                            "stuck" => traits.stuck = true,
-                            "unstuck" => traits.stuck = false,
-                            "balks" => traits.balks = value.parse().unwrap(),
-                            "dies" => actor.falls(Cause::Release),
-                            "sick" => actor.falls(Cause::Surroundings),
-                            "well" => actor.recovers(),
+                            "stage" if value == "never" => behaviour.stage = None,
+                            "stage" => behaviour.stage = Some(duration(value)),
+                            "migrate" if value == "never" => behaviour.migrate = None,
+                            "migrate" => behaviour.migration_end = migration_end(value),
+                            "drain" => behaviour.drain = duration(value),
+                            "fails" => drop(behaviour.fails.insert(value.parse().unwrap())),
+                            "stuck" => behaviour.stuck = true,
+                            "unstuck" => behaviour.stuck = false,
+                            "balks" => behaviour.drain_failures = value.parse().unwrap(),
+                            "dies" => actor.go_down(Cause::Release),
+                            "sick" => actor.go_down(Cause::Surroundings),
+                            "well" => actor.recover(),
                             _ => panic!("a host cannot be {word:?}"),
                         }
                     }
@@ -222,11 +222,11 @@ impl Script {
         }
     }
 
-    /// Lets the time pass; with `to_end`, only until nothing is under way any more.
+    /// Advances time. With `to_end`, stops early once no rollout is active.
     fn advance(&mut self, time: Duration, to_end: bool) {
         let until = self.play.now + time;
         loop {
-            self.play.react();
+            self.play.run_until_idle();
             self.note_holds();
             let idle = self.play.fleet.services.values().all(|service| service.active.is_none());
             if (to_end && idle) || until <= self.play.now {
@@ -237,7 +237,7 @@ impl Script {
         }
     }
 
-    /// Holds are told when they begin.
+    /// Logs each hold when it first appears.
     fn note_holds(&mut self) {
         let present: Vec<Hold> = self.play.holds.iter().map(|(hold, _)| hold.clone()).collect();
         for hold in &present {
@@ -245,7 +245,7 @@ impl Script {
                 let key = |hold: &Hold| (hold.service.clone(), hold.why.name(), hold.why.host().cloned());
                 key(other) == key(hold)
             };
-            if !self.holds.iter().any(|other| same(&other)) && (self.verbose || is_news(&hold.why)) {
+            if !self.holds.iter().any(|other| same(&other)) && (self.verbose || is_notable(&hold.why)) {
                 let event = Event {
                     revision: self.play.fleet.revision,
                     index: 0,
@@ -255,14 +255,14 @@ impl Script {
                     host: None,
                     kind: EventKind::Asked { what: format!("hold: {}", hold.why), by: Default::default() },
                 };
-                self.play.told.push((self.play.now, event));
+                self.play.events.push((self.play.now, event));
             }
         }
         self.holds = present;
     }
 
     fn render(&mut self, out: &mut String) {
-        for (at, event) in std::mem::take(&mut self.play.told) {
+        for (at, event) in std::mem::take(&mut self.play.events) {
             let quiet = match event.kind {
                 EventKind::HostMoved { .. } | EventKind::Staged { .. } => !self.verbose,
                 EventKind::Rebuilt { .. } | EventKind::LevelRaised { .. } => true,
@@ -284,7 +284,7 @@ impl Script {
     }
 
     fn all_holds(&mut self, out: &mut String) {
-        self.play.react();
+        self.play.run_until_idle();
         for (hold, ends_in) in &self.play.holds {
             let time = ends_in.map_or(String::new(), |left| format!(", in {left:?}"));
             let _ = writeln!(out, "{}; ends when {}{time}", hold.why, hold.ends_when());
@@ -317,8 +317,8 @@ impl Script {
     }
 }
 
-/// Holds that come and go with every step are left out.
-fn is_news(why: &Why) -> bool {
+/// Whether to log a hold. Routine holds that occur at every step are omitted.
+fn is_notable(why: &Why) -> bool {
     !matches!(
         why,
         Why::Changing { .. }

@@ -1,9 +1,9 @@
-//! What a leader has heard, and for how long it has waited.
+//! Tests of the leader's silence detection and timers.
 
 use std::time::Duration;
 
 use super::{
-    play::{Play, SILENT_AFTER},
+    play::{Harness, SILENT_AFTER},
     script::release,
 };
 use crate::{
@@ -20,14 +20,14 @@ fn secs(secs: u64) -> Duration {
     Duration::from_secs(secs)
 }
 
-fn play() -> (Play, HostId, ServiceName) {
+fn play() -> (Harness, HostId, ServiceName) {
     let (host, web): (HostId, ServiceName) = ("h1".parse().unwrap(), "web".parse().unwrap());
-    let mut play = Play::new();
-    play.joins(&host, std::slice::from_ref(&web), 80);
+    let mut play = Harness::new();
+    play.join(&host, std::slice::from_ref(&web), 80);
     (play, host, web)
 }
 
-fn pushed(play: &mut Play, web: &ServiceName) -> RolloutId {
+fn pushed(play: &mut Harness, web: &ServiceName) -> RolloutId {
     match play.ask(
         web,
         Request::Push {
@@ -80,10 +80,10 @@ fn a_new_leader_learns_for_one_interval_unless_it_has_heard_everybody() {
     let (play, host, _) = play();
     let mut sightings = Sightings::new(SILENT_AFTER, at(100));
     sightings.observe(&play.fleet, at(100));
-    assert_eq!(sightings.learns_for([&host], at(103)), Some(secs(7)));
-    assert_eq!(sightings.learns_for([&host], at(110)), None, "it is silent");
+    assert_eq!(sightings.first_report_wait([&host], at(103)), Some(secs(7)));
+    assert_eq!(sightings.first_report_wait([&host], at(110)), None, "it is silent");
     sightings.hear(&host, at(104));
-    assert_eq!(sightings.learns_for([&host], at(104)), None);
+    assert_eq!(sightings.first_report_wait([&host], at(104)), None);
 }
 
 #[test]
@@ -118,7 +118,7 @@ fn a_wait_goes_on_from_what_was_committed_and_stands_still_while_paused() {
 fn a_halt_and_resume_between_two_plans_restarts_the_staging_deadline() {
     let (mut play, _, web) = play();
     let rollout = pushed(&mut play, &web);
-    let commit = |play: &mut Play, step| {
+    let commit = |play: &mut Harness, step| {
         let planned_at = play.fleet.services[&web].changed;
         let reply = play.apply(Act::Plan { service: web.clone(), planned_at, steps: vec![step] });
         assert_eq!(reply, Reply::Planned(vec![Ok(())]));
@@ -137,7 +137,7 @@ fn a_halt_and_resume_between_two_plans_restarts_the_staging_deadline() {
 #[test]
 fn a_long_wait_is_committed_from_time_to_time() {
     let (mut play, _, web) = play();
-    play.actors[0].traits.stage = None;
+    play.actors[0].behaviour.stage = None;
     let rollout = pushed(&mut play, &web);
     while play.step(at(35)) {}
     let committed = play.fleet.services[&web].rollouts[&rollout].elapsed(Timer::Staging);
@@ -146,10 +146,10 @@ fn a_long_wait_is_committed_from_time_to_time() {
 
 #[test]
 fn an_overdue_wait_does_not_keep_the_leader_busy() {
-    // Its deadline has passed, but the configurations differ: nothing is to be done before they agree.
+    // The staging deadline has passed, but the rollout cannot proceed until the configurations agree.
     let (mut play, _, web) = play();
     let other: HostId = "h2".parse().unwrap();
-    play.joins(&other, std::slice::from_ref(&web), 81);
+    play.join(&other, std::slice::from_ref(&web), 81);
     play.silent.insert(other);
     pushed(&mut play, &web);
     while play.step(at(599)) {}

@@ -1,6 +1,6 @@
-//! Single plans, looked at from close by: who is next, and what is not even tried.
+//! Tests of single plans: the order of hosts, and the steps that must not be proposed.
 
-use super::{play::Play, script::played};
+use super::{play::Harness, script::run_commands};
 use crate::{
     HostId, Timestamp,
     fleet::{
@@ -8,7 +8,7 @@ use crate::{
     },
     planner::{
         Hold, Plan, Why,
-        budget::{CapacityBudget, Full},
+        budget::{CapacityBudget, CapacityLimit},
         plan,
     },
     policy::MigratePer,
@@ -18,7 +18,7 @@ fn host(name: &str) -> HostId {
     name.parse().unwrap()
 }
 
-/// What is proposed for the service, and which holds there are.
+/// All service steps that the plan proposes.
 fn steps(plan: &Plan) -> Vec<Step> {
     let planned = plan.acts.iter().filter_map(|act| match act {
         Act::Plan { steps, .. } => Some(steps.clone()),
@@ -27,18 +27,18 @@ fn steps(plan: &Plan) -> Vec<Step> {
     planned.flatten().collect()
 }
 
-fn now(play: &Play) -> Plan {
+fn now(play: &Harness) -> Plan {
     plan(&play.fleet, &play.sightings, play.now)
 }
 
-fn says(play: &mut Play, name: &str, report: Report) {
+fn send_report(play: &mut Harness, name: &str, report: Report) {
     let service = "web".parse().unwrap();
     play.apply(Act::Report { host: host(name), service, report });
 }
 
-fn falls_out(play: &mut Play, name: &str) {
+fn report_unavailable(play: &mut Harness, name: &str) {
     let (availability, cause) = (Availability::Out, Cause::Surroundings);
-    says(
+    send_report(
         play,
         name,
         Report::Availability { availability, cause, reason: "ill".into(), tail: "".into(), of: None },
@@ -52,16 +52,16 @@ fn budget(fleet: &Fleet) -> CapacityBudget {
 
 #[test]
 fn a_host_in_service_takes_from_the_budget_when_there_are_more_slots_than_that() {
-    let play = played("fleet hosts=3 running=r1 max_unavailable=1");
+    let play = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
     let here = |name: &str| &play.fleet.hosts[&host(name)].services[&"web".parse().unwrap()];
     let mut budget = budget(&play.fleet);
     assert_eq!(budget.take(&host("h1"), here("h1"), 3), Ok(()));
-    assert_eq!(budget.take(&host("h2"), here("h2"), 3), Err(Full::Budget));
+    assert_eq!(budget.take(&host("h2"), here("h2"), 3), Err(CapacityLimit::Budget));
 }
 
 #[test]
 fn a_host_that_counts_as_out_already_is_not_in_its_own_way() {
-    let mut play = played("fleet hosts=3 running=r1 max_unavailable=1");
+    let mut play = run_commands("fleet hosts=3 running=r1 max_unavailable=1");
     play.apply(Act::Silent { host: host("h1") });
     let here = &play.fleet.hosts[&host("h1")].services[&"web".parse().unwrap()];
     assert_eq!(here.availability, Availability::Unknown);
@@ -70,23 +70,23 @@ fn a_host_that_counts_as_out_already_is_not_in_its_own_way() {
 
 #[test]
 fn who_is_on_the_failed_release_goes_back_before_who_is_on_another() {
-    let mut play = played("fleet hosts=3 running=r1\npush r2\nadvance 20s");
+    let mut play = run_commands("fleet hosts=3 running=r1\npush r2\nadvance 20s");
     let web = "web".parse().unwrap();
-    let current = |play: &Play, name: &str| {
+    let current = |play: &Harness, name: &str| {
         play.fleet.hosts[&host(name)].services[&web].current_id().unwrap().to_string()
     };
     assert_eq!(current(&play, "h1"), "r2");
-    // Somebody has started another release on `h0`, by hand, after it joined.
-    play.enrols(&host("h0"), std::slice::from_ref(&web), 80);
-    says(&mut play, "h0", Report::Runs { release: Some(super::script::release("r0")) });
+    // Another release was started manually on `h0` after it joined.
+    play.enrol(&host("h0"), std::slice::from_ref(&web), 80);
+    send_report(&mut play, "h0", Report::Runs { release: Some(super::script::release("r0")) });
     let (availability, cause) = (Availability::In, Cause::Surroundings);
     let serves =
         Report::Availability { availability, cause, reason: "it was seen".into(), tail: "".into(), of: None };
-    says(&mut play, "h0", serves);
+    send_report(&mut play, "h0", serves);
     play.sightings.hear(&host("h0"), play.now);
     play.ask(&web, Request::Abort { leave: false });
     for name in ["h0", "h1", "h2", "h3"] {
-        says(&mut play, name, Report::Staged { release: "r1".parse().unwrap() });
+        send_report(&mut play, name, Report::Staged { release: "r1".parse().unwrap() });
     }
     let change = |name: &str| play.fleet.hosts[&host(name)].services[&web].change.is_some();
     let first = steps(&now(&play)).into_iter().find_map(|step| match step {
@@ -100,7 +100,7 @@ fn who_is_on_the_failed_release_goes_back_before_who_is_on_another() {
 
 #[test]
 fn a_roll_back_has_one_wave_however_large_waves_are() {
-    let play = played(
+    let play = run_commands(
         "fleet hosts=4 running=r1 max_unavailable=2 wave=1 canary=2\npush r2\nadvance 25s\nabort\nrun",
     );
     let waves = play
@@ -120,21 +120,22 @@ fn a_roll_back_has_one_wave_however_large_waves_are() {
 
 #[test]
 fn a_rollout_that_everybody_has_left_is_held_for_want_of_hosts() {
-    let play = played("fleet hosts=1 running=r1\npush r2\nadvance 5s\nterminate h1\nadvance 1s");
+    let play = run_commands("fleet hosts=1 running=r1\npush r2\nadvance 5s\nterminate h1\nadvance 1s");
     assert!(play.holds.iter().any(|(hold, _)| hold.why == Why::NoHosts), "{:?}", play.holds);
 }
 
 #[test]
 fn a_roll_back_waits_for_a_sick_host_that_may_get_well_although_another_is_stuck() {
-    let mut play = played("fleet hosts=4 running=r1 max_unavailable=2\nhost h2 fails=r2 stuck\npush r2");
+    let mut play =
+        run_commands("fleet hosts=4 running=r1 max_unavailable=2\nhost h2 fails=r2 stuck\npush r2");
     let web = "web".parse().unwrap();
     let rolls_back =
-        |play: &Play| play.fleet.services[&web].active().is_some_and(|active| active.is_rollback());
+        |play: &Harness| play.fleet.services[&web].active().is_some_and(|active| active.is_rollback());
     while !rolls_back(&play) {
         assert!(play.step(Timestamp(600_000)), "r2 does not fail");
     }
-    // `h1` serves what is taken back; `h2` does not come back; `h4` was never touched, and falls ill.
-    falls_out(&mut play, "h4");
+    // `h1` serves the release being rolled back, `h2` is stuck, and the unchanged `h4` becomes unhealthy.
+    report_unavailable(&mut play, "h4");
     play.actors.retain(|actor| actor.host != host("h4"));
     let until = Timestamp(play.now.0 + 300_000);
     while play.now < until {
@@ -153,7 +154,7 @@ fn a_roll_back_waits_for_a_sick_host_that_may_get_well_although_another_is_stuck
 
 #[test]
 fn a_migration_waits_for_silent_hosts_when_no_other_is_left() {
-    let play = played(
+    let play = run_commands(
         "fleet hosts=1 running=r1\nhost h1 migrate=never\npush m2\nadvance 5s\nhost h1 silent\nadvance 30s",
     );
     let service = &play.fleet.services[&"web".parse().unwrap()];
@@ -163,7 +164,7 @@ fn a_migration_waits_for_silent_hosts_when_no_other_is_left() {
 
 #[test]
 fn a_migration_is_granted_to_one_host_that_has_the_release() {
-    let mut play = played("fleet hosts=2 running=r1 migrate=host");
+    let mut play = run_commands("fleet hosts=2 running=r1 migrate=host");
     let web = "web".parse().unwrap();
     assert_eq!(play.fleet.services[&web].policy.migrate, MigratePer::Host);
     let release = super::script::release("m2");
@@ -177,18 +178,18 @@ fn a_migration_is_granted_to_one_host_that_has_the_release() {
         },
     );
     for name in ["h1", "h2"] {
-        says(&mut play, name, Report::Staged { release: release.id.clone() });
+        send_report(&mut play, name, Report::Staged { release: release.id.clone() });
     }
     for act in now(&play).acts {
         play.apply(act);
     }
     let rollout = play.fleet.services[&web].active().unwrap();
     assert_eq!(rollout.phase, RolloutPhase::Migrating);
-    let granted = |play: &Play| -> Vec<Step> {
+    let granted = |play: &Harness| -> Vec<Step> {
         steps(&now(play)).into_iter().filter(|step| matches!(step, Step::GrantMigration { .. })).collect()
     };
     assert_eq!(granted(&play), [Step::GrantMigration { host: host("h1"), release: release.id.clone() }]);
-    says(&mut play, "h1", Report::NotStaged { release: release.id.clone(), reason: "damaged".into() });
+    send_report(&mut play, "h1", Report::NotStaged { release: release.id.clone(), reason: "damaged".into() });
     assert_eq!(granted(&play), [Step::GrantMigration { host: host("h2"), release: release.id.clone() }]);
     let staging =
         |(hold, _): &(Hold, _)| matches!(&hold.why, Why::Staging { host, .. } if host.as_str() == "h1");
@@ -197,7 +198,7 @@ fn a_migration_is_granted_to_one_host_that_has_the_release() {
 
 #[test]
 fn a_level_that_every_host_supports_is_proposed() {
-    let mut play = played("fleet hosts=2 running=r1");
+    let mut play = run_commands("fleet hosts=2 running=r1");
     assert_eq!(now(&play).acts, []);
     play.fleet.level = 0;
     assert_eq!(now(&play).acts, [Act::RaiseLevel { level: crate::fleet::SUPPORTED_LEVEL }]);
@@ -205,7 +206,7 @@ fn a_level_that_every_host_supports_is_proposed() {
 
 #[test]
 fn the_level_waits_for_a_voter_that_has_not_enrolled() {
-    let mut play = played("fleet hosts=2 running=r1");
+    let mut play = run_commands("fleet hosts=2 running=r1");
     play.fleet.level = 0;
     let interval = std::time::Duration::from_secs(10);
     play.sightings = crate::planner::Sightings::new(interval, play.now);
@@ -217,9 +218,9 @@ fn the_level_waits_for_a_voter_that_has_not_enrolled() {
 
 #[test]
 fn a_host_that_is_on_its_way_to_maintenance_is_named_and_one_that_rests_is_not() {
-    let named = |play: &Play| play.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
-    assert!(named(&played("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 5s")));
-    assert!(!named(&played("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 120s")));
+    let named = |play: &Harness| play.holds.iter().any(|(hold, _)| matches!(hold.why, Why::Changing { .. }));
+    assert!(named(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 5s")));
+    assert!(!named(&run_commands("fleet hosts=2 running=r1\nhost h1 drain=30s\ndrain h1\nadvance 120s")));
 }
 
 #[test]
@@ -244,9 +245,9 @@ fn a_hold_names_the_host_to_act_on_where_there_is_one() {
     assert!(slots(&["h1", "h2"]).contains("another host releases"));
 }
 
-/// A new leader, which has heard from these hosts only.
-fn leads_and_hears(play: &mut Play, heard: &[&str]) {
-    play.another_leader();
+/// Simulates a new leader that has reports from these hosts only.
+fn new_leader_with_reports(play: &mut Harness, heard: &[&str]) {
+    play.change_leader();
     heard.iter().for_each(|name| play.sightings.hear(&host(name), play.now));
     play.sightings.observe(&play.fleet, play.now);
 }
@@ -269,21 +270,21 @@ fn is_learning(plan: &Plan) -> bool {
 #[test]
 fn a_new_leader_gives_the_slot_to_whom_it_has_heard() {
     // `h2` is done, and its slot is free; `h3` to `h5` wait.
-    let mut play = played("fleet hosts=5 running=r1\npush r2\nadvance 25s\npause\nadvance 20s");
+    let mut play = run_commands("fleet hosts=5 running=r1\npush r2\nadvance 25s\npause\nadvance 20s");
     play.ask(&"web".parse().unwrap(), Request::Resume);
-    leads_and_hears(&mut play, &[]);
+    new_leader_with_reports(&mut play, &[]);
     assert_eq!(granted(&now(&play)), Vec::<String>::new());
     assert!(is_learning(&now(&play)));
-    leads_and_hears(&mut play, &["h5"]);
+    new_leader_with_reports(&mut play, &["h5"]);
     assert_eq!(granted(&now(&play)), ["h5"], "as soon as it is heard, and whoever is not");
-    leads_and_hears(&mut play, &["h1", "h2", "h3", "h4", "h5"]);
+    new_leader_with_reports(&mut play, &["h1", "h2", "h3", "h4", "h5"]);
     assert_eq!(granted(&now(&play)), ["h3"]);
     assert!(!is_learning(&now(&play)));
 }
 
 #[test]
 fn a_canary_wave_has_none_that_may_be_dead() {
-    let mut play = played("fleet hosts=4 running=r1 max_unavailable=2 canary=2");
+    let mut play = run_commands("fleet hosts=4 running=r1 max_unavailable=2 canary=2");
     let web = "web".parse().unwrap();
     play.ask(
         &web,
@@ -295,7 +296,7 @@ fn a_canary_wave_has_none_that_may_be_dead() {
         },
     );
     for name in ["h1", "h2", "h3", "h4"] {
-        says(&mut play, name, Report::Staged { release: "r2".parse().unwrap() });
+        send_report(&mut play, name, Report::Staged { release: "r2".parse().unwrap() });
     }
     for act in now(&play).acts {
         play.apply(act);
@@ -306,21 +307,21 @@ fn a_canary_wave_has_none_that_may_be_dead() {
             _ => None,
         })
     };
-    leads_and_hears(&mut play, &["h4"]);
+    new_leader_with_reports(&mut play, &["h4"]);
     assert_eq!(wave(&now(&play)), None, "two were asked for");
     assert!(is_learning(&now(&play)));
-    leads_and_hears(&mut play, &["h2", "h4"]);
+    new_leader_with_reports(&mut play, &["h2", "h4"]);
     assert_eq!(wave(&now(&play)), Some(vec![host("h2"), host("h4")]));
 }
 
 #[test]
 fn a_wave_that_takes_everybody_waits_for_nobody() {
-    // All have the new release, and are to go back.
+    // All hosts have the new release and must roll back.
     let mut play =
-        played("fleet hosts=4 running=r1 max_unavailable=2\npush r2\nadvance 40s\npause\nadvance 20s");
+        run_commands("fleet hosts=4 running=r1 max_unavailable=2\npush r2\nadvance 40s\npause\nadvance 20s");
     let web = "web".parse().unwrap();
     play.ask(&web, Request::Abort { leave: false });
-    leads_and_hears(&mut play, &["h2"]);
+    new_leader_with_reports(&mut play, &["h2"]);
     let plan = now(&play);
     let all = |step: &Step| matches!(step, Step::StartWave { hosts, .. } if hosts.len() == 4);
     assert!(steps(&plan).iter().any(all), "{plan:?}");
@@ -330,7 +331,7 @@ fn a_wave_that_takes_everybody_waits_for_nobody() {
 #[test]
 fn nothing_is_given_to_a_host_that_a_new_leader_has_not_heard() {
     // A migration lock.
-    let mut play = played("fleet hosts=2 running=r1\nhost h1 migrate=never");
+    let mut play = run_commands("fleet hosts=2 running=r1\nhost h1 migrate=never");
     let web = "web".parse().unwrap();
     let release = super::script::release("m2");
     play.ask(
@@ -343,19 +344,19 @@ fn nothing_is_given_to_a_host_that_a_new_leader_has_not_heard() {
         },
     );
     for name in ["h1", "h2"] {
-        says(&mut play, name, Report::Staged { release: release.id.clone() });
+        send_report(&mut play, name, Report::Staged { release: release.id.clone() });
     }
     for act in now(&play).acts {
         play.apply(act);
     }
-    leads_and_hears(&mut play, &["h2"]);
+    new_leader_with_reports(&mut play, &["h2"]);
     assert_eq!(granted(&now(&play)), ["h2"]);
     // A slot for maintenance.
-    let mut play = played("fleet hosts=2 running=r1");
+    let mut play = run_commands("fleet hosts=2 running=r1");
     play.ask(&web, Request::Drain { host: host("h1") });
-    leads_and_hears(&mut play, &["h2"]);
+    new_leader_with_reports(&mut play, &["h2"]);
     assert_eq!(granted(&now(&play)), Vec::<String>::new());
     assert!(is_learning(&now(&play)));
-    leads_and_hears(&mut play, &["h1"]);
+    new_leader_with_reports(&mut play, &["h1"]);
     assert_eq!(granted(&now(&play)), ["h1"]);
 }

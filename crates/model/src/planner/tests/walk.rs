@@ -1,11 +1,12 @@
-//! Random walks under a leader out of its mind, which proposes anything: the laws hold after every entry, and when the faults end, every
-//! rollout does. Previews are looked at on the way.
+//! Random walks with a faulty leader that proposes arbitrary steps. The invariants must hold after every entry, and
+//! every rollout must end once the faults stop. Previews are checked along the way.
 //!
-//! Absent on purpose: many seeds. What holds while leaders are sane is looked at by the simulator (`crates/dev/sim/src/invariants`), in thousands of fleets.
+//! Out of scope: large numbers of seeds. The simulator (`crates/dev/sim/src/invariants`) covers correct leaders in
+//! thousands of fleets.
 
 use std::time::Duration;
 
-use super::{actor::Actor, laws::Before, play::Play, script::release};
+use super::{actor::FakeHost, laws::Snapshot, play::Harness, script::release};
 use crate::{
     HostId, Revision, ServiceName, Timestamp,
     fleet::{
@@ -21,10 +22,10 @@ use crate::{
 const SEEDS: u64 = 50;
 const STEPS: u32 = 600;
 
-/// Numbers that look drawn.
-pub(super) struct Chance(u64);
+/// A seeded pseudo-random number generator.
+pub(super) struct Rng(u64);
 
-impl Chance {
+impl Rng {
     pub(super) fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut mixed = self.0;
@@ -42,19 +43,19 @@ impl Chance {
     }
 }
 
-/// A command on its way, and who waits for the answer.
-struct Letter {
+/// A command in flight, and the host that awaits the reply.
+struct Message {
     due: Timestamp,
     command: Command,
     reporter: Option<(HostId, Report)>,
 }
 
 pub(super) struct Walk {
-    pub(super) play: Play,
+    pub(super) play: Harness,
     pub(super) web: ServiceName,
     log: Vec<Command>,
-    letters: Vec<Letter>,
-    pub(super) chance: Chance,
+    in_flight: Vec<Message>,
+    pub(super) rng: Rng,
     sequence: u64,
     hosts_ever: u64,
 }
@@ -62,15 +63,15 @@ pub(super) struct Walk {
 impl Walk {
     fn new(seed: u64) -> Self {
         let mut walk = Self {
-            play: Play::new(),
+            play: Harness::new(),
             web: "web".parse().unwrap(),
             log: Vec::new(),
-            letters: Vec::new(),
-            chance: Chance(seed),
+            in_flight: Vec::new(),
+            rng: Rng(seed),
             sequence: 0,
             hosts_ever: 0,
         };
-        for _ in 0..=walk.chance.below(4) {
+        for _ in 0..=walk.rng.below(4) {
             walk.join();
         }
         walk
@@ -82,7 +83,7 @@ impl Walk {
     }
 
     fn apply(&mut self, command: &Command) -> Reply {
-        let before = Before::of(&self.play.fleet, &self.web);
+        let before = Snapshot::of(&self.play.fleet, &self.web);
         let revision = Revision(self.play.fleet.revision.0 + 1);
         let reply = self.play.fleet.apply(revision, command);
         self.log.push(command.clone());
@@ -106,9 +107,9 @@ impl Walk {
     pub(super) fn join(&mut self) {
         self.hosts_ever += 1;
         let host: HostId = format!("h{}", self.hosts_ever).parse().unwrap();
-        // Through the same door as everybody: the laws look at it too.
-        let mut probe = Play::new();
-        probe.joins(&host, std::slice::from_ref(&self.web), 80);
+        // Enrol through `act`, so that the invariants are checked for this entry too.
+        let mut probe = Harness::new();
+        probe.join(&host, std::slice::from_ref(&self.web), 80);
         let record = &probe.fleet.hosts[&host];
         let enrolment = crate::fleet::Enrolment {
             host: host.clone(),
@@ -123,31 +124,31 @@ impl Walk {
             system: None,
         };
         assert_eq!(self.act(Act::Enrol(enrolment)), Reply::Done);
-        self.play.actors.push(Actor::new(host, self.web.clone()));
+        self.play.actors.push(FakeHost::new(host, self.web.clone()));
     }
 
-    /// Some time passes; something goes wrong, somebody asks for something, and everybody goes on.
+    /// Advances time, may inject a fault or a request, and runs the hosts and the leader once.
     fn step(&mut self) {
-        self.play.now = self.play.now + Duration::from_millis(self.chance.below(3000));
-        if self.chance.one_in(6) {
-            self.something_happens();
+        self.play.now = self.play.now + Duration::from_millis(self.rng.below(3000));
+        if self.rng.one_in(6) {
+            self.inject_fault();
         }
-        if self.chance.one_in(12) {
-            self.somebody_asks();
+        if self.rng.one_in(12) {
+            self.send_random_request();
         }
-        self.a_mad_leader_plans();
+        self.propose_random_steps();
         self.deliver();
-        self.hosts_speak();
-        self.leader_plans();
-        if self.chance.one_in(10) {
-            self.somebody_previews();
+        self.send_reports();
+        self.run_planner();
+        if self.rng.one_in(10) {
+            self.check_preview();
         }
     }
 
-    /// A preview comes to an end, says why where it waits, and never shows more hosts out than may be for hosts that serve.
-    fn somebody_previews(&mut self) {
-        let name = *self.chance.pick(&["r1", "r2", "m3", "m4"]);
-        let Play { fleet, sightings, now, .. } = &self.play;
+    /// Checks that a preview terminates, changes nothing, explains any wait and has no empty turn.
+    fn check_preview(&mut self) {
+        let name = *self.rng.pick(&["r1", "r2", "m3", "m4"]);
+        let Harness { fleet, sightings, now, .. } = &self.play;
         let before = fleet.clone();
         let Ok(shown) = preview(fleet, sightings, *now, &self.web, &release(name), None) else { return };
         assert!(before == *fleet, "a preview changes nothing");
@@ -161,7 +162,7 @@ impl Walk {
         }
     }
 
-    fn hosts_speak(&mut self) {
+    fn send_reports(&mut self) {
         let now = self.play.now;
         for at in 0..self.play.actors.len() {
             self.play.actors[at].tick(now);
@@ -171,33 +172,33 @@ impl Walk {
             }
             self.play.sightings.hear(&host, now);
             let Some(view) = self.play.fleet.assignment(&host).services.remove(&self.web) else { continue };
-            self.play.actors[at].see(view, now);
-            let Some(report) = self.play.actors[at].speak(now) else { continue };
+            self.play.actors[at].assign(view, now);
+            let Some(report) = self.play.actors[at].next_report(now) else { continue };
             let act = Act::Report { host: host.clone(), service: self.web.clone(), report: report.clone() };
             let command = self.command(act);
-            if self.chance.one_in(8) {
-                let due = now + Duration::from_millis(self.chance.below(20_000));
-                self.letters.push(Letter { due, command: command.clone(), reporter: None });
+            if self.rng.one_in(8) {
+                let due = now + Duration::from_millis(self.rng.below(20_000));
+                self.in_flight.push(Message { due, command: command.clone(), reporter: None });
             }
-            let late = if self.chance.one_in(4) { self.chance.below(6000) } else { 0 };
+            let late = if self.rng.one_in(4) { self.rng.below(6000) } else { 0 };
             let due = now + Duration::from_millis(late);
-            self.letters.push(Letter { due, command, reporter: Some((host, report)) });
+            self.in_flight.push(Message { due, command, reporter: Some((host, report)) });
         }
         self.deliver();
     }
 
-    /// What is due arrives, in any order.
+    /// Delivers all due commands in random order.
     fn deliver(&mut self) {
         loop {
-            let due = self.letters.iter().enumerate().filter(|(_, letter)| letter.due <= self.play.now);
+            let due = self.in_flight.iter().enumerate().filter(|(_, message)| message.due <= self.play.now);
             let due: Vec<usize> = due.map(|(at, _)| at).collect();
             if due.is_empty() {
                 return;
             }
-            let at = *self.chance.pick(&due);
-            let letter = self.letters.swap_remove(at);
-            let reply = self.apply(&letter.command);
-            if let Some((host, report)) = letter.reporter {
+            let at = *self.rng.pick(&due);
+            let message = self.in_flight.swap_remove(at);
+            let reply = self.apply(&message.command);
+            if let Some((host, report)) = message.reporter {
                 let now = self.play.now;
                 for actor in self.play.actors_of(&host) {
                     actor.hear(&report, &reply, now);
@@ -206,7 +207,7 @@ impl Walk {
         }
     }
 
-    fn leader_plans(&mut self) {
+    fn run_planner(&mut self) {
         let now = self.play.now;
         self.play.sightings.observe(&self.play.fleet, now);
         let plan = plan(&self.play.fleet, &self.play.sightings, now);
@@ -219,9 +220,9 @@ impl Walk {
         );
         for (number, act) in plan.acts.into_iter().enumerate() {
             let command = self.command(act);
-            if self.chance.one_in(5) {
-                let due = now + Duration::from_millis(self.chance.below(30_000));
-                self.letters.push(Letter { due, command, reporter: None });
+            if self.rng.one_in(5) {
+                let due = now + Duration::from_millis(self.rng.below(30_000));
+                self.in_flight.push(Message { due, command, reporter: None });
                 continue;
             }
             let reply = self.apply(&command);
@@ -236,12 +237,12 @@ impl Walk {
         }
     }
 
-    /// The faults end, and an operator does what the holds ask for.
+    /// Clears all faults, and delivers the delayed commands.
     fn heal(&mut self) {
         self.play.silent.clear();
         for actor in &mut self.play.actors {
-            actor.traits = Default::default();
-            actor.recovers_if_steady();
+            actor.behaviour = Default::default();
+            actor.recover_if_steady();
         }
         if self.play.actors.is_empty() {
             self.join();
@@ -250,7 +251,7 @@ impl Walk {
         self.deliver();
     }
 
-    fn tidies_up(&mut self) {
+    fn apply_remedies(&mut self) {
         let service = &self.play.fleet.services[&self.web];
         let open = [service.active(), service.next()].into_iter().flatten();
         let mut requests = Vec::new();
@@ -288,12 +289,12 @@ impl Walk {
         requests.into_iter().for_each(|request| self.ask(request));
     }
 
-    /// Every rollout ends, and every host is where it should be.
-    fn settles(&mut self) {
+    /// Asserts that every rollout ends and every host converges.
+    fn assert_settles(&mut self) {
         let until = self.play.now + Duration::from_secs(4 * 3600);
         let mut idle = false;
         while self.play.now < until && !idle {
-            self.tidies_up();
+            self.apply_remedies();
             let soon = self.play.now + Duration::from_secs(120);
             while self.play.step(soon) {}
             idle = self.is_settled();
@@ -317,7 +318,8 @@ impl Walk {
         service.active.is_none()
             && self.play.fleet.declaring(&self.web).all(|(_, here)| {
                 let failed = here.failed.as_ref().map(|(release, _)| release);
-                // Where nothing has completed, what an exclusion or a failed roll back left running stays.
+                // If no release has completed, a host keeps the release that an exclusion or a failed rollback left on
+                // it.
                 let there = wanted.is_none()
                     || here.current.as_ref() == wanted
                     || (wanted.is_some() && failed == wanted.map(|wanted| &wanted.id))
@@ -326,8 +328,8 @@ impl Walk {
             })
     }
 
-    /// The same log gives the same state, also through a snapshot.
-    fn replays(&self) {
+    /// Asserts that replaying the log gives the same state, including across a snapshot.
+    fn assert_replays(&self) {
         let mut fleet = Fleet::default();
         for (at, command) in self.log.iter().enumerate() {
             fleet.apply(Revision(at as u64 + 1), command);
@@ -345,14 +347,14 @@ fn hosts(fleet: &Fleet) -> Vec<String> {
     fleet.present().map(each).collect()
 }
 
-fn walks(seed: u64) {
+fn run_walk(seed: u64) {
     let mut walk = Walk::new(seed);
     for _ in 0..STEPS {
         walk.step();
     }
-    walk.replays();
+    walk.assert_replays();
     walk.heal();
-    walk.settles();
+    walk.assert_settles();
 }
 
 #[test]
@@ -361,7 +363,7 @@ fn the_laws_hold_on_every_walk() {
     let seeds = only.map_or(0..SEEDS, |seed: u64| seed..seed + 1);
     let mut broken = Vec::new();
     for seed in seeds {
-        if let Err(cause) = std::panic::catch_unwind(|| walks(seed)) {
+        if let Err(cause) = std::panic::catch_unwind(|| run_walk(seed)) {
             let text = cause.downcast_ref::<String>().cloned();
             let text = text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned()));
             broken.push(format!("WALK_SEED={seed}: {}", text.unwrap_or_default()));

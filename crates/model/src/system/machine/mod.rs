@@ -1,11 +1,11 @@
 //! The agent's part of a system change: it takes the grant, starts the guard, and answers the guard's waiting steps.
 //!
-//! It decides from its [`Ledger`] and from current [`Facts`], because the agent is replaced in the middle of every change. The deadlines
-//! and the way back belong to the guard.
+//! Decisions depend on the [`Ledger`] and the current [`Facts`], because the agent is replaced during every change. The
+//! guard is responsible for deadlines and for reverting.
 
-mod following;
-mod granted;
+mod follow_trial;
 mod reports;
+mod start_trial;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -63,9 +63,8 @@ impl<'a> Facts<'a> {
 /// The change that a grant asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Goal {
-    /// A reboot.
     Reboot(Reboot),
-    /// Another system.
+    /// Install a different system.
     Install {
         /// The release to verify; `None` for a system from the ledger's history.
         release: Option<Release>,
@@ -102,14 +101,14 @@ pub struct Machine {
     ledger: Ledger,
     saved: Ledger,
     effects: Vec<Effect>,
-    preparation: Option<(Fence, granted::Preparation)>,
-    step: following::Step,
+    preparation: Option<(Fence, start_trial::Preparation)>,
+    step: follow_trial::Step,
     suspended: Option<(Fence, BTreeSet<ServiceName>)>,
     reports: reports::Reports,
 }
 
 impl Machine {
-    /// Continues from the ledger.
+    /// Resumes from the stored ledger.
     #[must_use]
     pub fn new(kind: Kind, level: u32, ledger: Ledger) -> Self {
         let (effects, preparation, step, suspended, reports) = Default::default();
@@ -144,13 +143,13 @@ impl Machine {
         std::mem::take(&mut self.effects)
     }
 
-    /// The result of [`Effect::Prepare`]: no plan if a reboot is not needed.
+    /// Handles the result of [`Effect::Prepare`], which has no plan if the requested reboot is unnecessary.
     pub fn prepared(&mut self, fence: Fence, result: Result<Option<Plan>, String>) {
         if self.preparation.take_if(|(asked, _)| *asked == fence).is_none() {
             return;
         }
         match result {
-            Ok(Some(plan)) => self.preparation = Some((fence, granted::Preparation::Ready(plan, None))),
+            Ok(Some(plan)) => self.preparation = Some((fence, start_trial::Preparation::Ready(plan, None))),
             Ok(None) => self.end(fence, End::Changed),
             Err(reason) => self.end(fence, End::Abandoned(reason)),
         }

@@ -1,8 +1,8 @@
-//! Reports whatever differs between the host and its assignment, one report at a time.
+//! Reports differences between the host and its assignment, one report at a time.
 
 use std::time::Duration;
 
-use super::{Effect, Facts, Machine, granted::Preparation};
+use super::{Effect, Facts, Machine, start_trial::Preparation};
 use crate::{
     Timestamp,
     fleet::{Availability, PhaseKind},
@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// The time for an assignment to reflect a report, before that is repeated.
+/// How long to wait for the assignment to reflect a report before sending it again.
 const REPEAT_AFTER: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
@@ -45,7 +45,7 @@ fn awaited(stage: Stage) -> &'static str {
 }
 
 impl Machine {
-    /// The fleet's answer to [`Effect::Report`].
+    /// Handles the fleet's response to [`Effect::Report`].
     pub fn answered(&mut self, is_accepted: bool) {
         self.reports.is_in_flight = false;
         if let Some((SystemReport::Begin { fence, .. }, at)) = &self.reports.last
@@ -91,12 +91,10 @@ impl Machine {
 
     pub(super) fn report(&mut self, facts: &Facts<'_>) {
         let Some(report) = self.difference(facts).filter(|_| !self.reports.is_in_flight) else { return };
-        if !self
-            .reports
-            .last
-            .as_ref()
-            .is_some_and(|(last, at)| *last == report && facts.now.since(*at) < REPEAT_AFTER)
-        {
+        let last = self.reports.last.as_ref();
+        let was_just_sent =
+            last.is_some_and(|(last, at)| *last == report && facts.now.since(*at) < REPEAT_AFTER);
+        if !was_just_sent {
             self.reports = Reports { last: Some((report.clone(), facts.now)), is_in_flight: true };
             self.effects.push(Effect::Report(Box::new(report)));
         }

@@ -14,7 +14,7 @@ fn waiting() -> Rig {
 fn it_runs_once_after_its_wait_which_outlives_leaders_and_pushes() {
     let mut rig = waiting();
     assert_eq!(rig.wait(DAY - 100), "");
-    rig.play.another_leader();
+    rig.play.change_leader();
     rig.ask(WEB, push(contracting("b")));
     assert_eq!(rig.wait(99), "");
     assert_eq!(rig.wait(1), "h1 bin/contract");

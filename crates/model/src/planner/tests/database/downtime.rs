@@ -1,4 +1,4 @@
-//! Stop, migrate, start.
+//! Rollouts with downtime, which stop all hosts before migrating.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! P14, and pushes that are refused.
+//! The schema floor (P14), and the pushes that it refuses.
 
 use super::*;
 
@@ -167,7 +167,7 @@ fn a_failed_rollback_does_not_migrate_the_restored_database() {
 #[test]
 fn a_fleet_with_older_agents_refuses_every_database_feature() {
     let mut rig = Rig::new();
-    rig.play = Play::new();
+    rig.play = Harness::new();
     rig.play.apply(Act::Enrol(Enrolment { level: 2, ..enrolment(1, WEB, true) }));
     rig.run();
     for request in [

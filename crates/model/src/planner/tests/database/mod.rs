@@ -1,4 +1,4 @@
-//! The rules for databases and joint pushes, with the real planner and hosts that obey at once.
+//! Tests of databases and joint pushes, with the real planner and hosts that respond immediately.
 
 mod backup;
 mod contract;
@@ -12,7 +12,7 @@ mod recovery;
 
 use std::time::Duration;
 
-use super::play::Play;
+use super::play::Harness;
 use crate::{
     HostId, Policy, Release, Schema, ServiceName,
     fleet::*,
@@ -93,19 +93,19 @@ fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
 }
 
 struct Rig {
-    play: Play,
+    play: Harness,
     /// The hosts' actions since the last request.
     log: Vec<String>,
-    /// The line of the log that fails.
+    /// The action that fails, as written in `log`.
     fails: &'static str,
-    /// The line of the log that does not end.
+    /// The action that hangs, as written in `log`.
     hangs: &'static str,
 }
 
 impl Rig {
     /// `web` on h1 and h2, and `worker` on h3. All run `a`.
     fn new() -> Self {
-        let mut rig = Self { play: Play::new(), log: Vec::new(), fails: "", hangs: "" };
+        let mut rig = Self { play: Harness::new(), log: Vec::new(), fails: "", hangs: "" };
         for (host, service) in [(1, WEB), (2, WEB), (3, WORKER)] {
             rig.enrol(host, service, false);
         }
@@ -126,7 +126,7 @@ impl Rig {
         self.run()
     }
 
-    /// Makes a request that must be accepted, and returns what the hosts do then.
+    /// Makes a request that must be accepted, and returns the hosts' resulting actions.
     #[track_caller]
     fn ask(&mut self, service: &str, request: Request) -> String {
         let reply = self.play.ask(&name(service), request);
@@ -187,7 +187,7 @@ impl Rig {
         )
     }
 
-    /// Lets the leader and the hosts act until nothing happens.
+    /// Runs the leader and the hosts until the state stops changing.
     fn run(&mut self) -> String {
         for _ in 0..200 {
             let fleet = self.play.fleet.clone();
@@ -261,7 +261,7 @@ impl Rig {
         })
     }
 
-    /// Ends the program of `web` that hangs.
+    /// Ends the hanging task of `web`.
     fn end_task(&mut self, end: MigrationEnd) {
         let MigrationLock { host, fence, .. } = self.service(WEB).migration_lock.clone().unwrap();
         self.play.apply(Act::Report {

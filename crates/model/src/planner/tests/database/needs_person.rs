@@ -1,4 +1,4 @@
-//! Which waits for a database need a person.
+//! Tests of `needs_person` for database holds.
 
 use super::*;
 

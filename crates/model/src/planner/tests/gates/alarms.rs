@@ -2,7 +2,7 @@
 
 use super::*;
 
-/// The canary has been quiet for half a minute.
+/// Sets up a rollout whose alarm has been quiet for 30 s after the canary.
 fn after_canary(query: &str, then: AlarmAction) -> (Rig, RolloutId) {
     let mut rig = Rig::new(3, |it| it.alarms = vec![alarm(query, then)]);
     let rollout = rig.push("b");

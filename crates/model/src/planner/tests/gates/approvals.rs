@@ -1,4 +1,4 @@
-//! Who may approve, and the routes by which a pusher might avoid it.
+//! Approval rules, and attempts to bypass them.
 
 use super::*;
 
@@ -20,7 +20,7 @@ fn only_distinct_authenticated_others_count() {
     assert_eq!(rig.wait(60), "aa");
     assert_eq!(rig.holds(), [("gate_approval", true)]);
     rig.assert_step_refused(Step::EndStaging { rollout, dropped: Vec::new() });
-    rig.play.another_leader();
+    rig.play.change_leader();
     rig.approve("cem", rollout);
     assert_eq!(rig.wait(60), "bb");
 }

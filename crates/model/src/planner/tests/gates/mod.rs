@@ -8,8 +8,8 @@ mod policies;
 use std::time::Duration;
 
 use super::{
-    play::Play,
-    script::{played, release},
+    play::Harness,
+    script::{release, run_commands},
 };
 use crate::{
     RolloutId, ServiceName,
@@ -54,16 +54,16 @@ fn assert_refused(reply: &Reply, words: &str) {
 }
 
 struct Rig {
-    play: Play,
+    play: Harness,
     /// The readings that the leader takes every second, if any.
     window: Option<WindowReading>,
     alarm: Option<AlarmReading>,
 }
 
 impl Rig {
-    /// So many hosts that run the release `a`. A change takes 17 s.
+    /// Creates a fleet that runs the release `a`. A change takes 17 s.
     fn new(hosts: u32, edit: impl FnOnce(&mut Policy)) -> Self {
-        let play = played(&format!("fleet hosts={hosts} running=a"));
+        let play = run_commands(&format!("fleet hosts={hosts} running=a"));
         let mut rig = Self { play, window: Some(OPEN), alarm: Some(AlarmReading::Quiet) };
         rig.set_policy(edit);
         rig
@@ -109,10 +109,10 @@ impl Rig {
     }
 
     fn join(&mut self, host: &str) {
-        self.play.joins(&host.parse().unwrap(), &[web()], 80);
+        self.play.join(&host.parse().unwrap(), &[web()], 80);
     }
 
-    /// Lets time pass, and returns the hosts' releases in the order of their names.
+    /// Advances time, and returns the hosts' releases, ordered by host name.
     fn wait(&mut self, seconds: u32) -> String {
         let play = &mut self.play;
         for _ in 0..seconds {

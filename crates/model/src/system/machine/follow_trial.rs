@@ -1,4 +1,4 @@
-//! Follows the guard's record: suspends and resumes the services, calls witnesses, and judges the result.
+//! Follows the guard's trial: suspends and resumes the services, calls witnesses, and evaluates the result.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
 const WITNESS_RETRY: Duration = Duration::from_millis(500);
 const GUARD_RETRY: Duration = Duration::from_secs(5);
 
-/// The agent's work on one step of the guard. Nothing in it counts for another step.
+/// The agent's state for one step of the guard. It is reset at each new step.
 #[derive(Debug, Default)]
 pub(super) struct Step {
     id: Option<(Fence, u32)>,
@@ -39,11 +39,11 @@ enum Witness {
     Missed(Timestamp, String),
 }
 
-/// `None` while the awaited condition is open.
+/// The result of a wait; `None` while it is pending.
 type Answer = Option<Result<(), Fault>>;
 
 impl Machine {
-    /// The result of [`Effect::Witness`].
+    /// Handles the result of [`Effect::Witness`].
     pub fn witnessed(&mut self, fence: Fence, step: u32, result: Result<(), String>, now: Timestamp) {
         if self.step.id == Some((fence, step)) {
             self.step.witness = result.map_or_else(|why| Witness::Missed(now, why), |()| Witness::Passed);
@@ -104,9 +104,10 @@ impl Machine {
 
     fn answer(&mut self, change: &Change, trial: &Trial, facts: &Facts<'_>) -> Answer {
         let is_back = trial.fault.is_some();
-        let is_asked_back = !is_back && facts.grant().is_some_and(|it| it.fence == trial.fence && it.revert);
+        let is_revert_requested =
+            !is_back && facts.grant().is_some_and(|it| it.fence == trial.fence && it.revert);
         match trial.stage {
-            Stage::Preparing | Stage::Confirming | Stage::Soaking if is_asked_back => {
+            Stage::Preparing | Stage::Confirming | Stage::Soaking if is_revert_requested => {
                 Some(Err(Fault::new(Blame::Asked, "the rollout is being rolled back")))
             }
             Stage::Preparing if !trial.suspends_services() => Some(Ok(())),
@@ -138,7 +139,7 @@ impl Machine {
                 format!("the host was not confirmed after its soak: {why}"),
             )));
         }
-        // Again, because a unit such as a firewall can take effect after the activation has returned.
+        // Check again, because a unit such as a firewall can take effect after the activation has returned.
         self.is_witnessed(trial, facts).then_some(Ok(()))
     }
 
@@ -161,7 +162,7 @@ impl Machine {
         result == Some(Ok(()))
     }
 
-    /// Ends the change once the host works again, or once an operator has broken its slot.
+    /// Ends the change once the host works again, or once an operator has force-released its slot.
     fn conclude(&mut self, change: &Change, trial: &Trial, outcome: Outcome, facts: &Facts<'_>) {
         let Some((stage, fault)) = &trial.fault else {
             if trial.plan.method != Method::Reboot {
@@ -202,7 +203,7 @@ impl Machine {
         self.end(change.fence, end);
     }
 
-    /// Whether the host works after a failed trial; `None` while that is open.
+    /// Whether the host works after a failed trial; `None` while that is undecided.
     fn recovery(
         &mut self,
         change: &Change,
@@ -239,7 +240,8 @@ fn describe(change: &Change, trial: &Trial, stage: Stage, fault: &Fault) -> Stri
 
 /// The services that must be down. They resume in the order of their `after` keys.
 ///
-/// A request stands until its service has acknowledged it. Otherwise an old status could pass for the answer to the next request.
+/// A request stays in effect until its service acknowledges it. Otherwise a stale status could be mistaken for the
+/// response to the next request.
 fn suspended(
     trial: &Trial,
     before: Option<&BTreeSet<ServiceName>>,
@@ -250,12 +252,14 @@ fn suspended(
             && status.failure.is_none()
     };
     let waits = |name: &ServiceName, status: &ServiceStatus| {
-        let mut before = facts.after.get(name).into_iter().flatten().filter_map(|it| facts.services.get(it));
+        let mut before =
+            facts.after.get(name).into_iter().flatten().filter_map(|other| facts.services.get(other));
         status.presence == Presence::Suspended && status.suspension.is_some() && before.any(is_starting)
     };
     let down = facts.services.iter().filter(|(name, status)| {
-        let pending =
-            before.map(|it| it.contains(*name)).filter(|is_down| *is_down != status.suspension.is_some());
+        let pending = before
+            .map(|names| names.contains(*name))
+            .filter(|is_down| *is_down != status.suspension.is_some());
         pending.unwrap_or_else(|| trial.suspends_services() || waits(name, status))
     });
     down.map(|(name, _)| name.clone()).collect()

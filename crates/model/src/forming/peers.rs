@@ -1,4 +1,4 @@
-//! What a host learns: from the inventory, and from the answers to its questions.
+//! Tracks the state of peers, from inventory lists and from their responses.
 
 use std::collections::BTreeMap;
 
@@ -7,29 +7,29 @@ use serde::{Deserialize, Serialize};
 use super::{Answer, Former, FormingState, Gone, Listing, Refusal, Refused, Said, StateUuid};
 use crate::{ClusterId, HostId, Timestamp};
 
-/// What counts now of what a host said.
+/// A peer's state, according to its latest relevant response.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Heard {
-    /// It has no group.
+pub(super) enum PeerState {
+    /// The peer has no cluster.
     NoGroup { state: StateUuid, round: u64, agreed: Option<ClusterId> },
-    /// It has this group.
+    /// The peer belongs to this cluster.
     Group { cluster: ClusterId },
-    /// It agrees to the roster that this host agreed to.
+    /// The peer agrees to this host's roster.
     Agreed,
-    /// It does not.
+    /// The peer refuses this host's roster.
     Refused(Refusal),
-    /// It will never take part in the roster that this host is withdrawing from.
+    /// The peer will never start the roster that this host is withdrawing from.
     Withdrawn,
-    /// It speaks for another state directory than before.
+    /// The peer's state directory has changed.
     Stranger { was: StateUuid, now: StateUuid },
-    /// Another host answered at its address.
+    /// A different host responded at the peer's address.
     Misnamed { answered: HostId },
 }
 
 impl Former {
-    /// Learns of hosts; never that one is not there.
-    pub(super) fn listed(&mut self, listings: Vec<Listing>, now: Timestamp) {
+    /// Merges an inventory list. A host is never removed just because the list omits it.
+    pub(super) fn handle_inventory(&mut self, listings: Vec<Listing>, now: Timestamp) {
         if self.cluster().is_some() {
             return;
         }
@@ -51,12 +51,12 @@ impl Former {
                 *known = listing;
             }
         }
-        self.learn(seen.into_values(), now);
+        self.add_hosts(seen.into_values(), now);
     }
 
-    /// Adds hosts to those known, unless they are gone. A new one is asked at once. Of those that are known, this host's own inventory knows more than
-    /// another host.
-    pub(super) fn learn(&mut self, listings: impl Iterator<Item = Listing>, now: Timestamp) {
+    /// Adds unknown hosts that are not gone, and schedules an immediate poll. Existing entries are kept, because this
+    /// host's inventory is more reliable than a peer's.
+    pub(super) fn add_hosts(&mut self, listings: impl Iterator<Item = Listing>, now: Timestamp) {
         for listing in listings {
             if !self.record.gone.contains_key(&listing.host) && !self.known.contains_key(&listing.host) {
                 self.known.insert(listing.host.clone(), listing);
@@ -66,8 +66,8 @@ impl Former {
         }
     }
 
-    /// Takes hosts out of forming for good. What was heard of withdrawals no longer counts: whoever said so may
-    /// not have known, and may have listened to a gone host since.
+    /// Permanently removes hosts from forming. Discards the withdrawals received so far, because a peer that did not
+    /// know of the removal may since have accepted a message from a removed host.
     pub(super) fn set_gone(&mut self, gone: BTreeMap<HostId, Gone>, now: Timestamp) {
         for (host, why) in gone {
             if self.record.gone.contains_key(&host) {
@@ -76,97 +76,104 @@ impl Former {
             self.known.remove(&host);
             self.silent.remove(&host);
             self.heard.remove(&host);
-            self.heard.retain(|_, heard| *heard != Heard::Withdrawn);
+            self.heard.retain(|_, heard| *heard != PeerState::Withdrawn);
             self.record.gone.insert(host, why);
             self.ready = None;
             self.due = now;
         }
     }
 
-    pub(super) fn answered(&mut self, to: &HostId, answer: Answer, now: Timestamp) -> Result<(), Refused> {
+    pub(super) fn handle_response(
+        &mut self,
+        to: &HostId,
+        answer: Answer,
+        now: Timestamp,
+    ) -> Result<(), Refused> {
         if self.cluster().is_some() {
             return Ok(());
         }
-        self.hears(to)?;
+        self.check_not_gone(to)?;
         self.set_gone(answer.gone.clone(), now);
-        self.hears(to)?;
+        self.check_not_gone(to)?;
         self.silent.remove(to);
         if answer.from.host != *to {
-            self.heard.insert(to.clone(), Heard::Misnamed { answered: answer.from.host });
+            self.heard.insert(to.clone(), PeerState::Misnamed { answered: answer.from.host });
             return Ok(());
         }
-        if self.is_stranger(to, answer.from.state) {
+        if self.detect_changed_state_dir(to, answer.from.state) {
             return Ok(());
         }
-        self.weigh(to, answer, now);
+        self.record_response(to, answer, now);
         Ok(())
     }
 
-    /// Whether the word of a host counts.
-    pub(super) fn hears(&self, host: &HostId) -> Result<(), Refused> {
+    /// Refuses messages from a host that is gone.
+    pub(super) fn check_not_gone(&self, host: &HostId) -> Result<(), Refused> {
         match self.record.gone.get(host) {
             Some(why) => Err(Refused::IsGone { host: host.clone(), why: why.clone() }),
             None => Ok(()),
         }
     }
 
-    /// Notes when a host speaks for another state directory than the one that the roster names, or than before.
-    pub(super) fn is_stranger(&mut self, host: &HostId, now: StateUuid) -> bool {
+    /// Detects and records a state directory that differs from the one in the roster or in the host's last response.
+    pub(super) fn detect_changed_state_dir(&mut self, host: &HostId, now: StateUuid) -> bool {
         let seated = self.record.bound().and_then(|roster| roster.seat(host)).map(|seat| seat.identity.state);
         let was = match (seated, self.heard.get(host)) {
             (Some(state), _) => Some(state),
-            (None, Some(Heard::NoGroup { state, .. } | Heard::Stranger { now: state, .. })) => Some(*state),
+            (None, Some(PeerState::NoGroup { state, .. } | PeerState::Stranger { now: state, .. })) => {
+                Some(*state)
+            }
             (None, _) => None,
         };
         let Some(was) = was.filter(|was| *was != now) else { return false };
-        self.heard.insert(host.clone(), Heard::Stranger { was, now });
+        self.heard.insert(host.clone(), PeerState::Stranger { was, now });
         true
     }
 
-    /// Keeps an answer that speaks to what this host asks now; others are late, and dropped.
-    fn weigh(&mut self, from: &HostId, answer: Answer, now: Timestamp) {
+    /// Records a response that matches the current state, and drops stale ones.
+    fn record_response(&mut self, from: &HostId, answer: Answer, now: Timestamp) {
         let knows_gone = self.record.bound().is_none_or(|roster| {
             self.record.gone_from(roster).iter().all(|host| answer.gone.contains_key(*host))
         });
         let heard = match (&self.record.standing, answer.said) {
             (_, Said::Group { cluster }) => {
-                let heard = Heard::Group { cluster };
+                let heard = PeerState::Group { cluster };
                 if self.heard.get(from) != Some(&heard) {
                     self.due = now;
                 }
                 heard
             }
             (FormingState::Free, Said::NoGroup { round, agreed }) => {
-                Heard::NoGroup { state: answer.from.state, round, agreed }
+                PeerState::NoGroup { state: answer.from.state, round, agreed }
             }
             (FormingState::Agreed(mine), Said::Agreed { cluster }) if mine.cluster == cluster => {
-                Heard::Agreed
+                PeerState::Agreed
             }
             (FormingState::Agreed(mine), Said::Refused { cluster, why }) if mine.cluster == cluster => {
                 if let Refusal::LeavesOut(hosts) = &why {
-                    // Who insists on a host that was waited for would do so again at once.
+                    // Restart the timeout of the omitted hosts, because the peer would refuse an immediate retry too.
                     for host in hosts {
                         self.silent.entry(host.host.clone()).and_modify(|since| *since = now);
                     }
-                    self.learn(hosts.clone().into_iter(), now);
+                    self.add_hosts(hosts.clone().into_iter(), now);
                 }
                 self.disagreed = Some((from.clone(), why.clone()));
-                Heard::Refused(why)
+                PeerState::Refused(why)
             }
             (FormingState::Withdrawn(mine), Said::Withdrawn { cluster })
                 if mine.cluster == cluster && knows_gone =>
             {
-                Heard::Withdrawn
+                PeerState::Withdrawn
             }
             _ => return,
         };
         self.heard.insert(from.clone(), heard);
     }
 
-    /// The groups that hosts said they have.
+    /// The clusters that peers have reported.
     pub(super) fn groups(&self) -> impl Iterator<Item = (&HostId, &ClusterId)> {
         self.heard.iter().filter_map(|(host, heard)| match heard {
-            Heard::Group { cluster } => Some((host, cluster)),
+            PeerState::Group { cluster } => Some((host, cluster)),
             _ => None,
         })
     }

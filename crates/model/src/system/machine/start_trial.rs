@@ -1,4 +1,4 @@
-//! From a grant to the start of its trial.
+//! Accepts a grant, and prepares and starts its trial.
 
 use super::{Effect, Facts, Goal, Machine};
 use crate::{
@@ -15,7 +15,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) enum Preparation {
     Running,
-    /// With the time of a request to begin that the fleet has accepted.
+    /// The plan and, once the fleet has accepted the request to begin, the time that request was sent.
     Ready(Plan, Option<Timestamp>),
 }
 
@@ -24,7 +24,7 @@ impl Machine {
         let grant = facts.grant().filter(|grant| self.ledger.fence() < Some(grant.fence));
         self.preparation.take_if(|(fence, _)| Some(*fence) != grant.map(|grant| grant.fence));
         let (Some(grant), Some((service, assigned))) = (grant, facts.assigned()) else { return };
-        // Until a service has been observed, it is not known whether it has to work afterwards.
+        // All services must be observed first, to know which ones have to work after the change.
         let is_observed = facts.services.values().all(|status| status.presence != Presence::Unknown);
         match &self.preparation {
             _ if grant.revert => self.end(grant.fence, End::Reverted),
@@ -62,7 +62,7 @@ impl Machine {
             (_, Some(None), _)
                 if facts
                     .assigned()
-                    .is_some_and(|(it, _)| grant.to.iter().all(|to| it.stage.contains(to))) =>
+                    .is_some_and(|(service, _)| grant.to.iter().all(|to| service.stage.contains(to))) =>
             {
                 return;
             }

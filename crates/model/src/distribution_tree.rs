@@ -1,4 +1,4 @@
-//! The two trees along which hosts pass a release on.
+//! The two trees along which hosts distribute a release to each other.
 //!
 //! The receivers form a binary heap, once forwards and once backwards, and each tree carries half of the pieces. An inner host of
 //! one tree is a leaf of the other, so no host sends more than one copy.
@@ -9,7 +9,7 @@ pub const TREES: usize = 2;
 /// The ancestors of the receiver at `position` among `count`, in each tree, parent first. The seed is above both roots, and is not listed.
 #[must_use]
 pub fn ancestors(position: usize, count: usize) -> [Vec<usize>; TREES] {
-    let parent = |child: &usize| child.checked_sub(1).map(|it| it / 2);
+    let parent = |child: &usize| child.checked_sub(1).map(|index| index / 2);
     let in_heap = |position| std::iter::successors(parent(&position), parent);
     let mirror = |position| count - 1 - position;
     [in_heap(position).collect(), in_heap(mirror(position)).map(mirror).collect()]

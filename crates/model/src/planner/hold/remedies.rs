@@ -1,4 +1,4 @@
-//! What would end a wait, with what somebody can do about it.
+//! Describes how each hold clears, and the remedies that an operator can apply.
 
 use super::{Hold, Why};
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
 const EXCLUDE: &str = "exclude it";
 
 impl Hold {
-    fn obstacle_ends(&self, obstacle: &Obstacle) -> Advice {
+    fn obstacle_advice(&self, obstacle: &Obstacle) -> Advice {
         match obstacle {
             Obstacle::OldRelease { host, service, .. } => advice![
                 format!(
@@ -37,7 +37,7 @@ impl Hold {
         }
     }
 
-    fn way_out(&self, generation: Option<u32>, backup: Option<&str>) -> Advice {
+    fn restore_advice(&self, generation: Option<u32>, backup: Option<&str>) -> Advice {
         let (service, from) =
             (self.service.clone(), backup.map(|name| format!(" from {name}")).unwrap_or_default());
         match generation {
@@ -54,15 +54,16 @@ impl Hold {
         }
     }
 
-    /// What would end it, with the remedy where there is one.
+    /// Describes how the hold clears, including any remedies.
     #[must_use]
     pub fn ends_when(&self) -> Advice {
-        let of = || self.service.clone();
-        let (resume, abort) = (|| Remedy::Resume(of()), || Remedy::Abort(of()));
-        let breaks = |host: &HostId| Remedy::BreakSlot(host.clone(), of());
-        let excludes = |host: Option<&HostId>| Remedy::Exclude(host.cloned(), Some(of()));
+        let service_name = || self.service.clone();
+        let (resume, abort) = (|| Remedy::Resume(service_name()), || Remedy::Abort(service_name()));
+        let break_slot = |host: &HostId| Remedy::BreakSlot(host.clone(), service_name());
+        let exclude = |host: Option<&HostId>| Remedy::Exclude(host.cloned(), Some(service_name()));
         let exclude_all = |host: Option<&HostId>| Remedy::Exclude(host.cloned(), None);
-        let back = |host: &HostId| format!("{host} is reachable again: start the machine or its agent");
+        let reachable_again =
+            |host: &HostId| format!("{host} is reachable again: start the machine or its agent");
         match &self.why {
             Why::LeaderLearning => advice!["the hosts have had one interval to report"],
             Why::Staging { host, .. } => {
@@ -70,26 +71,28 @@ impl Hold {
                 self.or_abort(format!("{host} has the release{deadline}"))
             }
             Why::Unsigned { release, .. } => {
-                advice!["enough people have signed it: ", Remedy::Sign(release.clone(), of())]
+                advice!["enough people have signed it: ", Remedy::Sign(release.clone(), service_name())]
             }
             Why::Migrating { .. } => advice!["bin/migrate exits or times out"],
             Why::RunningTask { task, .. } => advice![format!("{task} exits or times out")],
-            Why::Gate { wait } => self.gate_ends(wait),
+            Why::Gate { wait } => self.gate_advice(wait),
             Why::System { wait } => wait.ends_when(),
-            Why::Blocked { obstacle } => self.obstacle_ends(obstacle),
-            Why::NoWayBack { generation, backup, .. } => self.way_out(*generation, backup.as_deref()),
+            Why::Blocked { obstacle } => self.obstacle_advice(obstacle),
+            Why::NoWayBack { generation, backup, .. } => self.restore_advice(*generation, backup.as_deref()),
             Why::MigrationUnknown { release, .. } | Why::ContractFailed { release, .. } => {
-                let resolve = Remedy::ResolveMigration(release.clone(), of(), None);
+                let resolve = Remedy::ResolveMigration(release.clone(), service_name(), None);
                 advice!["you check what it did, and record the result: ", resolve]
             }
             Why::MigrationFailed { release, .. } => {
-                let retry = Remedy::ResolveMigration(release.clone(), of(), Some(Verdict::Retry));
+                let retry = Remedy::ResolveMigration(release.clone(), service_name(), Some(Verdict::Retry));
                 advice!["you push another release, or fix the cause and retry: ", retry]
             }
             Why::Changing { .. } => advice!["the host finishes, or a step times out"],
             Why::Retiring { .. } => self.or_abort("the balancer's deregistration delay has passed".into()),
             Why::NoFreeSlot { drained, holders, .. } => match &drained[..] {
-                [] => advice!["a host releases its slot; list the holders: ", Remedy::ListLocks(of())],
+                [] => {
+                    advice!["a host releases its slot; list the holders: ", Remedy::ListLocks(service_name())]
+                }
                 [host, ..] => {
                     let others = if drained.len() < holders.len() {
                         "another host releases its slot, or "
@@ -114,29 +117,32 @@ impl Hold {
                 )
             }
             Why::HostSilent { holds_slot: true, host } => {
-                or_remove(&back(host), Some(host), "force-release its slot", breaks(host))
+                or_remove(&reachable_again(host), Some(host), "force-release its slot", break_slot(host))
             }
-            Why::MigratorSilent { host } => {
-                or_remove(&back(host), Some(host), "force-release the lock", Remedy::BreakMigrationLock(of()))
-            }
+            Why::MigratorSilent { host } => or_remove(
+                &reachable_again(host),
+                Some(host),
+                "force-release the lock",
+                Remedy::BreakMigrationLock(service_name()),
+            ),
             Why::HostSilent { host, .. } => {
-                or_remove(&back(host), Some(host), EXCLUDE, exclude_all(Some(host)))
+                or_remove(&reachable_again(host), Some(host), EXCLUDE, exclude_all(Some(host)))
             }
             Why::HostStuck { host, .. } => advice![
                 format!(
                     "{host} is healthy on its previous release; or force-release its slot, so that it \
                      can get the next release: "
                 ),
-                breaks(host)
+                break_slot(host)
             ],
             Why::HostFailed { host, .. } => advice![
                 "you push it again to retry, or push another release; or skip the host: ",
-                excludes(Some(host))
+                exclude(Some(host))
             ],
             Why::RetryLater { .. } => self.or_abort("the retry delay has passed".into()),
             Why::WaveSoak { .. } => self.or_abort("wave_soak has passed".into()),
             Why::Paused { .. } => advice!["you resume it: ", resume()],
-            // `abort` would be about the rollout under way, behind which this one waits.
+            // `abort` would apply to the active rollout, not to this queued one.
             Why::Halted { .. } if !self.abortable => {
                 advice!["you push a newer release, or fix the cause and resume: ", resume()]
             }
@@ -147,44 +153,44 @@ impl Hold {
                 "you roll back: ",
                 abort(),
                 "; or lift the quarantine: ",
-                Remedy::ReleaseQuarantine(release.clone(), of()),
+                Remedy::ReleaseQuarantine(release.clone(), service_name()),
                 " and then resume: ",
                 resume()
             ],
             Why::Queued { behind } => advice![format!("{behind} finishes")],
             Why::ConfigurationDiffers { values, .. } => advice![
                 "they agree: fix the files and restart deployinatord there; or skip the host: ",
-                excludes(odd_one(values))
+                exclude(sole_outlier(values))
             ],
             Why::NoHosts => self.or_abort("a host joins, or you admit or include one".into()),
         }
     }
 
-    /// It ends by itself; before that, the rollout can be given up where `abort` is about it.
-    fn or_abort(&self, by_itself: String) -> Advice {
+    /// Advice for a hold that clears automatically. Also offers `abort` if that applies to the rollout.
+    fn or_abort(&self, condition: String) -> Advice {
         if self.abortable {
-            advice![by_itself, "; or abort the rollout: ", Remedy::Abort(self.service.clone())]
+            advice![condition, "; or abort the rollout: ", Remedy::Abort(self.service.clone())]
         } else {
-            advice![by_itself]
+            advice![condition]
         }
     }
 }
 
-/// The wait ends when the host returns, when it is removed, or with a remedy for a long absence.
-fn or_remove(by_itself: &str, host: Option<&HostId>, action: &str, remedy: Remedy) -> Advice {
+/// Advice for an unavailable host: wait for it, remove it, or apply `remedy` if it will be down for long.
+fn or_remove(condition: &str, host: Option<&HostId>, action: &str, remedy: Remedy) -> Advice {
     advice![
-        format!("{by_itself}. If it is permanently gone, remove it: "),
+        format!("{condition}. If it is permanently gone, remove it: "),
         Remedy::Remove(host.cloned()),
         format!("; if it will be down for a long time, {action}: "),
         remedy
     ]
 }
 
-/// The only host that has a value of its own, if there is one. Of two that differ, each has.
-fn odd_one(values: &[(HostId, String)]) -> Option<&HostId> {
-    let alone =
+/// The host whose value no other host shares, if there is exactly one such host.
+fn sole_outlier(values: &[(HostId, String)]) -> Option<&HostId> {
+    let is_unique =
         |(_, value): &&(HostId, String)| values.iter().filter(|(_, other)| other == value).count() == 1;
-    let mut odd = values.iter().filter(alone);
-    let (host, _) = odd.next()?;
-    odd.next().is_none().then_some(host)
+    let mut outliers = values.iter().filter(is_unique);
+    let (host, _) = outliers.next()?;
+    outliers.next().is_none().then_some(host)
 }

@@ -1,4 +1,4 @@
-//! The machine's state, its inputs and its outputs.
+//! The forming state machine: its state, events and effects.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,194 +9,147 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Answer, Ask, FormingState, Gone, Heard, Identity, Listing, Question, Record, Refusal, Roster};
+use super::{
+    Answer, Ask, FormingState, Gone, Identity, Listing, PeerState, Question, Record, Refusal, Roster,
+};
 use crate::{ClusterId, HostId, Timestamp};
 
-/// What a host is configured with.
+/// A host's settings for forming a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Options {
-    /// A group forms from at least so many hosts. It must be more than half of the fleet, so that no two lists
-    /// can both suffice and have no host in common.
+    /// The minimum number of hosts to form a cluster. Must be more than half of the fleet, so that any two sufficient
+    /// host lists overlap.
     pub expected: NonZeroUsize,
-    /// Time between two questions to a host that has not said what is needed.
+    /// The interval between requests to a host that has not given the required response.
     pub retry: Duration,
     /// How long younger hosts wait for each older one to propose, and for the oldest voter to initialise.
     pub head_start: Duration,
-    /// How long a host that does not answer is waited for, if enough others do. Without it, every host is waited for
-    /// for ever, and nobody agrees to leave one out, as in agents of earlier releases.
+    /// How long to wait for an unresponsive host if enough others respond. With `None`, this host waits indefinitely
+    /// and refuses rosters that omit a host, as older agents do.
     pub patience: Option<Duration>,
-    /// Hosts whose [`Listing::launched`] differ by no more were launched together. Of these it is taken for granted that none was a group by itself.
-    /// Without it, where `launched` is only an order, nobody can say so.
+    /// The largest difference in [`Listing::launched`] between hosts that count as launched together. Such hosts are
+    /// assumed not to have formed a cluster alone. `None` if `launched` is only an order.
     pub together: Option<u64>,
 }
 
-/// All that can happen to a host that is forming.
+/// An input to the forming state machine.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Event {
-    /// The inventory answered. A host that it leaves out is not gone.
+    /// The inventory returned a host list. Hosts missing from it do not count as gone.
     Listed(Vec<Listing>),
-    /// A host asked; one [`Effect::Reply`] follows.
+    /// A peer sent a request. Produces one [`Effect::Reply`].
     Asked(Ask),
-    /// An answer came for a question to `to`.
-    Answered {
-        /// The host that was asked.
-        to: HostId,
-        /// What came back.
-        answer: Answer,
-    },
-    /// A message of a group's Raft came. It may be handed on only if [`Former::cluster`] names that cluster once
-    /// the effects are carried out.
-    Contacted {
-        /// The group's cluster.
-        cluster: ClusterId,
-        /// Who sent it.
-        from: HostId,
-    },
-    /// The moment of [`Former::deadline`] has come.
+    /// A response arrived for a request to `to`.
+    Answered { to: HostId, answer: Answer },
+    /// A Raft message arrived. The caller may deliver it only if [`Former::cluster`] returns that cluster after the
+    /// effects have been performed.
+    Contacted { cluster: ClusterId, from: HostId },
+    /// [`Former::deadline`] has passed.
     DeadlinePassed,
-    /// [`Effect::Initialise`] was carried out, or had been before: the group exists on this host's disk.
-    Initialised {
-        /// The group's cluster.
-        cluster: ClusterId,
-    },
+    /// [`Effect::Initialise`] succeeded, now or earlier, so the cluster exists on this host's disk.
+    Initialised { cluster: ClusterId },
     /// [`Effect::Initialise`] failed.
-    InitialiseFailed {
-        /// What went wrong, for people.
-        problem: String,
-    },
-    /// The group took this host in.
-    Joined {
-        /// The group's cluster.
-        cluster: ClusterId,
-    },
-    /// An operator asks to go on without some hosts. It is his word that they hold no group and never will.
-    Bootstrap {
-        /// The hosts to go on without.
-        without: BTreeSet<HostId>,
-        /// Why.
-        reason: String,
-    },
+    InitialiseFailed { problem: String },
+    /// The cluster has added this host.
+    Joined { cluster: ClusterId },
+    /// An operator asks to form without some hosts, and asserts that they neither have nor will form a cluster.
+    Bootstrap { without: BTreeSet<HostId>, reason: String },
 }
 
-/// What is to be done, in the order given. A [`Effect::Persist`] must be on disk before what comes after it is
-/// begun; if it fails, the agent stops.
+/// An action for the agent to perform, in order. An [`Effect::Persist`] must be durable before the next effect starts.
+/// If it fails, the agent stops.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Effect {
-    /// Store the record, in place of the one before.
+    /// Replace the stored record.
     Persist(Record),
-    /// Answer the question that this event brought.
+    /// Respond to the request in the current event.
     Reply(Answer),
-    /// Ask a host. No answer, or an error, is no event.
-    Ask {
-        /// Whom.
-        to: HostId,
-        /// Where its agent listens.
-        address: SocketAddr,
-        /// What.
-        ask: Ask,
-    },
-    /// Start the group: exactly this roster's voters. Doing it again, here or on other voters, does no harm; that
-    /// it is there already is [`Event::Initialised`] too.
+    /// Send a request to a peer. A timeout or an error produces no event.
+    Ask { to: HostId, address: SocketAddr, ask: Ask },
+    /// Initialise the cluster with exactly this roster's voters. Safe to repeat, here or on other voters. If the
+    /// cluster already exists, the result is also [`Event::Initialised`].
     Initialise(Roster),
-    /// Ask a group to take this host in.
+    /// Ask a cluster to add this host.
     Join {
-        /// The group's cluster.
         cluster: ClusterId,
-        /// Members that can be asked.
+        /// The members to contact.
         via: BTreeMap<HostId, SocketAddr>,
     },
     /// The event was refused and changed nothing.
     Refuse(Refused),
 }
 
-/// Why an event changed nothing.
+/// Why an event was refused.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
 pub enum Refused {
-    /// Forming is over here.
+    /// This host already has a cluster.
     #[error("this host is already in cluster {cluster}")]
-    InGroup {
-        /// The group's cluster.
-        cluster: ClusterId,
-    },
-    /// A host cannot be set aside by itself.
+    InGroup { cluster: ClusterId },
+    /// A host cannot exclude itself.
     #[error("{host} cannot form a cluster without itself: use another host's agent")]
-    ExcludesItself {
-        /// The host.
-        host: HostId,
-    },
-    /// The operator named a host that nobody knows; leaving it out would only lower the number expected.
+    ExcludesItself { host: HostId },
+    /// The operator named an unknown host. Excluding it would only lower the required number of hosts.
     #[error("unknown host {host}: the inventory never listed it")]
-    UnknownHost {
-        /// The host.
-        host: HostId,
-    },
-    /// An operator's decision needs a reason.
+    UnknownHost { host: HostId },
+    /// The operator gave no reason.
     #[error("a reason is required to form a cluster without a host")]
     NoReason,
-    /// Nothing of that cluster was begun here.
+    /// This host is neither forming nor joining that cluster.
     #[error("this host has not started cluster {cluster}")]
-    NotBegun {
-        /// The group's cluster.
-        cluster: ClusterId,
-    },
-    /// Nothing was being initialised.
+    NotBegun { cluster: ClusterId },
+    /// No initialisation was in progress.
     #[error("this host was not initialising a cluster")]
     NotInitialising,
-    /// The word of a host that is gone does not count.
+    /// Messages from a terminated or excluded host are ignored.
     #[error("{host} is ignored: {why}")]
-    IsGone {
-        /// The host.
-        host: HostId,
-        /// Why it is out.
-        why: Gone,
-    },
+    IsGone { host: HostId, why: Gone },
 }
 
-/// One host's part in forming a group. Made anew from its [`Record`] after a crash.
+/// One host's forming state machine. After a crash, it is rebuilt from its [`Record`].
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Former {
     pub(super) me: Identity,
     pub(super) options: Options,
     pub(super) record: Record,
-    /// Every host that the inventory or a roster has listed since the agent started, and that is not gone; all
-    /// of the roster that this host is bound to.
+    /// Every host that the inventory or a roster has listed since the agent started, including the stored roster. Hosts
+    /// that are gone are removed.
     pub(super) known: BTreeMap<HostId, Listing>,
-    /// Hosts that the last list has twice, with two of their addresses.
+    /// Hosts that appear twice in the latest list, with two of their addresses.
     pub(super) doubled: BTreeMap<HostId, [SocketAddr; 2]>,
-    /// What counts now of what hosts said.
-    pub(super) heard: BTreeMap<HostId, Heard>,
-    /// Since when hosts have not answered.
+    /// Each peer's latest response that is still relevant.
+    pub(super) heard: BTreeMap<HostId, PeerState>,
+    /// The time of the first unanswered request to each peer.
     pub(super) silent: BTreeMap<HostId, Timestamp>,
-    /// When this host last asked others, while it has no roster to ask about.
+    /// The time of the last request to each peer in the current state.
     pub(super) asked: BTreeMap<HostId, Timestamp>,
-    /// What ended the last roster, for the holds.
+    /// The refusal that ended the last roster, for display as a hold.
     pub(super) disagreed: Option<(HostId, Refusal)>,
-    /// Since when this host could propose, or initialise, but for the head start of others.
+    /// When this host became ready to propose or initialise. Older hosts' head starts count from this time.
     pub(super) ready: Option<Timestamp>,
-    /// Since when it stands where it does.
+    /// The time of the last state transition.
     pub(super) since: Timestamp,
-    /// When to ask, or to initialise, next.
+    /// The time of the next poll or initialisation attempt.
     pub(super) due: Timestamp,
     pub(super) attempt: Attempt,
 }
 
-/// How far the initialising is.
+/// The progress of [`Effect::Initialise`] since the agent started.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Attempt {
-    /// Not begun since the agent started.
     NotBegun,
-    /// Asked for, not ended.
     Running,
-    /// Ended badly, to be tried again.
-    Failed { problem: String },
+    /// The attempt failed and will be retried.
+    Failed {
+        problem: String,
+    },
 }
 
 impl Former {
-    /// A host that starts, or starts again, with what it stored last ([`Record::default`] if nothing).
+    /// Creates the machine from the stored record, or from [`Record::default`] on the first start.
     #[must_use]
     pub fn new(me: Identity, options: Options, record: Record, now: Timestamp) -> Self {
         let seats = record.bound().into_iter().flat_map(Roster::listings);
@@ -218,9 +171,8 @@ impl Former {
         }
     }
 
-    /// The same at the beginning of its clock, one retry before it asks again, without what only tells whom to ask
-    /// when, and people why: for a checker that lets any time pass between two events, and takes hosts that can do
-    /// the same for equal.
+    /// Normalises the state for a model checker that lets any time pass between events, so that equivalent states
+    /// compare equal. Resets the clock to one retry before the next poll, and drops scheduling and diagnostic data.
     #[must_use]
     pub fn timeless(mut self) -> Self {
         self.due = Timestamp(0) + self.options.retry;
@@ -234,20 +186,20 @@ impl Former {
         self
     }
 
-    /// The group that this host is in, or is starting. Messages of this group's Raft, and of no other, may be
-    /// handed on. Final once it is there.
+    /// The cluster that this host belongs to or is initialising. Only this cluster's Raft messages may be delivered.
+    /// Never changes once set.
     #[must_use]
     pub fn cluster(&self) -> Option<&ClusterId> {
         self.record.cluster()
     }
 
-    /// What this host has promised.
+    /// The durable state.
     #[must_use]
     pub fn record(&self) -> &Record {
         &self.record
     }
 
-    /// When [`Event::DeadlinePassed`] is due; never again once the host is a member.
+    /// When [`Event::DeadlinePassed`] is due. Always `None` once the host is a member.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         match (&self.record.standing, &self.attempt) {
@@ -257,11 +209,11 @@ impl Former {
         }
     }
 
-    /// Takes one event. Whatever is unexpected is refused or has no effect.
+    /// Handles one event. Unexpected events are refused or ignored.
     #[must_use]
     pub fn handle(&mut self, event: Event, now: Timestamp) -> Vec<Effect> {
         let before = self.record.clone();
-        let mut effects = self.take(event, now);
+        let mut effects = self.dispatch(event, now);
         effects.extend(self.settle(now));
         if self.record != before {
             effects.insert(0, Effect::Persist(self.record.clone()));
@@ -269,22 +221,22 @@ impl Former {
         effects
     }
 
-    fn take(&mut self, event: Event, now: Timestamp) -> Vec<Effect> {
-        let taken = match event {
+    fn dispatch(&mut self, event: Event, now: Timestamp) -> Vec<Effect> {
+        let result = match event {
             Event::Listed(listings) => {
-                self.listed(listings, now);
+                self.handle_inventory(listings, now);
                 Ok(())
             }
-            Event::Asked(ask) => return vec![Effect::Reply(self.asked(ask, now))],
-            Event::Answered { to, answer } => self.answered(&to, answer, now),
-            Event::Contacted { cluster, from } => self.contacted(&cluster, &from, now),
+            Event::Asked(ask) => return vec![Effect::Reply(self.handle_request(ask, now))],
+            Event::Answered { to, answer } => self.handle_response(&to, answer, now),
+            Event::Contacted { cluster, from } => self.handle_raft_message(&cluster, &from, now),
             Event::DeadlinePassed => Ok(()),
             Event::Initialised { cluster } => self.initialised(cluster),
             Event::InitialiseFailed { problem } => self.initialise_failed(problem, now),
             Event::Joined { cluster } => self.joined(cluster),
             Event::Bootstrap { without, reason } => self.bootstrap(&without, &reason, now),
         };
-        taken.err().map(Effect::Refuse).into_iter().collect()
+        result.err().map(Effect::Refuse).into_iter().collect()
     }
 
     fn initialised(&mut self, cluster: ClusterId) -> Result<(), Refused> {
@@ -340,7 +292,7 @@ impl Former {
         Ok(())
     }
 
-    /// A question as this host asks it.
+    /// Builds a request with this host's identity and the hosts that it knows are gone.
     pub(super) fn question(&self, question: Question) -> Ask {
         Ask { from: self.me.clone(), gone: self.record.gone.clone(), question }
     }

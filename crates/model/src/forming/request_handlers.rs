@@ -1,13 +1,15 @@
-//! What a host answers, and what it lets a group's messages do.
+//! Handles incoming forming requests, and Raft messages from an existing cluster.
 
-use super::{Answer, Ask, Former, FormingState, Heard, Listing, Question, Refusal, Refused, Roster, Said};
+use super::{
+    Answer, Ask, Former, FormingState, Listing, PeerState, Question, Refusal, Refused, Roster, Said,
+};
 use crate::{ClusterId, HostId, Timestamp};
 
 impl Former {
-    pub(super) fn asked(&mut self, ask: Ask, now: Timestamp) -> Answer {
+    pub(super) fn handle_request(&mut self, ask: Ask, now: Timestamp) -> Answer {
         if self.cluster().is_none() {
             self.set_gone(ask.gone, now);
-            self.is_stranger(&ask.from.host, ask.from.state);
+            self.detect_changed_state_dir(&ask.from.host, ask.from.state);
         }
         let group = self.cluster().cloned();
         let said = match (group, ask.question) {
@@ -16,27 +18,27 @@ impl Former {
                 round: self.record.round,
                 agreed: self.record.bound().map(|roster| roster.cluster.clone()),
             },
-            (None, Question::Agree(roster)) => self.asked_to_agree(roster, now),
-            (None, Question::Withdraw { cluster, round }) => self.asked_to_withdraw(cluster, round, now),
+            (None, Question::Agree(roster)) => self.handle_agree(roster, now),
+            (None, Question::Withdraw { cluster, round }) => self.handle_withdraw(cluster, round, now),
         };
         Answer { from: self.me.clone(), gone: self.record.gone.clone(), said }
     }
 
-    fn asked_to_agree(&mut self, roster: Roster, now: Timestamp) -> Said {
+    fn handle_agree(&mut self, roster: Roster, now: Timestamp) -> Said {
         let cluster = roster.cluster.clone();
-        self.learn(roster.listings(), now);
+        self.add_hosts(roster.listings(), now);
         if matches!(&self.record.standing, FormingState::Agreed(mine) if *mine == roster) {
             return Said::Agreed { cluster };
         }
-        if let Some(why) = self.objection(&roster) {
+        if let Some(why) = self.refusal_reason(&roster) {
             return Said::Refused { cluster, why };
         }
         self.agree(roster, now);
         Said::Agreed { cluster }
     }
 
-    /// What speaks against agreeing to a roster.
-    fn objection(&self, roster: &Roster) -> Option<Refusal> {
+    /// The reason to refuse a roster, if any.
+    fn refusal_reason(&self, roster: &Roster) -> Option<Refusal> {
         if let Some(bound) = self.record.bound() {
             return Some(Refusal::Bound { cluster: bound.cluster.clone() });
         }
@@ -52,14 +54,14 @@ impl Former {
         if let Some(host) = self.record.gone_from(roster).first() {
             return Some(Refusal::HasGone { host: (*host).clone() });
         }
-        if roster.seats.len() < self.needed() {
-            return Some(Refusal::TooFew { expected: self.needed() });
+        if roster.seats.len() < self.min_roster_size() {
+            return Some(Refusal::TooFew { expected: self.min_roster_size() });
         }
         if let Some((host, cluster)) = self.groups().next() {
             return Some(Refusal::KnowsGroup { host: host.clone(), cluster: cluster.clone() });
         }
-        // Its proposer has waited for those that it says are late; one that it does not know of, it has not.
-        let may_be_late = self.is_enough(roster);
+        // The proposer has waited for the hosts in `without`, but not for hosts that it does not know.
+        let may_be_late = self.may_omit_hosts(roster);
         let is_late = |host: &HostId| may_be_late && roster.without.contains_key(host);
         let missing = self.known.values().filter(|known| roster.seat(&known.host).is_none());
         let missing: Vec<Listing> = missing.filter(|known| !is_late(&known.host)).cloned().collect();
@@ -70,8 +72,8 @@ impl Former {
         roster.seat(&self.me.host).is_some_and(|seat| seat.identity.state == self.me.state)
     }
 
-    /// Promises never to take part in a roster: by withdrawing, or by the round alone when not bound to it.
-    fn asked_to_withdraw(&mut self, cluster: ClusterId, round: u64, now: Timestamp) -> Said {
+    /// Promises never to start a roster. Withdraws if bound to that roster, and otherwise only raises the round.
+    fn handle_withdraw(&mut self, cluster: ClusterId, round: u64, now: Timestamp) -> Said {
         match &self.record.standing {
             FormingState::Agreed(mine) if mine.cluster == cluster => {
                 let mine = mine.clone();
@@ -82,9 +84,9 @@ impl Former {
         Said::Withdrawn { cluster }
     }
 
-    /// A message of a group came. It binds this host to the group if this host agreed to form it, or was joining
-    /// it; even while it is withdrawing, for then the withdrawal cannot succeed any more.
-    pub(super) fn contacted(
+    /// Handles a Raft message. It commits this host to the cluster if the host agreed to form it or was joining it.
+    /// This also applies during a withdrawal, which can no longer succeed.
+    pub(super) fn handle_raft_message(
         &mut self,
         cluster: &ClusterId,
         from: &HostId,
@@ -96,12 +98,12 @@ impl Former {
         if let Some(cluster) = self.cluster() {
             return Err(Refused::InGroup { cluster: cluster.clone() });
         }
-        self.hears(from)?;
+        self.check_not_gone(from)?;
         if self.record.bound().is_some_and(|roster| roster.cluster == *cluster) {
-            // Its address is in the roster. A voter starts the same group, any other host becomes a member.
-            self.heard.insert(from.clone(), Heard::Group { cluster: cluster.clone() });
+            // The sender's address is in the roster. A voter initialises the same cluster; other hosts become members.
+            self.heard.insert(from.clone(), PeerState::Group { cluster: cluster.clone() });
             self.due = now;
-            if !self.votes() {
+            if !self.is_voter() {
                 self.become_member(cluster.clone());
             }
             return Ok(());

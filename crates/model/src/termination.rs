@@ -1,8 +1,11 @@
-//! What a host does that its cloud is about to take away.
+//! Decides how a host reacts to a termination notice from its cloud.
 //!
-//! Promise: it leaves at once and waits for no slot, as it will be gone in any case, and what it still served would be cut off. What an
-//! operator has asked for stays as it is. Where the cloud keeps the host after all, it comes back.
-//! Absent on purpose: memory. Everything follows from what the cloud and the fleet say now, so that an agent that is started again goes on.
+//! Guarantees: the host drains immediately without waiting for a slot, because the termination would cut off its
+//! requests anyway. Operators' drains and exclusions are preserved. If the termination is cancelled, the host returns
+//! to service.
+//!
+//! Out of scope: local state. Decisions depend only on the current notice and assignment, so they survive an agent
+//! restart.
 
 use crate::{
     HostId, ServiceName,
@@ -10,20 +13,20 @@ use crate::{
     host::TargetHealth,
 };
 
-/// Why a host comes back.
-const STAYS: &str = "the instance stays after all";
+/// The reason recorded when a termination is cancelled.
+const CANCELLED_REASON: &str = "the instance stays after all";
 
-/// Who takes hosts away.
+/// The initiator of a termination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Taker {
     /// The Auto Scaling group that the host belongs to.
     Group,
-    /// EC2, which wants the capacity of a spot instance back.
+    /// EC2, when it reclaims a spot instance.
     Spot,
 }
 
 impl Taker {
-    /// As who it asks the fleet for something: `status` and events say so.
+    /// The operator name used for its requests, as shown in `status` and events.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -32,33 +35,32 @@ impl Taker {
         }
     }
 
-    /// Which of them has asked; none where an operator has.
+    /// The initiator behind a request; `None` for a real operator.
     #[must_use]
     pub fn of(by: &Operator) -> Option<Self> {
         Self::named(&by.name)
     }
 
-    /// Which of them asks by this name.
+    /// The inverse of [`Self::name`].
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         [Self::Group, Self::Spot].into_iter().find(|taker| taker.name() == name)
     }
 
-    fn says(self, reason: &str) -> Operator {
+    fn operator(self, reason: &str) -> Operator {
         Operator::new(self.name(), reason)
     }
 }
 
-/// The cloud's word that it is about to take the host away.
+/// The cloud's notice that it is about to terminate the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// Who does.
     pub taker: Taker,
-    /// What happens, for people.
+    /// A description for display.
     pub reason: String,
 }
 
-/// What is to be asked of the fleet, in this order: with a notice that the host leaves, and without one that it comes back.
+/// The requests to send to the fleet, in order. With a notice they drain the host; without one they undo such a drain.
 #[must_use]
 pub fn asks(
     notice: Option<&Notice>,
@@ -71,54 +73,54 @@ pub fn asks(
         let mut ask = |by: Operator, request| asks.push((service.clone(), by, request));
         let host = host.clone();
         if let Some(Notice { taker, reason }) = notice {
-            // Whoever tells of a drain and not of who asked for it is an older agent, which does not tell of exclusions either.
+            // An assignment with `parked` but no `parked_by` comes from an older agent, which does not report
+            // exclusions either.
             if here.excluded_by.is_none() && (!here.parked || here.parked_by.is_some()) {
-                // Who is not part of the sum takes no slot.
-                ask(taker.says(reason), Request::Exclude { host: host.clone() });
+                // An excluded host does not count toward capacity, so it need not wait for a slot.
+                ask(taker.operator(reason), Request::Exclude { host: host.clone() });
             }
             if !here.parked {
-                ask(taker.says(reason), Request::Drain { host });
+                ask(taker.operator(reason), Request::Drain { host });
             }
             continue;
         }
         if let Some(taker) = cloud(&here.excluded_by) {
-            ask(taker.says(STAYS), Request::Include { host: host.clone() });
+            ask(taker.operator(CANCELLED_REASON), Request::Include { host: host.clone() });
         }
         if let Some(taker) = cloud(&here.parked_by) {
-            ask(taker.says(STAYS), Request::Admit { host });
+            ask(taker.operator(CANCELLED_REASON), Request::Admit { host });
         }
     }
     asks
 }
 
-/// One service of a host that is being taken away.
+/// The state of one service on a terminating host.
 #[derive(Debug, Clone, Copy)]
 pub struct Leaving<'a> {
-    /// How far its change is.
     pub phase: PhaseKind,
-    /// The fleet knows that the host is to leave, and has had no time to see to it yet.
+    /// The fleet has accepted the drain request, but has not had time to act on it.
     pub is_asked: bool,
-    /// It is behind a balancer.
+    /// Whether the service is behind a load balancer.
     pub headful: bool,
-    /// What the balancer says; none before it was asked.
+    /// The target's health; `None` until the balancer has been queried.
     pub standing: Option<&'a TargetHealth>,
 }
 
-/// What has to happen yet before the host may go.
+/// The remaining work before the host may terminate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Left {
-    /// Nothing: no request is cut off.
+    /// Terminating now would not cut off any request.
     Nothing,
-    /// What goes on by itself.
+    /// Wait for work that is already in progress.
     Wait,
-    /// It depends on what the balancer says.
+    /// Query the balancer, then decide again.
     AskBalancer,
-    /// The host has to deregister, as nobody else sees to it.
+    /// Deregister directly, because the fleet is not draining the host.
     Deregister,
 }
 
 impl Leaving<'_> {
-    /// What has to happen yet for this service.
+    /// The remaining work for this service.
     #[must_use]
     pub fn left(self) -> Left {
         match (self.phase, self.standing) {
@@ -126,13 +128,13 @@ impl Leaving<'_> {
             (PhaseKind::Draining | PhaseKind::Stopping, _) => Left::Wait,
             (PhaseKind::Steady | PhaseKind::Granted, _) if self.is_asked => Left::Wait,
             (PhaseKind::Steady | PhaseKind::Granted, _) if !self.headful => Left::Nothing,
-            // It is drained once its change is over.
+            // The service is drained after its current change.
             _ if !self.headful => Left::Wait,
             (_, None) => Left::AskBalancer,
-            // Also in the middle of a change, which may never end: the host is not registered again.
+            // This also applies during a change, which may never finish. The host will not be registered again.
             (_, Some(TargetHealth::Absent)) => Left::Nothing,
             (_, Some(TargetHealth::Draining)) => Left::Wait,
-            // What was granted begins only where the fleet answers.
+            // A granted change cannot start while the fleet is unreachable.
             (PhaseKind::Steady | PhaseKind::Granted, Some(_)) => Left::Deregister,
             (_, Some(_)) => Left::Wait,
         }
@@ -156,7 +158,7 @@ mod tests {
         Some(Operator::new(name, "because"))
     }
 
-    /// A host with one service, which these have excluded and parked.
+    /// An assignment with one service, excluded and drained by the given operators.
     fn known(excluded_by: Option<Operator>, parked_by: Option<Operator>) -> Assignment {
         let here = ServiceAssignment {
             held_by_system: false,
@@ -177,7 +179,7 @@ mod tests {
         Assignment { services: [("web".parse().unwrap(), here)].into(), ..Assignment::default() }
     }
 
-    /// What is asked, and in whose name.
+    /// The resulting requests, each with its operator's name.
     fn asked(notice: Option<&Notice>, known: &Assignment) -> Vec<(Request, String)> {
         asks(notice, &host(), known).into_iter().map(|(_, by, request)| (request, by.name)).collect()
     }
@@ -191,7 +193,7 @@ mod tests {
         assert_eq!(asked(Some(&notice), &known(None, None)), [exclude.clone(), drain.clone()]);
         assert_eq!(asked(Some(&notice), &known(by(group), None)), std::slice::from_ref(&drain));
         assert_eq!(asked(Some(&notice), &known(by(group), by(group))), []);
-        // An operator's drain may wait for a slot, and has no time for that any more.
+        // An operator's drain may be waiting for a slot, so the host must still be excluded.
         assert_eq!(asked(Some(&notice), &known(None, by("ann"))), [exclude]);
         assert_eq!(asked(Some(&notice), &known(by("ann"), None)), [drain]);
     }
@@ -224,10 +226,10 @@ mod tests {
         for (phase, is_asked, standing, left) in [
             (Parked, true, None, Left::Nothing),
             (Draining, true, Some(&absent), Left::Wait),
-            // Its process is being stopped, and may have something to finish.
+            // The process is shutting down, and may still have work to finish.
             (Stopping, true, Some(&absent), Left::Wait),
             (Steady, true, Some(&serves), Left::Wait),
-            // Nobody could be asked.
+            // The fleet was unreachable.
             (Steady, false, None, Left::AskBalancer),
             (Steady, false, Some(&serves), Left::Deregister),
             (Granted, true, Some(&serves), Left::Wait),

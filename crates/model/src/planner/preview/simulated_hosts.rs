@@ -1,20 +1,20 @@
-//! The hosts of a preview: whoever is heard does what the fleet asks of it, at once, and nothing fails.
+//! Simulated hosts for previews. Every host that is not silent completes its assignment immediately and successfully.
 
-use super::Stage;
+use super::Sandbox;
 use crate::{
     HostId, ServiceName,
     fleet::{Act, HostService, MigrationEnd, Overlap, PhaseKind, Purpose, Report},
     system::{End, SystemReport, SystemState},
 };
 
-/// Whether a host with a slot comes to its end by itself: not one that could not go back, nor one that rests for maintenance.
-pub(super) fn goes_on(here: &HostService) -> bool {
-    let rests = |phase| phase == PhaseKind::Parked && here.parked.is_some();
-    here.change.as_ref().is_some_and(|change| change.phase != PhaseKind::Stuck && !rests(change.phase))
+/// Whether the host has a change that will finish without intervention. Stuck and drained hosts do not.
+pub(super) fn will_finish(here: &HostService) -> bool {
+    let stays_parked = |phase| phase == PhaseKind::Parked && here.parked.is_some();
+    here.change.as_ref().is_some_and(|change| change.phase != PhaseKind::Stuck && !stays_parked(change.phase))
 }
 
-impl Stage<'_> {
-    fn reports(&mut self, reports: Vec<(HostId, Report)>) -> bool {
+impl Sandbox<'_> {
+    fn apply_reports(&mut self, reports: Vec<(HostId, Report)>) -> bool {
         let mut done = false;
         for (host, report) in reports {
             let reply = self.apply(Act::Report { host, service: self.service.clone(), report });
@@ -23,12 +23,12 @@ impl Stage<'_> {
         done
     }
 
-    fn heard(&self) -> impl Iterator<Item = (&HostId, &HostService)> {
+    fn responsive_hosts(&self) -> impl Iterator<Item = (&HostId, &HostService)> {
         self.fleet.declaring(self.service).filter(|(host, _)| !self.silent.contains(*host))
     }
 
-    /// The hosts of the push's other services take one step. Returns whether any did.
-    pub(super) fn play_others(&mut self) -> bool {
+    /// Advances the hosts of the push's other services by one step. Returns whether any made progress.
+    pub(super) fn step_other_services(&mut self) -> bool {
         let shown = self.service;
         let moved = self.others.clone().into_iter().any(|other| {
             self.service = other;
@@ -38,7 +38,7 @@ impl Stage<'_> {
         moved
     }
 
-    /// Everybody says that it is there.
+    /// Records a status report from every host that is not silent.
     pub(super) fn hear(&mut self) {
         for (host, _) in self.fleet.present().filter(|(host, _)| !self.silent.contains(*host)) {
             self.sightings.hear(host, self.now);
@@ -46,41 +46,41 @@ impl Stage<'_> {
         self.sightings.observe(&self.fleet, self.now);
     }
 
-    /// Everybody fetches what it should have. Returns whether anything was missing.
+    /// Stages all wanted releases. Returns whether any was missing.
     pub(super) fn fetch(&mut self) -> bool {
         let wanted = self.service().wanted();
-        let missing = self.heard().flat_map(|(host, here)| {
+        let missing = self.responsive_hosts().flat_map(|(host, here)| {
             let absent = wanted.iter().filter(|release| !here.staged.contains(&release.id));
             absent.map(|release| (host.clone(), Report::Staged { release: release.id.clone() }))
         });
         let missing: Vec<_> = missing.collect();
-        self.reports(missing)
+        self.apply_reports(missing)
     }
 
-    /// What drains beside a release in service is done. Returns whether anything did.
+    /// Finishes draining all retiring releases. Returns whether there were any.
     pub(super) fn retire(&mut self) -> bool {
-        let draining = self.heard().filter(|(_, here)| here.overlap.retiring.is_some());
+        let draining = self.responsive_hosts().filter(|(_, here)| here.overlap.retiring.is_some());
         let done = draining.map(|(host, here)| {
             (host.clone(), Report::Overlap(Overlap { port: here.overlap.port, ..Overlap::default() }))
         });
         let done: Vec<_> = done.collect();
-        self.reports(done)
+        self.apply_reports(done)
     }
 
-    /// Whoever has the migration lock runs `bin/migrate`. Returns whether anybody had it.
+    /// Completes the task of the migration lock's holder. Returns whether there was one.
     pub(super) fn migrate(&mut self) -> bool {
         let lock = self.service().migration_lock.as_ref().filter(|lock| !self.silent.contains(&lock.host));
         let Some(lock) = lock else { return false };
         let (host, fence) = (lock.host.clone(), lock.fence);
         let end = Report::MigrationEnded { fence, end: MigrationEnd::Succeeded, tail: "".into() };
-        self.reports(vec![(host.clone(), Report::MigrationStarted { fence }), (host, end)])
+        self.apply_reports(vec![(host.clone(), Report::MigrationStarted { fence }), (host, end)])
     }
 
-    /// The system changes of the service's hosts succeed. Returns whether there were any.
+    /// Completes the system changes of the service's hosts. Returns whether there were any.
     fn change_systems(&mut self) -> bool {
         let ended = |host: &HostId| {
             let record = self.fleet.hosts.get(host)?;
-            let here = record.system().filter(|here| goes_on(here))?;
+            let here = record.system().filter(|here| will_finish(here))?;
             let change = here.change.as_ref()?;
             let goes_back = change.revert || change.phase == PhaseKind::Reverting;
             let (end, current) = if goes_back {
@@ -99,23 +99,23 @@ impl Stage<'_> {
                 Report::System(Box::new(SystemReport::Ended { fence: change.fence, end, state, serving }));
             Some(Act::Report { host: host.clone(), service: ServiceName::system(), report })
         };
-        let acts: Vec<Act> = self.heard().filter_map(|(host, _)| ended(host)).collect();
+        let acts: Vec<Act> = self.responsive_hosts().filter_map(|(host, _)| ended(host)).collect();
         let any = !acts.is_empty();
         acts.into_iter().for_each(|act| drop(self.apply(act)));
         any
     }
 
-    /// Whoever has a slot is through with its change. Returns whether anybody had one.
+    /// Completes the changes of all slot holders. Returns whether there were any.
     pub(super) fn change(&mut self) -> bool {
         if self.change_systems() {
             return true;
         }
         let quarantine = &self.service().quarantine;
         let mut reports = Vec::new();
-        for (host, here) in self.heard().filter(|(_, here)| goes_on(here)) {
+        for (host, here) in self.responsive_hosts().filter(|(_, here)| will_finish(here)) {
             let Some(change) = &here.change else { continue };
             let fence = change.fence;
-            let may_go_back = change.from.as_ref().is_none_or(|from| !quarantine.contains_key(&from.id));
+            let may_revert = change.from.as_ref().is_none_or(|from| !quarantine.contains_key(&from.id));
             let report = match change.phase {
                 PhaseKind::Granted if change.revert => {
                     Report::Abandoned { fence, reason: "asked to go back before it had begun".into() }
@@ -128,11 +128,11 @@ impl Stage<'_> {
                 _ if change.purpose == Purpose::Park => Report::Parked { fence },
                 PhaseKind::Aborting => Report::Abandoned { fence, reason: "it had given up".into() },
                 PhaseKind::Reverting => Report::Reverted { fence },
-                _ if change.revert && may_go_back => Report::Reverted { fence },
+                _ if change.revert && may_revert => Report::Reverted { fence },
                 _ => Report::Changed { fence },
             };
             reports.push((host.clone(), report));
         }
-        self.reports(reports)
+        self.apply_reports(reports)
     }
 }

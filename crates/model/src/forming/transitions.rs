@@ -1,15 +1,15 @@
-//! What a host does by itself: one table of standings, walked until nothing moves.
+//! The forming state transitions, which run after every event until none applies.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::SocketAddr,
 };
 
-use super::{Effect, Former, FormingState, Heard, Listing, Roster, Seat, StateUuid, former::Attempt};
+use super::{Effect, Former, FormingState, Listing, PeerState, Roster, Seat, StateUuid, machine::Attempt};
 use crate::{ClusterId, HostId, Timestamp};
 
 impl Former {
-    /// Moves as far as it can, then asks whom it has to.
+    /// Applies all possible transitions, then returns the effects that are due.
     pub(super) fn settle(&mut self, now: Timestamp) -> Vec<Effect> {
         while self.step(now) {}
         match &self.record.standing {
@@ -25,36 +25,36 @@ impl Former {
             _ if now < self.due => Vec::new(),
             _ => {
                 self.due = now + self.options.retry;
-                let mut effects = self.questions(now);
+                let mut effects = self.poll_peers(now);
                 effects.extend(self.joinable().map(|(cluster, via)| Effect::Join { cluster, via }));
                 effects
             }
         }
     }
 
-    /// Moves on by one, if what was heard allows it.
+    /// Applies at most one transition. Returns whether the state changed.
     fn step(&mut self, now: Timestamp) -> bool {
         match self.record.standing.clone() {
             FormingState::Member { .. } | FormingState::Initialising(_) => false,
             FormingState::Agreed(roster) | FormingState::Withdrawn(roster) if self.group_started(&roster) => {
                 self.initialise(roster, now)
             }
-            FormingState::Agreed(roster) if self.is_doomed(&roster) => self.withdraw(roster, now),
+            FormingState::Agreed(roster) if self.has_failed(&roster) => self.withdraw(roster, now),
             FormingState::Agreed(roster) => {
-                self.note_ready(self.is_unanimous(&roster), now);
+                self.set_ready(self.is_unanimous(&roster), now);
                 self.head_start_over(now) && self.initialise(roster, now)
             }
             FormingState::Withdrawn(roster) => self.all_withdrew(&roster) && self.release(now),
             FormingState::Free => {
                 let roster = self.proposal(now);
-                self.note_ready(roster.is_some(), now);
+                self.set_ready(roster.is_some(), now);
                 let due = self.head_start_over(now);
                 roster.filter(|_| due).is_some_and(|roster| self.agree(roster, now))
             }
         }
     }
 
-    fn note_ready(&mut self, is_ready: bool, now: Timestamp) {
+    fn set_ready(&mut self, is_ready: bool, now: Timestamp) {
         self.ready = is_ready.then_some(self.ready.unwrap_or(now));
     }
 
@@ -62,66 +62,66 @@ impl Former {
         self.head_start_ends().is_some_and(|ends| ends <= now)
     }
 
-    /// When this host may do what it is ready for: the oldest at once, each younger one later, so that they do
-    /// not get in each other's way.
+    /// When this host may propose or initialise. The oldest host acts immediately and younger ones wait, to avoid
+    /// conflicts.
     pub(super) fn head_start_ends(&self) -> Option<Timestamp> {
         let ready = self.ready?;
         let before = match &self.record.standing {
             FormingState::Agreed(roster) => {
                 usize::from(roster.voters().next().is_some_and(|v| v.identity.host != self.me.host))
             }
-            _ => self.older(),
+            _ => self.older_hosts(),
         };
         Some(ready + self.options.head_start.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX)))
     }
 
-    /// How many of the hosts known are older than this one.
-    pub(super) fn older(&self) -> usize {
+    /// The number of known hosts that are older than this one.
+    pub(super) fn older_hosts(&self) -> usize {
         let mine = self.known.get(&self.me.host).map(|me| (me.launched, &me.host));
         self.known.values().filter(|other| Some((other.launched, &other.host)) < mine).count()
     }
 
-    /// Whether the group of a roster that this host votes in exists: then whoever started it had all
-    /// agreements, this host's too, and starting it here as well is what was agreed.
+    /// Whether this host is a voter, and a peer has started the roster's cluster. That required every host's agreement,
+    /// so it is safe to initialise here too.
     fn group_started(&self, roster: &Roster) -> bool {
-        self.votes() && self.groups().any(|(_, cluster)| *cluster == roster.cluster)
+        self.is_voter() && self.groups().any(|(_, cluster)| *cluster == roster.cluster)
     }
 
-    /// Whether a roster can no longer be started: a host of it is gone, refuses, or has another group.
-    fn is_doomed(&self, roster: &Roster) -> bool {
+    /// Whether a roster can no longer be started, because a host is gone, has refused, or has another cluster.
+    fn has_failed(&self, roster: &Roster) -> bool {
         !self.record.gone_from(roster).is_empty()
             || self.groups().any(|(_, cluster)| *cluster != roster.cluster)
-            || self.heard.values().any(|heard| matches!(heard, Heard::Refused(_)))
+            || self.heard.values().any(|heard| matches!(heard, PeerState::Refused(_)))
     }
 
     fn is_unanimous(&self, roster: &Roster) -> bool {
-        let agrees = |seat: &Seat| self.heard.get(&seat.identity.host) == Some(&Heard::Agreed);
-        self.votes() && self.others(roster).all(agrees)
+        let agrees = |seat: &Seat| self.heard.get(&seat.identity.host) == Some(&PeerState::Agreed);
+        self.is_voter() && self.others(roster).all(agrees)
     }
 
-    /// Whether nobody can start a roster any more. A host that has another group never will.
+    /// Whether no host can start the roster any more. A member of another cluster counts as withdrawn.
     fn all_withdrew(&self, roster: &Roster) -> bool {
         self.others(roster).all(|seat| match self.heard.get(&seat.identity.host) {
-            Some(Heard::Withdrawn) => true,
-            Some(Heard::Group { cluster }) => *cluster != roster.cluster,
+            Some(PeerState::Withdrawn) => true,
+            Some(PeerState::Group { cluster }) => *cluster != roster.cluster,
             _ => self.record.gone.contains_key(&seat.identity.host),
         })
     }
 
-    /// The roster that this host would propose, once all that are known have answered that they have no group
-    /// and are not bound to a roster, or may be left for later.
+    /// The roster that this host could propose now. Every known host must have reported that it has neither a cluster
+    /// nor a roster, unless it has timed out and may be omitted.
     fn proposal(&self, now: Timestamp) -> Option<Roster> {
         let mut hosts: Vec<(Listing, StateUuid)> = Vec::new();
-        let mut later: BTreeMap<HostId, String> = BTreeMap::new();
+        let mut omitted: BTreeMap<HostId, String> = BTreeMap::new();
         let mut last = self.record.round;
         for listing in self.known.values() {
             match self.heard.get(&listing.host) {
                 _ if listing.host == self.me.host => hosts.push((listing.clone(), self.me.state)),
-                _ if self.is_given_up(&listing.host, now) => {
-                    later.insert(listing.host.clone(), "it has not answered".into());
+                _ if self.has_timed_out(&listing.host, now) => {
+                    omitted.insert(listing.host.clone(), "it has not answered".into());
                 }
-                _ if self.is_doubtful(&listing.host, now) => return None,
-                Some(Heard::NoGroup { state, round, agreed: None }) => {
+                _ if self.is_suspect(&listing.host, now) => return None,
+                Some(PeerState::NoGroup { state, round, agreed: None }) => {
                     last = last.max(*round);
                     hosts.push((listing.clone(), *state));
                 }
@@ -129,18 +129,18 @@ impl Former {
             }
         }
         let is_listed = self.known.contains_key(&self.me.host);
-        let is_sound = is_listed && self.doubled.is_empty() && self.groups().next().is_none();
-        if !is_sound || hosts.len() < self.needed() {
+        let is_consistent = is_listed && self.doubled.is_empty() && self.groups().next().is_none();
+        if !is_consistent || hosts.len() < self.min_roster_size() {
             return None;
         }
-        let is_whole = later.is_empty();
-        later.extend(self.record.excluded());
-        let roster = Roster::new(self.me.state, last.checked_add(1)?, &hosts, later)?;
-        (is_whole || self.is_enough(&roster)).then_some(roster)
+        let is_complete = omitted.is_empty();
+        omitted.extend(self.record.excluded());
+        let roster = Roster::new(self.me.state, last.checked_add(1)?, &hosts, omitted)?;
+        (is_complete || self.may_omit_hosts(&roster)).then_some(roster)
     }
 
-    /// Fewest hosts of a roster. A host that an operator set aside is not waited for.
-    pub(super) fn needed(&self) -> usize {
+    /// The minimum size of a roster. Each host that an operator excluded lowers it by one.
+    pub(super) fn min_roster_size(&self) -> usize {
         self.options.expected.get().saturating_sub(self.record.excluded().len()).max(1)
     }
 
@@ -162,16 +162,16 @@ impl Former {
     fn release(&mut self, now: Timestamp) -> bool {
         self.enter(FormingState::Free, now);
         if self.disagreed.is_some() {
-            // Whoever refused may refuse again: not at the speed of the network.
+            // The peer may refuse again, so back off to avoid a busy loop.
             self.due = now + self.options.retry;
         }
         true
     }
 
-    /// What was heard was about the standing before; only a group is a group for ever.
+    /// Enters a state, and discards the responses for the previous one. Reports of a cluster stay valid and are kept.
     fn enter(&mut self, standing: FormingState, now: Timestamp) -> bool {
         self.record.standing = standing;
-        self.heard.retain(|_, heard| matches!(heard, Heard::Group { .. }));
+        self.heard.retain(|_, heard| matches!(heard, PeerState::Group { .. }));
         self.asked.clear();
         self.ready = None;
         self.since = now;
@@ -188,7 +188,7 @@ impl Former {
         self.ready = None;
     }
 
-    /// The group to join, and where. Only one that does not break what this host is bound to.
+    /// The cluster to join, and its known members. `None` if joining would conflict with this host's roster.
     pub(super) fn joinable(&self) -> Option<(ClusterId, BTreeMap<HostId, SocketAddr>)> {
         let clusters: BTreeSet<&ClusterId> = self.groups().map(|(_, cluster)| cluster).collect();
         let (Some(cluster), 1) = (clusters.first(), clusters.len()) else { return None };
@@ -199,7 +199,7 @@ impl Former {
     }
 
     /// Whether this host votes in the roster that it is bound to.
-    pub(super) fn votes(&self) -> bool {
+    pub(super) fn is_voter(&self) -> bool {
         let seat = self.record.bound().and_then(|roster| roster.seat(&self.me.host));
         seat.is_some_and(|seat| seat.voter)
     }
