@@ -20,11 +20,11 @@ use crate::{
 };
 
 /// Cached agent keys, and the keys of other profiles and jobs, are deleted at this age.
-const LIFE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+const MAX_KEY_AGE: Duration = Duration::from_secs(30 * 24 * 60 * 60);
 
 /// The parsed value of `--tls`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Shown {
+pub(crate) enum TlsSource {
     /// A directory with a certificate, its key and the trusted CA.
     Folder(PathBuf),
     /// The user's AWS identity. If `role` is set, the cluster's hosts must have that role.
@@ -33,7 +33,7 @@ pub(crate) enum Shown {
     Ca { fleet: String, file: PathBuf },
 }
 
-impl Shown {
+impl TlsSource {
     pub(crate) fn read(text: &str) -> Self {
         let rest = match text.split_once(':') {
             Some(("aws", rest)) => rest,
@@ -50,7 +50,7 @@ impl Shown {
     }
 
     /// Prepares the value for saving: makes paths absolute, and defaults the cluster name to the fleet name.
-    pub(crate) fn of_fleet(self, fleet: &str) -> Result<Self, Failure> {
+    pub(crate) fn for_fleet(self, fleet: &str) -> Result<Self, Failure> {
         let absolute = |path: &Path| {
             std::path::absolute(path)
                 .map_err(|error| usage(format!("find {}: {error}", path.display()), "use an absolute path"))
@@ -65,7 +65,7 @@ impl Shown {
     }
 }
 
-impl fmt::Display for Shown {
+impl fmt::Display for TlsSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Folder(folder) => folder.display().fmt(f),
@@ -99,40 +99,42 @@ impl Login {
 }
 
 /// Loads or creates the credentials. Agents with a `pinned` key are trusted without further checks.
-pub(crate) fn login(shown: &Shown, token: Option<Token>, pinned: &[KeyId]) -> Result<Login, Failure> {
-    match (shown, &token) {
-        (Shown::Folder(folder), None) => Ok(Login { credentials: of_folder(folder, pinned)?, notary: None }),
-        (Shown::Ca { fleet, file }, Some(_)) if !fleet.is_empty() => {
-            Ok(of_key(shown, fleet, token, None, Some(file.clone()))?.trusting(pinned.to_vec()))
+pub(crate) fn login(source: &TlsSource, token: Option<Token>, pinned: &[KeyId]) -> Result<Login, Failure> {
+    match (source, &token) {
+        (TlsSource::Folder(folder), None) => {
+            Ok(Login { credentials: load_certificate(folder, pinned)?, notary: None })
         }
-        (Shown::Ca { .. }, None) => Err(usage(
+        (TlsSource::Ca { fleet, file }, Some(_)) if !fleet.is_empty() => {
+            Ok(login_with_key(source, fleet, token, None, Some(file.clone()))?.trusting(pinned.to_vec()))
+        }
+        (TlsSource::Ca { .. }, None) => Err(usage(
             "--tls ca: verifies the agents, but does not authenticate you",
             "add `--oidc github` or `--oidc env:VARIABLE`",
         )),
-        (Shown::Aws { cluster: None, .. }, _) => Err(usage(
+        (TlsSource::Aws { cluster: None, .. }, _) => Err(usage(
             "--tls aws: a cluster name is required",
             "use the cluster.name of its hosts: `--tls aws:CLUSTER`",
         )),
-        (Shown::Aws { cluster: Some(cluster), role }, _)
+        (TlsSource::Aws { cluster: Some(cluster), role }, _)
             if token.is_none() || role.as_ref().is_some_and(|role| role.starts_with("arn:")) =>
         {
             let next = "`--tls` takes aws:CLUSTER, aws:CLUSTER/ROLE, or a folder with a certificate";
             let aws = Account::new(cluster, role.as_deref())
                 .map_err(|why| usage(format!("--tls aws: {why}"), next))?;
-            Ok(of_key(shown, cluster, token, Some(aws), None)?.trusting(pinned.to_vec()))
+            Ok(login_with_key(source, cluster, token, Some(aws), None)?.trusting(pinned.to_vec()))
         }
-        _ => Err(unchecked_agents()),
+        _ => Err(unverified_agents_error()),
     }
 }
 
 /// The error for `--oidc` without a suitable `--tls`. A token must never be sent to an unverified agent.
-pub(crate) fn unchecked_agents() -> Failure {
+pub(crate) fn unverified_agents_error() -> Failure {
     let next =
         "add `--tls aws:CLUSTER/ARN` with the role of the hosts, or `--tls ca:FLEET:FILE` with their ca.crt";
     usage("--oidc needs a way to verify the agents", next)
 }
 
-fn of_folder(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
+fn load_certificate(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
     let next = "create a folder with ca.crt, tls.crt and tls.key: `deployinator ca person NAME`";
     let replace =
         "the fleet needs a new CA, and you need a certificate from it: see the guide's page on certificates";
@@ -141,7 +143,7 @@ fn of_folder(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
     })?;
     // Also trust the agent keys that this user has verified through AWS, which works during an AWS outage.
     let mut agents = pinned.to_vec();
-    for (fleets, fleet) in Fleets::of_user().iter().zip(credentials.fleets()) {
+    for (fleets, fleet) in Fleets::for_current_user().iter().zip(credentials.fleets()) {
         let books =
             files(&fleets.keys(&fleet)).filter(|file| file.extension().is_some_and(|end| end == "json"));
         agents.extend(books.flat_map(|file| Book::open(&file, &fleet).find(|_| true).into_keys()));
@@ -149,15 +151,15 @@ fn of_folder(folder: &Path, pinned: &[KeyId]) -> Result<Credentials, Failure> {
     Ok(credentials.trusting(agents))
 }
 
-fn of_key(
-    shown: &Shown,
+fn login_with_key(
+    source: &TlsSource,
     fleet: &str,
     token: Option<Token>,
     aws: Option<Account>,
     ca: Option<PathBuf>,
 ) -> Result<Login, Failure> {
     let next = "set HOME or XDG_CONFIG_HOME to a writable folder; your key is stored there";
-    let folder = Fleets::of_user()
+    let folder = Fleets::for_current_user()
         .ok_or_else(|| usage("no configuration folder to store a key in", next))?
         .keys(fleet);
     fs::create_dir_all(&folder)
@@ -168,18 +170,18 @@ fn of_key(
     }
     // Agents bind a key to one identity, so each profile or job needs its own key. Verified agents are cached per
     // `--tls` value, because passing one check does not imply passing a stricter one.
-    let who = (
+    let identity = (
         &token,
         ["AWS_PROFILE", "AWS_ACCESS_KEY_ID", "AWS_ROLE_ARN"]
             .map(|name| env::var_os(name).filter(|_| token.is_none())),
     );
     let (file, book) = (
-        folder.join(format!("{:x}.key", hash(&who))),
-        folder.join(format!("{:x}.json", hash(&shown.to_string()))),
+        folder.join(format!("{:x}.key", hash(&identity))),
+        folder.join(format!("{:x}.json", hash(&source.to_string()))),
     );
     // Keep the current key: agents may still accept it, and a new one cannot be proven while STS is down.
     let age = |file: &PathBuf| file.metadata().ok()?.modified().ok()?.elapsed().ok();
-    for old in files(&folder).filter(|old| *old != file && age(old).is_some_and(|age| LIFE < age)) {
+    for old in files(&folder).filter(|old| *old != file && age(old).is_some_and(|age| MAX_KEY_AGE < age)) {
         let _ = fs::remove_file(old);
     }
     let name = Name { fleet: format!("spiffe://{fleet}"), kind: Kind::Person, own: "you".into() };
@@ -222,10 +224,10 @@ mod tests {
             ("ca:blue:/ca.crt", "ca:blue:/ca.crt"),
             ("/etc/me", "/etc/me"),
         ] {
-            let shown = Shown::read(text).of_fleet("prod").unwrap();
-            assert_eq!(shown.to_string(), kept, "{text}");
-            assert_eq!(Shown::read(kept), shown);
+            let source = TlsSource::read(text).for_fleet("prod").unwrap();
+            assert_eq!(source.to_string(), kept, "{text}");
+            assert_eq!(TlsSource::read(kept), source);
         }
-        assert!(matches!(Shown::read("./aws"), Shown::Folder(_)));
+        assert!(matches!(TlsSource::read("./aws"), TlsSource::Folder(_)));
     }
 }

@@ -6,13 +6,13 @@ const PAGE: &str = include_str!("../../../docs/guide/holds.md");
 /// The name and status message of every documented hold.
 pub(crate) fn all() -> impl Iterator<Item = (&'static str, &'static str)> {
     sections().map(|(name, text)| {
-        let said = text.lines().find_map(|line| line.strip_prefix("**Says:** `"));
-        (name, said.and_then(|said| said.split('`').next()).unwrap_or_default())
+        let message = text.lines().find_map(|line| line.strip_prefix("**Says:** `"));
+        (name, message.and_then(|message| message.split('`').next()).unwrap_or_default())
     })
 }
 
 /// Returns a hold's name and its section, formatted for a terminal. Ignores case, and accepts `-` or a space for `_`.
-pub(crate) fn explained(hold: &str) -> Option<(&'static str, String)> {
+pub(crate) fn help_for(hold: &str) -> Option<(&'static str, String)> {
     let wanted = hold.trim().to_lowercase().replace(['-', ' '], "_");
     let (name, text) = sections().find(|(name, _)| *name == wanted)?;
     Some((name, without_links(text.trim())))
@@ -38,17 +38,17 @@ mod tests {
 
     #[test]
     fn a_hold_is_found_however_it_is_typed_and_nothing_else_is() {
-        let (name, text) = explained("Host-Silent").expect("a section");
+        let (name, text) = help_for("Host-Silent").expect("a section");
         assert_eq!(name, "host_silent");
         assert!(text.starts_with("**Says:** ") && !text.contains("\n## ") && !text.contains("]("), "{text}");
-        assert_eq!(explained("no_such_hold"), None);
+        assert_eq!(help_for("no_such_hold"), None);
     }
 
     #[test]
     fn every_hold_is_listed_with_its_words() {
         let all: Vec<_> = all().collect();
         assert!(15 < all.len(), "{all:?}");
-        assert!(all.iter().all(|(_, says)| !says.is_empty()), "{all:?}");
+        assert!(all.iter().all(|(_, message)| !message.is_empty()), "{all:?}");
     }
 
     #[test]

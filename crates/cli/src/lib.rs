@@ -27,7 +27,7 @@ pub fn main(version: &'static str) -> ExitCode {
     let arguments = match matches.and_then(|matches| Arguments::from_arg_matches(&matches)) {
         Ok(arguments) => arguments,
         Err(error) => {
-            let error = args::explain(error);
+            let error = args::add_suggestions(error);
             let code = if error.use_stderr() { api::Exit::Usage.code() } else { api::Exit::Done.code() };
             // There is nowhere to report a failed write.
             let _ = error.print();

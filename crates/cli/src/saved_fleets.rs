@@ -15,7 +15,7 @@ use crate::failure::Failure;
 
 /// A saved fleet. Unknown fields are ignored, because newer versions may add some.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Known {
+pub(crate) struct SavedFleet {
     /// Agent addresses, in the format of `--agent`.
     pub(crate) agents: Vec<String>,
     /// The user's credentials, in the format of `--tls`.
@@ -24,7 +24,8 @@ pub(crate) struct Known {
 }
 
 /// Errors that are treated as a missing file.
-const ABSENT: [ErrorKind; 3] = [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::PermissionDenied];
+const MISSING_FILE_ERRORS: [ErrorKind; 3] =
+    [ErrorKind::NotFound, ErrorKind::NotADirectory, ErrorKind::PermissionDenied];
 
 /// The directory of saved fleets.
 pub(crate) struct Fleets {
@@ -33,7 +34,7 @@ pub(crate) struct Fleets {
 
 impl Fleets {
     /// Returns `None` if neither `XDG_CONFIG_HOME` nor `HOME` is an absolute path.
-    pub(crate) fn of_user() -> Option<Self> {
+    pub(crate) fn for_current_user() -> Option<Self> {
         let named = |name: &str| env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
         let base = named("XDG_CONFIG_HOME").or_else(|| Some(named("HOME")?.join(".config")))?;
         Some(Self::at(&base))
@@ -57,7 +58,7 @@ impl Fleets {
         self.folder.join("fleets").join(format!("{name}.json"))
     }
 
-    fn in_use(&self) -> PathBuf {
+    fn default_file(&self) -> PathBuf {
         self.folder.join("fleet")
     }
 
@@ -77,7 +78,7 @@ impl Fleets {
         Ok(names)
     }
 
-    pub(crate) fn get(&self, name: &str) -> Result<Known, Failure> {
+    pub(crate) fn get(&self, name: &str) -> Result<SavedFleet, Failure> {
         let file = self.file(name);
         let text = match fs::read_to_string(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Err(self.unknown(name)),
@@ -86,7 +87,7 @@ impl Fleets {
         let next = format!("recreate it: `deployinator fleets add {name} --agent ADDRESS`");
         let broken =
             |why: &str| Failure::new(Exit::Usage, format!("read {}: {why}", file.display()), Some(&next));
-        let known: Known = serde_json::from_str(&text).map_err(|error| broken(&error.to_string()))?;
+        let known: SavedFleet = serde_json::from_str(&text).map_err(|error| broken(&error.to_string()))?;
         if known.agents.is_empty() { Err(broken("it names no agent")) } else { Ok(known) }
     }
 
@@ -98,7 +99,7 @@ impl Fleets {
     }
 
     /// Saves a fleet, replacing any with the same name.
-    pub(crate) fn add(&self, name: &str, known: &Known) -> Result<(), Failure> {
+    pub(crate) fn add(&self, name: &str, known: &SavedFleet) -> Result<(), Failure> {
         let file = self.file(name);
         let text =
             serde_json::to_string_pretty(known).map_err(|error| failed("write", &file)(error.into()))?;
@@ -109,30 +110,30 @@ impl Fleets {
     pub(crate) fn remove(&self, name: &str) -> Result<(), Failure> {
         let file = self.file(name);
         // Clear the default first, so that it never refers to a deleted fleet.
-        let was_used = self.used()?.as_deref() == Some(name);
-        if was_used {
-            fs::remove_file(self.in_use()).map_err(failed("remove", &self.in_use()))?;
+        let was_default = self.default_name()?.as_deref() == Some(name);
+        if was_default {
+            fs::remove_file(self.default_file()).map_err(failed("remove", &self.default_file()))?;
         }
         match fs::remove_file(&file) {
-            Err(error) if error.kind() == ErrorKind::NotFound && !was_used => Err(self.unknown(name)),
+            Err(error) if error.kind() == ErrorKind::NotFound && !was_default => Err(self.unknown(name)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
             removed => removed.map_err(failed("remove", &file)),
         }
     }
 
-    pub(crate) fn used(&self) -> Result<Option<String>, Failure> {
-        let file = self.in_use();
+    pub(crate) fn default_name(&self) -> Result<Option<String>, Failure> {
+        let file = self.default_file();
         match fs::read_to_string(&file) {
             Ok(name) => Ok(Some(name.trim().to_owned()).filter(|name| !name.is_empty())),
             // Service accounts often have no accessible home directory.
-            Err(error) if ABSENT.contains(&error.kind()) => Ok(None),
+            Err(error) if MISSING_FILE_ERRORS.contains(&error.kind()) => Ok(None),
             Err(error) => Err(failed("read", &file)(error)),
         }
     }
 
-    pub(crate) fn make_used(&self, name: &str) -> Result<(), Failure> {
+    pub(crate) fn set_default(&self, name: &str) -> Result<(), Failure> {
         self.get(name)?;
-        write(&self.in_use(), &format!("{name}\n"))
+        write(&self.default_file(), &format!("{name}\n"))
     }
 }
 
@@ -143,8 +144,8 @@ fn write(file: &Path, text: &str) -> Result<(), Failure> {
         .map_err(failed("write", file))
 }
 
-fn failed(did: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
-    let what = format!("{did} {}", path.display());
+fn failed(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
+    let what = format!("{verb} {}", path.display());
     let next = "fix that, or name agents with `--agent ADDRESS`";
     move |error| Failure::new(Exit::Usage, format!("{what}: {error}"), Some(next))
 }
@@ -155,11 +156,11 @@ mod tests {
 
     #[test]
     fn a_user_without_a_folder_has_no_fleet_in_use() {
-        assert_eq!(Fleets::at(Path::new("/dev/null")).used(), Ok(None));
+        assert_eq!(Fleets::at(Path::new("/dev/null")).default_name(), Ok(None));
         let home = tempfile::tempdir().unwrap();
         let fleets = Fleets::at(home.path());
-        assert_eq!(fleets.used(), Ok(None));
-        write(&fleets.in_use(), "").unwrap();
-        assert_eq!(fleets.used(), Ok(None), "a file that was cut short names none");
+        assert_eq!(fleets.default_name(), Ok(None));
+        write(&fleets.default_file(), "").unwrap();
+        assert_eq!(fleets.default_name(), Ok(None), "a file that was cut short names none");
     }
 }

@@ -10,7 +10,7 @@ use api::{
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::support::{Said, command, ended, run};
+use crate::support::{Output, command, ended, run};
 
 /// Creates a release in a temporary directory.
 fn release() -> (TempDir, PathBuf) {
@@ -22,19 +22,19 @@ fn release() -> (TempDir, PathBuf) {
     (folder, root)
 }
 
-async fn typed(folder: &TempDir, arguments: &[&str]) -> Said {
+async fn run_in(folder: &TempDir, arguments: &[&str]) -> Output {
     ended(command(&[], arguments).current_dir(folder.path()).spawn().unwrap()).await
 }
 
 #[tokio::test]
 async fn an_archive_is_named_by_its_digest_and_that_name_is_all_that_is_said() {
     let (folder, _) = release();
-    let said = typed(&folder, &["pack", "./dist"]).await;
-    assert_eq!((said.code, &*said.err), (Some(0), ""));
-    let name = said.out.trim_end().to_owned();
+    let output = run_in(&folder, &["pack", "./dist"]).await;
+    assert_eq!((output.code, &*output.err), (Some(0), ""));
+    let name = output.out.trim_end().to_owned();
     let digest = name.strip_prefix("dist-").and_then(|rest| rest.strip_suffix(".tar.zst")).unwrap();
-    let said = typed(&folder, &["pack", "dist", "-o", "web.tar.zst", "--output", "json"]).await;
-    let json: Value = serde_json::from_str(&said.out).unwrap();
+    let output = run_in(&folder, &["pack", "dist", "-o", "web.tar.zst", "--output", "json"]).await;
+    let json: Value = serde_json::from_str(&output.out).unwrap();
     assert_eq!(
         (&json["item"], &json["file"], &json["sha256"]),
         (&"archive".into(), &"web.tar.zst".into(), &digest.into())
@@ -55,12 +55,12 @@ async fn what_cannot_be_packed_says_why_and_leaves_nothing() {
         (&["pack", "dist", "--to", "dist/web.tar.zst"], 64, "would be inside the directory being packed"),
         (&["pack", "dist", "--to", "none/web.tar.zst"], 1, "write none: No such file"),
     ] {
-        let said = typed(&folder, arguments).await;
+        let output = run_in(&folder, arguments).await;
         assert!(
-            said.code == Some(code) && said.err.contains(words),
+            output.code == Some(code) && output.err.contains(words),
             "{arguments:?}: {:?} {}",
-            said.code,
-            said.err
+            output.code,
+            output.err
         );
     }
     assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
@@ -75,13 +75,13 @@ async fn a_push_of_an_archive_waits_until_an_agent_has_it() {
     let script =
         Script { fetches: [fetched(1), fetched(5)].into(), push: Some(Ok(pushed)), ..Script::default() };
     let agent = FakeAgent::start(script).await;
-    let said = run(&[&agent], &["push", &address, "--service", "web"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    let output = run(&[&agent], &["push", &address, "--service", "web"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
     assert!(agent.script().fetches.is_empty(), "it did not wait");
     assert_eq!(agent.script().pushed[0].source, address);
 
     agent.script().fetches = [Err(refusal::rejected("it unpacks to too much", Some("pack it anew")))].into();
-    let said = run(&[&agent], &["push", &address, "--service", "web"]).await;
-    assert!(said.code == Some(5) && said.err.contains("it unpacks to too much"), "{}", said.err);
+    let output = run(&[&agent], &["push", &address, "--service", "web"]).await;
+    assert!(output.code == Some(5) && output.err.contains("it unpacks to too much"), "{}", output.err);
     assert_eq!(agent.script().pushed.len(), 1, "what cannot be fetched is not pushed");
 }

@@ -6,13 +6,13 @@ use api::{
     v1::{self, HistoryResponse, Outcome, PushResponse, Rollout, RolloutKind, RolloutWord},
 };
 
-use crate::support::{Said, fleet, operators::contains, run};
+use crate::support::{Output, fleet, operators::assert_contains, run};
 
 fn completed(number: u64, release: &str) -> Rollout {
     Rollout {
         id: number,
         target: Some(fleet::release(release)),
-        phase: fleet::over(Outcome::Completed, 0),
+        phase: fleet::ended_phase(Outcome::Completed, 0),
         ..fleet::rollout()
     }
 }
@@ -34,24 +34,24 @@ async fn agent(active: Option<Rollout>) -> FakeAgent {
 }
 
 /// Returns the pushed sources, and the number of plain `Rollback` requests.
-fn asked(agent: &FakeAgent) -> (Vec<String>, usize) {
+fn requests(agent: &FakeAgent) -> (Vec<String>, usize) {
     let script = agent.script();
     (script.pushed.iter().map(|push| push.source.clone()).collect(), script.rolled_back.len())
 }
 
-async fn rollback(agent: &FakeAgent, more: &[&str]) -> Said {
+async fn rollback(agent: &FakeAgent, more: &[&str]) -> Output {
     run(&[agent], &[&["rollback", "web"], more].concat()).await
 }
 
 #[tokio::test]
 async fn to_a_named_release_is_a_push_of_it_whose_reason_names_it() {
     let agent = agent(Some(fleet::rollout())).await;
-    let said = rollback(&agent, &["--to", "dir-1", "--by", "ann", "--reason", "ugly"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    let output = rollback(&agent, &["--to", "dir-1", "--by", "ann", "--reason", "ugly"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
     assert!(
-        said.out.starts_with("web rolls back from dir-2222 to dir-1111\n"),
+        output.out.starts_with("web rolls back from dir-2222 to dir-1111\n"),
         "it is said first: {}",
-        said.out
+        output.out
     );
     let script = agent.script();
     let [push] = &script.pushed[..] else { panic!("{:?}", script.pushed) };
@@ -63,15 +63,15 @@ async fn to_a_named_release_is_a_push_of_it_whose_reason_names_it() {
 async fn the_fleet_goes_by_itself_only_where_it_would_go_to_the_release_that_is_named() {
     let idle = agent(None).await;
     rollback(&idle, &["--to", "dir-0000"]).await;
-    assert_eq!(asked(&idle), (vec![], 1));
+    assert_eq!(requests(&idle), (vec![], 1));
     // During a rollout, a plain request would roll back to dir-1111.
     let busy = agent(Some(fleet::rollout())).await;
     rollback(&busy, &["--to", "dir-0000"]).await;
-    assert_eq!(asked(&busy), (vec!["dir-0000".to_owned()], 0));
+    assert_eq!(requests(&busy), (vec!["dir-0000".to_owned()], 0));
     let busy = agent(Some(fleet::rollout())).await;
-    let said = rollback(&busy, &[]).await;
-    contains(&said, &["aborting r42", "web rolls back to dir-1111"]);
-    assert_eq!(asked(&busy), (vec![], 1));
+    let output = rollback(&busy, &[]).await;
+    assert_contains(&output, &["aborting r42", "web rolls back to dir-1111"]);
+    assert_eq!(requests(&busy), (vec![], 1));
 }
 
 #[tokio::test]
@@ -82,13 +82,13 @@ async fn a_fleet_that_goes_back_already_is_not_asked_again() {
     let named = Rollout { by: fleet::by("ann", "roll back to dir-0000"), ..back() };
     for active in [wanted, failed, named] {
         let agent = agent(Some(active)).await;
-        let said = rollback(&agent, &[]).await;
-        assert_eq!(said.code, Some(0), "{}", said.err);
-        contains(
-            &said,
+        let output = rollback(&agent, &[]).await;
+        assert_eq!(output.code, Some(0), "{}", output.err);
+        assert_contains(
+            &output,
             &["r42 is already moving web back to dir-0000", "`deployinator watch r42 --service web`"],
         );
-        assert_eq!(asked(&agent), (vec![], 0));
+        assert_eq!(requests(&agent), (vec![], 0));
     }
 }
 
@@ -101,12 +101,12 @@ async fn what_begins_after_a_roll_back_is_named_with_how_to_prevent_it() {
     status.services[0].active = Some(active);
     status.services[0].next = Some(Rollout { id: 43, ..fleet::rollout() });
     agent.script().status = Some(Ok(status));
-    let said = rollback(&agent, &[]).await;
-    contains(&said, &["then r43 moves it to dir-2222", "`deployinator rollback web --to dir-0000`"]);
+    let output = rollback(&agent, &[]).await;
+    assert_contains(&output, &["then r43 moves it to dir-2222", "`deployinator rollback web --to dir-0000`"]);
 }
 
 /// An agent that rejects release ids, as 0.1.0 does, and resolves the source of dir-0000 to `found`.
-async fn older(found: &str) -> FakeAgent {
+async fn legacy_agent(found: &str) -> FakeAgent {
     let agent = agent(Some(fleet::rollout())).await;
     let refused = "dir-0000: must be the absolute path of a directory";
     let refused = refusal::rejected(refused, Some("push a directory"));
@@ -121,15 +121,15 @@ async fn older(found: &str) -> FakeAgent {
 
 #[tokio::test]
 async fn an_agent_that_takes_no_id_is_told_where_the_release_came_from() {
-    let same = older("dir-0000").await;
+    let same = legacy_agent("dir-0000").await;
     rollback(&same, &["--to", "dir-0000"]).await;
-    assert_eq!(asked(&same).0, ["dir-0000", "/srv/releases/dir-0000"]);
-    let changed = older("dir-3333").await;
-    let said = rollback(&changed, &["--to", "dir-0000"]).await;
-    assert_eq!((said.code, asked(&changed).0), (Some(5), vec!["dir-0000".to_owned()]));
+    assert_eq!(requests(&same).0, ["dir-0000", "/srv/releases/dir-0000"]);
+    let changed = legacy_agent("dir-3333").await;
+    let output = rollback(&changed, &["--to", "dir-0000"]).await;
+    assert_eq!((output.code, requests(&changed).0), (Some(5), vec!["dir-0000".to_owned()]));
     for words in
         ["/srv/releases/dir-0000 now contains dir-3333", "next: push a directory", "upgrade the agents"]
     {
-        assert!(said.err.contains(words), "{words:?} is not in {}", said.err);
+        assert!(output.err.contains(words), "{words:?} is not in {}", output.err);
     }
 }

@@ -9,8 +9,8 @@ use api::{
 
 use crate::support::{
     self, fleet,
-    operators::{asked, contains, with},
-    run, the_end,
+    operators::{agent_with_statuses, assert_contains, operations},
+    play_end, run,
 };
 
 /// `web` is idle, and the contract of generation 7 waits.
@@ -46,9 +46,9 @@ fn edited(edit: impl FnOnce(&mut v1::Database)) -> StatusResponse {
 }
 
 async fn check(agent: &FakeAgent, typed: &str, code: i32, words: &str) {
-    let said = run(&[agent], &typed.split(' ').collect::<Vec<_>>()).await;
-    let text = said.out + &said.err;
-    assert!(said.code == Some(code) && text.contains(words), "{typed}: {:?}: {text}", said.code);
+    let output = run(&[agent], &typed.split(' ').collect::<Vec<_>>()).await;
+    let text = output.out + &output.err;
+    assert!(output.code == Some(code) && text.contains(words), "{typed}: {:?}: {text}", output.code);
 }
 
 /// An agent whose services went from dir-0000 to dir-1111.
@@ -56,10 +56,10 @@ async fn with_history(status: StatusResponse) -> FakeAgent {
     let completed = |id, release| v1::Rollout {
         id,
         target: Some(fleet::release(release)),
-        phase: fleet::over(Outcome::Completed, 0),
+        phase: fleet::ended_phase(Outcome::Completed, 0),
         ..fleet::rollout()
     };
-    let agent = with(vec![status]).await;
+    let agent = agent_with_statuses(vec![status]).await;
     agent.script().history.rollouts = vec![completed(20, "dir-1111"), completed(10, "dir-0000")];
     agent.script().push = Some(Ok(v1::PushResponse::default()));
     agent
@@ -86,16 +86,16 @@ async fn an_older_fleet_is_sent_nothing_that_it_would_ignore() {
     }
     write("deployinator.toml", "[environment]\nA = 'b'");
     check(&agent, &push, 5, "deployinator.toml needs fleet level 3").await;
-    assert!(asked(&agent).is_empty() && agent.script().pushed.is_empty());
+    assert!(operations(&agent).is_empty() && agent.script().pushed.is_empty());
     write("deployinator.toml", "[other_tool]\nA = 'b'");
     check(&agent, &push, 0, "accepted").await;
 }
 
 #[tokio::test]
 async fn status_says_how_long_the_way_back_stays_open() {
-    let said = run(&[&with(vec![status()]).await], &["status"]).await;
-    contains(
-        &said,
+    let output = run(&[&agent_with_statuses(vec![status()]).await], &["status"]).await;
+    assert_contains(
+        &output,
         &[
             "floor: generation 6",
             "with worker",
@@ -114,7 +114,7 @@ async fn a_wait_for_a_contract_succeeds_only_if_the_contract_does() {
         (ended(MigrationWord::Failed), 3, "lock timeout"),
         (ended(MigrationWord::Unknown), 3, "migration resolve dir-1111"),
     ] {
-        check(&with(vec![status(), after]).await, "contract web --wait", code, words).await;
+        check(&agent_with_statuses(vec![status(), after]).await, "contract web --wait", code, words).await;
     }
 }
 
@@ -125,7 +125,7 @@ async fn the_floor_refuses_a_rollback_and_is_set_only_after_a_confirmation() {
     check(&agent, "rollback web --dry-run", 5, &format!("web-53.dump, and then run: `deployinator {set}`"))
         .await;
     check(&agent, set, 64, "--yes").await;
-    assert!(asked(&agent).is_empty());
+    assert!(operations(&agent).is_empty());
     check(&agent, &format!("{set} --yes"), 0, "floor of web, worker to generation 0").await;
 }
 
@@ -165,7 +165,7 @@ async fn until_canary_waits_for_the_first_wave_of_every_service() {
         let picture =
             StatusResponse { services: vec![service("web", 2), service("worker", worker_waves)], ..status() };
         let agent =
-            support::agent(vec![Play::Say(Item::Picture(picture)), the_end(Outcome::RolledBack)]).await;
+            support::agent(vec![Play::Say(Item::Picture(picture)), play_end(Outcome::RolledBack)]).await;
         check(&agent, "watch web --until canary", code, "").await;
     }
 }

@@ -5,35 +5,35 @@ use std::{fs, path::Path};
 use api::fake::FakeAgent;
 
 use crate::support::{
-    Said, command, ended,
-    operators::{agent, contains},
+    Output, command, ended,
+    operators::{agent, assert_contains},
 };
 
 /// Runs the CLI with the given `HOME`, and no agents in the environment.
-async fn typed(home: &Path, arguments: &[&str]) -> Said {
+async fn run_in(home: &Path, arguments: &[&str]) -> Output {
     ended(command(&[], arguments).env("HOME", home).spawn().unwrap()).await
 }
 
-async fn added(home: &Path, name: &str, agent: &FakeAgent) {
-    let said = typed(home, &["fleets", "add", name, "--agent", &agent.address().to_string()]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+async fn add_fleet(home: &Path, name: &str, agent: &FakeAgent) {
+    let output = run_in(home, &["fleets", "add", name, "--agent", &agent.address().to_string()]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
 }
 
 #[tokio::test]
 async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
     let home = tempfile::tempdir().unwrap();
     let (home, prod, other) = (home.path(), agent().await, agent().await);
-    assert!(typed(home, &["fleets", "list"]).await.out.contains("no fleets are saved"));
-    added(home, "prod", &prod).await;
-    let answers = typed(home, &["--fleet", "prod", "status"]).await;
+    assert!(run_in(home, &["fleets", "list"]).await.out.contains("no fleets are saved"));
+    add_fleet(home, "prod", &prod).await;
+    let answers = run_in(home, &["--fleet", "prod", "status"]).await;
     assert_eq!(answers.code, Some(0), "{}", answers.err);
 
-    assert_eq!(typed(home, &["fleets", "use", "prod"]).await.code, Some(0));
-    let unnamed = typed(home, &["status"]).await.out;
+    assert_eq!(run_in(home, &["fleets", "use", "prod"]).await.code, Some(0));
+    let unnamed = run_in(home, &["status"]).await.out;
     assert!(unnamed.contains("`deployinator "), "{unnamed}");
     let suggested = unnamed.replace("`deployinator ", "`deployinator --fleet prod ");
     assert_eq!(answers.out, suggested, "what is suggested goes to the fleet that was named");
-    let list = typed(home, &["fleets", "list", "--output", "json"]).await;
+    let list = run_in(home, &["fleets", "list", "--output", "json"]).await;
     let expected = format!(r#"{{"fleets":[{{"agents":["{}"],"name":"prod","used":true}}]}}"#, prod.address());
     assert_eq!(list.out.trim(), expected);
 
@@ -42,11 +42,11 @@ async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
     let listed = command(&[other.address().to_string()], &["status"]).env("HOME", home).spawn().unwrap();
     assert_eq!(ended(listed).await.code, Some(0));
     let named = ["status", "--agent", &other.address().to_string()];
-    assert_eq!(typed(home, &named).await.code, Some(0));
-    assert_eq!(typed(home, &[&["--fleet", "prod"], &named[..]].concat()).await.code, Some(0));
+    assert_eq!(run_in(home, &named).await.code, Some(0));
+    assert_eq!(run_in(home, &[&["--fleet", "prod"], &named[..]].concat()).await.code, Some(0));
 
-    assert_eq!(typed(home, &["fleets", "remove", "prod"]).await.code, Some(0));
-    let gone = typed(home, &["--fleet", "prod", "status"]).await;
+    assert_eq!(run_in(home, &["fleets", "remove", "prod"]).await.code, Some(0));
+    let gone = run_in(home, &["--fleet", "prod", "status"]).await;
     assert_eq!(gone.code, Some(64));
     assert!(gone.err.contains("unknown fleet \"prod\"; known fleets: none"), "{}", gone.err);
     assert!(!home.join(".config/deployinator/fleet").exists(), "it is in use no longer");
@@ -56,25 +56,25 @@ async fn a_fleet_is_asked_by_its_name_and_the_one_in_use_without_any() {
 async fn a_name_can_be_given_anew_and_what_cannot_be_read_says_how_to_go_on() {
     let home = tempfile::tempdir().unwrap();
     let (home, prod) = (home.path(), agent().await);
-    added(home, "prod", &prod).await;
-    for (arguments, code, says) in [
+    add_fleet(home, "prod", &prod).await;
+    for (arguments, code, message) in [
         (&["fleets", "add", "test"][..], 64, "--agent is required"),
         (&["fleets", "add", "../test", "--agent", "h9"], 64, "must be at most 63 letters"),
         (&["fleets", "use", "test"], 64, "known fleets: prod"),
     ] {
-        let said = typed(home, arguments).await;
-        assert_eq!(said.code, Some(code), "{arguments:?}: {}", said.err);
-        assert!(said.err.contains(says), "{arguments:?}: {}", said.err);
+        let output = run_in(home, arguments).await;
+        assert_eq!(output.code, Some(code), "{arguments:?}: {}", output.err);
+        assert!(output.err.contains(message), "{arguments:?}: {}", output.err);
     }
-    assert_eq!(typed(home, &["fleets", "use", "prod"]).await.code, Some(0));
+    assert_eq!(run_in(home, &["fleets", "use", "prod"]).await.code, Some(0));
     fs::write(home.join(".config/deployinator/fleets/prod.json"), "{").unwrap();
-    let broken = typed(home, &["status"]).await;
+    let broken = run_in(home, &["status"]).await;
     assert_eq!(broken.code, Some(64));
     assert!(broken.err.contains("`deployinator fleets add prod --agent ADDRESS`"), "{}", broken.err);
-    assert_eq!(typed(home, &["explain"]).await.code, Some(0), "nobody is asked for that");
-    contains(&typed(home, &["fleets", "list"]).await, &["prod", "default"]);
-    added(home, "prod", &prod).await;
-    assert_eq!(typed(home, &["status"]).await.code, Some(0), "it is in use still");
+    assert_eq!(run_in(home, &["explain"]).await.code, Some(0), "nobody is asked for that");
+    assert_contains(&run_in(home, &["fleets", "list"]).await, &["prod", "default"]);
+    add_fleet(home, "prod", &prod).await;
+    assert_eq!(run_in(home, &["status"]).await.code, Some(0), "it is in use still");
 
     let homeless = ended(command(&[], &["fleets", "list"]).spawn().unwrap()).await;
     assert_eq!(homeless.code, Some(64), "{}", homeless.err);

@@ -47,26 +47,32 @@ async fn a_pipe_gets_the_status_and_then_only_its_changes() {
     changed.services[0].hosts[0].trouble = "the disk is full".into();
     changed.services[0].mixed = true;
     changed.services[0].hosts.remove(2);
-    let said = run(&[&playing(vec![fleet::status(), later(), changed]).await], &["status", "--follow"]).await;
-    let ["", first, change] = said.out.split("--- ").collect::<Vec<_>>()[..] else { panic!("{}", said.out) };
+    let output =
+        run(&[&playing(vec![fleet::status(), later(), changed]).await], &["status", "--follow"]).await;
+    let ["", first, change] = output.out.split("--- ").collect::<Vec<_>>()[..] else {
+        panic!("{}", output.out)
+    };
     assert!(first.contains("needs a person: h2 is silent") && first.contains("  h4  "), "{first}");
     for expected in ["\nweb  ", "the disk is full", "h3  removed", "ended: h2 is silent"] {
         assert!(change.contains(expected), "no {expected:?} in {change}");
     }
     assert!(
-        !change.contains("  h4  ") && !change.contains("cluster") && !said.out.contains('\x1b'),
+        !change.contains("  h4  ") && !change.contains("cluster") && !output.out.contains('\x1b'),
         "{change}"
     );
     assert!(change.contains("different releases") && !change.contains("rollout slots"), "{change}");
-    assert_eq!(said.code, Some(5), "a refusal is not retried");
+    assert_eq!(output.code, Some(5), "a refusal is not retried");
 }
 
 #[tokio::test]
 async fn a_lost_majority_does_not_look_like_the_end_of_a_hold() {
-    let mut stale = fleet::old(fleet::status(), fleet::without_h2("no leader answers"));
+    let mut stale = fleet::stale(fleet::status(), fleet::without_h2("no leader answers"));
     stale.services[0].holds.clear();
-    let said = run(&[&playing(vec![fleet::status(), stale, fleet::status()]).await], &["status", "-f"]).await;
-    let ["", _, lost, back] = said.out.split("--- ").collect::<Vec<_>>()[..] else { panic!("{}", said.out) };
+    let output =
+        run(&[&playing(vec![fleet::status(), stale, fleet::status()]).await], &["status", "-f"]).await;
+    let ["", _, lost, back] = output.out.split("--- ").collect::<Vec<_>>()[..] else {
+        panic!("{}", output.out)
+    };
     assert!(lost.contains("STALE") && !lost.contains("ended:"), "{lost}");
     assert!(back.contains("needs a person:") && !back.contains("STALE"), "{back}");
 }

@@ -10,9 +10,9 @@ use api::{
 };
 
 use crate::support::{
-    Said, fleet,
-    operators::{asked, contains},
-    run, the_end,
+    Output, fleet,
+    operators::{assert_contains, operations},
+    play_end, run,
 };
 
 const POLICY: &str = r#"
@@ -74,16 +74,16 @@ async fn agent(status: StatusResponse, outcome: Outcome) -> FakeAgent {
         status: Some(Ok(status)),
         history: fleet::history(),
         push: Some(Ok(PushResponse { rollout: 50, ..PushResponse::default() })),
-        watches: [vec![picture.clone(), picture, the_end(outcome)]].into(),
+        watches: [vec![picture.clone(), picture, play_end(outcome)]].into(),
         ..Script::default()
     })
     .await
 }
 
-async fn exits(agent: &FakeAgent, typed: &str, code: i32) -> Said {
-    let said = run(&[agent], &typed.split(' ').collect::<Vec<_>>()).await;
-    assert_eq!(said.code, Some(code), "{typed}: {}{}", said.out, said.err);
-    said
+async fn exits(agent: &FakeAgent, typed: &str, code: i32) -> Output {
+    let output = run(&[agent], &typed.split(' ').collect::<Vec<_>>()).await;
+    assert_eq!(output.code, Some(code), "{typed}: {}{}", output.out, output.err);
+    output
 }
 
 #[tokio::test]
@@ -108,8 +108,8 @@ async fn a_log_gets_the_command_to_pass_on_once() {
     for (typed, code, times) in
         [("watch r42", 0, 1), ("watch r42 --until held", 3, 1), ("watch r50 --until held", 0, 0)]
     {
-        let said = exits(&agent(status(&["gate_approval!"]), Outcome::Completed).await, typed, code).await;
-        assert_eq!(said.out.matches("deployinator approve r42").count(), times, "{}", said.out);
+        let output = exits(&agent(status(&["gate_approval!"]), Outcome::Completed).await, typed, code).await;
+        assert_eq!(output.out.matches("deployinator approve r42").count(), times, "{}", output.out);
     }
 }
 
@@ -123,9 +123,9 @@ async fn a_shown_policy_can_be_set_again() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let set = format!("policy set {}", file.path().display());
     std::fs::write(&file, &shown).unwrap();
-    contains(&exits(&agent, &set, 0).await, &["the policy is unchanged"]);
+    assert_contains(&exits(&agent, &set, 0).await, &["the policy is unchanged"]);
     std::fs::write(&file, shown.replace("approvals = 2", "approvals = 1").replace("odd", "new")).unwrap();
-    contains(
+    assert_contains(
         &exits(&agent, &set, 0).await,
         &["gate review: approvals: 2 → 1", "alarm new: added", "alarm odd: removed"],
     );
@@ -154,7 +154,7 @@ async fn older_agents_get_no_request_that_they_would_misread() {
     ] {
         refuses(&format!("{typed} --reason x")).await;
     }
-    assert!(asked(&agent).is_empty());
+    assert!(operations(&agent).is_empty());
 }
 
 #[tokio::test]
@@ -166,7 +166,7 @@ async fn an_override_never_guesses_its_rollout() {
     exits(&agent, "gate open other --rollout r42 --reason x --yes", 5).await;
     exits(&agent, "gate open review --rollout r42 --reason x", 64).await;
     exits(&agent, "gate open review --rollout r42 --reason x --yes", 0).await;
-    assert!(matches!(&asked(&agent)[..], [Operation::OpenGate(it)] if it.rollout == 42));
+    assert!(matches!(&operations(&agent)[..], [Operation::OpenGate(it)] if it.rollout == 42));
 }
 
 #[tokio::test]
@@ -179,7 +179,7 @@ async fn a_rollback_after_a_failed_push_does_not_quarantine_the_good_release() {
     exits(&agent, "rollback --quarantine --reason x", 5).await;
     exits(&agent, "rollback --quarantine --from dir-0bad --dry-run", 0).await;
     exits(&agent, "rollback --quarantine --from dir-0bad --reason x", 0).await;
-    assert!(matches!(&asked(&agent)[..], [Operation::AddQuarantine(it)] if it.release == "dir-0bad"));
+    assert!(matches!(&operations(&agent)[..], [Operation::AddQuarantine(it)] if it.release == "dir-0bad"));
 }
 
 #[tokio::test]
@@ -187,6 +187,6 @@ async fn a_rollback_whose_quarantine_is_refused_does_not_exit_with_zero() {
     let agent = agent(status(&[]), Outcome::Completed).await;
     let refusal = model::fleet::Refusal::NotAllowed("the role operator is required".into());
     agent.script().refusal = Some(api::refusal::refused_of(&"web".parse().unwrap(), &refusal));
-    let said = exits(&agent, "rollback --to dir-1111 --quarantine --reason x", 1).await;
-    assert!(said.err.contains("deployinator quarantine add dir-2222"), "{}", said.err);
+    let output = exits(&agent, "rollback --to dir-1111 --quarantine --reason x", 1).await;
+    assert!(output.err.contains("deployinator quarantine add dir-2222"), "{}", output.err);
 }

@@ -8,16 +8,16 @@ use api::{
 
 use crate::support::{
     fleet,
-    operators::{agent, asked, contains, with},
+    operators::{agent, agent_with_statuses, assert_contains, operations},
     run,
 };
 
 #[tokio::test]
 async fn the_list_of_hosts_has_where_they_are_what_they_are_and_what_they_run() {
-    let said = run(&[&agent().await], &["hosts", "list"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    let output = run(&[&agent().await], &["hosts", "list"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
     let line =
-        |host: &str| said.out.lines().find(|line| line.starts_with(host)).unwrap_or_default().to_owned();
+        |host: &str| output.out.lines().find(|line| line.starts_with(host)).unwrap_or_default().to_owned();
     for (host, words) in [
         ("h1", &["10.0.0.1:7100", "eu-1a", "leader", "yes", "web in dir-2222"][..]),
         ("h2", &["voter", "silent for 43 s", "web unknown dir-1111, probing"]),
@@ -41,14 +41,14 @@ async fn a_drain_is_about_every_service_that_the_host_declares_and_waits_until_i
     drains.services[0].hosts[3].change.as_mut().unwrap().phase = HostPhase::Draining.into();
     let mut parked = drains.clone();
     parked.services[0].hosts[3].change.as_mut().unwrap().phase = HostPhase::Parked.into();
-    let agent = with(vec![waits.clone(), waits, drains, parked]).await;
-    let said = run(&[&agent], &["hosts", "drain", "h4", "--wait", "--reason", "new disk"]).await;
-    assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
-    contains(
-        &said,
+    let agent = agent_with_statuses(vec![waits.clone(), waits, drains, parked]).await;
+    let output = run(&[&agent], &["hosts", "drain", "h4", "--wait", "--reason", "new disk"]).await;
+    assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
+    assert_contains(
+        &output,
         &["draining h4 (web, api)", "h4 web: waiting for its turn", "h4 web: draining", "h4 is drained"],
     );
-    let asked = asked(&agent);
+    let asked = operations(&agent);
     let [Operation::DrainServices(drain)] = &asked[..] else { panic!("{asked:?}") };
     assert_eq!(drain.services, ["web", "api"]);
 }
@@ -58,30 +58,31 @@ async fn a_wait_for_a_host_ends_at_its_time_out_and_when_somebody_wants_the_oppo
     let mut waits = fleet::status();
     waits.services[0].hosts[3].change = None;
     let arguments = ["hosts", "drain", "h4", "--wait", "--timeout", "300ms"];
-    let said = run(&[&with(vec![waits.clone()]).await], &arguments).await;
-    assert_eq!(said.code, Some(75), "{}", said.err);
-    assert!(said.err.contains("stays in effect"), "{}", said.err);
+    let output = run(&[&agent_with_statuses(vec![waits.clone()]).await], &arguments).await;
+    assert_eq!(output.code, Some(75), "{}", output.err);
+    assert!(output.err.contains("stays in effect"), "{}", output.err);
 
     let mut admitted = waits.clone();
     admitted.services[0].hosts[3].parked = None;
-    let said = run(&[&with(vec![waits, admitted]).await], &["hosts", "drain", "h4", "--wait"]).await;
-    assert_eq!(said.code, Some(1), "{}", said.err);
-    assert!(said.err.contains("reversed the request"), "{}", said.err);
+    let output =
+        run(&[&agent_with_statuses(vec![waits, admitted]).await], &["hosts", "drain", "h4", "--wait"]).await;
+    assert_eq!(output.code, Some(1), "{}", output.err);
+    assert!(output.err.contains("reversed the request"), "{}", output.err);
 }
 
 #[tokio::test]
 async fn a_time_out_of_a_wait_for_a_host_without_a_majority_ends_with_69_and_names_who_is_missing() {
     let mut waits = fleet::status();
     waits.services[0].hosts[3].change = None;
-    let away = fleet::old(waits.clone(), fleet::without_h2("no answer from h2"));
+    let away = fleet::stale(waits.clone(), fleet::without_h2("no answer from h2"));
     for verb in ["drain", "admit"] {
         let arguments = ["hosts", verb, "h4", "--wait", "--timeout", "1s"];
-        let said = run(&[&with(vec![waits.clone(), away.clone()]).await], &arguments).await;
-        assert_eq!(said.code, Some(69), "{verb}: {}{}", said.out, said.err);
+        let output = run(&[&agent_with_statuses(vec![waits.clone(), away.clone()]).await], &arguments).await;
+        assert_eq!(output.code, Some(69), "{verb}: {}{}", output.out, output.err);
         assert!(
-            said.err.contains("no answer from h2") && said.err.contains("stays in effect"),
+            output.err.contains("no answer from h2") && output.err.contains("stays in effect"),
             "{}",
-            said.err
+            output.err
         );
     }
 }
@@ -89,9 +90,9 @@ async fn a_time_out_of_a_wait_for_a_host_without_a_majority_ends_with_69_and_nam
 #[tokio::test]
 async fn a_host_that_is_not_there_is_refused_before_anything_is_asked() {
     let agent = agent().await;
-    let said = run(&[&agent], &["hosts", "drain", "h9"]).await;
-    assert_eq!(said.code, Some(5), "{}", said.err);
-    assert!(said.err.contains("h9") && said.err.contains("`deployinator hosts list`"), "{}", said.err);
+    let output = run(&[&agent], &["hosts", "drain", "h9"]).await;
+    assert_eq!(output.code, Some(5), "{}", output.err);
+    assert!(output.err.contains("h9") && output.err.contains("`deployinator hosts list`"), "{}", output.err);
     assert!(agent.script().operated.is_empty());
 }
 
@@ -102,7 +103,7 @@ async fn a_time_out_while_a_question_has_no_answer_ends_with_69_and_says_so() {
     // The agent responds to the initial status request, and hangs on all later ones.
     let statuses = [waits].into();
     let silent = FakeAgent::start(Script { statuses, silent: true, ..Script::default() }).await;
-    let said = run(&[&silent], &["hosts", "drain", "h4", "--wait", "--timeout", "2s"]).await;
-    assert_eq!(said.code, Some(69), "{}{}", said.out, said.err);
-    assert!(said.err.contains("no answer for") && said.err.contains("stays in effect"), "{}", said.err);
+    let output = run(&[&silent], &["hosts", "drain", "h4", "--wait", "--timeout", "2s"]).await;
+    assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
+    assert!(output.err.contains("no answer for") && output.err.contains("stays in effect"), "{}", output.err);
 }

@@ -70,7 +70,7 @@ fn end() -> Ended {
         rollback_outcome: Some(Outcome::Completed.into()),
         reason: "h1: exited with code 3".into(),
         next: "fix the release and push it again; this one is quarantined".into(),
-        failures: vec![fleet::on_h1(Some("dir-2222"))],
+        failures: vec![fleet::failure_on_h1(Some("dir-2222"))],
         ..Ended::default()
     }
 }
@@ -209,23 +209,23 @@ fn gate_examples() -> [Example; 7] {
 }
 
 /// Reduces each array of objects to its longest entry.
-fn brief(value: Value) -> Value {
+fn abridge(value: Value) -> Value {
     match value {
         Value::Array(items) if items.iter().all(Value::is_object) => {
-            let longest = items.into_iter().map(brief).max_by_key(|item| item.to_string().len());
+            let longest = items.into_iter().map(abridge).max_by_key(|item| item.to_string().len());
             Value::Array(longest.into_iter().collect())
         }
-        Value::Array(items) => Value::Array(items.into_iter().map(brief).collect()),
+        Value::Array(items) => Value::Array(items.into_iter().map(abridge).collect()),
         Value::Object(fields) => {
-            Value::Object(fields.into_iter().map(|(name, field)| (name, brief(field))).collect())
+            Value::Object(fields.into_iter().map(|(name, field)| (name, abridge(field))).collect())
         }
         other => other,
     }
 }
 
 /// Pretty-prints a single object, or prints several objects one per line.
-fn shown(out: &str) -> String {
-    let read = |line| brief(serde_json::from_str(line).expect("an object a line"));
+fn format_example(out: &str) -> String {
+    let read = |line| abridge(serde_json::from_str(line).expect("an object a line"));
     let values: Vec<Value> = out.lines().map(read).collect();
     match &values[..] {
         [one] => serde_json::to_string_pretty(one).unwrap(),
@@ -234,7 +234,7 @@ fn shown(out: &str) -> String {
 }
 
 /// Replaces the example below `heading`. Commands that share another command's format have no heading, and are skipped.
-fn put(page: &str, heading: &str, example: &str) -> String {
+fn replace_example(page: &str, heading: &str, example: &str) -> String {
     let title = format!("### {heading}\n");
     let Some(at) = page.find(&title) else { return page.to_owned() };
     let begins = at + page[at..].find("```json\n").expect("a block below the heading") + "```json\n".len();
@@ -248,7 +248,7 @@ async fn the_page_shows_what_every_verb_prints() {
     let policy = dir.path().join("policy.toml");
     fs::write(&policy, "max_unavailable = 2\n").unwrap();
     let backup = dir.path().join("fleet.backup").display().to_string();
-    let put_in = |word: &str| word.replace("POLICY", policy.to_str().unwrap()).replace("BACKUP", &backup);
+    let substitute = |word: &str| word.replace("POLICY", policy.to_str().unwrap()).replace("BACKUP", &backup);
     let mut page = fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(PAGE)).unwrap();
     let mut golden = String::new();
     let known: Vec<&str> = examples().iter().map(|example| example.heading).collect();
@@ -257,15 +257,16 @@ async fn the_page_shows_what_every_verb_prints() {
     assert!(unknown.is_empty(), "docs/json.md has examples that nobody prints: {unknown:?}");
     for Example { heading, arguments, code, script } in examples() {
         let agent = FakeAgent::start(script).await;
-        let typed: Vec<String> = arguments.split(' ').map(|word| put_in(&word.replace('_', " "))).collect();
+        let typed: Vec<String> =
+            arguments.split(' ').map(|word| substitute(&word.replace('_', " "))).collect();
         let typed: Vec<&str> = typed.iter().map(String::as_str).chain(["--output", "json"]).collect();
-        let said = finished(start(&[&agent], &typed)).await;
-        assert_eq!(said.code, Some(code), "{heading}: {}{}", said.out, said.err);
+        let output = finished(start(&[&agent], &typed)).await;
+        assert_eq!(output.code, Some(code), "{heading}: {}{}", output.out, output.err);
         // Make the output independent of the working directory.
         let here = fs::canonicalize(".").unwrap().display().to_string();
-        let out = said.out.replace(&here, "/srv/releases/2222").replace(&backup, "fleet.backup");
+        let out = output.out.replace(&here, "/srv/releases/2222").replace(&backup, "fleet.backup");
         golden += &format!("$ {arguments}\n= {code}\n{out}");
-        page = put(&page, heading, &shown(&out));
+        page = replace_example(&page, heading, &format_example(&out));
     }
     check(GOLDEN, &golden);
     check(PAGE, &page);

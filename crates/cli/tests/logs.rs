@@ -7,26 +7,26 @@ use api::{
     v1::{LogLine, LogsRequest, logs_response::Item},
 };
 
-use crate::support::{Said, fleet, run};
+use crate::support::{Output, fleet, run};
 
 /// Runs `logs` against an agent that has an exact, an estimated and an untimed line.
-async fn logs(arguments: &[&str]) -> (Said, Option<LogsRequest>) {
+async fn logs(arguments: &[&str]) -> (Output, Option<LogsRequest>) {
     let Item::Lines(mut batch) = fleet::lines() else { unreachable!("it is a batch of lines") };
     let line = batch.lines[0].clone();
     batch.lines.push(LogLine { next: 20, estimated: true, ..line.clone() });
     batch.lines.push(LogLine { next: 30, at_ms: None, ..line });
     let script = Script { logs: [vec![Play::Say(Item::Lines(batch))]].into(), ..Script::default() };
     let agent = FakeAgent::start(script).await;
-    let said = run(&[&agent], &[&["logs", "web"], arguments].concat()).await;
-    (said, agent.script().read.first().cloned())
+    let output = run(&[&agent], &[&["logs", "web"], arguments].concat()).await;
+    (output, agent.script().read.first().cloned())
 }
 
 #[tokio::test]
 async fn a_pipe_gets_the_time_column_only_on_request() {
     let line = "web h1 dir-2222     #3   serve    │ listening\n";
     for arguments in [&[][..], &["-t", "--no-timestamps"]] {
-        let (said, _) = logs(arguments).await;
-        assert_eq!((said.out, said.err.as_str()), (line.repeat(3), ""));
+        let (output, _) = logs(arguments).await;
+        assert_eq!((output.out, output.err.as_str()), (line.repeat(3), ""));
     }
     let time = "2026-11-21T03:04:05.120Z";
     assert_eq!(logs(&["-t"]).await.0.out, format!("{time} {line}{time}~ {line}{:24} {line}", "-"));
@@ -65,18 +65,18 @@ async fn times_and_durations_are_understood() {
 #[tokio::test]
 async fn bad_times_are_explained_before_any_agent_is_asked() {
     for text in ["", "10", "soon", "25:00", "2026-02-30", "21-11-26", "14:03 CET", "99999999999years"] {
-        let (said, asked) = logs(&["--until", text]).await;
-        assert_eq!((said.code, asked), (Some(64), None), "{text}");
-        assert!(said.err.contains("--until") && said.err.contains("2h30m"), "{}", said.err);
+        let (output, asked) = logs(&["--until", text]).await;
+        assert_eq!((output.code, asked), (Some(64), None), "{text}");
+        assert!(output.err.contains("--until") && output.err.contains("2h30m"), "{}", output.err);
     }
-    let (said, asked) = logs(&["--since", "1h", "--until", "2h"]).await;
-    assert_eq!((said.code, asked), (Some(64), None));
-    assert!(said.err.contains("is later than --until"), "{}", said.err);
+    let (output, asked) = logs(&["--since", "1h", "--until", "2h"]).await;
+    assert_eq!((output.code, asked), (Some(64), None));
+    assert!(output.err.contains("is later than --until"), "{}", output.err);
 }
 
 #[tokio::test]
 async fn json_names_the_hosts_that_could_not_filter() {
-    let (said, asked) = logs(&["-f", "--until", "1h", "--output", "json"]).await;
-    assert_eq!(said.out.lines().last(), Some(r#"{"hosts":["h1"],"item":"unfiltered","service":"web"}"#));
-    assert_eq!((said.code, asked.unwrap().follow), (Some(0), false), "a past range has nothing to follow");
+    let (output, asked) = logs(&["-f", "--until", "1h", "--output", "json"]).await;
+    assert_eq!(output.out.lines().last(), Some(r#"{"hosts":["h1"],"item":"unfiltered","service":"web"}"#));
+    assert_eq!((output.code, asked.unwrap().follow), (Some(0), false), "a past range has nothing to follow");
 }

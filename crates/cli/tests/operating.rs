@@ -10,7 +10,7 @@ use model::fleet::Refusal;
 
 use crate::support::{
     command, ended, fleet,
-    operators::{agent, asked, contains, with},
+    operators::{agent, agent_with_statuses, assert_contains, operations},
     run,
 };
 
@@ -21,10 +21,10 @@ fn by(reason: &str) -> Option<v1::Operator> {
 #[tokio::test]
 async fn a_pause_says_what_stays_as_it_is_and_how_to_go_on() {
     let agent = agent().await;
-    let said = run(&[&agent], &["pause", "--service", "web", "--by", "ann", "--reason", "lunch"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    contains(
-        &said,
+    let output = run(&[&agent], &["pause", "--service", "web", "--by", "ann", "--reason", "lunch"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    assert_contains(
+        &output,
         &[
             "paused r42 of web while rolling",
             "finish or roll back their current change: h2 (probing)",
@@ -34,14 +34,14 @@ async fn a_pause_says_what_stays_as_it_is_and_how_to_go_on() {
         ],
     );
     let pause = v1::PauseRequest { service: "web".into(), by: by("lunch") };
-    assert_eq!(asked(&agent), [Operation::Pause(pause)]);
+    assert_eq!(operations(&agent), [Operation::Pause(pause)]);
 }
 
 #[tokio::test]
 async fn whoever_does_not_say_a_name_is_recorded_as_a_number() {
     let agent = agent().await;
     run(&[&agent], &["resume", "--service", "web"]).await;
-    let asked = asked(&agent);
+    let asked = operations(&agent);
     let [Operation::Resume(resume)] = &asked[..] else { panic!("{asked:?}") };
     assert!(resume.by.as_ref().is_some_and(|by| by.name.starts_with("uid ")), "{resume:?}");
 }
@@ -53,11 +53,11 @@ async fn an_abort_names_the_roll_back_and_offers_to_watch_it() {
     (back.id, back.kind, back.rollback_of) = (50, RolloutKind::RollbackOf.into(), Some(42));
     back.aborted = true;
     back.target = Some(fleet::release("dir-1111"));
-    let agent = with(vec![fleet::status(), after]).await;
-    let said = run(&[&agent], &["abort", "--service", "web"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    contains(
-        &said,
+    let agent = agent_with_statuses(vec![fleet::status(), after]).await;
+    let output = run(&[&agent], &["abort", "--service", "web"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    assert_contains(
+        &output,
         &["aborted r42 of web: r50 rolls 2 hosts back to dir-1111", "`deployinator watch r42 --service web`"],
     );
 }
@@ -66,10 +66,10 @@ async fn an_abort_names_the_roll_back_and_offers_to_watch_it() {
 async fn an_abort_that_leaves_the_hosts_says_that_the_fleet_is_mixed() {
     let mut after = fleet::status();
     (after.services[0].active, after.services[0].mixed) = (None, true);
-    let agent = with(vec![fleet::status(), after]).await;
-    let said = run(&[&agent], &["abort", "--leave", "--service", "web"]).await;
-    contains(&said, &["hosts run different releases", "push the release"]);
-    let asked = asked(&agent);
+    let agent = agent_with_statuses(vec![fleet::status(), after]).await;
+    let output = run(&[&agent], &["abort", "--leave", "--service", "web"]).await;
+    assert_contains(&output, &["hosts run different releases", "push the release"]);
+    let asked = operations(&agent);
     assert!(matches!(&asked[..], [Operation::Abort(abort)] if abort.leave), "{asked:?}");
 }
 
@@ -85,21 +85,21 @@ async fn what_replaces_evidence_is_refused_without_a_reason_and_without_a_confir
     ];
     for arguments in cases {
         let agent = agent().await;
-        let said = run(&[&agent], &[arguments, &["--yes"]].concat()).await;
-        assert_eq!(said.code, Some(64), "{arguments:?} without a reason: {}", said.err);
-        assert!(said.err.contains("--reason"), "{}", said.err);
-        let said = run(&[&agent], &[arguments, &["--reason", "  ", "--yes"]].concat()).await;
-        assert_eq!(said.code, Some(64), "{arguments:?} with an empty reason: {}", said.err);
-        let said = run(&[&agent], &[arguments, &["--reason", "it burned"]].concat()).await;
-        assert_eq!(said.code, Some(64), "{arguments:?} without a confirmation: {}", said.err);
+        let output = run(&[&agent], &[arguments, &["--yes"]].concat()).await;
+        assert_eq!(output.code, Some(64), "{arguments:?} without a reason: {}", output.err);
+        assert!(output.err.contains("--reason"), "{}", output.err);
+        let output = run(&[&agent], &[arguments, &["--reason", "  ", "--yes"]].concat()).await;
+        assert_eq!(output.code, Some(64), "{arguments:?} with an empty reason: {}", output.err);
+        let output = run(&[&agent], &[arguments, &["--reason", "it burned"]].concat()).await;
+        assert_eq!(output.code, Some(64), "{arguments:?} without a confirmation: {}", output.err);
         for words in ["make sure that", "--yes", "next: "] {
-            assert!(said.err.contains(words), "{arguments:?}: no {words:?} in {}", said.err);
+            assert!(output.err.contains(words), "{arguments:?}: no {words:?} in {}", output.err);
         }
         assert!(agent.script().operated.is_empty(), "{arguments:?} was asked all the same");
-        let said = run(&[&agent], &[arguments, &["--reason", "it burned", "--yes"]].concat()).await;
-        assert_eq!(said.code, Some(0), "{arguments:?}: {}", said.err);
+        let output = run(&[&agent], &[arguments, &["--reason", "it burned", "--yes"]].concat()).await;
+        assert_eq!(output.code, Some(0), "{arguments:?}: {}", output.err);
         assert_eq!(agent.script().operated.len(), 1, "{arguments:?}");
-        assert!(said.err.contains("make sure that"), "it is said to whoever is sure, too: {}", said.err);
+        assert!(output.err.contains("make sure that"), "it is said to whoever is sure, too: {}", output.err);
     }
 }
 
@@ -107,24 +107,28 @@ async fn what_replaces_evidence_is_refused_without_a_reason_and_without_a_confir
 async fn breaking_a_slot_tells_what_the_holder_does_and_which_promise_is_at_stake() {
     let agent = agent().await;
     let arguments = ["locks", "break", "h2", "--service", "web", "--by", "ann", "--reason", "gone", "--yes"];
-    let said = run(&[&agent], &arguments).await;
+    let output = run(&[&agent], &arguments).await;
     for words in
         ["fence 1.44", "probing for 43 s", "silent for 43 s", "more hosts than max_unavailable allows"]
     {
-        assert!(said.err.contains(words), "{words:?} is not in {}", said.err);
+        assert!(output.err.contains(words), "{words:?} is not in {}", output.err);
     }
-    contains(&said, &["released the slot of h2 for web"]);
+    assert_contains(&output, &["released the slot of h2 for web"]);
     let lock = Some(v1::break_lock_request::Lock::SlotOf("h2".into()));
     // The request must name the grant that the operator confirmed.
     let expected_fence = Some(v1::Fence { incarnation: 1, revision: 44 });
     let request = v1::BreakLockRequest { service: "web".into(), by: by("gone"), lock, expected_fence };
-    assert_eq!(asked(&agent), [Operation::BreakLock(request)]);
+    assert_eq!(operations(&agent), [Operation::BreakLock(request)]);
 
     let arguments = ["locks", "break", "--migration", "--service", "web", "--reason", "gone", "--yes"];
-    let said = run(&[&agent], &arguments).await;
-    assert!(said.err.contains("if bin/migrate is still running on h2, the next migration"), "{}", said.err);
-    contains(
-        &said,
+    let output = run(&[&agent], &arguments).await;
+    assert!(
+        output.err.contains("if bin/migrate is still running on h2, the next migration"),
+        "{}",
+        output.err
+    );
+    assert_contains(
+        &output,
         &["unknown", "`deployinator migration resolve dir-2222 succeeded|failed|retry --service web"],
     );
 }
@@ -133,22 +137,22 @@ async fn breaking_a_slot_tells_what_the_holder_does_and_which_promise_is_at_stak
 async fn a_lock_that_nobody_holds_or_can_be_shown_is_not_broken() {
     let agent = agent().await;
     let arguments = ["locks", "break", "h1", "--service", "web", "--reason", "gone", "--yes"];
-    let said = run(&[&agent], &arguments).await;
-    assert_eq!(said.code, Some(5), "{}{}", said.out, said.err);
-    assert!(said.err.contains("h1 holds no slot") && said.err.contains("locks list"), "{}", said.err);
+    let output = run(&[&agent], &arguments).await;
+    assert_eq!(output.code, Some(5), "{}{}", output.out, output.err);
+    assert!(output.err.contains("h1 holds no slot") && output.err.contains("locks list"), "{}", output.err);
     assert!(agent.script().operated.is_empty());
     agent.script().status = None;
-    let said = run(&[&agent], &arguments).await;
-    assert_eq!(said.code, Some(69), "{}{}", said.out, said.err);
+    let output = run(&[&agent], &arguments).await;
+    assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
     assert!(agent.script().operated.is_empty(), "it was broken unseen");
 }
 
 #[tokio::test]
 async fn the_list_of_locks_has_holder_fence_release_and_what_would_free_them() {
-    let said = run(&[&agent().await], &["locks", "list"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    contains(
-        &said,
+    let output = run(&[&agent().await], &["locks", "list"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    assert_contains(
+        &output,
         &[
             "migration  h2",
             "1.41",
@@ -159,60 +163,70 @@ async fn the_list_of_locks_has_holder_fence_release_and_what_would_free_them() {
             "2026-11-21 03:04:05",
         ],
     );
-    contains(&said, &["until h2 is back or terminated", "drained for 43 s", "`deployinator hosts admit h4`"]);
+    assert_contains(
+        &output,
+        &["until h2 is back or terminated", "drained for 43 s", "`deployinator hosts admit h4`"],
+    );
 
     let mut free = fleet::status();
     free.services[0].migration_lock = None;
     free.services[0].hosts.iter_mut().for_each(|host| host.change = None);
-    let said = run(&[&with(vec![free]).await], &["locks", "list"]).await;
-    contains(&said, &["no lock is held"]);
+    let output = run(&[&agent_with_statuses(vec![free]).await], &["locks", "list"]).await;
+    assert_contains(&output, &["no lock is held"]);
 }
 
 #[tokio::test]
 async fn migrations_and_quarantines_are_listed_with_how_to_go_on() {
-    let said = run(&[&agent().await], &["migration", "show"]).await;
-    contains(&said, &["migration of dir-1111: succeeded", "unknown on h2: its keeper was killed"]);
-    contains(
-        &said,
+    let output = run(&[&agent().await], &["migration", "show"]).await;
+    assert_contains(&output, &["migration of dir-1111: succeeded", "unknown on h2: its keeper was killed"]);
+    assert_contains(
+        &output,
         &[
             "│ adding a column",
             "`deployinator migration resolve dir-2222 succeeded|failed|retry --service web",
         ],
     );
-    let said = run(&[&agent().await], &["migration", "show", "dir-1111"]).await;
-    assert!(!said.out.contains("dir-2222"), "{}", said.out);
-    let said = run(&[&agent().await], &["migration", "show", "wbe"]).await;
-    assert_eq!((said.code, said.out.contains("no migrations")), (Some(0), false), "{}", said.out);
-    contains(&said, &["\"wbe\" is neither a service nor a release with a migration; services: web"]);
-    let said = run(&[&agent().await], &["quarantine", "list"]).await;
-    contains(&said, &["dir-0bad", "r30", "failed on h1: exited with code 3"]);
+    let output = run(&[&agent().await], &["migration", "show", "dir-1111"]).await;
+    assert!(!output.out.contains("dir-2222"), "{}", output.out);
+    let output = run(&[&agent().await], &["migration", "show", "wbe"]).await;
+    assert_eq!((output.code, output.out.contains("no migrations")), (Some(0), false), "{}", output.out);
+    assert_contains(&output, &["\"wbe\" is neither a service nor a release with a migration; services: web"]);
+    let output = run(&[&agent().await], &["quarantine", "list"]).await;
+    assert_contains(&output, &["dir-0bad", "r30", "failed on h1: exited with code 3"]);
 }
 
 #[tokio::test]
 async fn a_policy_that_is_shown_can_be_set() {
     let agent = agent().await;
-    let said = run(&[&agent], &["policy", "show", "--service", "web"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    let output = run(&[&agent], &["policy", "show", "--service", "web"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("policy.toml");
-    std::fs::write(&file, &said.out).unwrap();
-    let said = run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    contains(&said, &["r42, which is in progress"]);
-    let asked = asked(&agent);
+    std::fs::write(&file, &output.out).unwrap();
+    let output = run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    assert_contains(&output, &["r42, which is in progress"]);
+    let asked = operations(&agent);
     let [Operation::SetPolicy(set)] = &asked[..] else { panic!("{asked:?}") };
     assert_eq!(set.policy.clone().unwrap(), model::Policy::default().into());
 
     std::fs::write(&file, "canary = 0\nwav = 3\n").unwrap();
-    let said = run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
-    assert_eq!(said.code, Some(64), "{}", said.err);
-    assert!(said.err.contains("canary") && said.err.contains("wav"), "every problem at once: {}", said.err);
+    let output = run(&[&agent], &["policy", "set", file.to_str().unwrap(), "--service", "web"]).await;
+    assert_eq!(output.code, Some(64), "{}", output.err);
+    assert!(
+        output.err.contains("canary") && output.err.contains("wav"),
+        "every problem at once: {}",
+        output.err
+    );
 }
 
 #[tokio::test]
 async fn the_cluster_is_shown_with_who_must_answer() {
-    let said = run(&[&agent().await], &["cluster", "show"]).await;
-    contains(&said, &["cluster c1", "leader h1", "3 voters (quorum 2), 4 hosts", "h2.5f1d", "silent"]);
+    let output = run(&[&agent().await], &["cluster", "show"]).await;
+    assert_contains(
+        &output,
+        &["cluster c1", "leader h1", "3 voters (quorum 2), 4 hosts", "h2.5f1d", "silent"],
+    );
 }
 
 #[tokio::test]
@@ -223,7 +237,7 @@ async fn what_is_old_is_marked_and_ends_with_69() {
     let history = HistoryResponse { stale, stale_reason: reason, missing: gone, ..fleet::history() };
     let cluster = ClusterShowResponse { stale, stale_reason, missing, ..fleet::cluster() };
     let script = || Script {
-        status: Some(Ok(fleet::old(fleet::status(), why.clone()))),
+        status: Some(Ok(fleet::stale(fleet::status(), why.clone()))),
         history: history.clone(),
         cluster: Some(Ok(cluster.clone())),
         ..Script::default()
@@ -239,9 +253,9 @@ async fn what_is_old_is_marked_and_ends_with_69() {
         &["cluster", "show"],
     ];
     for arguments in verbs {
-        let said = run(&[&FakeAgent::start(script()).await], arguments).await;
-        assert_eq!(said.code, Some(69), "{arguments:?}: {}{}", said.out, said.err);
-        contains(&said, &["STALE", "no answer from h2"]);
+        let output = run(&[&FakeAgent::start(script()).await], arguments).await;
+        assert_eq!(output.code, Some(69), "{arguments:?}: {}{}", output.out, output.err);
+        assert_contains(&output, &["STALE", "no answer from h2"]);
     }
 }
 
@@ -253,16 +267,16 @@ async fn a_refusal_ends_with_five_and_a_lost_answer_with_69_and_where_to_look() 
         refusal: Some(refusal::refused_of(&service, &Refusal::NoRollout)),
         ..Script::default()
     };
-    let said = run(&[&FakeAgent::start(script).await], &["pause", "--service", "web"]).await;
-    assert_eq!(said.code, Some(5), "{}", said.err);
-    assert!(said.err.contains("`deployinator history --service web`"), "{}", said.err);
+    let output = run(&[&FakeAgent::start(script).await], &["pause", "--service", "web"]).await;
+    assert_eq!(output.code, Some(5), "{}", output.err);
+    assert!(output.err.contains("`deployinator history --service web`"), "{}", output.err);
 
     let script =
         Script { refusal: Some(refusal::answer_lost("nobody saw it committed")), ..Script::default() };
-    let said = run(&[&FakeAgent::start(script).await], &["pause", "--service", "web"]).await;
-    assert_eq!(said.code, Some(69), "{}", said.err);
-    assert!(said.err.contains("the result is unknown"), "{}", said.err);
-    assert!(said.err.contains("`deployinator events --service web`"), "{}", said.err);
+    let output = run(&[&FakeAgent::start(script).await], &["pause", "--service", "web"]).await;
+    assert_eq!(output.code, Some(69), "{}", output.err);
+    assert!(output.err.contains("the result is unknown"), "{}", output.err);
+    assert!(output.err.contains("`deployinator events --service web`"), "{}", output.err);
 }
 
 #[tokio::test]
@@ -278,31 +292,32 @@ async fn the_status_says_each_hold_once_and_first_what_needs_a_person() {
     };
     let fetching: Vec<_> = ["h1", "h3", "h4"].map(hold).into();
     service.holds.splice(0..0, fetching);
-    let said = run(&[&with(vec![status]).await], &["status"]).await;
-    contains(&said, &["h1 fetches the release; also h3, h4"]);
-    assert_eq!(said.out.matches("fetches the release").count(), 1, "{}", said.out);
-    let at = |words: &str| said.out.find(words).unwrap();
-    assert!(at("h2 is silent and holds a slot") < at("fetches the release"), "{}", said.out);
-    contains(&said, &["by ci: merge 12", "drained by ann: new disk", "excluded by ann: broken fan"]);
+    let output = run(&[&agent_with_statuses(vec![status]).await], &["status"]).await;
+    assert_contains(&output, &["h1 fetches the release; also h3, h4"]);
+    assert_eq!(output.out.matches("fetches the release").count(), 1, "{}", output.out);
+    let at = |words: &str| output.out.find(words).unwrap();
+    assert!(at("h2 is silent and holds a slot") < at("fetches the release"), "{}", output.out);
+    assert_contains(&output, &["by ci: merge 12", "drained by ann: new disk", "excluded by ann: broken fan"]);
 }
 
 #[tokio::test]
 async fn completions_and_pages_are_made_for_every_verb() {
-    let nobody = "127.0.0.1:1".to_owned();
+    let dead_address = "127.0.0.1:1".to_owned();
     for shell in ["bash", "zsh", "fish"] {
-        let said =
-            ended(command(std::slice::from_ref(&nobody), &["completions", shell]).spawn().unwrap()).await;
-        assert_eq!(said.code, Some(0), "{}", said.err);
-        contains(&said, &["quarantine", "canary"]);
+        let output =
+            ended(command(std::slice::from_ref(&dead_address), &["completions", shell]).spawn().unwrap())
+                .await;
+        assert_eq!(output.code, Some(0), "{}", output.err);
+        assert_contains(&output, &["quarantine", "canary"]);
     }
     let dir = tempfile::tempdir().unwrap();
     let pages = dir.path().join("man1");
     let arguments = ["man", "--dir", pages.to_str().unwrap()];
-    let said = ended(command(std::slice::from_ref(&nobody), &arguments).spawn().unwrap()).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
+    let output = ended(command(std::slice::from_ref(&dead_address), &arguments).spawn().unwrap()).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
     for page in ["deployinator.1", "deployinator-push.1", "deployinator-hosts-drain.1"] {
         assert!(pages.join(page).exists(), "{page} is missing");
     }
-    let said = ended(command(&[nobody], &["man"]).spawn().unwrap()).await;
-    contains(&said, &[".TH deployinator"]);
+    let output = ended(command(&[dead_address], &["man"]).spawn().unwrap()).await;
+    assert_contains(&output, &[".TH deployinator"]);
 }

@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 use crate::support::{
     ended, fleet,
-    operators::{asked, contains, with},
+    operators::{agent_with_statuses, assert_contains, operations},
     run,
 };
 
@@ -63,7 +63,7 @@ fn troubled(release: &str) -> StatusResponse {
 
 #[tokio::test]
 async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
-    let agent = with(vec![troubled(DIR.0)]).await;
+    let agent = agent_with_statuses(vec![troubled(DIR.0)]).await;
     let cases: [(&[&str], &str); 6] = [
         (&["status"], "deployinator quarantine lift dir-01234567 --service web --reason WHY"),
         (&["status"], "deployinator locks break h2 --service web --reason WHY"),
@@ -83,7 +83,7 @@ async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
 
 #[tokio::test]
 async fn a_command_that_is_wider_than_the_terminal_is_not_broken() {
-    let screen = on_terminal(&with(vec![troubled(DIR.0)]).await, &["migration", "show"]).await;
+    let screen = on_terminal(&agent_with_statuses(vec![troubled(DIR.0)]).await, &["migration", "show"]).await;
     let suggested =
         "deployinator migration resolve dir-01234567 succeeded|failed|retry --service web --reason WHY";
     assert!(screen.lines().any(|line| line == suggested), "{screen}");
@@ -92,7 +92,7 @@ async fn a_command_that_is_wider_than_the_terminal_is_not_broken() {
 #[tokio::test]
 async fn ids_are_short_in_text_and_whole_in_json() {
     for (whole, short) in [DIR, NIX] {
-        let agent = with(vec![troubled(whole)]).await;
+        let agent = agent_with_statuses(vec![troubled(whole)]).await;
         for arguments in [&["status"][..], &["quarantine", "list"], &["migration", "show"]] {
             for text in [run(&[&agent], arguments).await.out, on_terminal(&agent, arguments).await] {
                 assert!(text.contains(short) && !text.contains(whole), "{text}");
@@ -100,8 +100,8 @@ async fn ids_are_short_in_text_and_whole_in_json() {
             let json = run(&[&agent], &[arguments, &["--output", "json"]].concat()).await.out;
             assert!(json.contains(whole) && !json.contains(&format!("\"{short}\"")), "{json}");
         }
-        contains(&run(&[&agent], &["status"]).await, &[CLUSTER.1]);
-        contains(&run(&[&agent], &["status", "--output", "json"]).await, &[CLUSTER.0]);
+        assert_contains(&run(&[&agent], &["status"]).await, &[CLUSTER.1]);
+        assert_contains(&run(&[&agent], &["status", "--output", "json"]).await, &[CLUSTER.0]);
     }
 }
 
@@ -114,17 +114,22 @@ async fn a_printed_id_is_accepted() {
             FakeAgent::start(Script { status: Some(Ok(troubled(whole))), history, ..Script::default() })
                 .await;
         for typed in [&["quarantine", "lift", short][..], &["migration", "resolve", short, "retry"]] {
-            let said = run(&[&agent], &[typed, &["--reason", "fixed", "--yes"]].concat()).await;
-            assert_eq!(said.code, Some(0), "{}", said.err);
-            assert!(!said.out.contains(whole) && !said.err.contains(whole), "{}{}", said.out, said.err);
+            let output = run(&[&agent], &[typed, &["--reason", "fixed", "--yes"]].concat()).await;
+            assert_eq!(output.code, Some(0), "{}", output.err);
+            assert!(
+                !output.out.contains(whole) && !output.err.contains(whole),
+                "{}{}",
+                output.out,
+                output.err
+            );
         }
-        let asked = asked(&agent);
+        let asked = operations(&agent);
         let [Operation::ReleaseQuarantine(lifted), Operation::ResolveMigration(resolved)] = &asked[..] else {
             panic!("{asked:?}")
         };
         assert_eq!([&lifted.release, &resolved.release], [whole; 2]);
-        contains(&run(&[&agent], &["migration", "show", short]).await, &["result unknown"]);
-        contains(
+        assert_contains(&run(&[&agent], &["migration", "show", short]).await, &["result unknown"]);
+        assert_contains(
             &run(&[&agent], &["rollback", "--to", short, "--dry-run", "--output", "json"]).await,
             &[whole],
         );
@@ -152,14 +157,14 @@ async fn a_degraded_service_without_a_hold_says_what_to_type() {
     let completed = Some(fleet::release("dir-1111"));
     let service = ServiceStatus { service: "web".into(), hosts, completed, ..ServiceStatus::default() };
     let mut status = StatusResponse { services: vec![service], ..fleet::status() };
-    let said = run(&[&with(vec![status.clone()]).await], &["status"]).await;
-    contains(
-        &said,
+    let output = run(&[&agent_with_statuses(vec![status.clone()]).await], &["status"]).await;
+    assert_contains(
+        &output,
         &["`deployinator hosts remove h2 --reason WHY`", "`deployinator logs --service web --host h3`"],
     );
     status.services[0].hosts.truncate(1);
-    let said = run(&[&with(vec![status]).await], &["status"]).await;
-    assert!(said.out.contains("web  running dir-1111") && !said.out.contains("next:"), "{}", said.out);
+    let output = run(&[&agent_with_statuses(vec![status]).await], &["status"]).await;
+    assert!(output.out.contains("web  running dir-1111") && !output.out.contains("next:"), "{}", output.out);
 }
 
 #[tokio::test]

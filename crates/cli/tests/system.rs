@@ -12,8 +12,8 @@ use api::{
 
 use crate::support::{
     agent, fleet,
-    operators::{contains, with},
-    run, start, the_end,
+    operators::{agent_with_statuses, assert_contains},
+    play_end, run, start,
 };
 
 /// A rolling reboot: h1 is done, h2 is rebooting, and h3 has no system release.
@@ -68,12 +68,12 @@ pub(crate) fn status() -> StatusResponse {
 
 #[tokio::test]
 async fn a_reboot_is_shown_as_one_and_raises_no_alarm() {
-    let agent = with(vec![status()]).await;
+    let agent = agent_with_statuses(vec![status()]).await;
     agent.script().history.rollouts.extend(status().system.unwrap().active);
-    let said = run(&[&agent], &["status", "--check"]).await;
-    println!("{}", said.out);
-    contains(
-        &said,
+    let output = run(&[&agent], &["status", "--check"]).await;
+    println!("{}", output.out);
+    assert_contains(
+        &output,
         &[
             "@system  r42 reboot  rolling  1 of 3 hosts",
             "h1  drifted  dir-1111      done",
@@ -82,9 +82,9 @@ async fn a_reboot_is_shown_as_one_and_raises_no_alarm() {
             "system change: switching",
         ],
     );
-    assert!(said.code == Some(0) && !said.out.contains("explain"), "{}", said.out);
-    contains(&run(&[&agent], &["system", "history"]).await, &["reboot"]);
-    contains(&run(&[&agent], &["locks", "list"]).await, &["@system", "the host's system change ends"]);
+    assert!(output.code == Some(0) && !output.out.contains("explain"), "{}", output.out);
+    assert_contains(&run(&[&agent], &["system", "history"]).await, &["reboot"]);
+    assert_contains(&run(&[&agent], &["locks", "list"]).await, &["@system", "the host's system change ends"]);
 }
 
 #[tokio::test]
@@ -93,9 +93,9 @@ async fn a_damaged_or_lost_host_fails_the_check() {
     damaged.system.as_mut().unwrap().hosts[2].system.as_mut().unwrap().damaged = true;
     lost.system.as_mut().unwrap().holds.clear();
     for (status, advice) in [(damaged, "h3 could not undo"), (lost, "h2 is unreachable")] {
-        let said = run(&[&with(vec![status]).await], &["status", "--check"]).await;
-        contains(&said, &["@system  DEGRADED, 2 of 3 hosts ok", advice]);
-        assert_eq!(said.code, Some(1));
+        let output = run(&[&agent_with_statuses(vec![status]).await], &["status", "--check"]).await;
+        assert_contains(&output, &["@system  DEGRADED, 2 of 3 hosts ok", advice]);
+        assert_eq!(output.code, Some(1));
     }
 }
 
@@ -106,10 +106,10 @@ async fn a_wait_outlasts_a_system_that_locks_the_caller_out_and_shows_its_failur
     agent.script().no_watch = Some(api::refusal::unknown("unknown caller".to_owned(), "log in"));
     let child = start(&[&agent], &["system", "reboot", "--if-needed", "--wait"]);
     until(|| 3 <= agent.script().watched.len()).await;
-    agent.script().watches.push_back(vec![the_end(Outcome::RolledBack)]);
-    let said = crate::support::ended(child).await;
-    contains(&said, &["h1 failed while confirming", "line 40"]);
-    assert_eq!(said.code, Some(1));
+    agent.script().watches.push_back(vec![play_end(Outcome::RolledBack)]);
+    let output = crate::support::ended(child).await;
+    assert_contains(&output, &["h1 failed while confirming", "line 40"]);
+    assert_eq!(output.code, Some(1));
     assert!(matches!(&agent.script().operated[..], [Operated::Reboot(it)] if it.if_needed));
 }
 
@@ -136,15 +136,15 @@ async fn a_witness_returns_the_nonce_over_a_new_connection() {
 
 #[tokio::test]
 async fn the_system_and_services_are_not_mixed_up() {
-    let agent = with(vec![status()]).await;
+    let agent = agent_with_statuses(vec![status()]).await;
     for typed in [
         "system abort web",
         "system push . --service web",
         "restart --witness",
         "system push . --witness --dry-run",
     ] {
-        let said = run(&[&agent], &typed.split(' ').collect::<Vec<_>>()).await;
-        assert_eq!(said.code, Some(64), "{typed}: {}", said.err);
+        let output = run(&[&agent], &typed.split(' ').collect::<Vec<_>>()).await;
+        assert_eq!(output.code, Some(64), "{typed}: {}", output.err);
     }
     let help = run(&[], &["system", "push", "--help"]).await.out;
     assert!(help.contains("--witness") && help.contains("bin/apply") && !help.contains("SERVICE"), "{help}");
@@ -154,10 +154,10 @@ async fn the_system_and_services_are_not_mixed_up() {
 async fn a_lagging_level_is_explained_and_can_be_raised() {
     let agent = crate::support::operators::agent().await;
     let raise = ["cluster", "raise-level", "--reason", "upgraded", "--yes"];
-    contains(&run(&[&agent], &raise).await, &["nothing to do"]);
+    assert_contains(&run(&[&agent], &raise).await, &["nothing to do"]);
     agent.script().cluster =
         Some(Ok(v1::ClusterShowResponse { level_held: Some("WHY".into()), ..fleet::cluster() }));
-    contains(&run(&[&agent], &["cluster", "show"]).await, &["notice: WHY"]);
+    assert_contains(&run(&[&agent], &["cluster", "show"]).await, &["notice: WHY"]);
     assert_eq!(run(&[&agent], &raise).await.code, Some(0));
     assert!(matches!(&agent.script().operated[..], [Operated::Operation(api::Operation::RaiseLevel(_))]));
 }
@@ -169,7 +169,10 @@ async fn removing_a_host_on_trial_announces_the_halt() {
     let agent = crate::support::operators::agent().await;
     agent.script().status = Some(Ok(status));
     for (host, effect) in [("h2", "the system rollout halts"), ("h3", "rollouts continue without it")] {
-        contains(&run(&[&agent], &["hosts", "remove", host, "--reason", "lost", "--yes"]).await, &[effect]);
+        assert_contains(
+            &run(&[&agent], &["hosts", "remove", host, "--reason", "lost", "--yes"]).await,
+            &[effect],
+        );
     }
 }
 
@@ -178,8 +181,8 @@ async fn resuming_in_a_fleet_of_one_asks_for_a_witness() {
     for hosts in [1, 3] {
         let mut status = status();
         status.system.as_mut().unwrap().hosts.truncate(hosts);
-        let said = run(&[&with(vec![status]).await], &["system", "resume"]).await;
-        assert_eq!(said.err.contains("system watch --witness"), hosts == 1, "{}", said.err);
+        let output = run(&[&agent_with_statuses(vec![status]).await], &["system", "resume"]).await;
+        assert_eq!(output.err.contains("system watch --witness"), hosts == 1, "{}", output.err);
     }
 }
 

@@ -11,12 +11,12 @@ use tokio::io::AsyncWriteExt as _;
 
 use crate::support::{
     command, ended, fleet,
-    operators::{agent, asked, contains, with},
+    operators::{agent, agent_with_statuses, assert_contains, operations},
     run,
 };
 
 /// A status with the services `web` and `api`.
-fn two() -> StatusResponse {
+fn two_services() -> StatusResponse {
     let mut status = fleet::status();
     let api = ServiceStatus { service: "api".into(), ..fleet::service() };
     status.services.push(api);
@@ -27,36 +27,36 @@ fn two() -> StatusResponse {
 async fn the_only_service_needs_no_name_and_of_several_one_has_to_be_named() {
     for typed in [&["pause"][..], &["pause", "web"], &["pause", "--service", "web"]] {
         let agent = agent().await;
-        let said = run(&[&agent], typed).await;
-        assert_eq!(said.code, Some(0), "{typed:?}: {}", said.err);
-        let asked = asked(&agent);
+        let output = run(&[&agent], typed).await;
+        assert_eq!(output.code, Some(0), "{typed:?}: {}", output.err);
+        let asked = operations(&agent);
         assert!(matches!(&asked[..], [Operation::Pause(pause)] if pause.service == "web"), "{asked:?}");
     }
-    let agent = with(vec![two()]).await;
-    let said = run(&[&agent], &["pause"]).await;
-    assert_eq!(said.code, Some(64), "{}", said.err);
-    assert!(said.err.contains("web, api") && said.err.contains("--service"), "{}", said.err);
+    let agent = agent_with_statuses(vec![two_services()]).await;
+    let output = run(&[&agent], &["pause"]).await;
+    assert_eq!(output.code, Some(64), "{}", output.err);
+    assert!(output.err.contains("web, api") && output.err.contains("--service"), "{}", output.err);
     assert!(agent.script().operated.is_empty());
 }
 
 #[tokio::test]
 async fn a_release_is_named_by_the_beginning_of_its_id() {
     let agent = agent().await;
-    let said =
+    let output =
         run(&[&agent], &["migration", "resolve", "dir-2", "succeeded", "--reason", "seen", "--yes"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    let said = run(&[&agent], &["quarantine", "release", "dir-0", "--reason", "disk", "--yes"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    let before = asked(&agent);
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    let output = run(&[&agent], &["quarantine", "release", "dir-0", "--reason", "disk", "--yes"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    let before = operations(&agent);
     let [Operation::ResolveMigration(resolved), Operation::ReleaseQuarantine(released)] = &before[..] else {
         panic!("{before:?}")
     };
     assert_eq!((&*resolved.release, &*released.release), ("dir-2222", "dir-0bad"));
-    let said =
+    let output =
         run(&[&agent], &["migration", "resolve", "dir-", "succeeded", "--reason", "seen", "--yes"]).await;
-    assert_eq!(said.code, Some(5), "{}", said.err);
-    assert!(said.err.contains("dir-1111, dir-2222"), "{}", said.err);
-    assert_eq!(asked(&agent).len(), before.len(), "what is not clear is not asked for");
+    assert_eq!(output.code, Some(5), "{}", output.err);
+    assert!(output.err.contains("dir-1111, dir-2222"), "{}", output.err);
+    assert_eq!(operations(&agent).len(), before.len(), "what is not clear is not asked for");
 }
 
 #[tokio::test]
@@ -65,14 +65,14 @@ async fn an_empty_list_of_agents_is_none_and_does_not_stand_in_usage_lines() {
     let address = agent.address().to_string();
     for listed in ["", ",", "h1:port"] {
         let typed = ["status", "--agent", &address];
-        let said = ended(command(&[], &typed).env("DEPLOYINATOR_AGENTS", listed).spawn().unwrap()).await;
-        assert_eq!(said.code, Some(0), "{listed:?}: {}", said.err);
+        let output = ended(command(&[], &typed).env("DEPLOYINATOR_AGENTS", listed).spawn().unwrap()).await;
+        assert_eq!(output.code, Some(0), "{listed:?}: {}", output.err);
     }
     let listed = format!("{address},");
-    let said = ended(command(&[], &["status"]).env("DEPLOYINATOR_AGENTS", listed).spawn().unwrap()).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    let said = run(&[&agent], &["locks", "break"]).await;
-    assert!(said.code == Some(64) && !said.err.contains("--agent"), "{}", said.err);
+    let output = ended(command(&[], &["status"]).env("DEPLOYINATOR_AGENTS", listed).spawn().unwrap()).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    let output = run(&[&agent], &["locks", "break"]).await;
+    assert!(output.code == Some(64) && !output.err.contains("--agent"), "{}", output.err);
 }
 
 #[tokio::test]
@@ -84,11 +84,11 @@ async fn a_policy_is_read_from_standard_input_and_what_it_changes_is_told() {
         let mut child =
             command(&agents, &["policy", "set", "-", "web"]).stdin(Stdio::piped()).spawn().unwrap();
         child.stdin.take().unwrap().write_all(saved).await.unwrap();
-        let said = ended(child).await;
-        assert_eq!(said.code, Some(0), "{}", said.err);
-        contains(&said, &["soak: ", "→ \"300ms\""]);
+        let output = ended(child).await;
+        assert_eq!(output.code, Some(0), "{}", output.err);
+        assert_contains(&output, &["soak: ", "→ \"300ms\""]);
     }
-    let asked = asked(&agent);
+    let asked = operations(&agent);
     let soaks = |asked: &Operation| matches!(asked, Operation::SetPolicy(set) if set.policy.as_ref().unwrap().soak_ms == Some(300));
     assert!(asked.len() == 2 && asked.iter().all(soaks), "{asked:?}");
 }
@@ -96,38 +96,45 @@ async fn a_policy_is_read_from_standard_input_and_what_it_changes_is_told() {
 #[tokio::test]
 async fn a_status_without_a_majority_says_what_to_do() {
     let stale = Stale { reason: "no leader answers".into(), missing: vec!["h2".into(), "h3".into()] };
-    let said = run(&[&with(vec![fleet::old(fleet::status(), stale)]).await], &["status"]).await;
-    assert_eq!(said.code, Some(69), "{}", said.err);
-    contains(&said, &["next: ", "`deployinator cluster recover --lost h2 h3 --reason WHY --dry-run`"]);
+    let output =
+        run(&[&agent_with_statuses(vec![fleet::stale(fleet::status(), stale)]).await], &["status"]).await;
+    assert_eq!(output.code, Some(69), "{}", output.err);
+    assert_contains(
+        &output,
+        &["next: ", "`deployinator cluster recover --lost h2 h3 --reason WHY --dry-run`"],
+    );
 }
 
 /// An enum value that this version does not know.
-const NEWER: i32 = 99;
+const UNKNOWN_VALUE: i32 = 99;
 
 #[tokio::test]
 async fn words_of_newer_agents_are_told_by_their_number() {
     let mut newer = fleet::status();
     let service = &mut newer.services[0];
     let active = service.active.as_mut().unwrap();
-    (active.kind, active.phase.as_mut().unwrap().word) = (NEWER, NEWER + 1);
-    service.hosts[0].availability = NEWER + 2;
-    service.hosts[1].change.as_mut().unwrap().phase = NEWER + 3;
-    let agent = with(vec![newer]).await;
-    let said = run(&[&agent], &["status"]).await;
-    assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
-    contains(&said, &["99 (unknown", "100 (unknown", "101 (unknown", "102 (unknown"]);
-    let said = run(&[&agent], &["status", "--output", "json"]).await;
-    assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
-    contains(&said, &[r#""why":"99""#, r#""state":"100""#, r#""availability":"101""#, r#""phase":"102""#]);
+    (active.kind, active.phase.as_mut().unwrap().word) = (UNKNOWN_VALUE, UNKNOWN_VALUE + 1);
+    service.hosts[0].availability = UNKNOWN_VALUE + 2;
+    service.hosts[1].change.as_mut().unwrap().phase = UNKNOWN_VALUE + 3;
+    let agent = agent_with_statuses(vec![newer]).await;
+    let output = run(&[&agent], &["status"]).await;
+    assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
+    assert_contains(&output, &["99 (unknown", "100 (unknown", "101 (unknown", "102 (unknown"]);
+    let output = run(&[&agent], &["status", "--output", "json"]).await;
+    assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
+    assert_contains(
+        &output,
+        &[r#""why":"99""#, r#""state":"100""#, r#""availability":"101""#, r#""phase":"102""#],
+    );
 
-    let preview = PreviewPushResponse { end: NEWER, exit_code: 77, ..fleet::preview() };
+    let preview = PreviewPushResponse { end: UNKNOWN_VALUE, exit_code: 77, ..fleet::preview() };
     let agent = FakeAgent::start(Script { preview: Some(Ok(preview)), ..Script::default() }).await;
-    let said = run(&[&agent], &["push", ".", "web", "--dry-run"]).await;
-    assert_eq!(said.code, Some(1), "a code that is not known is a failure: {}{}", said.out, said.err);
-    contains(&said, &["would end: 99 (unknown"]);
-    let said = run(&[&agent], &["push", ".", "web", "--dry-run", "--output", "json"]).await;
-    assert_eq!(said.code, Some(1), "{}{}", said.out, said.err);
-    contains(&said, &[r#""exit_code":1,"#]);
+    let output = run(&[&agent], &["push", ".", "web", "--dry-run"]).await;
+    assert_eq!(output.code, Some(1), "a code that is not known is a failure: {}{}", output.out, output.err);
+    assert_contains(&output, &["would end: 99 (unknown"]);
+    let output = run(&[&agent], &["push", ".", "web", "--dry-run", "--output", "json"]).await;
+    assert_eq!(output.code, Some(1), "{}{}", output.out, output.err);
+    assert_contains(&output, &[r#""exit_code":1,"#]);
 }
 
 #[tokio::test]
@@ -138,14 +145,14 @@ async fn pushing_what_runs_says_so_and_names_nothing_to_follow() {
         status: Some(Ok(fleet::status())),
         ..Script::default()
     };
-    let said = run(&[&FakeAgent::start(script()).await], &["push", ".", "web"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    contains(&said, &["web already runs dir-1111: r30 has completed"]);
-    assert!(!said.out.contains("follow it"), "{}", said.out);
+    let output = run(&[&FakeAgent::start(script()).await], &["push", ".", "web"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    assert_contains(&output, &["web already runs dir-1111: r30 has completed"]);
+    assert!(!output.out.contains("follow it"), "{}", output.out);
     let under_way = Script {
         push: Some(Ok(PushResponse { rollout: 42, joined: true, release: release.clone(), after: None })),
         ..script()
     };
-    let said = run(&[&FakeAgent::start(under_way).await], &["deploy", ".", "web"]).await;
-    contains(&said, &["joined rollout r42", "follow it: `deployinator watch r42 --service web`"]);
+    let output = run(&[&FakeAgent::start(under_way).await], &["deploy", ".", "web"]).await;
+    assert_contains(&output, &["joined rollout r42", "follow it: `deployinator watch r42 --service web`"]);
 }

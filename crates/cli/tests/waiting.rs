@@ -14,7 +14,7 @@ use model::{
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::support::{agent, command, end, ended, event, failure, fleet, run, start, the_end, wave, waves};
+use crate::support::{agent, command, end, ended, event, failure, fleet, play_end, run, start, wave, waves};
 
 const WATCH: [&str; 4] = ["watch", "r7", "--service", "web"];
 
@@ -22,12 +22,12 @@ const WATCH: [&str; 4] = ["watch", "r7", "--service", "web"];
 async fn a_waited_push_that_completes_ends_with_zero() {
     let dir = tempfile::tempdir().unwrap();
     let source = dir.path().to_str().unwrap();
-    let agent = agent(vec![wave(8), the_end(Outcome::Completed)]).await;
+    let agent = agent(vec![wave(8), play_end(Outcome::Completed)]).await;
     let push = ["push", source, "--service", "web", "--wait", "--by", "ada", "--reason", "as told"];
-    let said = run(&[&agent], &push).await;
-    assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
-    assert!(said.out.contains("completed"), "{}", said.out);
-    assert_eq!(waves(&said.out), [8]);
+    let output = run(&[&agent], &push).await;
+    assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
+    assert!(output.out.contains("completed"), "{}", output.out);
+    assert_eq!(waves(&output.out), [8]);
 
     let asked = agent.script().pushed[0].clone();
     assert_eq!(asked.source, dir.path().canonicalize().unwrap().to_str().unwrap());
@@ -40,27 +40,27 @@ async fn a_waited_push_that_completes_ends_with_zero() {
 
 #[tokio::test]
 async fn what_only_newer_agents_say_ends_no_watch() {
-    let agent = agent(vec![wave(8), Play::Newer, wave(9), the_end(Outcome::Completed)]).await;
-    let said = run(&[&agent], &WATCH).await;
-    assert_eq!((said.code, waves(&said.out)), (Some(0), vec![8, 9]), "{}{}", said.out, said.err);
+    let agent = agent(vec![wave(8), Play::Newer, wave(9), play_end(Outcome::Completed)]).await;
+    let output = run(&[&agent], &WATCH).await;
+    assert_eq!((output.code, waves(&output.out)), (Some(0), vec![8, 9]), "{}{}", output.out, output.err);
 }
 
 #[tokio::test]
 async fn a_pipe_gets_plain_lines_with_times_and_no_escapes() {
-    let agent = agent(vec![wave(8), the_end(Outcome::Completed)]).await;
-    let said = run(&[&agent], &WATCH).await;
-    assert!(!said.out.contains('\x1b'), "{:?}", said.out);
-    assert!(said.out.starts_with("01:02:03.004"), "{}", said.out);
+    let agent = agent(vec![wave(8), play_end(Outcome::Completed)]).await;
+    let output = run(&[&agent], &WATCH).await;
+    assert!(!output.out.contains('\x1b'), "{:?}", output.out);
+    assert!(output.out.starts_with("01:02:03.004"), "{}", output.out);
 }
 
 #[tokio::test]
 async fn colours_are_those_that_were_asked_for() {
-    let play = || vec![wave(8), the_end(Outcome::Completed)];
+    let play = || vec![wave(8), play_end(Outcome::Completed)];
     let (always, never) = (agent(play()).await, agent(play()).await);
-    let said = run(&[&always], &[&WATCH[..], &["--color", "always"]].concat()).await;
-    assert!(said.out.contains("\x1b["), "{:?}", said.out);
-    let said = run(&[&never], &[&WATCH[..], &["--color", "never"]].concat()).await;
-    assert!(!said.out.contains('\x1b'), "{:?}", said.out);
+    let output = run(&[&always], &[&WATCH[..], &["--color", "always"]].concat()).await;
+    assert!(output.out.contains("\x1b["), "{:?}", output.out);
+    let output = run(&[&never], &[&WATCH[..], &["--color", "never"]].concat()).await;
+    assert!(!output.out.contains('\x1b'), "{:?}", output.out);
 }
 
 #[tokio::test]
@@ -69,12 +69,12 @@ async fn a_roll_back_is_followed_and_the_last_lines_of_the_failure_are_shown() {
     (last.rollback, last.rollback_outcome) = (Some(9), Some(Outcome::Completed.into()));
     let failed = EventKind::HostFailed { release: None, failure: failure() };
     let agent = agent(vec![event(8, failed), wave(9), Play::Say(Item::Ended(last))]).await;
-    let said = run(&[&agent], &WATCH).await;
-    assert_eq!(said.code, Some(1), "{}{}", said.out, said.err);
-    assert!(said.out.contains("rollback r9: completed"), "{}", said.out);
-    assert!(said.out.contains("exited with code 3"), "{}", said.out);
-    assert!(said.out.contains("│ line 40") && said.out.contains("│ line 26"), "{}", said.out);
-    assert!(!said.out.contains("│ line 25"), "{}", said.out);
+    let output = run(&[&agent], &WATCH).await;
+    assert_eq!(output.code, Some(1), "{}{}", output.out, output.err);
+    assert!(output.out.contains("rollback r9: completed"), "{}", output.out);
+    assert!(output.out.contains("exited with code 3"), "{}", output.out);
+    assert!(output.out.contains("│ line 40") && output.out.contains("│ line 26"), "{}", output.out);
+    assert!(!output.out.contains("│ line 25"), "{}", output.out);
 }
 
 #[tokio::test]
@@ -88,10 +88,10 @@ async fn every_end_has_its_own_exit_code() {
         (Outcome::Superseded, 4),
     ];
     for (outcome, code) in cases {
-        let agent = agent(vec![the_end(outcome)]).await;
-        let said = run(&[&agent], &WATCH).await;
-        assert_eq!(said.code, Some(code), "{outcome:?}: {}{}", said.out, said.err);
-        assert!(said.out.contains(&outcome.to_string()), "{outcome:?}: {}", said.out);
+        let agent = agent(vec![play_end(outcome)]).await;
+        let output = run(&[&agent], &WATCH).await;
+        assert_eq!(output.code, Some(code), "{outcome:?}: {}{}", output.out, output.err);
+        assert!(output.out.contains(&outcome.to_string()), "{outcome:?}: {}", output.out);
     }
 }
 
@@ -100,21 +100,21 @@ async fn a_halt_says_what_an_operator_can_do_and_a_superseded_rollout_by_whom() 
     let mut halted = end(Outcome::Halted);
     (halted.reason, halted.next) = ("failed on h1".into(), "`resume` or `abort`".into());
     let halted = agent(vec![Play::Say(Item::Ended(halted))]).await;
-    let said = run(&[&halted], &WATCH).await;
-    assert!(said.out.contains("halted: failed on h1"), "{}", said.out);
-    assert!(said.out.contains("`resume` or `abort`"), "{}", said.out);
+    let output = run(&[&halted], &WATCH).await;
+    assert!(output.out.contains("halted: failed on h1"), "{}", output.out);
+    assert!(output.out.contains("`resume` or `abort`"), "{}", output.out);
 
     let superseded = Outcome::Superseded;
-    let superseded = agent(vec![the_end(superseded)]).await;
+    let superseded = agent(vec![play_end(superseded)]).await;
     assert!(run(&[&superseded], &WATCH).await.out.contains("superseded by r11"));
 }
 
 #[tokio::test]
 async fn the_timeout_gives_up_and_says_that_the_rollout_goes_on() {
     let agent = agent(vec![wave(8), Play::Stay]).await;
-    let said = run(&[&agent], &[&WATCH[..], &["--timeout", "300ms"]].concat()).await;
-    assert_eq!(said.code, Some(75), "{}{}", said.out, said.err);
-    assert!(said.err.contains("the rollout continues"), "{}", said.err);
+    let output = run(&[&agent], &[&WATCH[..], &["--timeout", "300ms"]].concat()).await;
+    assert_eq!(output.code, Some(75), "{}{}", output.out, output.err);
+    assert!(output.err.contains("the rollout continues"), "{}", output.err);
 }
 
 #[tokio::test]
@@ -127,55 +127,55 @@ async fn ctrl_c_leaves_the_rollout_going_and_says_so() {
     first.expect("a first line").unwrap();
     let pid = rustix::process::Pid::from_raw(child.id().unwrap().try_into().unwrap()).unwrap();
     rustix::process::kill_process(pid, rustix::process::Signal::INT).unwrap();
-    let said = ended(child).await;
-    assert_eq!(said.code, Some(130), "{}", said.err);
-    assert!(said.err.contains("the rollout continues"), "{}", said.err);
+    let output = ended(child).await;
+    assert_eq!(output.code, Some(130), "{}", output.err);
+    assert!(output.err.contains("the rollout continues"), "{}", output.err);
 }
 
 #[tokio::test]
 async fn a_lost_agent_is_replaced_and_no_event_is_missed_or_repeated() {
     let first = agent(vec![wave(8), wave(9), Play::Cut(None)]).await;
-    let second = agent(vec![wave(9), wave(10), the_end(Outcome::Completed)]).await;
-    let said = run(&[&first, &second], &WATCH).await;
-    assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
-    assert_eq!(waves(&said.out), [8, 9, 10]);
-    assert!(said.out.contains(&first.address().to_string()), "the loss is not said: {}", said.out);
+    let second = agent(vec![wave(9), wave(10), play_end(Outcome::Completed)]).await;
+    let output = run(&[&first, &second], &WATCH).await;
+    assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
+    assert_eq!(waves(&output.out), [8, 9, 10]);
+    assert!(output.out.contains(&first.address().to_string()), "the loss is not said: {}", output.out);
 }
 
 #[tokio::test]
 async fn a_gap_is_said() {
     let gap = Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
-    let play = vec![Play::Say(Item::Gap(gap)), wave(20), the_end(Outcome::Completed)];
-    let said = run(&[&agent(play).await], &WATCH).await;
-    assert!(said.out.contains("20.0"), "{}", said.out);
-    assert_eq!(waves(&said.out), [20]);
+    let play = vec![Play::Say(Item::Gap(gap)), wave(20), play_end(Outcome::Completed)];
+    let output = run(&[&agent(play).await], &WATCH).await;
+    assert!(output.out.contains("20.0"), "{}", output.out);
+    assert_eq!(waves(&output.out), [20]);
 }
 
 #[tokio::test]
 async fn json_is_one_object_a_line_and_the_last_one_sums_up() {
     let dir = tempfile::tempdir().unwrap();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait", "--output", "json"];
-    let said = run(&[&agent(vec![wave(8), the_end(Outcome::Halted)]).await], &push).await;
-    let lines: Vec<Value> = said.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+    let output = run(&[&agent(vec![wave(8), play_end(Outcome::Halted)]).await], &push).await;
+    let lines: Vec<Value> = output.out.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let items: Vec<&str> = lines.iter().map(|line| line["item"].as_str().unwrap()).collect();
     assert_eq!(items, ["begun", "event", "ended"]);
     assert_eq!((&lines[2]["outcome"], &lines[2]["exit_code"]), (&"halted".into(), &3.into()));
     assert_eq!(lines[1]["cursor"], "8.0");
-    assert_eq!(said.code, Some(3));
+    assert_eq!(output.code, Some(3));
 }
 
 #[tokio::test]
 async fn no_agent_at_all_is_said_within_five_seconds() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let nobody = listener.local_addr().unwrap().to_string();
+    let dead_address = listener.local_addr().unwrap().to_string();
     drop(listener);
     let dir = tempfile::tempdir().unwrap();
     let began = Instant::now();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"];
-    let said = ended(command(std::slice::from_ref(&nobody), &push).spawn().unwrap()).await;
-    assert_eq!(said.code, Some(69), "{}", said.err);
+    let output = ended(command(std::slice::from_ref(&dead_address), &push).spawn().unwrap()).await;
+    assert_eq!(output.code, Some(69), "{}", output.err);
     assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
-    assert!(said.err.contains(&nobody) && said.err.contains("next: "), "{}", said.err);
+    assert!(output.err.contains(&dead_address) && output.err.contains("next: "), "{}", output.err);
 }
 
 #[tokio::test]
@@ -184,9 +184,9 @@ async fn no_quorum_names_who_is_missing() {
     let script = Script { push: Some(Err(refusal::no_quorum(&stale))), ..Script::default() };
     let dir = tempfile::tempdir().unwrap();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web"];
-    let said = run(&[&FakeAgent::start(script).await], &push).await;
-    assert_eq!(said.code, Some(69), "{}", said.err);
-    assert!(said.err.contains("h2 and h3 do not answer"), "{}", said.err);
+    let output = run(&[&FakeAgent::start(script).await], &push).await;
+    assert_eq!(output.code, Some(69), "{}", output.err);
+    assert!(output.err.contains("h2 and h3 do not answer"), "{}", output.err);
 }
 
 #[tokio::test]
@@ -195,15 +195,15 @@ async fn what_is_refused_ends_with_five_and_the_next_step() {
     let script = Script { push: Some(Err(refusal::refused(&no))), ..Script::default() };
     let agent = FakeAgent::start(script).await;
     let dir = tempfile::tempdir().unwrap();
-    let said = run(&[&agent], &["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"]).await;
-    assert_eq!(said.code, Some(5), "{}", said.err);
-    assert!(said.err.contains("release abc is quarantined: exited"), "{}", said.err);
-    assert!(said.err.contains("quarantine lift abc"), "{}", said.err);
+    let output = run(&[&agent], &["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"]).await;
+    assert_eq!(output.code, Some(5), "{}", output.err);
+    assert!(output.err.contains("release abc is quarantined: exited"), "{}", output.err);
+    assert!(output.err.contains("quarantine lift abc"), "{}", output.err);
 
     let missing = dir.path().join("missing");
-    let said = run(&[&agent], &["push", missing.to_str().unwrap(), "--service", "web"]).await;
-    assert_eq!(said.code, Some(5), "{}", said.err);
-    assert!(said.err.contains("missing"), "{}", said.err);
+    let output = run(&[&agent], &["push", missing.to_str().unwrap(), "--service", "web"]).await;
+    assert_eq!(output.code, Some(5), "{}", output.err);
+    assert!(output.err.contains("missing"), "{}", output.err);
     assert_eq!(agent.script().pushed.len(), 1, "a directory that is not there was pushed");
 }
 
@@ -220,8 +220,8 @@ async fn wrong_usage_ends_with_64_and_asks_nobody() {
         &["watch", "r7x", "--service", "web"],
         &["push", source, "--service", "web", "--policy", policy.to_str().unwrap()],
     ] {
-        let said = run(&[&agent], arguments).await;
-        assert_eq!(said.code, Some(64), "{arguments:?}: {}", said.err);
+        let output = run(&[&agent], arguments).await;
+        assert_eq!(output.code, Some(64), "{arguments:?}: {}", output.err);
     }
     assert!(agent.script().pushed.is_empty() && agent.script().watched.is_empty());
 }
@@ -236,9 +236,9 @@ async fn events_are_followed_through_the_loss_of_an_agent() {
     let first = FakeAgent::start(Script { events: [first].into(), ..Script::default() }).await;
     let second = vec![item(wave(9))];
     let second = FakeAgent::start(Script { events: [second].into(), ..Script::default() }).await;
-    let said = run(&[&first, &second], &["events", "--after", "7.0"]).await;
-    assert_eq!(said.code, Some(0), "{}", said.err);
-    assert_eq!(waves(&said.out), [8, 9]);
+    let output = run(&[&first, &second], &["events", "--after", "7.0"]).await;
+    assert_eq!(output.code, Some(0), "{}", output.err);
+    assert_eq!(waves(&output.out), [8, 9]);
     assert_eq!(first.script().followed[0].after, Some(Cursor { revision: 7, index: 0 }));
 }
 
@@ -258,15 +258,15 @@ async fn until_canary_ends_with_zero_while_the_rollout_goes_on() {
     let dir = tempfile::tempdir().unwrap();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--until", "canary"];
     let agent = agent(vec![canary_soaked(), past_canary(RolloutWord::Rolling), Play::Stay]).await;
-    let said = run(&[&agent], &push).await;
-    assert_eq!(said.code, Some(0), "{}{}", said.out, said.err);
+    let output = run(&[&agent], &push).await;
+    assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert!(
-        said.out.contains("r7 continues; follow it: `deployinator watch r7 --service web`"),
+        output.out.contains("r7 continues; follow it: `deployinator watch r7 --service web`"),
         "{}",
-        said.out
+        output.out
     );
 
-    let failed = self::agent(vec![the_end(Outcome::RolledBack)]).await;
+    let failed = self::agent(vec![play_end(Outcome::RolledBack)]).await;
     assert_eq!(run(&[&failed], &push).await.code, Some(1), "it failed before the canary wave had soaked");
 }
 
@@ -285,9 +285,9 @@ async fn until_canary_of_what_is_over_or_halted_ends_with_its_own_code() {
         // The event stream shows that the canary wave had soaked.
         let mut play = vec![canary_soaked()];
         play.extend(phase.map(past_canary));
-        play.push(the_end(outcome));
-        let said = run(&[&agent(play).await], &[&WATCH[..], &["--until", "canary"]].concat()).await;
-        assert_eq!(said.code, Some(code), "{outcome:?}: {}{}", said.out, said.err);
+        play.push(play_end(outcome));
+        let output = run(&[&agent(play).await], &[&WATCH[..], &["--until", "canary"]].concat()).await;
+        assert_eq!(output.code, Some(code), "{outcome:?}: {}{}", output.out, output.err);
     }
 }
 
@@ -298,21 +298,21 @@ async fn a_watch_without_a_number_goes_on_with_what_a_roll_back_takes_back() {
     picture.services[0].active = Some(Rollout { id: 9, kind, rollback_of, ..fleet::rollout() });
     let picture = Play::Say(Item::Picture(picture));
     let first = agent(vec![picture, Play::Cut(None)]).await;
-    let second = agent(vec![the_end(Outcome::RolledBack)]).await;
-    let said = run(&[&first, &second], &["watch", "--service", "web"]).await;
-    assert_eq!(said.code, Some(1), "{}{}", said.out, said.err);
+    let second = agent(vec![play_end(Outcome::RolledBack)]).await;
+    let output = run(&[&first, &second], &["watch", "--service", "web"]).await;
+    assert_eq!(output.code, Some(1), "{}{}", output.out, output.err);
     let asked: Vec<_> = [&first, &second].iter().map(|agent| agent.script().watched[0].rollout).collect();
     assert_eq!(asked, [None, Some(7)], "the roll back itself would end with 0");
 }
 
 #[tokio::test]
 async fn a_time_out_without_a_quorum_names_who_is_missing_and_is_no_time_out() {
-    let picture = fleet::old(fleet::status(), fleet::without_h2("no answer from h2"));
+    let picture = fleet::stale(fleet::status(), fleet::without_h2("no answer from h2"));
     let agent = agent(vec![Play::Say(Item::Picture(picture)), Play::Stay]).await;
-    let said = run(&[&agent], &["watch", "r42", "--service", "web", "--timeout", "1s"]).await;
-    assert_eq!(said.code, Some(69), "{}{}", said.out, said.err);
-    assert!(said.out.contains("no answer from h2"), "{}", said.out);
-    assert!(said.err.contains("no answer from h2") && said.err.contains("watch r42"), "{}", said.err);
+    let output = run(&[&agent], &["watch", "r42", "--service", "web", "--timeout", "1s"]).await;
+    assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
+    assert!(output.out.contains("no answer from h2"), "{}", output.out);
+    assert!(output.err.contains("no answer from h2") && output.err.contains("watch r42"), "{}", output.err);
 }
 
 #[tokio::test]
@@ -321,8 +321,8 @@ async fn a_time_out_before_any_agent_has_answered_is_no_word_that_the_rollout_go
     let mute = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = mute.local_addr().unwrap().to_string();
     let watch = [&WATCH[..], &["--timeout", "500ms"]].concat();
-    let said = ended(command(std::slice::from_ref(&address), &watch).spawn().unwrap()).await;
-    assert_eq!(said.code, Some(69), "{}{}", said.out, said.err);
-    assert!(said.err.contains("no agent has answered"), "{}", said.err);
+    let output = ended(command(std::slice::from_ref(&address), &watch).spawn().unwrap()).await;
+    assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
+    assert!(output.err.contains("no agent has answered"), "{}", output.err);
     drop(mute);
 }

@@ -33,8 +33,8 @@ pub struct HeaderFile {
 pub(crate) fn read(mut section: Section<'_>, is_open_network: bool) -> Option<Access> {
     let unlisted = section.read("unlisted", one_of([("viewer", true), ("none", false)]));
     let local = section.read("local_accounts", one_of([("all", true), ("root", false)]));
-    if let Some((false, place)) = local.given().filter(|_| is_open_network) {
-        section.sink().at(place, "cannot be enforced with transport.insecure = true: set transport.tls");
+    if let Some((false, location)) = local.present().filter(|_| is_open_network) {
+        section.sink().at(location, "cannot be enforced with transport.insecure = true: set transport.tls");
     }
     section.finish(|_| None);
     Some(Access { unlisted_may_view: unlisted.optional()?, all_local_accounts: local.optional()? })

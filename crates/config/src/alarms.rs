@@ -12,7 +12,7 @@ use toml::Value;
 use crate::{
     DEFAULTS, HeaderFile, Program, access,
     section::Section,
-    values::{duration, host_command, label, program_timeout, switch, texts},
+    values::{boolean, duration, host_command, label, program_timeout, texts},
 };
 
 /// Settings for polling alarms while this host is the leader.
@@ -115,7 +115,7 @@ pub(crate) fn check_base_url(url: &str) -> Result<(), &'static str> {
 /// `refuses_plaintext` is true if `transport.insecure` is off.
 pub(crate) fn read(mut section: Section<'_>, refuses_plaintext: bool) -> Option<Alarms> {
     let allow = section.read("allow", prefixes).or(Vec::new());
-    let cloudwatch = section.read("cloudwatch", switch).or(DEFAULTS.alarm_cloudwatch);
+    let cloudwatch = section.read("cloudwatch", boolean).or(DEFAULTS.alarm_cloudwatch);
     let polls = Duration::from_millis(100)..=Duration::from_secs(300);
     let poll = section.read("poll", duration(polls)).or(DEFAULTS.alarm_poll);
     let timeout = section.read("timeout", program_timeout).or(DEFAULTS.alarm_timeout);
@@ -146,7 +146,7 @@ fn program(
     default_timeout: Option<Duration>,
 ) -> Option<(String, Program)> {
     if let Err(problem) = label(&Value::String(name.clone())) {
-        section.sink().at(section.place(), format!("the program's name {problem}"));
+        section.sink().at(section.location(), format!("the program's name {problem}"));
     }
     let command = section.read("command", host_command).required(section.sink());
     let timeout = section.read("timeout", program_timeout).optional();

@@ -22,9 +22,9 @@ pub fn load(path: &Path) -> Result<Loaded, Vec<Problem>> {
         return Err(problems);
     }
     let placeholder = Instance::placeholder();
-    let parsed = crate::parse_what_is_there(&origin, &sources, problems.is_empty(), Some(&placeholder));
+    let parsed = crate::parse_available(&origin, &sources, problems.is_empty(), Some(&placeholder));
     match parsed {
-        Ok((settings, left)) => Ok(instance::loaded(settings, left, &origin, sources)),
+        Ok((settings, instance_keys)) => Ok(instance::loaded(settings, instance_keys, &origin, sources)),
         Err(more) => {
             problems.extend(more);
             Err(problems)
@@ -49,7 +49,7 @@ impl Files {
         for file in files(path).map_err(|problem| all.problems.push(problem)).unwrap_or_default() {
             match read(&file) {
                 Ok(text) => all.sources.push((file.display().to_string(), text)),
-                Err(text) => all.problems.push(about(&file, text)),
+                Err(text) => all.problems.push(file_problem(&file, text)),
             }
         }
         all
@@ -75,12 +75,12 @@ impl Files {
     }
 }
 
-fn about(path: &Path, text: impl Into<String>) -> Problem {
+fn file_problem(path: &Path, text: impl Into<String>) -> Problem {
     Problem { file: path.display().to_string(), line: None, key: String::new(), text: text.into() }
 }
 
 fn files(path: &Path) -> Result<Vec<PathBuf>, Problem> {
-    let unreadable = |error: std::io::Error| about(path, format!("cannot be read: {error}"));
+    let unreadable = |error: std::io::Error| file_problem(path, format!("cannot be read: {error}"));
     if !fs::metadata(path).map_err(unreadable)?.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
@@ -93,7 +93,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, Problem> {
         }
     }
     if files.is_empty() {
-        return Err(about(path, "contains no *.toml file"));
+        return Err(file_problem(path, "contains no *.toml file"));
     }
     files.sort();
     Ok(files)

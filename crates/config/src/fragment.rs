@@ -8,10 +8,10 @@ use toml::Value;
 use crate::{
     Access, Alarms, HeaderFile, People, access, alarms, log_filter, monitoring, people,
     policy::POLICY_KEYS,
-    problem::Place,
+    problem::Location,
     section::{Field, Section},
     settings::{LogFormat, Tls},
-    values::{self, address, duration, label, name, number, one_of, switch, text},
+    values::{self, address, boolean, duration, label, name, number, one_of, text},
 };
 
 pub(crate) mod inventory;
@@ -50,7 +50,7 @@ pub(crate) struct AgentFragment {
 
 impl AgentFragment {
     /// The absent keys that instance metadata can supply.
-    pub(crate) fn left_to_the_instance(&self) -> Vec<&'static str> {
+    pub(crate) fn missing_instance_keys(&self) -> Vec<&'static str> {
         let keys = [
             ("agent.host", matches!(self.host, Field::Absent(_))),
             ("agent.advertise", matches!(self.advertise, Field::Absent(_))),
@@ -102,7 +102,7 @@ const HOSTS_LIMIT: usize = 10_000;
 pub(crate) fn read(mut root: Section<'_>) -> Fragment {
     let (agent, cluster) = (agent(root.section("agent")), cluster(root.section("cluster")));
     let transport = transport(root.section("transport"));
-    let is_insecure = transport.insecure.given().is_some_and(|(insecure, _)| *insecure);
+    let is_insecure = transport.insecure.present().is_some_and(|(insecure, _)| *insecure);
     let inventory = inventory::read(root.section("inventory"));
     let mut store_section = root.section("store");
     let headers = access::header_files(&mut store_section, !is_insecure);
@@ -112,7 +112,7 @@ pub(crate) fn read(mut root: Section<'_>) -> Fragment {
         inventory,
         store: store(store_section),
         headers,
-        access: access::read(root.section("access"), is_insecure && transport.tls.given().is_none()),
+        access: access::read(root.section("access"), is_insecure && transport.tls.present().is_none()),
         transport,
         timers: timers(root.section("timers")),
         people: people::read(root.named_sections("people")),
@@ -160,7 +160,7 @@ fn transport(mut section: Section<'_>) -> TransportFragment {
     let fragment = TransportFragment {
         tls: section.read("tls", tls),
         ca: section.read("ca", absolute_path),
-        insecure: section.read("insecure", switch),
+        insecure: section.read("insecure", boolean),
     };
     section.finish(|_| None);
     fragment
@@ -235,17 +235,17 @@ fn timers(mut section: Section<'_>) -> TimersFragment {
 }
 
 fn service((key, section): (String, Section<'_>)) -> Option<(ServiceName, ServiceFragment)> {
-    let place: Place = section.place().clone();
+    let location: Location = section.location().clone();
     let sink = section.sink();
     let fragment = service::read(section);
     match values::name(&Value::String(key)) {
         Ok(name) if ServiceName::is_system(&name) => {
-            sink.at(&place, "is reserved; use the table [system]");
+            sink.at(&location, "is reserved; use the table [system]");
             None
         }
         Ok(name) => Some((name, fragment)),
         Err(text) => {
-            sink.at(&place, format!("the service's name {text}"));
+            sink.at(&location, format!("the service's name {text}"));
             None
         }
     }

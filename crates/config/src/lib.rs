@@ -72,12 +72,12 @@ pub fn parse_with(
     sources: &[(String, String)],
     instance: Option<&Instance>,
 ) -> Result<Settings, Vec<Problem>> {
-    parse_what_is_there(origin, sources, true, instance).map(|(settings, _)| settings)
+    parse_available(origin, sources, true, instance).map(|(settings, _)| settings)
 }
 
 /// Returns the settings, and the absent keys that instance metadata can supply. Skips the cross-key checks if a file
 /// was unreadable (`whole` is false) or is not valid TOML, because that file might have satisfied them.
-fn parse_what_is_there(
+fn parse_available(
     origin: &str,
     sources: &[(String, String)],
     whole: bool,
@@ -87,9 +87,9 @@ fn parse_what_is_there(
     let root = tree::merge(origin, sources, &sink);
     let whole = whole && sink.is_empty();
     let fragment = fragment::read(section::Section::root(root, &sink));
-    let left = fragment.agent.left_to_the_instance();
-    let settings = if whole { resolve::settle(fragment, instance, &sink) } else { None };
-    sink.verdict(settings.map(|settings| (settings, left)))
+    let instance_keys = fragment.agent.missing_instance_keys();
+    let settings = if whole { resolve::resolve(fragment, instance, &sink) } else { None };
+    sink.into_result(settings.map(|settings| (settings, instance_keys)))
 }
 
 #[cfg(test)]

@@ -27,15 +27,15 @@ const ALIASES: [(&str, &str); 12] = [
 
 /// Parses and normalizes a log filter.
 pub(crate) fn filter(value: &Value) -> Result<String, String> {
-    let said = text(value)?;
+    let input = text(value)?;
     // Span filters can contain commas, so pass them through unchanged.
-    if said.contains('[') {
-        return Ok(said);
+    if input.contains('[') {
+        return Ok(input);
     }
-    let parts = said.split(',').map(str::trim).filter(|part| !part.is_empty());
+    let parts = input.split(',').map(str::trim).filter(|part| !part.is_empty());
     let mut parts: Vec<String> = parts.map(directive).collect();
-    let names_a_part = |part: &String| !part.contains('=') && !LEVELS.contains(&part.as_str());
-    if parts.iter().all(names_a_part) {
+    let is_module_name = |part: &String| !part.contains('=') && !LEVELS.contains(&part.as_str());
+    if parts.iter().all(is_module_name) {
         parts.insert(0, DEFAULTS.log.to_owned());
     }
     Ok(parts.join(","))
@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn no_word_for_a_level_makes_an_agent_silent() {
-        for (said, meant) in [
+        for (input, expected) in [
             ("info", "info"),
             ("WARN", "warn"),
             ("warning", "warn"),
@@ -95,7 +95,7 @@ mod tests {
             (",", "info"),
             ("warn,agent[step{host=h1,try=2}]=debug", "warn,agent[step{host=h1,try=2}]=debug"),
         ] {
-            assert_eq!(filter(&Value::String(said.into())).as_deref(), Ok(meant), "{said:?}");
+            assert_eq!(filter(&Value::String(input.into())).as_deref(), Ok(expected), "{input:?}");
         }
         assert!(filter(&Value::Integer(3)).is_err());
     }

@@ -84,23 +84,23 @@ pub(crate) fn read_metrics(mut section: Section<'_>) -> Field<SocketAddr> {
 }
 
 /// Rejects an address that the agent, a service or a check responder already uses.
-pub(crate) fn settle_metrics(
+pub(crate) fn resolve_metrics(
     listen: Field<SocketAddr>,
     agent: Option<&Agent>,
     services: Option<&BTreeMap<ServiceName, Service>>,
     sink: &Sink,
 ) -> Option<Option<Metrics>> {
-    if let Some((listen, place)) = listen.given() {
+    if let Some((listen, location)) = listen.present() {
         let port = listen.port();
         let overlaps = |other: SocketAddr| {
             other.port() == port
                 && (other.ip() == listen.ip() || other.ip().is_unspecified() || listen.ip().is_unspecified())
         };
         if agent.is_some_and(|agent| overlaps(agent.listen)) {
-            sink.at(place, format!("{port} is already used by agent.listen; choose another port"));
+            sink.at(location, format!("{port} is already used by agent.listen; choose another port"));
         }
         for (name, _) in services.into_iter().flatten().filter(|(_, service)| uses_port(service, port)) {
-            sink.at(place, format!("{port} is already used by service.{name}; choose another port"));
+            sink.at(location, format!("{port} is already used by service.{name}; choose another port"));
         }
     }
     listen.map(|listen| Metrics { listen }).optional()
@@ -123,7 +123,7 @@ pub(crate) struct NotifyFragment {
 
 pub(crate) fn read_notify((name, mut section): (String, Section<'_>)) -> (String, NotifyFragment) {
     if let Err(problem) = label(&Value::String(name.clone())) {
-        section.sink().at(section.place(), format!("the receiver's name {problem}"));
+        section.sink().at(section.location(), format!("the receiver's name {problem}"));
     }
     let fragment = NotifyFragment {
         url_file: section.read("url_file", file_with("URL")),
@@ -162,7 +162,7 @@ fn events(value: &Value) -> Result<BTreeSet<NotifyEvent>, String> {
     words.iter().map(event).collect()
 }
 
-pub(crate) fn settle_notify(
+pub(crate) fn resolve_notify(
     fragments: Vec<(String, NotifyFragment)>,
     sink: &Sink,
 ) -> Option<BTreeMap<String, Notify>> {
@@ -174,18 +174,20 @@ pub(crate) fn settle_notify(
 fn receiver(fragment: NotifyFragment, sink: &Sink) -> Option<Notify> {
     let url_file = fragment.url_file.required(sink);
     let format = match (fragment.is_webhook, fragment.secret_file) {
-        (Field::Given(false, _), Field::Absent(_)) => Ok(NotifyFormat::Slack),
-        (Field::Given(true, _), Field::Given(secret_file, _)) => Ok(NotifyFormat::Webhook { secret_file }),
-        (Field::Given(true, _), Field::Absent(place)) => {
-            Err((place, "is required with format = \"webhook\", which signs each message"))
+        (Field::Present(false, _), Field::Absent(_)) => Ok(NotifyFormat::Slack),
+        (Field::Present(true, _), Field::Present(secret_file, _)) => {
+            Ok(NotifyFormat::Webhook { secret_file })
         }
-        (Field::Given(false, _), Field::Given(_, place)) => {
-            Err((place, "is only for format = \"webhook\"; Slack messages are not signed"))
+        (Field::Present(true, _), Field::Absent(location)) => {
+            Err((location, "is required with format = \"webhook\", which signs each message"))
         }
-        (Field::Absent(place), _) => Err((place, "is required: \"slack\" or \"webhook\"")),
-        (Field::Bad, _) | (_, Field::Bad) => return None,
+        (Field::Present(false, _), Field::Present(_, location)) => {
+            Err((location, "is only for format = \"webhook\"; Slack messages are not signed"))
+        }
+        (Field::Absent(location), _) => Err((location, "is required: \"slack\" or \"webhook\"")),
+        (Field::Invalid, _) | (_, Field::Invalid) => return None,
     };
-    let format = format.map_err(|(place, problem)| sink.at(&place, problem)).ok()?;
+    let format = format.map_err(|(location, problem)| sink.at(&location, problem)).ok()?;
     Some(Notify {
         url_file: url_file?,
         format,

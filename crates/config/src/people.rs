@@ -104,10 +104,10 @@ fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
     let oidc = section.optional_section("oidc").map(|section| oidc(section, before)).optional();
     let lifetime =
         section.read("lifetime", duration(Duration::from_secs(1)..=Duration::from_millis(PERSON_MS)));
-    if let (Some((_, place)), Field::Absent(_), Some(None)) = (lifetime.given(), &aws, &oidc) {
+    if let (Some((_, location)), Field::Absent(_), Some(None)) = (lifetime.present(), &aws, &oidc) {
         section
             .sink()
-            .at(place, "requires `aws` or `oidc`; a certificate is valid until it expires or is banned");
+            .at(location, "requires `aws` or `oidc`; a certificate is valid until it expires or is banned");
     }
     section.finish(|_| None);
     let oidc = match oidc? {
@@ -127,16 +127,16 @@ fn oidc(mut section: Section<'_>, before: &People) -> Option<Oidc> {
     let sink = section.sink();
     let issuer = section.read("issuer", issuer).required(sink);
     let claims = section.texts("claims");
-    if let Some((.., place)) = claims.iter().find(|(name, ..)| name == "sub") {
+    if let Some((.., location)) = claims.iter().find(|(name, ..)| name == "sub") {
         sink.at(
-            place,
+            location,
             "contains names that others could register later; match ids instead, plus `ref` or `environment`",
         );
     }
     // All customers of a CI provider share its issuer and can choose any audience, so only an id restricts access.
     if !claims.iter().any(|(name, ..)| name.ends_with("_id")) {
         sink.at(
-            section.place(),
+            section.location(),
             "needs an id among its claims: repository_id for GitHub, project_id for GitLab",
         );
     }
@@ -146,7 +146,7 @@ fn oidc(mut section: Section<'_>, before: &People) -> Option<Oidc> {
         |other: &Person| other.oidc.as_ref().zip(rule.as_ref()).is_some_and(|(one, two)| one.ties_with(two));
     if let Some((other, _)) = before.iter().find(|(_, other)| ties(other)) {
         sink.at(
-            section.place(),
+            section.location(),
             format!(
                 "matches some tokens as closely as {other} does; add a claim to one of them, or merge them"
             ),
@@ -158,7 +158,7 @@ fn oidc(mut section: Section<'_>, before: &People) -> Option<Oidc> {
 
 fn issuer(value: &Value) -> Result<String, String> {
     let url = text(value)?;
-    let is_here = |rest: &str| {
+    let is_loopback_url = |rest: &str| {
         rest.split([':', '/'])
             .next()
             .and_then(|host| host.parse::<IpAddr>().ok())
@@ -166,7 +166,7 @@ fn issuer(value: &Value) -> Result<String, String> {
     };
     match url.split_once("://") {
         Some(("https", rest)) if !rest.is_empty() => Ok(url),
-        Some(("http", rest)) if is_here(rest) => Ok(url),
+        Some(("http", rest)) if is_loopback_url(rest) => Ok(url),
         _ => Err("must start with https:// and match the `iss` claim of the tokens".into()),
     }
 }

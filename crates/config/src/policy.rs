@@ -17,7 +17,7 @@ use crate::{
     problem::{Problem, Sink},
     section::Section,
     tree,
-    values::{duration, name, number, one_of, switch},
+    values::{boolean, duration, name, number, one_of},
 };
 
 /// The top-level policy keys, used to give a specific hint when one is misplaced.
@@ -54,7 +54,7 @@ pub fn policy(text: &str, file: &str) -> Result<Policy, Vec<Problem>> {
     let sink = Sink::default();
     let root = tree::merge(file, &[(file.to_owned(), text.to_owned())], &sink);
     if !sink.is_empty() {
-        return sink.verdict(None);
+        return sink.into_result(None);
     }
     let policy = read(Section::root(root, &sink));
     // A misspelled key would otherwise be reported again, as a gate without a condition.
@@ -63,11 +63,11 @@ pub fn policy(text: &str, file: &str) -> Result<Policy, Vec<Problem>> {
             sink.add(Problem { file: file.to_owned(), line: None, key, text });
         }
     }
-    sink.verdict(policy)
+    sink.into_result(policy)
 }
 
 fn read(mut root: Section<'_>) -> Option<Policy> {
-    let wait = || whole(duration(Duration::ZERO..=WAIT_LIMIT));
+    let wait = || reject_sub_millisecond(duration(Duration::ZERO..=WAIT_LIMIT));
     let max_unavailable = root.read("max_unavailable", share).or(Share::default());
     let canary = root.read("canary", hosts).or(DEFAULTS.canary);
     let wave = root.read("wave", share).or(Share::default());
@@ -79,10 +79,11 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
     let on_failure = root.read("on_failure", reactions).or(DEFAULTS.on_failure);
     let rollback_parallel = root.read("rollback_parallel", hosts).or(DEFAULTS.rollback_parallel);
     let settle = root.read("settle", wait()).or(DEFAULTS.settle);
-    let stop_grace =
-        root.read("stop_grace", whole(duration(Duration::ZERO..=GRACE_LIMIT))).or(DEFAULTS.stop_grace);
-    let beside = root.read("beside", switch).or(DEFAULTS.beside);
-    let downtime = root.read("downtime", switch).or(DEFAULTS.downtime);
+    let stop_grace = root
+        .read("stop_grace", reject_sub_millisecond(duration(Duration::ZERO..=GRACE_LIMIT)))
+        .or(DEFAULTS.stop_grace);
+    let beside = root.read("beside", boolean).or(DEFAULTS.beside);
+    let downtime = root.read("downtime", boolean).or(DEFAULTS.downtime);
     let contract_after = root.read("contract_after", contract_after).or(DEFAULTS.contract_after);
     let schema_of = root.read("schema_of", name).optional();
     let migrate = migrate(root.section("migrate"));
@@ -118,7 +119,7 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
 }
 
 /// Rejects a non-zero duration below one millisecond, which the fleet would store as zero.
-fn whole(
+fn reject_sub_millisecond(
     read: impl FnOnce(&Value) -> Result<Duration, String>,
 ) -> impl FnOnce(&Value) -> Result<Duration, String> {
     |value| match read(value)? {
@@ -131,7 +132,9 @@ fn whole(
 
 fn contract_after(value: &Value) -> Result<ContractAfter, String> {
     one_of([("manual", ContractAfter::Manual)])(value)
-        .or_else(|_| whole(duration(Duration::ZERO..=CONTRACT_LIMIT))(value).map(ContractAfter::Wait))
+        .or_else(|_| {
+            reject_sub_millisecond(duration(Duration::ZERO..=CONTRACT_LIMIT))(value).map(ContractAfter::Wait)
+        })
         .map_err(|_| "must be \"manual\", or a duration from \"0s\" to \"90days\"".into())
 }
 
@@ -206,8 +209,8 @@ mod tests {
 
     #[test]
     fn letter_case_and_spaces_do_not_matter_in_a_word() {
-        let said = policy("on_failure = \"Pause \"\n[migrate]\nper = \"HOST\"", "p.toml").unwrap();
-        assert_eq!((said.on_failure, said.migrate), (OnFailure::Pause, MigratePer::Host));
+        let input = policy("on_failure = \"Pause \"\n[migrate]\nper = \"HOST\"", "p.toml").unwrap();
+        assert_eq!((input.on_failure, input.migrate), (OnFailure::Pause, MigratePer::Host));
     }
 
     #[test]

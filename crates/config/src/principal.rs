@@ -3,7 +3,7 @@
 use std::{fmt, str::FromStr};
 
 /// IAM Identity Center names a role with this prefix, the permission set's name, `_` and a random suffix.
-const SSO: &str = "AWSReservedSSO_";
+const SSO_ROLE_PREFIX: &str = "AWSReservedSSO_";
 
 /// An IAM user or role.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -18,9 +18,12 @@ impl Principal {
     /// Whether the identity matches. Paths are ignored: session ARNs omit them, and names are unique in an account.
     #[must_use]
     pub fn is(&self, partition: &str, account: &str, is_role: bool, name: &str) -> bool {
-        let drawn = |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_random_suffix =
+            |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_named = match self.name.strip_suffix("_*") {
-            Some(set) => name.strip_prefix(set).and_then(|rest| rest.strip_prefix('_')).is_some_and(drawn),
+            Some(set) => {
+                name.strip_prefix(set).and_then(|rest| rest.strip_prefix('_')).is_some_and(is_random_suffix)
+            }
             None => self.name == name,
         };
         self.partition == partition && self.account == account && self.is_role == is_role && is_named
@@ -38,24 +41,26 @@ impl FromStr for Principal {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        const WANTED: &str =
+        const EXPECTED: &str =
             "must be the ARN of a role or a user, such as arn:aws:iam::123456789012:role/Deploy";
         let parts: Vec<&str> = text.splitn(6, ':').collect();
-        let ["arn", partition, service, "", account, resource] = parts[..] else { return Err(WANTED.into()) };
+        let ["arn", partition, service, "", account, resource] = parts[..] else {
+            return Err(EXPECTED.into());
+        };
         let is_account = account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit());
         let (kind, path) =
-            resource.split_once('/').filter(|_| is_account && !partition.is_empty()).ok_or(WANTED)?;
+            resource.split_once('/').filter(|_| is_account && !partition.is_empty()).ok_or(EXPECTED)?;
         let (kind, name) = match (service, kind) {
             ("iam", "role" | "user") => (kind, path.rsplit('/').next()),
             // The form that `aws sts get-caller-identity` prints. The session name is caller-chosen, so ignore it.
             ("sts", "assumed-role") => ("role", path.split('/').next()),
-            _ => return Err(WANTED.into()),
+            _ => return Err(EXPECTED.into()),
         };
-        let name = name.filter(|name| !name.is_empty()).ok_or(WANTED)?;
-        if name.contains('*')
-            && !(name.starts_with(SSO) && name.matches('*').count() == 1 && name.ends_with("_*"))
-        {
-            return Err(format!("may contain `*` only as the suffix of {SSO}NAME_*"));
+        let name = name.filter(|name| !name.is_empty()).ok_or(EXPECTED)?;
+        let is_sso_pattern =
+            name.starts_with(SSO_ROLE_PREFIX) && name.matches('*').count() == 1 && name.ends_with("_*");
+        if name.contains('*') && !is_sso_pattern {
+            return Err(format!("may contain `*` only as the suffix of {SSO_ROLE_PREFIX}NAME_*"));
         }
         let (partition, account) = (partition.to_owned(), account.to_owned());
         Ok(Self { partition, account, is_role: kind == "role", name: name.to_owned() })

@@ -32,7 +32,7 @@ impl std::error::Error for Problem {}
 
 /// A key's file and dotted name.
 #[derive(Debug, Clone)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) file: Rc<str>,
     pub(crate) key: String,
 }
@@ -42,12 +42,12 @@ pub(crate) struct Place {
 pub(crate) struct Sink(RefCell<Vec<Problem>>);
 
 impl Sink {
-    /// Records a problem at `place`.
-    pub(crate) fn at(&self, place: &Place, text: impl Into<String>) {
+    /// Records a problem at `location`.
+    pub(crate) fn at(&self, location: &Location, text: impl Into<String>) {
         self.add(Problem {
-            file: place.file.to_string(),
+            file: location.file.to_string(),
             line: None,
-            key: place.key.clone(),
+            key: location.key.clone(),
             text: text.into(),
         });
     }
@@ -61,9 +61,9 @@ impl Sink {
     }
 
     /// Returns the value if no problem was recorded. A caller that passes `None` must have recorded one.
-    pub(crate) fn verdict<T>(self, made: Option<T>) -> Result<T, Vec<Problem>> {
-        match (made, self.0.into_inner()) {
-            (Some(made), problems) if problems.is_empty() => Ok(made),
+    pub(crate) fn into_result<T>(self, value: Option<T>) -> Result<T, Vec<Problem>> {
+        match (value, self.0.into_inner()) {
+            (Some(value), problems) if problems.is_empty() => Ok(value),
             (_, problems) => Err(problems),
         }
     }

@@ -6,7 +6,7 @@ use ports::supervisor::Readiness;
 
 use crate::{
     settings::{DEFAULTS, LogFormat},
-    values::shown,
+    values::format_duration,
 };
 
 mod balancer;
@@ -100,7 +100,7 @@ fn quoted(value: impl std::fmt::Display) -> String {
 }
 
 fn time(duration: Duration) -> String {
-    quoted(shown(duration))
+    quoted(format_duration(duration))
 }
 
 const REQUIRED: &str = "required";

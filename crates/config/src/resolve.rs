@@ -12,10 +12,10 @@ use crate::{
     fragment::{AgentFragment, ClusterFragment, Fragment, TimersFragment, inventory::InventoryKind},
     instance::Instance,
     monitoring,
-    problem::{Place, Sink},
+    problem::{Location, Sink},
     section::Field,
     settings::{Agent, Cluster, DEFAULTS, Inventory, Program, Settings, Timers, Tls, Transport},
-    values::shown,
+    values::format_duration,
 };
 
 mod inventory;
@@ -25,18 +25,20 @@ mod store;
 mod system;
 
 /// With an EC2 inventory, `instance` supplies the missing host id, address and zone.
-pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sink) -> Option<Settings> {
+pub(crate) fn resolve(fragment: Fragment, instance: Option<&Instance>, sink: &Sink) -> Option<Settings> {
     let insecure = fragment.transport.insecure.or(DEFAULTS.insecure);
-    if let (Some((Tls { aws: true, .. }, place)), Some((InventoryKind::Static | InventoryKind::Program, _))) =
-        (fragment.transport.tls.given(), fragment.inventory.kind.given())
+    if let (
+        Some((Tls { aws: true, .. }, location)),
+        Some((InventoryKind::Static | InventoryKind::Program, _)),
+    ) = (fragment.transport.tls.present(), fragment.inventory.kind.present())
     {
-        sink.at(place, "\"aws\" requires inventory.kind = \"ec2\"; use a certificate folder instead");
+        sink.at(location, "\"aws\" requires inventory.kind = \"ec2\"; use a certificate folder instead");
     }
     let mut tls = fragment.transport.tls.optional();
-    match (fragment.transport.ca.given(), &mut tls) {
+    match (fragment.transport.ca.present(), &mut tls) {
         (Some((ca, _)), Some(Some(tls))) if tls.aws => tls.ca = Some(ca.clone()),
-        (Some((_, place)), Some(_)) => {
-            sink.at(place, "requires transport.tls = \"aws\"; a certificate folder has its own ca.crt");
+        (Some((_, location)), Some(_)) => {
+            sink.at(location, "requires transport.tls = \"aws\"; a certificate folder has its own ca.crt");
         }
         _ => (),
     }
@@ -44,14 +46,14 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
     let is_plaintext_refused = insecure == Some(false);
     let must_be_loopback = is_plaintext_refused && tls == Some(None);
 
-    let inventory_kind = fragment.inventory.kind.given().map(|(kind, _)| *kind);
-    let inventory_port = fragment.inventory.port.given().map(|(port, _)| *port);
+    let inventory_kind = fragment.inventory.kind.present().map(|(kind, _)| *kind);
+    let inventory_port = fragment.inventory.port.present().map(|(port, _)| *port);
     let instance = instance.filter(|_| inventory_kind == Some(InventoryKind::Ec2));
     let agent = agent(fragment.agent, instance, inventory_port, must_be_loopback, sink);
     let inventory = inventory::inventory(fragment.inventory, agent.as_ref(), must_be_loopback, sink);
     let cluster = cluster(fragment.cluster, inventory.as_ref(), sink);
     let is_nixos = matches!(
-        fragment.system.given().and_then(|(it, _)| it.kind.given()),
+        fragment.system.present().and_then(|(it, _)| it.kind.present()),
         Some((model::system::Kind::Nixos, _))
     );
     let (store, system_store) = store::store(fragment.store, is_nixos, sink).unzip();
@@ -61,8 +63,8 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
     let system = service::optional(fragment.system, |it| {
         system::system(it, (agent.as_ref(), system_store), is_plaintext_refused, sink)
     });
-    let metrics = monitoring::settle_metrics(fragment.metrics, agent.as_ref(), services.as_ref(), sink);
-    let notify = monitoring::settle_notify(fragment.notify, sink);
+    let metrics = monitoring::resolve_metrics(fragment.metrics, agent.as_ref(), services.as_ref(), sink);
+    let notify = monitoring::resolve_notify(fragment.notify, sink);
     let (mut agent, inventory) = (agent?, inventory?);
     if agent.zone.is_none() {
         agent.zone = match &inventory {
@@ -92,10 +94,10 @@ pub(crate) fn settle(fragment: Fragment, instance: Option<&Instance>, sink: &Sin
 }
 
 /// Reports a non-loopback agent address. Called only if TLS is off.
-fn check_loopback(ip: IpAddr, place: &Place, sink: &Sink) {
+fn check_loopback(ip: IpAddr, location: &Location, sink: &Sink) {
     if !ip.is_loopback() {
         sink.at(
-            place,
+            location,
             "must be a loopback address: without TLS, traffic could be read or modified in transit; set transport.tls, \
              or transport.insecure = true on a trusted network",
         );
@@ -107,16 +109,16 @@ fn program(command: Field<Vec<String>>, timeout: Field<Duration>, sink: &Sink) -
 }
 
 /// Reports a value that another key already uses.
-fn only_once<T: Ord + std::fmt::Display>(
-    seen: &mut BTreeMap<T, Place>,
+fn check_unique<T: Ord + std::fmt::Display>(
+    seen: &mut BTreeMap<T, Location>,
     value: T,
-    place: &Place,
+    location: &Location,
     sink: &Sink,
 ) {
     if let Some(first) = seen.get(&value) {
-        sink.at(place, format!("{value} is already used by {}", first.key));
+        sink.at(location, format!("{value} is already used by {}", first.key));
     } else {
-        seen.insert(value, place.clone());
+        seen.insert(value, location.clone());
     }
 }
 
@@ -127,28 +129,30 @@ fn agent(
     must_be_loopback: bool,
     sink: &Sink,
 ) -> Option<Agent> {
-    for (address, place) in [&fragment.listen, &fragment.advertise].into_iter().filter_map(Field::given) {
+    for (address, location) in [&fragment.listen, &fragment.advertise].into_iter().filter_map(Field::present)
+    {
         if must_be_loopback {
-            check_loopback(address.ip(), place, sink);
+            check_loopback(address.ip(), location, sink);
         }
     }
-    let own = match (&fragment.advertise, fragment.listen.given(), instance) {
-        (Field::Absent(place), Some((listen, _)), Some(instance)) => {
+    let own = match (&fragment.advertise, fragment.listen.present(), instance) {
+        (Field::Absent(location), Some((listen, _)), Some(instance)) => {
             if must_be_loopback {
-                check_loopback(instance.address, place, sink);
+                check_loopback(instance.address, location, sink);
             }
             Some(SocketAddr::new(instance.address, inventory_port.unwrap_or(listen.port())))
         }
         _ => None,
     };
     let advertised = if matches!(fragment.advertise, Field::Absent(_)) {
-        fragment.listen.given()
+        fragment.listen.present()
     } else {
-        fragment.advertise.given()
+        fragment.advertise.present()
     };
-    if let Some((_, place)) = advertised.filter(|(address, _)| own.is_none() && address.ip().is_unspecified())
+    if let Some((_, location)) =
+        advertised.filter(|(address, _)| own.is_none() && address.ip().is_unspecified())
     {
-        sink.at(place, "is not an address that other hosts can reach; set agent.advertise to one");
+        sink.at(location, "is not an address that other hosts can reach; set agent.advertise to one");
     }
 
     let host = match (fragment.host, instance) {
@@ -174,13 +178,13 @@ fn agent(
 }
 
 fn cluster(fragment: ClusterFragment, inventory: Option<&Inventory>, sink: &Sink) -> Option<Cluster> {
-    if let (Some((expect, place)), Some(Inventory::Static { hosts })) =
-        (fragment.bootstrap_expect.given(), inventory)
+    if let (Some((expect, location)), Some(Inventory::Static { hosts })) =
+        (fragment.bootstrap_expect.present(), inventory)
         && *expect > hosts.len()
     {
         let count = hosts.len();
         sink.at(
-            place,
+            location,
             format!("must be 1 to {count}: a cluster cannot form with more hosts than inventory.hosts lists"),
         );
     }
@@ -192,9 +196,9 @@ fn cluster(fragment: ClusterFragment, inventory: Option<&Inventory>, sink: &Sink
 
 fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
     // Attribute a conflict to a key that the user set, because the defaults are consistent.
-    let election_place = place_of([&fragment.election_min, &fragment.heartbeat]);
-    let range_place = place_of([&fragment.election_max, &fragment.election_min]);
-    let silence_place = place_of([&fragment.silent_after, &fragment.sighting]);
+    let election_location = location_of([&fragment.election_min, &fragment.heartbeat]);
+    let range_location = location_of([&fragment.election_max, &fragment.election_min]);
+    let silence_location = location_of([&fragment.silent_after, &fragment.sighting]);
     let defaults = DEFAULTS.timers;
     let election_min = fragment.election_min.or(defaults.election_min);
     let fitting = election_min.map(|min| (min / 2).clamp(defaults.heartbeat / 2, defaults.heartbeat));
@@ -203,23 +207,23 @@ fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
     let sighting = fragment.sighting.or(defaults.sighting);
     let silent_after = fragment.silent_after.or(defaults.silent_after);
 
-    if let (Some(heartbeat), Some(min), Some(place)) = (heartbeat, election_min, election_place)
+    if let (Some(heartbeat), Some(min), Some(location)) = (heartbeat, election_min, election_location)
         && min < heartbeat * 2
     {
-        let (min, heartbeat) = (shown(min), shown(heartbeat));
-        sink.at(&place, format!("election_min ({min}) must be at least twice heartbeat ({heartbeat})"));
+        let (min, heartbeat) = (format_duration(min), format_duration(heartbeat));
+        sink.at(&location, format!("election_min ({min}) must be at least twice heartbeat ({heartbeat})"));
     }
-    if let (Some(min), Some(max), Some(place)) = (election_min, election_max, range_place)
+    if let (Some(min), Some(max), Some(location)) = (election_min, election_max, range_location)
         && max.as_millis() <= min.as_millis()
     {
-        let (min, max) = (shown(min), shown(max));
-        sink.at(&place, format!("election_max ({max}) must be above election_min ({min})"));
+        let (min, max) = (format_duration(min), format_duration(max));
+        sink.at(&location, format!("election_max ({max}) must be above election_min ({min})"));
     }
-    if let (Some(sighting), Some(silent), Some(place)) = (sighting, silent_after, silence_place)
+    if let (Some(sighting), Some(silent), Some(location)) = (sighting, silent_after, silence_location)
         && silent <= sighting * 2
     {
-        let (sighting, silent) = (shown(sighting), shown(silent));
-        sink.at(&place, format!("silent_after ({silent}) must be more than twice sighting ({sighting})"));
+        let (sighting, silent) = (format_duration(sighting), format_duration(silent));
+        sink.at(&location, format!("silent_after ({silent}) must be more than twice sighting ({sighting})"));
     }
     Some(Timers {
         heartbeat: heartbeat?,
@@ -230,6 +234,6 @@ fn timers(fragment: TimersFragment, sink: &Sink) -> Option<Timers> {
     })
 }
 
-fn place_of<T>(fields: [&Field<T>; 2]) -> Option<Place> {
-    fields.into_iter().find_map(|field| field.given().map(|(_, place)| place.clone()))
+fn location_of<T>(fields: [&Field<T>; 2]) -> Option<Location> {
+    fields.into_iter().find_map(|field| field.present().map(|(_, location)| location.clone()))
 }

@@ -5,17 +5,17 @@ use std::{collections::BTreeMap, rc::Rc};
 use toml::Value;
 
 use crate::{
-    problem::{Place, Sink},
+    problem::{Location, Sink},
     tree::{Content, Node},
     values,
 };
 
-/// The result of reading a key. For `Bad`, the problem has already been recorded.
+/// The result of reading a key. For `Invalid`, the problem has already been recorded.
 #[derive(Debug)]
 pub(crate) enum Field<T> {
-    Absent(Place),
-    Bad,
-    Given(T, Place),
+    Absent(Location),
+    Invalid,
+    Present(T, Location),
 }
 
 impl<T> Field<T> {
@@ -23,8 +23,8 @@ impl<T> Field<T> {
     pub(crate) fn or(self, default: T) -> Option<T> {
         match self {
             Self::Absent(_) => Some(default),
-            Self::Bad => None,
-            Self::Given(value, _) => Some(value),
+            Self::Invalid => None,
+            Self::Present(value, _) => Some(value),
         }
     }
 
@@ -32,41 +32,41 @@ impl<T> Field<T> {
     pub(crate) fn optional(self) -> Option<Option<T>> {
         match self {
             Self::Absent(_) => Some(None),
-            Self::Bad => None,
-            Self::Given(value, _) => Some(Some(value)),
+            Self::Invalid => None,
+            Self::Present(value, _) => Some(Some(value)),
         }
     }
 
     /// Returns the value, and records a problem if it is absent.
     pub(crate) fn required(self, sink: &Sink) -> Option<T> {
         match self {
-            Self::Absent(place) => {
-                sink.at(&place, "is required");
+            Self::Absent(location) => {
+                sink.at(&location, "is required");
                 None
             }
-            Self::Bad => None,
-            Self::Given(value, _) => Some(value),
+            Self::Invalid => None,
+            Self::Present(value, _) => Some(value),
         }
     }
 
     pub(crate) fn map<U>(self, with: impl FnOnce(T) -> U) -> Field<U> {
         match self {
-            Self::Absent(place) => Field::Absent(place),
-            Self::Bad => Field::Bad,
-            Self::Given(value, place) => Field::Given(with(value), place),
+            Self::Absent(location) => Field::Absent(location),
+            Self::Invalid => Field::Invalid,
+            Self::Present(value, location) => Field::Present(with(value), location),
         }
     }
 
     /// The value's location, if it is present and valid.
-    pub(crate) fn place(&self) -> Option<&Place> {
-        self.given().map(|(_, place)| place)
+    pub(crate) fn location(&self) -> Option<&Location> {
+        self.present().map(|(_, location)| location)
     }
 
     /// The value and its location, if it is present and valid.
-    pub(crate) fn given(&self) -> Option<(&T, &Place)> {
+    pub(crate) fn present(&self) -> Option<(&T, &Location)> {
         match self {
-            Self::Given(value, place) => Some((value, place)),
-            Self::Absent(_) | Self::Bad => None,
+            Self::Present(value, location) => Some((value, location)),
+            Self::Absent(_) | Self::Invalid => None,
         }
     }
 }
@@ -74,51 +74,51 @@ impl<T> Field<T> {
 /// A reader for one table.
 pub(crate) struct Section<'a> {
     sink: &'a Sink,
-    place: Place,
+    location: Location,
     entries: BTreeMap<String, Node>,
-    asked: Vec<&'static str>,
+    known_keys: Vec<&'static str>,
 }
 
 impl<'a> Section<'a> {
     pub(crate) fn root(node: Node, sink: &'a Sink) -> Self {
-        let place = Place { file: Rc::clone(&node.file), key: String::new() };
-        Self::of(node, place, sink).unwrap_or_else(|place| Self::empty(place, sink))
+        let location = Location { file: Rc::clone(&node.file), key: String::new() };
+        Self::of(node, location, sink).unwrap_or_else(|location| Self::empty(location, sink))
     }
 
-    fn of(node: Node, place: Place, sink: &'a Sink) -> Result<Self, Place> {
+    fn of(node: Node, location: Location, sink: &'a Sink) -> Result<Self, Location> {
         match node.content {
-            Content::Table(entries) => Ok(Self { sink, place, entries, asked: Vec::new() }),
+            Content::Table(entries) => Ok(Self { sink, location, entries, known_keys: Vec::new() }),
             Content::Value(value) => {
-                sink.at(&place, format!("must be a table, not {}", values::kind(&value)));
-                Err(place)
+                sink.at(&location, format!("must be a table, not {}", values::kind(&value)));
+                Err(location)
             }
         }
     }
 
-    fn empty(place: Place, sink: &'a Sink) -> Self {
-        Self { sink, place, entries: BTreeMap::new(), asked: Vec::new() }
+    fn empty(location: Location, sink: &'a Sink) -> Self {
+        Self { sink, location, entries: BTreeMap::new(), known_keys: Vec::new() }
     }
 
-    pub(crate) fn place(&self) -> &Place {
-        &self.place
+    pub(crate) fn location(&self) -> &Location {
+        &self.location
     }
 
     pub(crate) fn sink(&self) -> &'a Sink {
         self.sink
     }
 
-    fn place_of(&self, key: &str, node: Option<&Node>) -> Place {
+    fn location_of(&self, key: &str, node: Option<&Node>) -> Location {
         let bare = !key.is_empty()
             && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
         let key = if bare { key.to_owned() } else { format!("{key:?}") };
-        let key = if self.place.key.is_empty() { key } else { format!("{}.{key}", self.place.key) };
-        Place { file: Rc::clone(node.map_or(&self.place.file, |node| &node.file)), key }
+        let key = if self.location.key.is_empty() { key } else { format!("{}.{key}", self.location.key) };
+        Location { file: Rc::clone(node.map_or(&self.location.file, |node| &node.file)), key }
     }
 
-    fn take(&mut self, key: &'static str) -> (Place, Option<Node>) {
-        self.asked.push(key);
+    fn take(&mut self, key: &'static str) -> (Location, Option<Node>) {
+        self.known_keys.push(key);
         let node = self.entries.remove(key);
-        (self.place_of(key, node.as_ref()), node)
+        (self.location_of(key, node.as_ref()), node)
     }
 
     /// Reads a scalar or an array.
@@ -127,37 +127,37 @@ impl<'a> Section<'a> {
         key: &'static str,
         parse: impl FnOnce(&Value) -> Result<T, String>,
     ) -> Field<T> {
-        let (place, node) = self.take(key);
-        let Some(node) = node else { return Field::Absent(place) };
+        let (location, node) = self.take(key);
+        let Some(node) = node else { return Field::Absent(location) };
         let parsed = match &node.content {
             Content::Value(value) => parse(value),
             Content::Table(_) => parse(&Value::Table(toml::Table::new())),
         };
         match parsed {
-            Ok(value) => Field::Given(value, place),
+            Ok(value) => Field::Present(value, location),
             Err(text) => {
-                self.sink.at(&place, text);
-                Field::Bad
+                self.sink.at(&location, text);
+                Field::Invalid
             }
         }
     }
 
     /// Returns a subtable, or an empty one if it is absent.
     pub(crate) fn section(&mut self, key: &'static str) -> Self {
-        let (place, node) = self.take(key);
-        match node.map(|node| Self::of(node, place.clone(), self.sink)) {
+        let (location, node) = self.take(key);
+        match node.map(|node| Self::of(node, location.clone(), self.sink)) {
             Some(Ok(section)) => section,
-            Some(Err(_)) | None => Self::empty(place, self.sink),
+            Some(Err(_)) | None => Self::empty(location, self.sink),
         }
     }
 
     /// Returns a subtable, distinguishing an absent one from an empty one.
     pub(crate) fn optional_section(&mut self, key: &'static str) -> Field<Self> {
-        let (place, node) = self.take(key);
-        let Some(node) = node else { return Field::Absent(place) };
-        match Self::of(node, place.clone(), self.sink) {
-            Ok(section) => Field::Given(section, place),
-            Err(_) => Field::Bad,
+        let (location, node) = self.take(key);
+        let Some(node) = node else { return Field::Absent(location) };
+        match Self::of(node, location.clone(), self.sink) {
+            Ok(section) => Field::Present(section, location),
+            Err(_) => Field::Invalid,
         }
     }
 
@@ -168,47 +168,49 @@ impl<'a> Section<'a> {
         entries
             .into_iter()
             .filter_map(|(name, node)| {
-                let place = parent.place_of(&name, Some(&node));
+                let location = parent.location_of(&name, Some(&node));
                 if let Content::Value(value) = &node.content {
                     let kind = values::kind(value);
-                    self.sink
-                        .at(&place, format!("must be a table, not {kind}; keys belong under [{key}.NAME]"));
+                    self.sink.at(
+                        &location,
+                        format!("must be a table, not {kind}; keys belong under [{key}.NAME]"),
+                    );
                     return None;
                 }
-                Some((name, Self::of(node, place, self.sink).ok()?))
+                Some((name, Self::of(node, location, self.sink).ok()?))
             })
             .collect()
     }
 
     /// Returns the strings in the table `key`, which have user-defined names.
-    pub(crate) fn texts(&mut self, key: &'static str) -> Vec<(String, String, Place)> {
+    pub(crate) fn texts(&mut self, key: &'static str) -> Vec<(String, String, Location)> {
         let mut parent = self.section(key);
         let entries = std::mem::take(&mut parent.entries);
         let mut texts = Vec::new();
         for (name, node) in entries {
-            let place = parent.place_of(&name, Some(&node));
+            let location = parent.location_of(&name, Some(&node));
             match node.content {
-                Content::Value(Value::String(text)) => texts.push((name, text, place)),
+                Content::Value(Value::String(text)) => texts.push((name, text, location)),
                 Content::Value(other) => {
-                    self.sink.at(&place, format!("must be a quoted string, not {}", values::kind(&other)));
+                    self.sink.at(&location, format!("must be a quoted string, not {}", values::kind(&other)));
                 }
-                Content::Table(_) => self.sink.at(&place, "must be a quoted string, not a table"),
+                Content::Table(_) => self.sink.at(&location, "must be a quoted string, not a table"),
             }
         }
         texts
     }
 
     /// Returns the values in the table `key`, which have user-defined names.
-    pub(crate) fn values(&mut self, key: &'static str) -> Field<Vec<(String, Value, Place)>> {
+    pub(crate) fn values(&mut self, key: &'static str) -> Field<Vec<(String, Value, Location)>> {
         let sink = self.sink;
         self.optional_section(key).map(|mut parent| {
             let entries = std::mem::take(&mut parent.entries);
             let placed = |(name, node): (String, Node)| {
-                let place = parent.place_of(&name, Some(&node));
+                let location = parent.location_of(&name, Some(&node));
                 match node.content {
-                    Content::Value(value) => Some((name, value, place)),
+                    Content::Value(value) => Some((name, value, location)),
                     Content::Table(_) => {
-                        sink.at(&place, "must not be a table");
+                        sink.at(&location, "must not be a table");
                         None
                     }
                 }
@@ -219,21 +221,22 @@ impl<'a> Section<'a> {
 
     /// Reads an array of tables.
     pub(crate) fn list(&mut self, key: &'static str) -> Field<Vec<Self>> {
-        let (place, node) = self.take(key);
-        let Some(node) = node else { return Field::Absent(place) };
+        let (location, node) = self.take(key);
+        let Some(node) = node else { return Field::Absent(location) };
         let Content::Value(Value::Array(items)) = node.content else {
-            self.sink.at(&place, "must be a list of tables, such as [{ host = \"h1\", … }]");
-            return Field::Bad;
+            self.sink.at(&location, "must be a list of tables, such as [{ host = \"h1\", … }]");
+            return Field::Invalid;
         };
         let sections = items
             .into_iter()
             .enumerate()
             .filter_map(|(index, value)| {
-                let place = Place { file: Rc::clone(&node.file), key: format!("{}[{index}]", place.key) };
-                Self::of(Node::new(&node.file, value), place, self.sink).ok()
+                let location =
+                    Location { file: Rc::clone(&node.file), key: format!("{}[{index}]", location.key) };
+                Self::of(Node::new(&node.file, value), location, self.sink).ok()
             })
             .collect();
-        Field::Given(sections, place)
+        Field::Present(sections, location)
     }
 
     /// Reads each table of an optional array, continuing past invalid ones.
@@ -244,8 +247,9 @@ impl<'a> Section<'a> {
     ) -> Option<Vec<T>> {
         if self.entries.get(key).is_some_and(|node| !matches!(node.content, Content::Value(Value::Array(_))))
         {
-            let (place, _) = self.take(key);
-            self.sink.at(&place, format!("must be a list of tables; begin each with [[{}]]", place.key));
+            let (location, _) = self.take(key);
+            self.sink
+                .at(&location, format!("must be a list of tables; begin each with [[{}]]", location.key));
             return None;
         }
         let all: Vec<_> = self.list(key).or(Vec::new())?.into_iter().map(read).collect();
@@ -253,28 +257,28 @@ impl<'a> Section<'a> {
     }
 
     /// Records a problem for a key that was already read.
-    pub(crate) fn refuse(&self, key: &str, text: impl Into<String>) {
-        self.sink.at(&self.place_of(key, None), text);
+    pub(crate) fn report_key(&self, key: &str, text: impl Into<String>) {
+        self.sink.at(&self.location_of(key, None), text);
     }
 
     /// Reports every unread key as unknown. `hint` can supply a more specific message.
     pub(crate) fn finish(self, hint: impl Fn(&str) -> Option<String>) {
         for (key, node) in &self.entries {
-            let place = self.place_of(key, Some(node));
-            let text = hint(key).unwrap_or_else(|| match nearest(key, &self.asked) {
+            let location = self.location_of(key, Some(node));
+            let text = hint(key).unwrap_or_else(|| match closest_key(key, &self.known_keys) {
                 Some(near) => format!("unknown key; did you mean {near:?}?"),
-                None => format!("unknown key; valid keys: {}", self.asked.join(", ")),
+                None => format!("unknown key; valid keys: {}", self.known_keys.join(", ")),
             });
-            self.sink.at(&place, text);
+            self.sink.at(&location, text);
         }
     }
 }
 
 /// Returns the closest known key within an edit distance of 1, or of 2 if the first letter matches.
-fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
+fn closest_key<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
     known
         .iter()
-        .map(|candidate| (distance(key, candidate), *candidate))
+        .map(|candidate| (edit_distance(key, candidate), *candidate))
         .filter(|(distance, candidate)| {
             *distance <= 1 || (*distance == 2 && key.chars().next() == candidate.chars().next())
         })
@@ -283,7 +287,7 @@ fn nearest<'k>(key: &str, known: &[&'k str]) -> Option<&'k str> {
 }
 
 /// The Levenshtein distance between `a` and `b`.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.bytes().enumerate() {
         let mut diagonal = row[0];
@@ -304,10 +308,10 @@ mod tests {
     #[test]
     fn a_slip_of_the_pen_is_told_from_another_word() {
         let known = ["listen", "log", "log_format"];
-        assert_eq!(nearest("lisen", &known), Some("listen"));
-        assert_eq!(nearest("log-format", &known), Some("log_format"));
-        assert_eq!(nearest("lgo", &known), Some("log"));
-        assert_eq!(nearest("port", &known), None);
-        assert_eq!(nearest("", &known), None);
+        assert_eq!(closest_key("lisen", &known), Some("listen"));
+        assert_eq!(closest_key("log-format", &known), Some("log_format"));
+        assert_eq!(closest_key("lgo", &known), Some("log"));
+        assert_eq!(closest_key("port", &known), None);
+        assert_eq!(closest_key("", &known), None);
     }
 }

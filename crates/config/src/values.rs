@@ -35,7 +35,7 @@ pub(crate) fn texts(value: &Value) -> Result<Vec<String>, String> {
     }
 }
 
-pub(crate) fn switch(value: &Value) -> Result<bool, String> {
+pub(crate) fn boolean(value: &Value) -> Result<bool, String> {
     match value {
         Value::Boolean(on) => Ok(*on),
         other => Err(format!("must be true or false, not {}", kind(other))),
@@ -70,12 +70,12 @@ pub(crate) fn duration(range: RangeInclusive<Duration>) -> impl FnOnce(&Value) -
         if range.contains(&duration) {
             return Ok(duration);
         }
-        Err(format!("must be {} to {}", shown(*range.start()), shown(*range.end())))
+        Err(format!("must be {} to {}", format_duration(*range.start()), format_duration(*range.end())))
     }
 }
 
 /// Formats a duration in the syntax that [`duration`] accepts.
-pub(crate) fn shown(duration: Duration) -> String {
+pub(crate) fn format_duration(duration: Duration) -> String {
     humantime::format_duration(duration).to_string()
 }
 
@@ -136,14 +136,14 @@ fn expand(path: &str, home: Option<&Path>) -> Result<String, String> {
 
 /// Parses a program and its arguments.
 pub(crate) fn command(value: &Value) -> Result<Vec<String>, String> {
-    let right = "must be a list of strings, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
-    let Value::Array(words) = value else { return Err(format!("{right}, not {}", kind(value))) };
+    let expected = "must be a list of strings, the program first, such as [\"/usr/bin/check\", \"--deep\"]";
+    let Value::Array(words) = value else { return Err(format!("{expected}, not {}", kind(value))) };
     let words: Option<Vec<String>> = words.iter().map(|word| word.as_str().map(str::to_owned)).collect();
-    let mut words = words.ok_or(right)?;
+    let mut words = words.ok_or(expected)?;
     if words.iter().any(|word| word.contains('\0')) {
         return Err("must not contain a NUL byte".into());
     }
-    let program = words.first_mut().filter(|program| !program.trim().is_empty()).ok_or(right)?;
+    let program = words.first_mut().filter(|program| !program.trim().is_empty()).ok_or(expected)?;
     *program = expand_home(program)?;
     Ok(words)
 }

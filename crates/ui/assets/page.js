@@ -91,7 +91,7 @@ function mergeChildren(current, next) {
   let position = current.firstChild;
   for (const child of wanted) {
     // Do not move a child that is in use. Later iterations move the skipped siblings after it.
-    if (child === position || isInUse(child) && follows(child, position)) position = child.nextSibling;
+    if (child === position || (isInUse(child) && follows(child, position))) position = child.nextSibling;
     else current.insertBefore(child, position);
   }
 }

@@ -2,12 +2,12 @@
 
 use clap::Args;
 
-use super::Of;
+use super::RolloutControl;
 
 #[derive(Debug, Args)]
 pub(crate) struct Abort {
     #[command(flatten)]
-    pub(crate) of: Of,
+    pub(crate) of: RolloutControl,
     /// Do not roll back: updated hosts keep the new release, the others the old one.
     #[arg(long)]
     pub(crate) leave: bool,

@@ -3,14 +3,14 @@
 use api::Address;
 
 /// Environment variable with the default agents.
-const AGENTS: &str = "DEPLOYINATOR_AGENTS";
+const AGENTS_VARIABLE: &str = "DEPLOYINATOR_AGENTS";
 /// The default agent for root.
 pub(crate) const DEFAULT_SOCKET: &str = "/var/lib/deployinator/agent.sock";
 /// The default agent for other users.
 pub(crate) const DEFAULT_AGENT: &str = "127.0.0.1:7100";
 
 /// Parses a list of agents, skipping empty entries.
-pub(crate) fn read_agents<'a>(
+pub(crate) fn parse_agents<'a>(
     from: &str,
     agents: impl IntoIterator<Item = &'a str>,
 ) -> Result<Vec<Address>, String> {
@@ -19,8 +19,8 @@ pub(crate) fn read_agents<'a>(
 }
 
 /// Parses the values of `--agent`.
-pub(crate) fn typed_agents(typed: &[String]) -> Result<Vec<Address>, String> {
-    let agents = read_agents("--agent", typed.iter().map(String::as_str))?;
+pub(crate) fn agents_from_option(typed: &[String]) -> Result<Vec<Address>, String> {
+    let agents = parse_agents("--agent", typed.iter().map(String::as_str))?;
     // An unset shell variable must not silently select the default fleet.
     if agents.is_empty() && !typed.is_empty() {
         Err("--agent is empty: give an address, or omit the option".into())
@@ -30,13 +30,13 @@ pub(crate) fn typed_agents(typed: &[String]) -> Result<Vec<Address>, String> {
 }
 
 /// Parses the value of `DEPLOYINATOR_AGENTS`.
-pub(crate) fn listed_agents(environment: Option<String>) -> Result<Vec<Address>, String> {
-    read_agents(AGENTS, environment.unwrap_or_default().split([',', ' ', '\n']))
+pub(crate) fn agents_from_env(environment: Option<String>) -> Result<Vec<Address>, String> {
+    parse_agents(AGENTS_VARIABLE, environment.unwrap_or_default().split([',', ' ', '\n']))
 }
 
 /// The value of `DEPLOYINATOR_AGENTS`.
-pub(crate) fn environment() -> Option<String> {
-    std::env::var(AGENTS).ok()
+pub(crate) fn agents_env_var() -> Option<String> {
+    std::env::var(AGENTS_VARIABLE).ok()
 }
 
 #[cfg(test)]
@@ -45,8 +45,8 @@ mod tests {
 
     #[test]
     fn an_empty_list_of_agents_is_none_and_a_comma_too_many_does_no_harm() {
-        let told = |agents: Vec<Address>| agents.iter().map(ToString::to_string).collect::<Vec<_>>();
-        let listed = |listed: Option<&str>| listed_agents(listed.map(str::to_owned)).map(told);
+        let to_strings = |agents: Vec<Address>| agents.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let listed = |listed: Option<&str>| agents_from_env(listed.map(str::to_owned)).map(to_strings);
         for none in [None, Some(""), Some(" "), Some(",")] {
             assert_eq!(listed(none).unwrap(), Vec::<String>::new(), "{none:?}");
         }
@@ -54,7 +54,7 @@ mod tests {
         assert!(listed(Some("h1,h2:port")).unwrap_err().starts_with("read DEPLOYINATOR_AGENTS: address"));
         let typed = |typed: &[&str]| {
             let typed: Vec<String> = typed.iter().map(|agent| (*agent).to_owned()).collect();
-            typed_agents(&typed).map(|agents| agents.len())
+            agents_from_option(&typed).map(|agents| agents.len())
         };
         assert_eq!((typed(&[]), typed(&["h3", ""])), (Ok(0), Ok(1)));
         assert_eq!(

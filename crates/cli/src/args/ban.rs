@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use model::{HostId, fleet, key::KeyId};
 
-use super::By;
+use super::OperatorArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Ban {
@@ -21,7 +21,7 @@ pub(crate) struct BanChange {
     #[command(flatten)]
     pub(crate) subject: Subject,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }
 
 #[derive(Debug, Args)]

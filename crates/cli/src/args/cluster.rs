@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use model::HostId;
 
-use super::{By, OnYourWord};
+use super::{OperatorArgs, OverrideArgs};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
@@ -18,14 +18,14 @@ pub(crate) enum Cluster {
     /// Rebuild a cluster that lost its majority, from a surviving voter or a backup.
     Recover(Recover),
     /// Let the fleet level rise, and give up rollbacks to systems with older agents.
-    RaiseLevel(OnYourWord),
+    RaiseLevel(OverrideArgs),
     /// Disable plaintext on all agents, once every host has TLS.
     RequireTls {
         /// Allow plaintext again on hosts that set transport.insecure.
         #[arg(long)]
         undo: bool,
         #[command(flatten)]
-        by: By,
+        by: OperatorArgs,
     },
 }
 
@@ -49,7 +49,7 @@ pub(crate) struct Recover {
     #[arg(long)]
     pub(crate) dry_run: bool,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }
 
 #[derive(Debug, Args)]
@@ -58,5 +58,5 @@ pub(crate) struct Bootstrap {
     #[arg(long, required = true, value_name = "HOST")]
     pub(crate) without: Vec<HostId>,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }

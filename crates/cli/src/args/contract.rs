@@ -2,14 +2,14 @@
 
 use clap::Args;
 
-use super::{By, WaitFor, Which};
+use super::{OperatorArgs, ServiceArg, WaitFor};
 
 #[derive(Debug, Args)]
 pub(crate) struct Contract {
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     #[command(flatten)]
     pub(crate) wait: WaitFor,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }

@@ -3,12 +3,12 @@
 use api::v1::Cursor;
 use clap::Args;
 
-use super::OneOrAll;
+use super::ServiceFilter;
 
 #[derive(Debug, Args)]
 pub(crate) struct Events {
     #[command(flatten)]
-    pub(crate) service: OneOrAll,
+    pub(crate) service: ServiceFilter,
     /// Keep printing new events.
     #[arg(short, long)]
     pub(crate) follow: bool,

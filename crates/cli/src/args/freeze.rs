@@ -2,11 +2,11 @@
 
 use clap::Args;
 
-use super::By;
+use super::OperatorArgs;
 
 #[derive(Debug, Args)]
 #[command(mut_args(super::require_reason))]
 pub(crate) struct Freeze {
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }

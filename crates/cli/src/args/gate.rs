@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use model::RolloutId;
 
-use super::{OnYourWord, Which};
+use super::{OverrideArgs, ServiceArg};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Gate {
@@ -16,10 +16,10 @@ pub(crate) struct OpenGate {
     /// Name of a gate or an alarm, or `freeze`.
     pub(crate) name: String,
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     /// Rollout, such as r12. Optional if only one is in progress.
     #[arg(long)]
     pub(crate) rollout: Option<RolloutId>,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }

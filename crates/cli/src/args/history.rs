@@ -2,12 +2,12 @@
 
 use clap::Args;
 
-use super::Which;
+use super::ServiceArg;
 
 #[derive(Debug, Args)]
 pub(crate) struct History {
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     /// Maximum number of rollouts to show.
     #[arg(long, default_value_t = 20)]
     pub(crate) limit: u32,

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use model::{HostId, ServiceName};
 
-use super::{By, OnYourWord, WaitFor};
+use super::{OperatorArgs, OverrideArgs, WaitFor};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Hosts {
@@ -11,20 +11,20 @@ pub(crate) enum Hosts {
     #[command(alias = "ls")]
     List,
     /// Take a host out of service for maintenance, until `hosts admit`.
-    Drain(HostAct),
+    Drain(HostMaintenance),
     /// Put a drained host back into service.
     #[command(alias = "undrain")]
-    Admit(HostAct),
+    Admit(HostMaintenance),
     /// Skip a host in rollouts, and do not count it as unavailable.
-    Exclude(HostWord),
+    Exclude(HostExclude),
     /// Include an excluded host in rollouts again.
-    Include(HostBy),
+    Include(HostInclude),
     /// Remove a dead host permanently. Releases its locks, and frees its name for another machine.
     Remove(Remove),
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct HostAct {
+pub(crate) struct HostMaintenance {
     /// Host name.
     pub(crate) host: HostId,
     /// Apply to this service only. Default: all services of the host.
@@ -33,29 +33,29 @@ pub(crate) struct HostAct {
     #[command(flatten)]
     pub(crate) wait: WaitFor,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct HostBy {
+pub(crate) struct HostInclude {
     /// Host name.
     pub(crate) host: HostId,
     /// Apply to this service only. Default: all services of the host.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct HostWord {
+pub(crate) struct HostExclude {
     /// Host name.
     pub(crate) host: HostId,
     /// Apply to this service only. Default: all services of the host.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }
 
 #[derive(Debug, Args)]
@@ -63,5 +63,5 @@ pub(crate) struct Remove {
     /// Host name.
     pub(crate) host: HostId,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }

@@ -3,13 +3,13 @@
 use clap::{Args, Subcommand};
 use model::{HostId, ServiceName};
 
-use super::{OnYourWord, OneOrAll};
+use super::{OverrideArgs, ServiceFilter};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Locks {
     /// List locks, their holders, and what would release them.
     #[command(alias = "ls")]
-    List(OneOrAll),
+    List(ServiceFilter),
     /// Force-release a lock. Stop its holder first: a live host continues its update or migration.
     Break(Break),
 }
@@ -26,5 +26,5 @@ pub(crate) struct Break {
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }

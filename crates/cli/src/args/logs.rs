@@ -6,12 +6,12 @@ use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Utc};
 use clap::Args;
 use model::HostId;
 
-use super::Which;
+use super::ServiceArg;
 
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     /// Keep printing new output, including that of new attempts, releases and hosts.
     #[arg(short, long)]
     pub(crate) follow: bool,

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand, ValueEnum};
 use model::ServiceName;
 
-use super::OnYourWord;
+use super::OverrideArgs;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Migration {
@@ -35,7 +35,7 @@ pub(crate) struct Resolve {
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }
 
 /// An operator's verdict on a migration.

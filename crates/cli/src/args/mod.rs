@@ -49,8 +49,8 @@ pub(crate) use self::{
     abort::*, agents::*, approve::*, ban::*, ca::*, cluster::*, completions::*, contract::*, events::*,
     explain::*, fleets::*, freeze::*, gate::*, history::*, hosts::*, locks::*, logs::*, man::*, migration::*,
     pack::*, policy::*, push::*, quarantine::*, restart::*, rollback::*, run::*, runs::*, schema::*,
-    setup::*, shared::*, sign::*, start::*, status::*, stop::*, suggestions::explain, system::*, ui::*,
-    watch::*,
+    setup::*, shared::*, sign::*, start::*, status::*, stop::*, suggestions::add_suggestions, system::*,
+    ui::*, watch::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -58,7 +58,7 @@ pub(crate) use self::{
 #[command(name = "deployinator", version, after_help = AFTER_HELP, subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: GlobalOptions,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -89,7 +89,7 @@ Exit codes:
 
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
-pub(crate) struct Common {
+pub(crate) struct GlobalOptions {
     /// Agent to connect to, as ADDRESS or ADDRESS:PORT. Any agent works; several are tried in order. Default:
     /// DEPLOYINATOR_AGENTS, then the default fleet, then this host's agent.
     // Not clap's `env`, which would show the option as required in every usage line.
@@ -166,15 +166,15 @@ pub(crate) enum Command {
     /// Roll a service back to its previous release.
     Rollback(Rollback),
     /// Do a rolling restart of a service.
-    Restart(Begin),
+    Restart(Restart),
     /// Drain and stop a service on all hosts, until `start`.
     Stop(Stop),
     /// Start a stopped service.
     Start(Start),
     /// Pause a rollout; hosts that are being updated finish first.
-    Pause(Of),
+    Pause(RolloutControl),
     /// Resume a paused or halted rollout.
-    Resume(Of),
+    Resume(RolloutControl),
     /// Abort a rollout, and roll back the updated hosts.
     Abort(Abort),
     /// Approve a rollout that waits at a gate.
@@ -186,7 +186,7 @@ pub(crate) enum Command {
     Freeze(Freeze),
     /// End the freeze.
     #[command(alias = "unfreeze")]
-    Thaw(By),
+    Thaw(OperatorArgs),
     /// Show the event log.
     Events(Events),
     /// Show the output of a service and its migrations.

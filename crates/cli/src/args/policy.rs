@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-use super::{By, OneOrAll, Which};
+use super::{OperatorArgs, ServiceArg, ServiceFilter};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Policy {
     /// Print the policy of a service, as TOML for `policy set`.
-    Show(OneOrAll),
+    Show(ServiceFilter),
     /// Replace the policy of a service.
     Set(PolicySet),
 }
@@ -19,7 +19,7 @@ pub(crate) struct PolicySet {
     /// TOML file with the whole policy, or - for standard input. Missing keys are reset to their defaults.
     pub(crate) file: PathBuf,
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }

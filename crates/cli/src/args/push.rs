@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::{By, Services, Wait};
+use super::{OperatorArgs, ServiceList, Wait};
 
 #[derive(Debug, Args)]
 pub(crate) struct Push {
@@ -22,7 +22,7 @@ pub(crate) struct Push {
     #[arg(long, value_name = "FILE", conflicts_with = "no_upload")]
     pub(crate) nix_key: Option<PathBuf>,
     #[command(flatten)]
-    pub(crate) services: Services,
+    pub(crate) services: ServiceList,
     /// Stop all hosts, migrate, and then start the new release. Use it if the old release cannot survive the migration.
     #[arg(long)]
     pub(crate) downtime: bool,
@@ -33,16 +33,16 @@ pub(crate) struct Push {
     #[arg(long, conflicts_with = "waits")]
     pub(crate) dry_run: bool,
     #[command(flatten)]
-    pub(crate) from: From,
+    pub(crate) from: ProvenanceArgs,
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }
 
 /// Provenance of a release. Defaults come from the environment of GitHub Actions, GitLab or Buildkite.
 #[derive(Debug, Args)]
-pub(crate) struct From {
+pub(crate) struct ProvenanceArgs {
     /// Git revision that the release was built from. Detected in CI.
     #[arg(long, value_name = "REV")]
     pub(crate) git_rev: Option<String>,

@@ -3,18 +3,18 @@
 use clap::{Args, Subcommand};
 use model::ServiceName;
 
-use super::{By, OnYourWord, OneOrAll, Which, require_reason};
+use super::{OperatorArgs, OverrideArgs, ServiceArg, ServiceFilter, require_reason};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Quarantine {
     /// List quarantined releases, and why they failed.
     #[command(alias = "ls")]
-    List(OneOrAll),
+    List(ServiceFilter),
     /// Block a release from being deployed again. For the current one, use `rollback --quarantine`.
     Add(QuarantineAdd),
     /// Allow a quarantined release to be deployed again.
-    #[command(name = "lift", alias = "release")]
-    Release(QuarantineRelease),
+    #[command(alias = "release")]
+    Lift(QuarantineLift),
 }
 
 #[derive(Debug, Args)]
@@ -23,18 +23,18 @@ pub(crate) struct QuarantineAdd {
     /// Release: an id, a git revision, or a prefix of either, as shown by `deployinator history`.
     pub(crate) release: String,
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct QuarantineRelease {
+pub(crate) struct QuarantineLift {
     /// Release id or a prefix of it, as shown by `deployinator status`.
     pub(crate) release: String,
     /// Service name. Optional if the fleet has only one service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }

@@ -2,15 +2,15 @@
 
 use clap::Args;
 
-use super::{By, Wait, Which};
+use super::{OperatorArgs, ServiceArg, Wait};
 
 /// Arguments of a rollout to a release that the fleet already knows.
 #[derive(Debug, Args)]
-pub(crate) struct Begin {
+pub(crate) struct Restart {
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }

@@ -2,7 +2,7 @@
 
 use clap::Args;
 
-use super::{By, Services, Wait};
+use super::{OperatorArgs, ServiceList, Wait};
 
 /// Arguments of a rollback to a completed release.
 #[derive(Debug, Args)]
@@ -21,9 +21,9 @@ pub(crate) struct Rollback {
     #[arg(long, conflicts_with = "waits")]
     pub(crate) dry_run: bool,
     #[command(flatten)]
-    pub(crate) services: Services,
+    pub(crate) services: ServiceList,
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }

@@ -3,12 +3,12 @@
 use clap::Args;
 use model::HostId;
 
-use super::Which;
+use super::ServiceArg;
 
 #[derive(Debug, Args)]
 pub(crate) struct Run {
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     /// Host to run on. Default: that of the agent you connect to, or another one that has a release.
     #[arg(long)]
     pub(crate) host: Option<HostId>,

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use model::HostId;
 
-use super::Which;
+use super::ServiceArg;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Runs {
@@ -11,7 +11,7 @@ pub(crate) enum Runs {
     #[command(alias = "ls")]
     List {
         #[command(flatten)]
-        which: Which,
+        service_arg: ServiceArg,
         /// Show only this host.
         #[arg(long)]
         host: Option<HostId>,
@@ -21,7 +21,7 @@ pub(crate) enum Runs {
         /// The run's id.
         run: String,
         #[command(flatten)]
-        which: Which,
+        service_arg: ServiceArg,
         /// Keep printing until the command exits.
         #[arg(short, long)]
         follow: bool,
@@ -31,6 +31,6 @@ pub(crate) enum Runs {
         /// The run's id.
         run: String,
         #[command(flatten)]
-        which: Which,
+        service_arg: ServiceArg,
     },
 }

@@ -2,12 +2,12 @@
 
 use clap::{Args, Subcommand};
 
-use super::{OnYourWord, OneOrAll, Which};
+use super::{OverrideArgs, ServiceArg, ServiceFilter};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schema {
     /// Show the oldest schema generation that may run, the backups, and a waiting contract.
-    Show(OneOrAll),
+    Show(ServiceFilter),
     /// Record the generation of a restored database. Later migrations and contracts can then run again.
     Set(SchemaSet),
 }
@@ -23,7 +23,7 @@ pub(crate) struct SchemaSet {
     #[arg(long, conflicts_with = "undo")]
     pub(crate) keep_migrations: bool,
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }

@@ -7,7 +7,7 @@ use model::ServiceName;
 
 /// The service, as the last argument or as `--service`.
 #[derive(Debug, Clone, Default, Args)]
-pub(crate) struct Which {
+pub(crate) struct ServiceArg {
     /// Service name. Optional if the fleet has only one service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
     named: Option<ServiceName>,
@@ -16,7 +16,7 @@ pub(crate) struct Which {
     service: Option<ServiceName>,
 }
 
-impl Which {
+impl ServiceArg {
     pub(crate) fn name(self) -> Option<ServiceName> {
         self.named.or(self.service)
     }
@@ -24,7 +24,7 @@ impl Which {
 
 /// One service as the last argument, or several as `--service`.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct Services {
+pub(crate) struct ServiceList {
     /// Service name. Optional if the fleet has only one service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
     named: Option<ServiceName>,
@@ -33,7 +33,7 @@ pub(crate) struct Services {
     service: Vec<ServiceName>,
 }
 
-impl Services {
+impl ServiceList {
     /// The service names, in command-line order.
     pub(crate) fn names(&self) -> Vec<ServiceName> {
         self.named.iter().chain(&self.service).cloned().collect()
@@ -42,11 +42,11 @@ impl Services {
 
 /// Selects the current rollout of a service.
 #[derive(Debug, Args)]
-pub(crate) struct Of {
+pub(crate) struct RolloutControl {
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }
 
 #[derive(Debug, Clone, Copy, Args)]
@@ -88,7 +88,7 @@ pub(crate) enum Until {
 
 /// The caller's name and an optional reason.
 #[derive(Debug, Args)]
-pub(crate) struct By {
+pub(crate) struct OperatorArgs {
     /// Name to record in the event log. Default: your user name.
     #[arg(long, value_name = "NAME")]
     pub(crate) by: Option<String>,
@@ -99,7 +99,7 @@ pub(crate) struct By {
 
 /// Options of a command that overrides a safety check.
 #[derive(Debug, Args)]
-pub(crate) struct OnYourWord {
+pub(crate) struct OverrideArgs {
     /// Name to record in the event log. Default: your user name.
     #[arg(long, value_name = "NAME")]
     pub(crate) by: Option<String>,
@@ -111,7 +111,7 @@ pub(crate) struct OnYourWord {
     pub(crate) yes: bool,
 }
 
-/// Makes the reason of [`By`] required.
+/// Makes the reason of [`OperatorArgs`] required.
 pub(super) fn require_reason(arg: Arg) -> Arg {
     if arg.get_id() != "reason" {
         return arg;
@@ -129,7 +129,7 @@ fn reason(text: &str) -> Result<String, String> {
 
 /// One service, or all of them.
 #[derive(Debug, Args)]
-pub(crate) struct OneOrAll {
+pub(crate) struct ServiceFilter {
     /// Show only this service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
     named: Option<ServiceName>,
@@ -138,9 +138,9 @@ pub(crate) struct OneOrAll {
     service: Option<ServiceName>,
 }
 
-impl OneOrAll {
+impl ServiceFilter {
     /// The service to filter by, if any.
-    pub(crate) fn only(self) -> Option<ServiceName> {
+    pub(crate) fn name(self) -> Option<ServiceName> {
         self.named.or(self.service)
     }
 }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use clap::Args;
 use model::ServiceName;
 
-use super::By;
+use super::OperatorArgs;
 
 #[derive(Debug, Args)]
 pub(crate) struct Sign {
@@ -25,5 +25,5 @@ pub(crate) struct Sign {
     #[arg(long, requires = "what")]
     pub(crate) yes: bool,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }

@@ -2,12 +2,12 @@
 
 use clap::Args;
 
-use super::OneOrAll;
+use super::ServiceFilter;
 
 #[derive(Debug, Args)]
 pub(crate) struct Status {
     #[command(flatten)]
-    pub(crate) service: OneOrAll,
+    pub(crate) service: ServiceFilter,
     /// Show one line per host, even in a large fleet.
     #[arg(long)]
     pub(crate) all: bool,

@@ -2,14 +2,14 @@
 
 use clap::Args;
 
-use super::{OnYourWord, WaitFor, Which};
+use super::{OverrideArgs, ServiceArg, WaitFor};
 
 #[derive(Debug, Args)]
 pub(crate) struct Stop {
     #[command(flatten)]
-    pub(crate) which: Which,
+    pub(crate) service_arg: ServiceArg,
     #[command(flatten)]
     pub(crate) wait: WaitFor,
     #[command(flatten)]
-    pub(crate) word: OnYourWord,
+    pub(crate) confirmation: OverrideArgs,
 }

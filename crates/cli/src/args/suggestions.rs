@@ -3,7 +3,7 @@
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Commands of other tools, and our closest equivalents. An exact equivalent is an alias instead.
-const MEANT: &[(&[&str], &[&str])] = &[
+const SUGGESTIONS: &[(&[&str], &[&str])] = &[
     (&["ls", "list", "ps", "info", "show", "get", "services", "state", "health"], &["status", "hosts list"]),
     (&["undo", "revert", "back", "downgrade"], &["rollback"]),
     (&["reboot", "switch"], &["system reboot", "system push"]),
@@ -23,13 +23,13 @@ const MEANT: &[(&[&str], &[&str])] = &[
 ];
 
 /// Adds suggestions to an unknown-command error.
-pub(crate) fn explain(mut error: clap::Error) -> clap::Error {
+pub(crate) fn add_suggestions(mut error: clap::Error) -> clap::Error {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return error;
     }
     let Some(ContextValue::String(typed)) = error.get(ContextKind::InvalidSubcommand) else { return error };
     let typed = typed.to_lowercase();
-    let found = MEANT.iter().find(|(theirs, _)| theirs.contains(&typed.as_str()));
+    let found = SUGGESTIONS.iter().find(|(theirs, _)| theirs.contains(&typed.as_str()));
     if let Some((_, ours)) = found {
         let ours = ours.iter().map(|verb| (*verb).to_owned()).collect();
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::Strings(ours));
@@ -44,21 +44,25 @@ mod tests {
     use super::*;
     use crate::args::Arguments;
 
-    fn said(typed: &str) -> String {
+    fn error_for(typed: &str) -> String {
         let typed = ["deployinator"].into_iter().chain(typed.split(' '));
-        explain(Arguments::try_parse_from(typed).expect_err("it is no verb")).to_string()
+        add_suggestions(Arguments::try_parse_from(typed).expect_err("it is no verb")).to_string()
     }
 
     #[test]
     fn verbs_of_other_tools_lead_to_ours() {
-        assert!(said("ls").contains("'status', 'hosts list'"), "{}", said("ls"));
-        assert!(said("undo web").contains("'rollback'"), "{}", said("undo web"));
-        assert!(said("statsu").contains("'status'"), "a slip is still told from a word: {}", said("statsu"));
+        assert!(error_for("ls").contains("'status', 'hosts list'"), "{}", error_for("ls"));
+        assert!(error_for("undo web").contains("'rollback'"), "{}", error_for("undo web"));
+        assert!(
+            error_for("statsu").contains("'status'"),
+            "a slip is still told from a word: {}",
+            error_for("statsu")
+        );
     }
 
     #[test]
     fn what_is_suggested_exists_and_what_is_explained_does_not() {
-        for (theirs, ours) in MEANT {
+        for (theirs, ours) in SUGGESTIONS {
             for verb in *ours {
                 let typed = ["deployinator"].into_iter().chain(verb.split(' '));
                 if let Err(error) = Arguments::try_parse_from(typed) {

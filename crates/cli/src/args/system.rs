@@ -3,7 +3,9 @@
 use clap::{Arg, Args, Subcommand};
 use model::ServiceName;
 
-use super::{Abort, Approve, By, Events, History, Of, Push, Rollback, Sign, Status, Wait, Watch};
+use super::{
+    Abort, Approve, Events, History, OperatorArgs, Push, Rollback, RolloutControl, Sign, Status, Wait, Watch,
+};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum System {
@@ -35,10 +37,10 @@ pub(crate) enum System {
     Events(Events),
     /// Pause the rollout; hosts that are changing finish first.
     #[command(mut_args(for_system))]
-    Pause(Of),
+    Pause(RolloutControl),
     /// Resume a paused or halted rollout.
     #[command(mut_args(for_system))]
-    Resume(Of),
+    Resume(RolloutControl),
     /// Abort the rollout, and roll back the changed hosts.
     #[command(mut_args(for_system))]
     Abort(Abort),
@@ -55,7 +57,7 @@ pub(crate) struct Reboot {
     #[command(flatten)]
     pub(crate) wait: Wait,
     #[command(flatten)]
-    pub(crate) by: By,
+    pub(crate) by: OperatorArgs,
 }
 
 /// Adapts an argument of a service's command.

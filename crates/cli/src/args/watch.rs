@@ -9,12 +9,12 @@ use super::Until;
 
 /// A positional argument of `watch`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Watched {
+pub(crate) enum WatchTarget {
     Rollout(RolloutId),
     Service(ServiceName),
 }
 
-impl std::str::FromStr for Watched {
+impl std::str::FromStr for WatchTarget {
     type Err = model::ids::InvalidId;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
@@ -26,7 +26,7 @@ impl std::str::FromStr for Watched {
 pub(crate) struct Watch {
     /// Rollout, such as r12, or service, or both. Default: the current rollout, or else the last one.
     #[arg(value_name = "ROLLOUT|SERVICE", num_args = 0..=2)]
-    pub(crate) of: Vec<Watched>,
+    pub(crate) of: Vec<WatchTarget>,
     /// Service name. Optional if the fleet has only one service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,

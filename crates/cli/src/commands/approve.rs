@@ -6,15 +6,15 @@ use super::{
     Context, operator,
     shared::{
         fleet_level,
-        gates::{describe, find, with_outlook},
+        gates::{describe, find, with_remaining_gates},
         witness,
     },
 };
 use crate::{args::Approve, failure::Failure, render::Done};
 
-pub(super) async fn approve(context: &mut Context, args: Approve) -> Result<u8, Failure> {
-    let Approve { rollout, which, gate, by } = args;
-    let service = context.service(which.name()).await?;
+pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Failure> {
+    let Approve { rollout, service_arg, gate, by } = args;
+    let service = context.service(service_arg.name()).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "an approval")?;
     let option = gate.as_ref().map(|gate| format!(" --gate {gate}")).unwrap_or_default();
@@ -27,7 +27,7 @@ pub(super) async fn approve(context: &mut Context, args: Approve) -> Result<u8, 
     };
     let answer = context.client.operate(Operation::Approve(request)).await;
     let revision = answer.map_err(|error| with_approval_hint(error.into(), &command))?;
-    let now = context.look(&service).await;
+    let now = context.try_status(&service).await;
     let (before, after) = (find(status.service(service.as_str()), rollout), find(now.as_ref(), rollout));
     let named = describe(&service, rollout, before);
     let text = if before.zip(after).is_some_and(|(before, after)| before.approvals == after.approvals) {
@@ -36,7 +36,11 @@ pub(super) async fn approve(context: &mut Context, args: Approve) -> Result<u8, 
         format!("approved {named}")
     };
     witness::remind(context, &service).await;
-    context.printer.done(&with_outlook(Done::of("approve", service, revision).says(text), rollout, after));
+    context.printer.done(&with_remaining_gates(
+        Done::of("approve", service, revision).line(text),
+        rollout,
+        after,
+    ));
     Ok(0)
 }
 

@@ -3,7 +3,7 @@
 use api::{Exit, Operation, v1};
 use model::{Revision, fleet::Ban};
 
-use super::{Context, operator, stale};
+use super::{Context, operator, stale_exit_code};
 use crate::{
     args::{self, BanChange},
     failure::Failure,
@@ -17,7 +17,7 @@ pub(super) async fn run(context: &mut Context, args: args::Ban) -> Result<u8, Fa
         args::Ban::List => {
             let list = context.client.bans().await?;
             context.printer.bans(&list);
-            return Ok(stale(list.stale));
+            return Ok(stale_exit_code(list.stale));
         }
     };
     context.printer.done(&done);
@@ -28,14 +28,14 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     let (ban, request) = read(change);
     let revision = context.client.operate(Operation::AddBan(request)).await?;
     let mut done =
-        done("ban add", revision).says(format!("{ban} is banned; all hosts apply this within 15 s"));
+        done("ban add", revision).line(format!("{ban} is banned; all hosts apply this within 15 s"));
     // The note reveals a misspelt name. A caller who has banned itself cannot read it.
     let list = context.client.bans().await.unwrap_or_default();
     if let Some(entry) = find(&list, &ban).filter(|entry| !entry.note.is_empty()) {
-        done = done.says(format!("{}: {}", entry.name, entry.note));
+        done = done.line(format!("{}: {}", entry.name, entry.note));
     }
     Ok(match ban {
-        Ban::Host(host) => done.says("its services keep running, and it keeps its locks").next(format!(
+        Ban::Host(host) => done.line("its services keep running, and it keeps its locks").next(format!(
             "shut the machine down, then remove it: `deployinator hosts remove {host} --reason WHY`"
         )),
         Ban::Person(_) | Ban::Key(_) => done,
@@ -51,7 +51,7 @@ async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {
     }
     let revision = context.client.operate(Operation::LiftBan(request)).await?;
     Ok(done("ban lift", revision)
-        .says(format!("the ban of {ban} is lifted; all hosts apply this within 15 s")))
+        .line(format!("the ban of {ban} is lifted; all hosts apply this within 15 s")))
 }
 
 fn read(change: BanChange) -> (Ban, v1::BanRequest) {
@@ -64,5 +64,5 @@ fn find<'l>(list: &'l v1::ListBansResponse, ban: &Ban) -> Option<&'l v1::Ban> {
 }
 
 fn done(verb: &'static str, revision: Revision) -> Done {
-    Done::of_all(verb, Vec::new(), revision)
+    Done::for_services(verb, Vec::new(), revision)
 }

@@ -27,7 +27,7 @@ pub(super) fn run(printer: &mut Printer, args: args::Ca) -> Result<u8, Failure> 
             })?;
             let folder = ca.display();
             Done::plain("ca new")
-                .says(format!("created the CA of {name} in {folder}; keep {folder}/ca.key secret"))
+                .line(format!("created the CA of {name} in {folder}; keep {folder}/ca.key secret"))
                 .next(
                     "issue certificates for hosts: `deployinator ca host HOST...`; and for people: \
                  `deployinator ca person NAME`",
@@ -72,11 +72,12 @@ fn issue(
         let issued = authority.issue(kind, name, args.days, &args.into.join(name.as_str()));
         let Issued { name, folder, renewed } =
             issued.map_err(|error| failed(&error, "choose another folder with `--into FOLDER`"))?;
-        let what = if renewed { "has a new certificate for its key" } else { "has a key and a certificate" };
-        done = done.says(format!("{name} {what} in {}, valid for {} days", folder.display(), args.days));
+        let action =
+            if renewed { "has a new certificate for its key" } else { "has a key and a certificate" };
+        done = done.line(format!("{name} {action} in {}, valid for {} days", folder.display(), args.days));
     }
     if let Some(expiry) = authority.expiry().filter(|expiry| expiry.0 < until) {
-        done = done.says(format!(
+        done = done.line(format!(
             "the CA expires earlier, on {}, and so do its certificates: replace it before then",
             expiry.date()
         ));

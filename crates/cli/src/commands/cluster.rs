@@ -5,9 +5,9 @@ mod recovery;
 use api::{Operation, v1};
 use model::HostId;
 
-use super::{Context, operator, shared::confirm::Override, stale};
+use super::{Context, operator, shared::confirm::Override, stale_exit_code};
 use crate::{
-    args::{Bootstrap, By, Cluster, OnYourWord},
+    args::{Bootstrap, Cluster, OperatorArgs, OverrideArgs},
     failure::Failure,
     render::Done,
 };
@@ -18,71 +18,71 @@ pub(super) async fn run(context: &mut Context, args: Cluster) -> Result<u8, Fail
         Cluster::Bootstrap(args) => bootstrap(context, args).await,
         Cluster::Backup(args) => recovery::backup(context, args).await,
         Cluster::Recover(args) => recovery::recover(context, args).await,
-        Cluster::RaiseLevel(word) => raise_level(context, word).await,
+        Cluster::RaiseLevel(confirmation) => raise_level(context, confirmation).await,
         Cluster::RequireTls { undo, by } => require_tls(context, undo, by).await,
     }
 }
 
-async fn require_tls(context: &mut Context, undo: bool, by: By) -> Result<u8, Failure> {
+async fn require_tls(context: &mut Context, undo: bool, by: OperatorArgs) -> Result<u8, Failure> {
     context
         .client
         .operate(Operation::RequireTls(v1::RequireTlsRequest { undo, by: Some(operator(by).into()) }))
         .await?;
     let done = Done::plain("cluster require-tls");
     context.printer.done(&if undo {
-        done.says("within 10 s, agents with transport.insecure accept plaintext from hosts again".to_owned())
+        done.line("within 10 s, agents with transport.insecure accept plaintext from hosts again".to_owned())
     } else {
         let next = "remove transport.insecure from the configuration of new hosts";
-        done.says("all agents stop using plaintext within 10 s".to_owned()).next(next.to_owned())
+        done.line("all agents stop using plaintext within 10 s".to_owned()).next(next.to_owned())
     });
     Ok(0)
 }
 
-async fn raise_level(context: &mut Context, word: OnYourWord) -> Result<u8, Failure> {
+async fn raise_level(context: &mut Context, confirmation: OverrideArgs) -> Result<u8, Failure> {
     let cluster = context.client.cluster().await?;
     let done =
         Done::plain("cluster raise-level").next("check the levels: `deployinator hosts list`".to_owned());
     if cluster.level_held.is_none() && !cluster.stale {
         let text =
             format!("nothing to do: the fleet level is {}, and no system holds it back", cluster.fleet_level);
-        context.printer.done(&done.says(text));
+        context.printer.done(&done.line(text));
         return Ok(0);
     }
     Override {
-        what: "raise the fleet level".into(),
+        action: "raise the fleet level".into(),
         now: Vec::new(),
         assumes: "no host needs its previous system again".into(),
         risk: "the agent of that system cannot rejoin the fleet, and the level cannot be lowered".into(),
     }
-    .confirm(word.yes)?;
-    let request = v1::RaiseLevelRequest { by: Some(word.operator().into()) };
+    .confirm(confirmation.yes)?;
+    let request = v1::RaiseLevelRequest { by: Some(confirmation.operator().into()) };
     context.client.operate(Operation::RaiseLevel(request)).await?;
-    context.printer.done(&done.says("the fleet level rises to what all agents support".to_owned()));
+    context.printer.done(&done.line("the fleet level rises to what all agents support".to_owned()));
     Ok(0)
 }
 
 async fn show(context: &mut Context) -> Result<u8, Failure> {
     let cluster = context.client.cluster().await?;
     context.printer.cluster(&cluster);
-    Ok(stale(cluster.stale))
+    Ok(stale_exit_code(cluster.stale))
 }
 
 async fn bootstrap(context: &mut Context, args: Bootstrap) -> Result<u8, Failure> {
-    let Bootstrap { without, word } = args;
+    let Bootstrap { without, confirmation } = args;
     let names: Vec<&str> = without.iter().map(HostId::as_str).collect();
     let names = names.join(", ");
     Override {
-        what: format!("form a cluster without {names}"),
+        action: format!("form a cluster without {names}"),
         now: Vec::new(),
         assumes: format!("{names} never joined a cluster"),
         risk: "if one of them is in another cluster, now or later, the two clusters act independently and \
              no safety guarantee holds between them"
             .into(),
     }
-    .confirm(word.yes)?;
-    context.client.bootstrap_without(&without, word.operator()).await?;
+    .confirm(confirmation.yes)?;
+    context.client.bootstrap_without(&without, confirmation.operator()).await?;
     let text = format!("the agent continues without {names}");
     let next = "check whether the cluster has formed: `deployinator cluster show`";
-    context.printer.done(&Done::plain("cluster bootstrap").says(text).next(next.to_owned()));
+    context.printer.done(&Done::plain("cluster bootstrap").line(text).next(next.to_owned()));
     Ok(0)
 }

@@ -7,7 +7,7 @@ use clap::CommandFactory as _;
 
 use crate::args::{Arguments, Completions};
 
-pub(super) fn completions(args: &Completions) -> u8 {
+pub(super) fn run(args: &Completions) -> u8 {
     let mut script = Vec::new();
     clap_complete::generate(args.shell, &mut Arguments::command(), "deployinator", &mut script);
     // Ignore a broken pipe.

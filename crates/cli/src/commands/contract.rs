@@ -19,8 +19,8 @@ use crate::{
     render::{self, Done},
 };
 
-pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8, Failure> {
-    let service = context.service(args.which.name()).await?;
+pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Failure> {
+    let service = context.service(args.service_arg.name()).await?;
     let before = context.client.status(Some(&service)).await?;
     fleet_level::check(&before, "bin/contract")?;
     let mut generation = before.service(service.as_str()).and_then(awaited);
@@ -28,9 +28,9 @@ pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8
     match context.client.operate(Operation::Contract(request)).await {
         Ok(revision) => {
             let text = format!("bin/contract of {service} starts as soon as no older release runs");
-            let done = Done::of("contract", service.clone(), revision).says(text);
+            let done = Done::of("contract", service.clone(), revision).line(text);
             let done = match before.freeze {
-                Some(_) => done.says("the fleet is frozen, so it also waits for `deployinator thaw`"),
+                Some(_) => done.line("the fleet is frozen, so it also waits for `deployinator thaw`"),
                 None => done,
             };
             let next = format!("check its result: `deployinator schema show {service}`");
@@ -56,7 +56,7 @@ pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8
 }
 
 /// The generation of the pending contract, or else of the newest release if its contract has succeeded.
-fn awaited(service: &ServiceStatus) -> Option<u32> {
+fn awaited_generation(service: &ServiceStatus) -> Option<u32> {
     let database = service.database.as_ref()?;
     let newest = service.active.as_ref().map_or(&service.completed, |active| &active.target);
     let schema = newest.as_ref().and_then(|release| release.schema);
@@ -83,8 +83,9 @@ fn pending(
             Some(&render::contract_remedy(&contract)),
         ));
     }
-    let hold =
-        status.service(&contract.service).and_then(|it| it.holds.iter().find(|hold| hold.rollout.is_none()));
+    let hold = status
+        .service(&contract.service)
+        .and_then(|service| service.holds.iter().find(|hold| hold.rollout.is_none()));
     let is_stopped = status.service(&contract.service).is_some_and(|it| it.stopped.is_some());
     let why = match hold {
         Some(hold) => hold.text.clone(),

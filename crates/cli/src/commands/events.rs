@@ -5,16 +5,16 @@ use api::{Step, v1::events_response::Item};
 use super::Context;
 use crate::{args::Events, failure::Failure};
 
-pub(super) async fn events(context: &mut Context, args: Events) -> Result<u8, Failure> {
-    let mut events = context.client.events(args.service.only().as_ref(), args.after, args.follow);
+pub(super) async fn run(context: &mut Context, args: Events) -> Result<u8, Failure> {
+    let mut events = context.client.events(args.service.name().as_ref(), args.after, args.follow);
     while let Some(step) = events.next().await? {
         match step {
             Step::Item(Item::Event(event)) => context.printer.event(&event),
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
-            Step::Lost(attempt) => context.printer.lost(&attempt),
-            Step::Waits(waits) => context.printer.nobody_says(&waits),
+            Step::Lost(attempt) => context.printer.connection_lost(&attempt),
+            Step::Waits(waits) => context.printer.status_unavailable(&waits),
         }
-        if context.printer.is_unread() {
+        if context.printer.is_closed() {
             break;
         }
     }

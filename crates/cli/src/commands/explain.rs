@@ -5,15 +5,15 @@ use api::Exit;
 use super::Context;
 use crate::{args::Explain, failure::Failure, hold_guide};
 
-pub(super) fn explain(context: &mut Context, args: &Explain) -> Result<u8, Failure> {
+pub(super) fn run(context: &mut Context, args: &Explain) -> Result<u8, Failure> {
     match &args.hold {
         None => context.printer.holds(&hold_guide::all().collect::<Vec<_>>()),
         Some(hold) => {
-            let Some((name, text)) = hold_guide::explained(hold) else {
+            let Some((name, text)) = hold_guide::help_for(hold) else {
                 let next = "list all holds: `deployinator explain`";
                 return Err(Failure::new(Exit::Usage, format!("unknown hold: {hold}"), Some(next)));
             };
-            context.printer.explained(name, &text);
+            context.printer.hold_help(name, &text);
         }
     }
     Ok(Exit::Done.code())

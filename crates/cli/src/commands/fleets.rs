@@ -2,27 +2,27 @@
 
 use api::Exit;
 
-use super::shared::connection::{kept, misread, shown, token};
+use super::shared::connection::{invalid_agents, saved_fleets, tls_source, token};
 use crate::{
-    args::{self, Common, FleetName},
-    credentials::{Shown, login},
+    args::{self, FleetName, GlobalOptions},
+    credentials::{TlsSource, login},
     failure::Failure,
     render::{Done, Printer},
-    saved_fleets::Known,
+    saved_fleets::SavedFleet,
 };
 
-pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) -> Result<u8, Failure> {
-    let fleets = kept()?;
+pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOptions) -> Result<u8, Failure> {
+    let fleets = saved_fleets()?;
     let done = match args {
         args::Fleets::List => {
-            let used = fleets.used()?;
+            let used = fleets.default_name()?;
             let names = fleets.names()?.into_iter();
             let known: Vec<_> = names.map(|name| (fleets.get(&name), name)).collect();
             printer.fleets(&known, used.as_deref());
             return Ok(Exit::Done.code());
         }
         args::Fleets::Add(FleetName { fleet }) => {
-            let agents = args::typed_agents(&common.agents).map_err(misread)?;
+            let agents = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
             if agents.is_empty() {
                 let next =
                     format!("name any of its agents: `deployinator fleets add {fleet} --agent ADDRESS`");
@@ -33,19 +33,20 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
                 ));
             }
             let before = fleets.get(&fleet).ok();
-            let tls = shown(common).or_else(|| before.as_ref()?.tls.as_deref().map(Shown::read));
-            let tls = tls.map(|shown| shown.of_fleet(&fleet)).transpose()?;
-            if let Some(shown) = &tls {
+            let tls = tls_source(common).or_else(|| before.as_ref()?.tls.as_deref().map(TlsSource::read));
+            let tls = tls.map(|source| source.for_fleet(&fleet)).transpose()?;
+            if let Some(source) = &tls {
                 // Validate the credentials before saving them.
-                login(shown, token(common)?, &[])?;
+                login(source, token(common)?, &[])?;
             }
-            let tls = tls.map(|shown| shown.to_string());
-            fleets.add(&fleet, &Known { agents: agents.iter().map(ToString::to_string).collect(), tls })?;
-            let done = Done::plain("fleets add").says(format!("added fleet {fleet}"));
+            let tls = tls.map(|source| source.to_string());
+            fleets
+                .add(&fleet, &SavedFleet { agents: agents.iter().map(ToString::to_string).collect(), tls })?;
+            let done = Done::plain("fleets add").line(format!("added fleet {fleet}"));
             let done = match before {
                 Some(before) => {
                     let agents = before.agents.join(", ");
-                    done.says(format!("it replaces the entry of that name, which had {agents}"))
+                    done.line(format!("it replaces the entry of that name, which had {agents}"))
                 }
                 None => done,
             };
@@ -55,12 +56,12 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
             ))
         }
         args::Fleets::Use(FleetName { fleet }) => {
-            fleets.make_used(&fleet)?;
+            fleets.set_default(&fleet)?;
             let done = Done::plain("fleets use");
-            let done = done.says(format!("{fleet} is now the default fleet"));
-            match args::environment().filter(|listed| !listed.trim().is_empty()) {
+            let done = done.line(format!("{fleet} is now the default fleet"));
+            match args::agents_env_var().filter(|listed| !listed.trim().is_empty()) {
                 Some(listed) => {
-                    done.says(format!("but DEPLOYINATOR_AGENTS is set and takes precedence: {listed}"))
+                    done.line(format!("but DEPLOYINATOR_AGENTS is set and takes precedence: {listed}"))
                 }
                 None => done,
             }
@@ -68,7 +69,7 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
         args::Fleets::Remove(FleetName { fleet }) => {
             fleets.remove(&fleet)?;
             Done::plain("fleets remove")
-                .says(format!("removed {fleet} from your list; the fleet itself is unchanged"))
+                .line(format!("removed {fleet} from your list; the fleet itself is unchanged"))
         }
     };
     printer.done(&done);

@@ -11,15 +11,15 @@ use super::{
     shared::{
         confirm::Override,
         fleet_level,
-        gates::{describe, find, in_progress, with_outlook},
+        gates::{describe, find, in_progress, with_remaining_gates},
         witness,
     },
 };
 use crate::{args::OpenGate, failure::Failure, render::Done};
 
 pub(super) async fn open(context: &mut Context, args: OpenGate) -> Result<u8, Failure> {
-    let OpenGate { name, which, rollout, word } = args;
-    let service = context.service(which.name()).await?;
+    let OpenGate { name, service_arg, rollout, confirmation } = args;
+    let service = context.service(service_arg.name()).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "opening a gate")?;
     check_quorum(&status, "open a gate")?;
@@ -39,20 +39,20 @@ pub(super) async fn open(context: &mut Context, args: OpenGate) -> Result<u8, Fa
     };
     let named = describe(&service, rollout, Some(chosen));
     Override {
-        what: format!("open {name} for {named}"),
+        action: format!("open {name} for {named}"),
         now: vec![gate.text.clone()],
         assumes: "this release is safe to deploy now".into(),
         risk: format!("{name} can no longer hold or stop {rollout}; it still applies to other rollouts"),
     }
-    .confirm(word.yes)?;
+    .confirm(confirmation.yes)?;
     let text = format!("opened {name} for {named}");
-    let by = Some(word.operator().into());
+    let by = Some(confirmation.operator().into());
     let request = OpenGateRequest { service: service.to_string(), by, rollout: rollout.0, gate: name };
     let revision = context.client.operate(Operation::OpenGate(request)).await?;
     witness::remind(context, &service).await;
-    let now = context.look(&service).await;
-    let done = Done::of("gate open", service, revision).says(text);
-    context.printer.done(&with_outlook(done, rollout, find(now.as_ref(), rollout)));
+    let now = context.try_status(&service).await;
+    let done = Done::of("gate open", service, revision).line(text);
+    context.printer.done(&with_remaining_gates(done, rollout, find(now.as_ref(), rollout)));
     Ok(0)
 }
 

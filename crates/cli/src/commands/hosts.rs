@@ -14,10 +14,10 @@ use super::{
         lookup,
         wait::{self, Goal, Pending},
     },
-    stale,
+    stale_exit_code,
 };
 use crate::{
-    args::{HostAct, HostBy, Hosts},
+    args::{HostInclude, HostMaintenance, Hosts},
     failure::Failure,
     render::Done,
 };
@@ -25,8 +25,8 @@ use crate::{
 pub(super) async fn run(context: &mut Context, args: Hosts) -> Result<u8, Failure> {
     match args {
         Hosts::List => list_all(context).await,
-        Hosts::Drain(args) => act(context, args, Goal::Out).await,
-        Hosts::Admit(args) => act(context, args, Goal::In).await,
+        Hosts::Drain(args) => drain_or_admit(context, args, Goal::Out).await,
+        Hosts::Admit(args) => drain_or_admit(context, args, Goal::In).await,
         Hosts::Exclude(args) => overrides::exclude(context, args).await,
         Hosts::Include(args) => include(context, args).await,
         Hosts::Remove(args) => overrides::remove(context, args).await,
@@ -37,39 +37,41 @@ async fn list_all(context: &mut Context) -> Result<u8, Failure> {
     let cluster = context.client.cluster().await?;
     let status = context.client.status(None).await?;
     context.printer.hosts(&cluster, &status);
-    Ok(stale(cluster.stale || status.stale))
+    Ok(stale_exit_code(cluster.stale || status.stale))
 }
 
-async fn include(context: &mut Context, args: HostBy) -> Result<u8, Failure> {
-    let HostBy { host, service, by } = args;
+async fn include(context: &mut Context, args: HostInclude) -> Result<u8, Failure> {
+    let HostInclude { host, service, by } = args;
     let (services, _) = services_and_system(context, &host, service).await?;
-    let revision = each(context, &services, &super::operator(by), &host, Operation::IncludeHost).await?;
-    let text = format!("{host} is included in {} again, and counts toward max_unavailable", list(&services));
+    let revision =
+        for_each_service(context, &services, &super::operator(by), &host, Operation::IncludeHost).await?;
+    let text =
+        format!("{host} is included in {} again, and counts toward max_unavailable", join_names(&services));
     let next = "follow it as it catches up: `deployinator status`".to_owned();
-    let done = Done::of_all("hosts include", services, revision).says(text).next(next);
+    let done = Done::for_services("hosts include", services, revision).line(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
 }
 
-async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Failure> {
-    let HostAct { host, service, wait, by } = args;
+async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal) -> Result<u8, Failure> {
+    let HostMaintenance { host, service, wait, by } = args;
     let (services, _) = services(context, &host, service).await?;
     let by = super::operator(by);
-    let named = list(&services);
+    let named = join_names(&services);
     let mut done = match goal {
         Goal::Out => {
             let revision = drain(context, &services, &by, &host).await?;
-            let done = Done::of_all("hosts drain", services.clone(), revision);
-            let done = done.says(format!(
+            let done = Done::for_services("hosts drain", services.clone(), revision);
+            let done = done.line(format!(
                 "draining {host} ({named}) as soon as it gets a slot; it stays out of service"
             ));
             let waits = format!("return it to service: `deployinator hosts admit {host}`");
             done.next(waits)
         }
         Goal::In => {
-            let revision = each(context, &services, &by, &host, Operation::AdmitHost).await?;
-            let done = Done::of_all("hosts admit", services.clone(), revision);
-            let done = done.says(format!("{host} is starting {named} and returning to service"));
+            let revision = for_each_service(context, &services, &by, &host, Operation::AdmitHost).await?;
+            let done = Done::for_services("hosts admit", services.clone(), revision);
+            let done = done.line(format!("{host} is starting {named} and returning to service"));
             done.next("check its progress: `deployinator status`".to_owned())
         }
     };
@@ -82,7 +84,7 @@ async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Fai
     for service in services.iter().filter_map(|name| now.service(name.as_str())) {
         let name = &service.service;
         if goal == Goal::In && service.stopped.is_some() {
-            done = done.says(format!("{name} is stopped; to start it: `deployinator start {name}`"));
+            done = done.line(format!("{name} is stopped; to start it: `deployinator start {name}`"));
         }
     }
     context.printer.done(&Done { host: Some(host.clone()), ..done });
@@ -118,7 +120,7 @@ async fn drain(
             answer => return Ok(answer?),
         }
     }
-    each(context, services, by, host, Operation::DrainHost).await
+    for_each_service(context, services, by, host, Operation::DrainHost).await
 }
 
 fn migrating(status: &StatusResponse, host: &HostId, services: &[ServiceName]) -> Vec<Pending> {
@@ -195,8 +197,8 @@ fn declared(
     let mut now = Vec::new();
     for service in status.with_system().filter(|service| with_system || !service.is_system()) {
         let Some(found) = service.host(host.as_str()) else { continue };
-        services.push(service.service.parse().map_err(|error| lookup::unknown(&error))?);
-        now.push(crate::render::host_sentence(service, found));
+        services.push(service.service.parse().map_err(|error| lookup::invalid_id(&error))?);
+        now.push(crate::render::host_summary(service, found));
     }
     if services.is_empty() {
         let of = only.map_or_else(|| "any service".to_owned(), |service| service.to_string());
@@ -210,7 +212,7 @@ fn declared(
 }
 
 /// Sends the operation for each service in turn. An error lists the services that had already succeeded.
-pub(super) async fn each(
+pub(super) async fn for_each_service(
     context: &Context,
     services: &[ServiceName],
     by: &Operator,
@@ -220,13 +222,13 @@ pub(super) async fn each(
     let mut last = Revision(0);
     for (at, service) in services.iter().enumerate() {
         let (service, by) = (service.to_string(), Some(by.clone().into()));
-        let asked = operation(HostRequest { service, by, host: host.to_string() });
-        match context.client.operate(asked).await {
+        let request = operation(HostRequest { service, by, host: host.to_string() });
+        match context.client.operate(request).await {
             Ok(revision) => last = revision,
             Err(error) if at == 0 => return Err(error.into()),
             Err(error) => {
                 let mut failure = Failure::from(error);
-                failure.text = format!("{} (already done for {})", failure.text, list(&services[..at]));
+                failure.text = format!("{} (already done for {})", failure.text, join_names(&services[..at]));
                 return Err(failure);
             }
         }
@@ -234,6 +236,6 @@ pub(super) async fn each(
     Ok(last)
 }
 
-pub(super) fn list(services: &[ServiceName]) -> String {
+pub(super) fn join_names(services: &[ServiceName]) -> String {
     services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ")
 }

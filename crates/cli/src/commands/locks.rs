@@ -6,9 +6,9 @@ use api::{
 };
 use model::ServiceName;
 
-use super::{Context, exit_of, shared::confirm::Override};
+use super::{Context, shared::confirm::Override, status_exit_code};
 use crate::{
-    args::{Break, Locks, OneOrAll},
+    args::{Break, Locks, ServiceFilter},
     failure::Failure,
     render::{self, Done},
 };
@@ -16,32 +16,32 @@ use crate::{
 pub(super) async fn run(context: &mut Context, args: Locks) -> Result<u8, Failure> {
     match args {
         Locks::List(args) => list(context, args).await,
-        Locks::Break(args) => break_it(context, args).await,
+        Locks::Break(args) => break_lock(context, args).await,
     }
 }
 
-async fn list(context: &mut Context, args: OneOrAll) -> Result<u8, Failure> {
-    let status = context.client.status(args.only().as_ref()).await?;
+async fn list(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure> {
+    let status = context.client.status(args.name().as_ref()).await?;
     context.printer.locks(&status);
-    Ok(exit_of(&status))
+    Ok(status_exit_code(&status))
 }
 
-async fn break_it(context: &mut Context, args: Break) -> Result<u8, Failure> {
-    let Break { host, migration: _, service, word } = args;
+async fn break_lock(context: &mut Context, args: Break) -> Result<u8, Failure> {
+    let Break { host, migration: _, service, confirmation } = args;
     let service = context.service(service).await?;
     // The status is required: the operator confirms breaking one specific grant.
-    let now = super::only(context.client.status(Some(&service)).await?, &service);
+    let now = super::into_service(context.client.status(Some(&service)).await?, &service);
     let lock = host.as_ref().map_or(Lock::Migration(true), |host| Lock::SlotOf(host.to_string()));
-    let held = now.iter().flat_map(render::locks_of).find(|held| is_it(held, &lock));
+    let held = now.iter().flat_map(render::locks_of).find(|held| is_same_lock(held, &lock));
     let Some(held) = held else { return Err(not_held(&lock, &service)) };
-    asks(&held, &service).confirm(word.yes)?;
-    let broken = BreakLockRequest {
+    override_for(&held, &service).confirm(confirmation.yes)?;
+    let request = BreakLockRequest {
         service: service.to_string(),
-        by: Some(word.operator().into()),
+        by: Some(confirmation.operator().into()),
         lock: Some(lock),
         expected_fence: Some(held.fence),
     };
-    let revision = context.client.operate(Operation::BreakLock(broken)).await?;
+    let revision = context.client.operate(Operation::BreakLock(request)).await?;
     let (text, next) = match &host {
         Some(host) => (
             format!("released the slot of {host} for {service}"),
@@ -62,12 +62,12 @@ async fn break_it(context: &mut Context, args: Break) -> Result<u8, Failure> {
             },
         ),
     };
-    let done = Done::of("locks break", service, revision).says(text).next(next);
+    let done = Done::of("locks break", service, revision).line(text).next(next);
     context.printer.done(&Done { host, ..done });
     Ok(0)
 }
 
-fn is_it(held: &render::Lock, lock: &Lock) -> bool {
+fn is_same_lock(held: &render::Lock, lock: &Lock) -> bool {
     match lock {
         Lock::SlotOf(host) => held.program.is_none() && held.holder == *host,
         Lock::Migration(_) => held.program.is_some(),
@@ -85,12 +85,12 @@ fn not_held(lock: &Lock, service: &ServiceName) -> Failure {
     Failure::new(Exit::Rejected, text, Some(&next))
 }
 
-fn asks(held: &render::Lock, service: &ServiceName) -> Override {
+fn override_for(held: &render::Lock, service: &ServiceName) -> Override {
     let holder = &held.holder;
     let now = vec![held.sentence()];
     if let Some(program) = &held.program {
         return Override {
-            what: format!("break the migration lock of {service}"),
+            action: format!("break the migration lock of {service}"),
             now,
             assumes: format!("{program} is not running on {holder}"),
             risk: format!(
@@ -99,7 +99,7 @@ fn asks(held: &render::Lock, service: &ServiceName) -> Override {
         };
     }
     Override {
-        what: format!("break the slot of {holder} for {service}"),
+        action: format!("break the slot of {holder} for {service}"),
         now,
         assumes: format!("{holder} is down, or has finished its change"),
         risk: format!(

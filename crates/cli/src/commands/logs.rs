@@ -20,7 +20,7 @@ const DEFAULT_TAIL: u32 = 100;
 /// How long to keep following after `--until`, for hosts whose clocks are slightly behind.
 const UNTIL_GRACE: Duration = Duration::from_secs(1);
 
-pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, args: Logs) -> Result<u8, Failure> {
     if let Some((since, until)) = args.since.zip(args.until).filter(|(since, until)| until < since) {
         let (since, until) = (render::timestamp(since), render::timestamp(until));
         let text = format!("--since ({since}) is later than --until ({until})");
@@ -33,9 +33,9 @@ pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failur
     if args.timestamps || (!args.no_timestamps && is_terminal) {
         context.printer.show_log_times();
     }
-    let service = context.service(args.which.name()).await?;
+    let service = context.service(args.service_arg.name()).await?;
     let release = match args.release {
-        Some(typed) => Some(whole(context, &service, typed).await),
+        Some(typed) => Some(resolve_release(context, &service, typed).await),
         None => None,
     };
     let stream = if args.migration { LogStream::Migrate } else { LogStream::Unspecified };
@@ -57,7 +57,7 @@ pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failur
         service,
         filters_by_time,
         found: false,
-        away: BTreeSet::new(),
+        unreachable: BTreeSet::new(),
         unfiltered: BTreeSet::new(),
     };
     let time_left = args.until.map_or(Some(Duration::MAX), |until| {
@@ -70,19 +70,19 @@ pub(super) async fn logs(context: &mut Context, args: Logs) -> Result<u8, Failur
         }
         // Lines in the range may still be in flight, so a final request reads the rest from each host.
         request = logs.continuation();
-        session.away.clear();
+        session.unreachable.clear();
     }
     let mut logs = context.client.logs(LogsRequest { follow: false, ..request });
     session.print(context, &mut logs, false).await?;
-    if context.printer.is_unread() {
+    if context.printer.is_closed() {
         return Ok(0);
     }
-    if !session.away.is_empty() {
+    if !session.unreachable.is_empty() {
         // The output is incomplete, and scripts must be able to detect that.
         return Ok(Exit::Unavailable.code());
     }
     if !session.found {
-        context.printer.log_nothing(&session.service, args.since, args.until);
+        context.printer.log_no_match(&session.service, args.since, args.until);
     }
     Ok(0)
 }
@@ -93,7 +93,7 @@ struct Session {
     filters_by_time: bool,
     /// Whether any line was printed.
     found: bool,
-    away: BTreeSet<String>,
+    unreachable: BTreeSet<String>,
     /// The hosts that sent lines to which the time filter could not apply.
     unfiltered: BTreeSet<String>,
 }
@@ -108,7 +108,7 @@ impl Session {
     ) -> Result<(), Failure> {
         let (printer, service) = (&mut context.printer, &self.service);
         let mut to_report = Vec::new();
-        while !printer.is_unread()
+        while !printer.is_closed()
             && let Some(step) = logs.next().await?
         {
             match step {
@@ -125,12 +125,12 @@ impl Session {
                 Step::Item(Item::Gap(gap)) => printer.log_gap(service, &gap),
                 Step::Item(Item::Host(host)) => {
                     printer.log_places(&host);
-                    if is_news(&mut self.away, &host) {
+                    if update_reachability(&mut self.unreachable, &host) {
                         printer.log_host(service, &host, follow);
                     }
                 }
                 Step::Lost(attempt) => printer.log_lost(&attempt),
-                Step::Waits(waits) => printer.log_waits(&waits),
+                Step::Waits(waits) => printer.log_unavailable(&waits),
             }
             if follow {
                 printer.log_unfiltered(service, &std::mem::take(&mut to_report));
@@ -144,14 +144,14 @@ impl Session {
 
 /// Expands an abbreviated release to its id, or else to an id prefix. Agents accept prefixes, but not the shortened
 /// store paths that `status` prints.
-async fn whole(context: &Context, service: &ServiceName, typed: String) -> String {
-    let (now, history) = (context.look(service).await, context.client.history(service, 0).await);
+async fn resolve_release(context: &Context, service: &ServiceName, typed: String) -> String {
+    let (now, history) = (context.try_status(service).await, context.client.history(service, 0).await);
     let Ok(history) = history else { return render::prefix(&typed).to_owned() };
     let known = lookup::releases(now.as_ref(), &history).map(|release| &release.id);
     lookup::release(known, &typed, "", "").unwrap_or_else(|_| render::prefix(&typed).to_owned())
 }
 
 /// Records whether the host is reachable, and returns whether that changed.
-fn is_news(away: &mut BTreeSet<String>, host: &LogHost) -> bool {
-    if host.reached { away.remove(&host.host) } else { away.insert(host.host.clone()) }
+fn update_reachability(unreachable: &mut BTreeSet<String>, host: &LogHost) -> bool {
+    if host.reached { unreachable.remove(&host.host) } else { unreachable.insert(host.host.clone()) }
 }

@@ -7,11 +7,12 @@ use api::{
 use model::ServiceName;
 
 use super::{
-    Context, exit_of,
+    Context,
     shared::{confirm::Override, lookup},
+    status_exit_code,
 };
 use crate::{
-    args::{self, Migration, MigrationShow, OnYourWord, Resolve},
+    args::{self, Migration, MigrationShow, OverrideArgs, Resolve},
     failure::Failure,
     render::Done,
 };
@@ -31,19 +32,20 @@ async fn show(context: &mut Context, args: MigrationShow) -> Result<u8, Failure>
             status.services.retain(|service| service.service == *typed);
         } else {
             for service in &mut status.services {
-                service.migrations.retain(|migration| lookup::fits(&migration.release, typed));
-                let has_contract = service.contract().is_some_and(|it| lookup::fits(&it.release, typed));
+                service.migrations.retain(|migration| lookup::matches_prefix(&migration.release, typed));
+                let has_contract =
+                    service.contract().is_some_and(|it| lookup::matches_prefix(&it.release, typed));
                 service.database.take_if(|_| !has_contract && service.migrations.is_empty());
             }
-            none = no_such(typed, args.service.as_ref(), &status);
+            none = no_match_message(typed, args.service.as_ref(), &status);
         }
     }
     context.printer.migrations(&status, &none);
-    Ok(exit_of(&status))
+    Ok(status_exit_code(&status))
 }
 
 /// The message for a filter that matches nothing. It differs from "no migrations", so that a typo is noticed.
-fn no_such(typed: &str, of: Option<&ServiceName>, status: &StatusResponse) -> String {
+fn no_match_message(typed: &str, of: Option<&ServiceName>, status: &StatusResponse) -> String {
     if let Some(service) = of {
         return format!("{service} has no release {typed:?} with a migration");
     }
@@ -53,20 +55,20 @@ fn no_such(typed: &str, of: Option<&ServiceName>, status: &StatusResponse) -> St
 }
 
 async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
-    let Resolve { release, verdict, service, word } = args;
+    let Resolve { release, verdict, service, confirmation } = args;
     let service = context.service(service).await?;
     let now = context.client.status(Some(&service)).await?.services;
     let known = || now.iter().flat_map(|now| &now.migrations);
-    let look = format!("list the migrations: `deployinator migration show --service {service}`");
-    let what = format!("resolve a migration of {service}");
+    let hint = format!("list the migrations: `deployinator migration show --service {service}`");
+    let action = format!("resolve a migration of {service}");
     let contract = now.iter().find_map(|now| now.contract());
     let releases = known().map(|known| &known.release).chain(contract.map(|it| &it.release));
-    let release = lookup::release(releases, &release, &what, &look)?;
+    let release = lookup::release(releases, &release, &action, &hint)?;
     let known = known().filter(|known| known.release == release);
     // Like the leader, resolve an open migration before the contract.
     let is_open = known.clone().filter_map(|known| known.state.as_ref()).any(MigrationState::needs_verdict);
     if let Some(contract) = contract.filter(|it| it.release == release && it.needs_verdict() && !is_open) {
-        return resolve_contract(context, contract, verdict, &word).await;
+        return resolve_contract(context, contract, verdict, &confirmation).await;
     }
     let (verdict, risk) = match verdict {
         args::Verdict::Succeeded => (
@@ -91,17 +93,17 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
         verdict,
         risk,
     };
-    resolution.record(context, &word).await
+    resolution.record(context, &confirmation).await
 }
 
 async fn resolve_contract(
     context: &mut Context,
     contract: &PendingContract,
     verdict: args::Verdict,
-    word: &OnYourWord,
+    confirmation: &OverrideArgs,
 ) -> Result<u8, Failure> {
     // The contract may belong to a partner of the named service.
-    let service: ServiceName = contract.service.parse().map_err(|error| lookup::unknown(&error))?;
+    let service: ServiceName = contract.service.parse().map_err(|error| lookup::invalid_id(&error))?;
     let (verdict, risk) = match verdict {
         args::Verdict::Succeeded => (
             Verdict::Succeeded,
@@ -125,7 +127,7 @@ async fn resolve_contract(
         verdict,
         risk,
     };
-    resolution.record(context, word).await
+    resolution.record(context, confirmation).await
 }
 
 /// An operator's verdict on a migration or contract, with the texts for its prompt.
@@ -141,21 +143,22 @@ struct Resolution {
 }
 
 impl Resolution {
-    async fn record(self, context: &mut Context, word: &OnYourWord) -> Result<u8, Failure> {
+    async fn record(self, context: &mut Context, confirmation: &OverrideArgs) -> Result<u8, Failure> {
         let Self { service, release, verdict, noun, program, now, risk, next } = self;
         let result = if verdict == Verdict::Retry { "to be retried".to_owned() } else { verdict.to_string() };
         let subject = format!("the {noun} of {release} of {service} as {result}");
         let assumes = format!("you have checked what {program} did");
-        Override { what: format!("mark {subject}"), now, assumes, risk: risk.into() }.confirm(word.yes)?;
+        Override { action: format!("mark {subject}"), now, assumes, risk: risk.into() }
+            .confirm(confirmation.yes)?;
         let resolved = ResolveMigrationRequest {
             service: service.to_string(),
-            by: Some(word.operator().into()),
+            by: Some(confirmation.operator().into()),
             release: release.clone(),
             verdict: verdict.into(),
         };
         let revision = context.client.operate(Operation::ResolveMigration(resolved)).await?;
         let done =
-            Done::of("migration resolve", service, revision).says(format!("marked {subject}")).next(next);
+            Done::of("migration resolve", service, revision).line(format!("marked {subject}")).next(next);
         context.printer.done(&Done { release: Some(release), ..done });
         Ok(0)
     }

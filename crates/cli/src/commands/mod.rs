@@ -53,7 +53,7 @@ use model::{
 use self::shared::connection;
 pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
-    args::{Arguments, By, Command, Gate, OnYourWord, Policy, System},
+    args::{Arguments, Command, Gate, OperatorArgs, OverrideArgs, Policy, System},
     failure::Failure,
     render::Printer,
 };
@@ -69,7 +69,7 @@ pub(crate) struct Context {
 pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let json = arguments.is_json();
     let Arguments { common, command } = arguments;
-    let asks_nobody = matches!(
+    let needs_no_client = matches!(
         command,
         Command::Pack(_)
             | Command::System(System::Pack(_))
@@ -80,7 +80,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Completions(_)
             | Command::Man(_)
     );
-    let client = if asks_nobody { Client::new(Vec::new()) } else { connection::client(&common).await? };
+    let client = if needs_no_client { Client::new(Vec::new()) } else { connection::client(&common).await? };
     // JSON and `policy show` must round-trip, so they escape control characters instead of replacing them.
     let is_exact = json || matches!(command, Command::Policy(Policy::Show(_)));
     let client = if is_exact { client } else { client.for_printing() };
@@ -88,33 +88,33 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let context = &mut context;
     match command {
         Command::Setup(args) => setup::run(&mut context.printer, &args, &common).await,
-        Command::Push(args) => push::push(context, args).await,
-        Command::Pack(args) => pack::pack(context, &args),
-        Command::Sign(args) => sign::sign(context, args).await,
-        Command::Rollback(args) => rollback::rollback(context, args).await,
-        Command::Restart(args) => restart::restart(context, args).await,
-        Command::Stop(args) => stop::stop(context, args).await,
-        Command::Start(args) => start::start(context, args).await,
-        Command::Watch(args) => watch::watch(context, args).await,
-        Command::Status(args) => status::status(context, args).await,
+        Command::Push(args) => push::run(context, args).await,
+        Command::Pack(args) => pack::run(context, &args),
+        Command::Sign(args) => sign::run(context, args).await,
+        Command::Rollback(args) => rollback::run(context, args).await,
+        Command::Restart(args) => restart::run(context, args).await,
+        Command::Stop(args) => stop::run(context, args).await,
+        Command::Start(args) => start::run(context, args).await,
+        Command::Watch(args) => watch::run(context, args).await,
+        Command::Status(args) => status::run(context, args).await,
         Command::Ui(args) => ui::run(context, &args, &common).await,
-        Command::History(args) => history::history(context, args).await,
-        Command::Events(args) => events::events(context, args).await,
-        Command::Logs(args) => logs::logs(context, args).await,
-        Command::Run(args) => run::start(context, args).await,
-        Command::Runs(args) => runs::manage(context, args).await,
-        Command::Pause(args) => pause::pause(context, args).await,
-        Command::Resume(args) => resume::resume(context, args).await,
-        Command::Abort(args) => abort::abort(context, args).await,
-        Command::Approve(args) => approve::approve(context, args).await,
+        Command::History(args) => history::run(context, args).await,
+        Command::Events(args) => events::run(context, args).await,
+        Command::Logs(args) => logs::run(context, args).await,
+        Command::Run(args) => run::run(context, args).await,
+        Command::Runs(args) => runs::run(context, args).await,
+        Command::Pause(args) => pause::run(context, args).await,
+        Command::Resume(args) => resume::run(context, args).await,
+        Command::Abort(args) => abort::run(context, args).await,
+        Command::Approve(args) => approve::run(context, args).await,
         Command::Gate(Gate::Open(args)) => gate::open(context, args).await,
-        Command::Freeze(args) => freeze::freeze(context, args.by).await,
-        Command::Thaw(by) => thaw::thaw(context, by).await,
+        Command::Freeze(args) => freeze::run(context, args.by).await,
+        Command::Thaw(by) => thaw::run(context, by).await,
         Command::System(args) => system::run(context, args).await,
         Command::Locks(args) => locks::run(context, args).await,
         Command::Hosts(args) => hosts::run(context, args).await,
         Command::Migration(args) => migration::run(context, args).await,
-        Command::Contract(args) => contract::contract(context, args).await,
+        Command::Contract(args) => contract::run(context, args).await,
         Command::Schema(args) => schema::run(context, args).await,
         Command::Quarantine(args) => quarantine::run(context, args).await,
         Command::Policy(args) => policy::run(context, args).await,
@@ -122,40 +122,40 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Fleets(args) => fleets::run(&mut context.printer, args, &common),
         Command::Ca(args) => ca::run(&mut context.printer, args),
         Command::Ban(args) => ban::run(context, args).await,
-        Command::Whoami => whoami::whoami(context).await,
-        Command::Explain(args) => explain::explain(context, &args),
-        Command::Completions(args) => Ok(completions::completions(&args)),
-        Command::Man(args) => man::man(&args),
+        Command::Whoami => whoami::run(context).await,
+        Command::Explain(args) => explain::run(context, &args),
+        Command::Completions(args) => Ok(completions::run(&args)),
+        Command::Man(args) => man::run(&args),
     }
 }
 
 impl Context {
     /// Fetches a service's status, ignoring errors. Use it only for supplementary output.
-    async fn look(&self, service: &ServiceName) -> Option<ServiceStatus> {
+    async fn try_status(&self, service: &ServiceName) -> Option<ServiceStatus> {
         let status = self.client.status(Some(service)).await.ok()?;
-        only(status, service)
+        into_service(status, service)
     }
 }
 
 /// A stale status is printed, but the exit code is non-zero so that scripts do not rely on it.
-fn exit_of(status: &StatusResponse) -> u8 {
-    stale(status.stale)
+fn status_exit_code(status: &StatusResponse) -> u8 {
+    stale_exit_code(status.stale)
 }
 
-fn stale(stale: bool) -> u8 {
+fn stale_exit_code(stale: bool) -> u8 {
     if stale { Exit::Unavailable.code() } else { Exit::Done.code() }
 }
 
 /// Fails if the status is stale.
-fn check_quorum(status: &StatusResponse, what: &str) -> Result<(), Failure> {
+fn check_quorum(status: &StatusResponse, action: &str) -> Result<(), Failure> {
     if !status.stale {
         return Ok(());
     }
-    let text = format!("{what}: no quorum: {}", status.stale_reason);
+    let text = format!("{action}: no quorum: {}", status.stale_reason);
     Err(Failure::new(Exit::Unavailable, text, Some(&api::refusal::without_majority(&status.missing))))
 }
 
-fn only(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {
+fn into_service(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {
     status.services.into_iter().chain(status.system).find(|found| found.service == service.as_str())
 }
 
@@ -165,18 +165,18 @@ fn basis(status: &StatusResponse, service: &ServiceName) -> Option<Basis> {
     (LEVEL_3 <= status.fleet_level).then_some(Basis { revision: status.revision, active })
 }
 
-fn operator(by: By) -> Operator {
-    Operator::new(named(by.by), by.reason)
+fn operator(by: OperatorArgs) -> Operator {
+    Operator::new(operator_name(by.by), by.reason)
 }
 
-impl OnYourWord {
+impl OverrideArgs {
     fn operator(&self) -> Operator {
-        Operator::new(named(self.by.clone()), self.reason.clone())
+        Operator::new(operator_name(self.by.clone()), self.reason.clone())
     }
 }
 
 /// Returns `--by`, or else `$USER`, or else the numeric user id.
-fn named(by: Option<String>) -> String {
+fn operator_name(by: Option<String>) -> String {
     let by = by.or_else(|| std::env::var("USER").ok()).unwrap_or_default();
     if by.is_empty() { format!("uid {}", rustix::process::getuid().as_raw()) } else { by }
 }

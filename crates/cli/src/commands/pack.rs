@@ -13,38 +13,38 @@ use super::{Context, shared::shebangs};
 use crate::{
     args::Pack,
     failure::Failure,
-    render::{Archived, Meter},
+    render::{PackResult, ProgressMeter},
 };
 
-pub(super) fn pack(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
-    let unread = |error: io::Error| {
+pub(super) fn run(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
+    let read_error = |error: io::Error| {
         let next = "name a directory with an executable bin/serve, or bin/apply for a system";
         Failure::new(Exit::Rejected, format!("pack {}: {error}", args.dir.display()), Some(next))
     };
-    let root = args.dir.canonicalize().map_err(unread)?;
+    let root = args.dir.canonicalize().map_err(read_error)?;
     let (folder, name) = match &args.to {
-        Some(to) if !to.is_dir() => (around(to), to.file_name()),
+        Some(to) if !to.is_dir() => (parent_dir(to), to.file_name()),
         to => (to.clone().unwrap_or_default(), None),
     };
-    let written = |path: &Path| {
+    let write_error = |path: &Path| {
         let path = path.display().to_string();
         move |error: io::Error| Failure::new(Exit::Failed, format!("write {path}: {error}"), None)
     };
-    if here(&folder).canonicalize().map_err(written(&folder))?.starts_with(&root) {
+    if or_current_dir(&folder).canonicalize().map_err(write_error(&folder))?.starts_with(&root) {
         let text = "pack: the archive would be inside the directory being packed";
         return Err(Failure::new(Exit::Usage, text, Some("choose a path outside it with --to FILE")));
     }
     // Write to a temporary name, so that a partial archive never has the final one.
     let draft = folder.join(format!(".{}.{}.new", stem(&root), std::process::id()));
-    let file = File::create(&draft).map_err(written(&draft))?;
-    let mut meter = Meter::begin();
+    let file = File::create(&draft).map_err(write_error(&draft))?;
+    let mut meter = ProgressMeter::begin();
     let packed = dirstore::pack(&root, BufWriter::new(file), |so_far| meter.show("packed", so_far));
     drop(meter);
     let done = packed.map_err(failure).and_then(|packed| {
         let own = || format!("{}-{}.tar.zst", stem(&root), packed.sha256);
         let path = folder.join(name.map_or_else(|| own().into(), PathBuf::from));
-        fs::rename(&draft, &path).map_err(written(&path))?;
-        Ok(Archived { path, packed })
+        fs::rename(&draft, &path).map_err(write_error(&path))?;
+        Ok(PackResult { path, packed })
     });
     let archived = done.inspect_err(|_| {
         // Ignore a cleanup error, and report the original one.
@@ -64,11 +64,11 @@ fn failure(error: NotARelease) -> Failure {
     }
 }
 
-fn around(file: &Path) -> PathBuf {
+fn parent_dir(file: &Path) -> PathBuf {
     file.parent().map(Path::to_owned).unwrap_or_default()
 }
 
-fn here(folder: &Path) -> &Path {
+fn or_current_dir(folder: &Path) -> &Path {
     if folder.as_os_str().is_empty() { Path::new(".") } else { folder }
 }
 

@@ -19,30 +19,30 @@ use model::{RolloutId, ServiceName, StageProgress};
 use self::upload::Upload;
 use super::{
     Context, operator, policy,
-    shared::{fleet_level, follow::begun, input, shebangs, source, witness},
+    shared::{fleet_level, follow::report_and_follow, input, shebangs, source, witness},
 };
 use crate::{
     args::{Push, Until},
     failure::Failure,
-    render::{self, Meter},
+    render::{self, ProgressMeter},
 };
 
 /// How long an archive download may make no progress.
-const FETCH_STALLS: Duration = Duration::from_secs(120);
+const FETCH_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure> {
     let source = checked_source(&args)?;
     let policy = args.policy.as_deref().map(policy::read).transpose()?;
     let services = context.services(args.services.names()).await?;
-    fleet_level::require(context, fleet_level::of_push(&args, &source, policy.as_ref())).await?;
+    fleet_level::require(context, fleet_level::push_feature(&args, &source, policy.as_ref())).await?;
     if !args.dry_run {
         witness::check(context, &services[0], args.wait.witness).await?;
     }
     if Archive::is_named(&source) {
-        fetched(context, &services[0], &source).await?;
+        wait_for_fetch(context, &services[0], &source).await?;
     }
     let mut delivery = upload::deliver(&context.client, &services, &source, &args).await?;
-    delivery.uploads().iter().for_each(|upload| context.printer.going(&upload.summary));
+    delivery.uploads().iter().for_each(|upload| context.printer.progress(&upload.summary));
     let push = PushRequest {
         service: services[0].to_string(),
         also: services[1..].iter().map(ToString::to_string).collect(),
@@ -50,7 +50,7 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
         policy: policy.map(Into::into),
         downtime: args.downtime,
         by: Some(operator(args.by).into()),
-        provenance: write_provenance(provenance::of(args.from, |name| std::env::var(name).ok())),
+        provenance: write_provenance(provenance::resolve(args.from, |name| std::env::var(name).ok())),
         basis: None,
     };
     if args.dry_run {
@@ -61,13 +61,13 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
     let changes = policy_changes(context, &services, push.policy.as_ref()).await;
     let pushed = context.client.push(push).await.map_err(|error| delivery.explain(error))?;
     delivery.warn_if_different(pushed.release.as_ref());
-    changes.iter().for_each(|change| context.printer.going(change));
+    changes.iter().for_each(|change| context.printer.progress(change));
     let rollout = RolloutId(pushed.rollout);
     if args.wait.until().is_none() {
         for upload in delivery.uploads() {
-            upload.wait_for_copies(rollout, Some(Meter::begin())).await?;
+            upload.wait_for_copies(rollout, Some(ProgressMeter::begin())).await?;
         }
-        return begun(context, &services, pushed, &args.wait).await;
+        return report_and_follow(context, &services, pushed, &args.wait).await;
     }
     let replace_lost_uploads = async {
         for upload in delivery.uploads() {
@@ -77,7 +77,7 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
         std::future::pending().await
     };
     let code = tokio::select! {
-        ended = begun(context, &services, pushed, &args.wait) => ended?,
+        ended = report_and_follow(context, &services, pushed, &args.wait) => ended?,
         never = replace_lost_uploads => never,
     };
     if args.wait.until == Some(Until::Held) && code == Exit::Halted.code() {
@@ -91,11 +91,11 @@ pub(super) async fn push(context: &mut Context, args: Push) -> Result<u8, Failur
 
 /// Resolves the source argument, and warns about likely mistakes.
 fn checked_source(args: &Push) -> Result<String, Failure> {
-    if input::is_standard(&args.source) && args.policy.as_deref().is_some_and(input::is_standard) {
+    if input::is_stdin(&args.source) && args.policy.as_deref().is_some_and(input::is_stdin) {
         let text = "push: release and policy cannot both be on standard input";
         return Err(Failure::new(Exit::Usage, text, Some("pass one of them as a file")));
     }
-    let source = source::of(&args.source, args.sha256.as_deref())?;
+    let source = source::resolve(&args.source, args.sha256.as_deref())?;
     if !Archive::is_named(&source) && !source::is_store_path(Path::new(&source)) {
         shebangs::warn(Path::new(&source));
     }
@@ -113,7 +113,7 @@ async fn policy_changes(context: &Context, services: &[ServiceName], policy: Opt
     let mut lines = Vec::new();
     for service in services {
         if let Some(policy) = policy
-            && let Some(now) = context.look(service).await
+            && let Some(now) = context.try_status(service).await
         {
             let changes = render::changes(&now.whole_policy(), policy);
             lines.extend(changes.iter().map(|change| format!("policy of {service}: {change}")));
@@ -123,17 +123,17 @@ async fn policy_changes(context: &Context, services: &[ServiceName], policy: Opt
 }
 
 /// Waits until an agent has downloaded the archive, which it needs to determine the release id.
-async fn fetched(context: &Context, service: &ServiceName, source: &str) -> Result<(), Failure> {
-    let mut meter = Meter::begin();
-    let (mut most, mut since) = (0, Instant::now());
+async fn wait_for_fetch(context: &Context, service: &ServiceName, source: &str) -> Result<(), Failure> {
+    let mut meter = ProgressMeter::begin();
+    let (mut max_bytes, mut since) = (0, Instant::now());
     while let Some(so_far) = context.client.fetch(service, source).await? {
         let (bytes_done, bytes) = (so_far.bytes_done, so_far.bytes);
         meter.show("an agent has fetched", StageProgress { bytes_done, bytes, ..Default::default() });
-        if most < so_far.bytes_done {
-            (most, since) = (so_far.bytes_done, Instant::now());
+        if max_bytes < so_far.bytes_done {
+            (max_bytes, since) = (so_far.bytes_done, Instant::now());
         }
         // Without this limit, agents could take turns starting the download and failing, indefinitely.
-        if FETCH_STALLS < since.elapsed() {
+        if FETCH_STALL_TIMEOUT < since.elapsed() {
             let next = "push again with a single --agent to see the cause";
             return Err(Failure::new(
                 Exit::Unavailable,

@@ -7,11 +7,12 @@ use api::{
 use model::{Revision, ServiceName, fleet::Operator};
 
 use super::{
-    Context, exit_of, operator,
-    shared::{confirm::Override, fleet_level, lookup, source::as_pushed},
+    Context, operator,
+    shared::{confirm::Override, fleet_level, lookup, source::resolve_if_path},
+    status_exit_code,
 };
 use crate::{
-    args::{OneOrAll, Quarantine, QuarantineAdd, QuarantineRelease},
+    args::{Quarantine, QuarantineAdd, QuarantineLift, ServiceFilter},
     failure::Failure,
     render::{Done, some_of},
 };
@@ -23,38 +24,39 @@ pub(super) async fn run(context: &mut Context, args: Quarantine) -> Result<u8, F
     match args {
         Quarantine::List(args) => list(context, args).await,
         Quarantine::Add(args) => add(context, args).await,
-        Quarantine::Release(args) => release(context, args).await,
+        Quarantine::Lift(args) => lift(context, args).await,
     }
 }
 
-async fn list(context: &mut Context, args: OneOrAll) -> Result<u8, Failure> {
-    let status = context.client.status(args.only().as_ref()).await?;
+async fn list(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure> {
+    let status = context.client.status(args.name().as_ref()).await?;
     context.printer.quarantine(&status);
-    Ok(exit_of(&status))
+    Ok(status_exit_code(&status))
 }
 
 async fn add(context: &mut Context, args: QuarantineAdd) -> Result<u8, Failure> {
-    let service = context.service(args.which.name()).await?;
+    let service = context.service(args.service_arg.name()).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "adding a quarantine")?;
     let (now, history) = (status.service(service.as_str()), context.client.history(&service, 0).await?);
-    let what = format!("quarantine a release of {service}");
-    let look = format!("list past releases: `deployinator history {service}`");
-    let found = lookup::known_releases(now, &history, &as_pushed(args.release.clone()), &what, &look)?;
-    let release = lookup::only(&found, &args.release, &what)?.id.clone();
+    let action = format!("quarantine a release of {service}");
+    let hint = format!("list past releases: `deployinator history {service}`");
+    let found =
+        lookup::known_releases(now, &history, &resolve_if_path(args.release.clone()), &action, &hint)?;
+    let release = lookup::into_service(&found, &args.release, &action)?.id.clone();
     let revision = request(context, &service, &release, operator(args.by)).await?;
     let mut done = Done::of("quarantine add", service.clone(), revision)
-        .says(format!("{release} of {service} is quarantined: no push, rollback or new host uses it"))
+        .line(format!("{release} of {service} is quarantined: no push, rollback or new host uses it"))
         .next(format!(
             "to undo this: `deployinator quarantine lift {release} --service {service} --reason WHY`"
         ));
     let hosts = now.into_iter().flat_map(|now| &now.hosts);
     let running: Vec<_> = hosts
-        .filter(|it| it.current.as_ref().is_some_and(|it| it.id == release))
+        .filter(|host| host.current.as_ref().is_some_and(|current| current.id == release))
         .map(|it| &it.host)
         .collect();
     if !running.is_empty() {
-        done = done.says(format!(
+        done = done.line(format!(
             "it stays on {} until another release replaces it",
             some_of(&running, HOSTS_SHOWN)
         ));
@@ -77,33 +79,34 @@ pub(super) async fn request(
     Ok(context.client.operate(Operation::AddQuarantine(request)).await?)
 }
 
-async fn release(context: &mut Context, args: QuarantineRelease) -> Result<u8, Failure> {
-    let QuarantineRelease { release, service, word } = args;
+async fn lift(context: &mut Context, args: QuarantineLift) -> Result<u8, Failure> {
+    let QuarantineLift { release, service, confirmation } = args;
     let service = context.service(service).await?;
-    let now = super::only(context.client.status(Some(&service)).await?, &service);
-    let kept = || now.iter().flat_map(|now| &now.quarantine);
-    let look = format!("list the quarantined releases: `deployinator quarantine list --service {service}`");
-    let what = format!("lift a quarantine of {service}");
-    let release = lookup::release(kept().map(|kept| &kept.release), &release, &what, &look)?;
-    let kept = kept().filter(|kept| kept.release == release);
+    let now = super::into_service(context.client.status(Some(&service)).await?, &service);
+    let quarantined = || now.iter().flat_map(|now| &now.quarantine);
+    let hint = format!("list the quarantined releases: `deployinator quarantine list --service {service}`");
+    let action = format!("lift a quarantine of {service}");
+    let release =
+        lookup::release(quarantined().map(|quarantined| &quarantined.release), &release, &action, &hint)?;
+    let quarantined = quarantined().filter(|quarantined| quarantined.release == release);
     Override {
-        what: format!("lift the quarantine of {release} of {service}"),
-        now: kept.map(|kept| format!("quarantined: {}", kept.reason)).collect(),
+        action: format!("lift the quarantine of {release} of {service}"),
+        now: quarantined.map(|quarantined| format!("quarantined: {}", quarantined.reason)).collect(),
         assumes: "the cause of the failure is fixed".into(),
         risk: "this release failed before; it can be pushed, rolled back to and started on new hosts again"
             .into(),
     }
-    .confirm(word.yes)?;
+    .confirm(confirmation.yes)?;
     let released = ReleaseQuarantineRequest {
         service: service.to_string(),
-        by: Some(word.operator().into()),
+        by: Some(confirmation.operator().into()),
         release: release.clone(),
     };
     let revision = context.client.operate(Operation::ReleaseQuarantine(released)).await?;
     let text = format!("{release} of {service} can be deployed again; this does not deploy it");
     let next =
         format!("push it again, or resume a halted rollout: `deployinator resume --service {service}`");
-    let done = Done::of("quarantine release", service, revision).says(text).next(next);
+    let done = Done::of("quarantine release", service, revision).line(text).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)
 }

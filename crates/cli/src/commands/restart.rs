@@ -2,13 +2,13 @@
 
 use super::{
     Context, operator,
-    shared::{follow::begun, witness},
+    shared::{follow::report_and_follow, witness},
 };
-use crate::{args::Begin, failure::Failure};
+use crate::{args::Restart, failure::Failure};
 
-pub(super) async fn restart(context: &mut Context, args: Begin) -> Result<u8, Failure> {
-    let service = context.service(args.which.name()).await?;
+pub(super) async fn run(context: &mut Context, args: Restart) -> Result<u8, Failure> {
+    let service = context.service(args.service_arg.name()).await?;
     witness::check(context, &service, args.wait.witness).await?;
     let pushed = context.client.restart(&service, operator(args.by)).await?;
-    begun(context, &[service], pushed, &args.wait).await
+    report_and_follow(context, &[service], pushed, &args.wait).await
 }

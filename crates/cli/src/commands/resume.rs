@@ -5,17 +5,17 @@ use model::RolloutId;
 
 use super::{
     Context, operator,
-    shared::{follow::watching, witness},
+    shared::{follow::watch_command, witness},
 };
-use crate::{args::Of, failure::Failure, render::Done};
+use crate::{args::RolloutControl, failure::Failure, render::Done};
 
-pub(super) async fn resume(context: &mut Context, args: Of) -> Result<u8, Failure> {
-    let service = context.service(args.which.name()).await?;
+pub(super) async fn run(context: &mut Context, args: RolloutControl) -> Result<u8, Failure> {
+    let service = context.service(args.service_arg.name()).await?;
     let by = Some(operator(args.by).into());
     let resume = Operation::Resume(ResumeRequest { service: service.to_string(), by });
     let revision = context.client.operate(resume).await?;
     witness::remind(context, &service).await;
-    let now = context.look(&service).await;
+    let now = context.try_status(&service).await;
     let active = now.as_ref().and_then(|now| now.active.as_ref());
     let (text, rollout) = match active {
         Some(active) => {
@@ -24,7 +24,7 @@ pub(super) async fn resume(context: &mut Context, args: Of) -> Result<u8, Failur
         }
         None => (format!("resumed the rollout of {service}"), None),
     };
-    let next = format!("follow it: `{}`", watching(&service, rollout));
-    context.printer.done(&Done { rollout, ..Done::of("resume", service, revision).says(text).next(next) });
+    let next = format!("follow it: `{}`", watch_command(&service, rollout));
+    context.printer.done(&Done { rollout, ..Done::of("resume", service, revision).line(text).next(next) });
     Ok(0)
 }

@@ -17,16 +17,16 @@ use api::{
 use model::{RolloutId, ServiceName, fleet::Operator};
 
 use self::{
-    plan::{Plan, Seen},
-    target::{Way, goes_back},
+    plan::{Plan, ServiceView},
+    target::{Target, is_rollback},
 };
 use super::{
     Context, basis, check_quorum, operator,
-    shared::{follow::begun, source::as_pushed, witness},
+    shared::{follow::report_and_follow, source::resolve_if_path, witness},
 };
 use crate::{args::Rollback, failure::Failure, render::RollbackPlan};
 
-pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
     let services = context.services(args.services.names()).await?;
     if args.quarantine {
         quarantine::check(context, &args).await?;
@@ -43,60 +43,63 @@ pub(super) async fn rollback(context: &mut Context, args: Rollback) -> Result<u8
 async fn roll_back_one(context: &mut Context, service: ServiceName, args: Rollback) -> Result<u8, Failure> {
     let Rollback { to, from, dry_run, quarantine, wait, by, .. } = args;
     let by = operator(by);
-    let (to, mut from) = (to.map(as_pushed), from.map(as_pushed));
+    let (to, mut from) = (to.map(resolve_if_path), from.map(resolve_if_path));
     let is_plain = to.is_none() && from.is_none();
     let (mut status, mut history) = read(context, &service).await?;
     loop {
-        let seen = Seen { service: &service, now: status.service(service.as_str()), history: &history };
-        if let Some(notice) = seen.already_back().filter(|_| to.is_none() && from.is_none() && !quarantine) {
+        let view =
+            ServiceView { service: &service, now: status.service(service.as_str()), history: &history };
+        if let Some(notice) =
+            view.already_rolled_back_notice().filter(|_| to.is_none() && from.is_none() && !quarantine)
+        {
             context.printer.notice(&notice);
         }
-        let plan = seen.plan(to.as_deref(), from.as_deref())?;
-        let asks_leader = !dry_run && matches!(plan, Plan::GiveUp(_) | Plan::Go(_));
+        let plan = view.plan(to.as_deref(), from.as_deref())?;
+        let asks_leader = !dry_run && matches!(plan, Plan::Abort(_) | Plan::Start(_));
         if !asks_leader {
             check_quorum(&status, &format!("roll back {service}"))?;
         }
         if !status.stale {
-            database::check(seen, &plan)?;
+            database::check(view, &plan)?;
         }
-        let mut shown = show(seen, &plan);
+        let mut report = build_report(view, &plan);
         if quarantine {
-            quarantine::choose(seen, &plan, from.as_deref(), &mut shown)?;
+            quarantine::choose(view, &plan, from.as_deref(), &mut report)?;
         }
-        if dry_run || matches!(plan, Plan::Left(_)) {
-            if matches!(plan, Plan::Go(Way { to: None, .. })) {
-                return Err(nothing_before(&service));
+        if dry_run || matches!(plan, Plan::AlreadyLeft(_)) {
+            if matches!(plan, Plan::Start(Target { to: None, .. })) {
+                return Err(no_earlier_release(&service));
             }
-            context.printer.rollback_plan(&shown, dry_run);
+            context.printer.rollback_plan(&report, dry_run);
             if !dry_run {
-                quarantine::add(context, &[shown], &by).await?;
+                quarantine::add(context, &[report], &by).await?;
             }
             return Ok(0);
         }
-        shown.text.iter().for_each(|line| context.printer.going(line));
-        shown.warnings.iter().for_each(|line| context.printer.notice(line));
+        report.text.iter().for_each(|line| context.printer.progress(line));
+        report.warnings.iter().for_each(|line| context.printer.notice(line));
         let decided_from = basis(&status, &service);
-        let is_atomic = quarantine::is_atomic(seen, &plan, &shown);
-        let answer = if is_atomic {
+        let is_atomic = quarantine::is_atomic(view, &plan, &report);
+        let result = if is_atomic {
             context
                 .client
                 .rollback_and_quarantine(&service, by.clone(), decided_from)
                 .await
                 .map_err(Failure::from)
         } else {
-            carry_out(context, &service, plan, by.clone(), decided_from).await
+            execute(context, &service, plan, by.clone(), decided_from).await
         };
-        let failure = match answer {
+        let failure = match result {
             Ok(pushed) if quarantine && !is_atomic => {
-                return quarantine::after_rollback(context, &[service], pushed, wait, &[shown], &by).await;
+                return quarantine::after_rollback(context, &[service], pushed, wait, &[report], &by).await;
             }
-            Ok(pushed) => return begun(context, &[service], pushed, &wait).await,
+            Ok(pushed) => return report_and_follow(context, &[service], pushed, &wait).await,
             Err(failure) => failure,
         };
         let Some(decided_from) = decided_from.filter(|_| failure.exit == Exit::Rejected) else {
             return Err(failure);
         };
-        let meant = seen.present().map(|release| release.id.clone());
+        let replaced = view.current_release().map(|release| release.id.clone());
         (status, history) = read(context, &service).await?;
         let is_same_rollout = basis(&status, &service).is_none_or(|now| now.active == decided_from.active);
         if is_same_rollout && history.rollouts.iter().all(|it| it.id <= decided_from.revision) {
@@ -106,8 +109,8 @@ async fn roll_back_one(context: &mut Context, service: ServiceName, args: Rollba
             check_no_push_since(&service, &history, decided_from.revision)?;
         }
         // Another caller won the race. Pin `from`, so that the retry does not roll back one release too far.
-        from = from.or(meant.filter(|_| is_plain || quarantine));
-        context.printer.going(&format!("{service} changed in the meantime"));
+        from = from.or(replaced.filter(|_| is_plain || quarantine));
+        context.printer.progress(&format!("{service} changed in the meantime"));
     }
 }
 
@@ -117,7 +120,7 @@ fn check_no_push_since(
     revision: u64,
 ) -> Result<(), Failure> {
     let mut newer = history.rollouts.iter().filter(|it| revision < it.id);
-    let Some(pushed) = newer.find(|it| it.kind() == RolloutKind::Push && !goes_back(it)) else {
+    let Some(pushed) = newer.find(|it| it.kind() == RolloutKind::Push && !is_rollback(it)) else {
         return Ok(());
     };
     let text = format!(
@@ -137,26 +140,26 @@ async fn read(
     Ok((status, context.client.history(service, 0).await?))
 }
 
-fn show(seen: Seen, plan: &Plan) -> RollbackPlan {
-    let goes_forward = matches!(plan, Plan::Join(active) if !goes_back(active));
+fn build_report(view: ServiceView, plan: &Plan) -> RollbackPlan {
+    let goes_forward = matches!(plan, Plan::Join(active) if !is_rollback(active));
     let target = plan.target().filter(|_| !goes_forward);
-    let crossed = target.map(|target| migrations::crossed(seen, target)).unwrap_or_default();
+    let crossed = target.map(|target| migrations::crossed(view, target)).unwrap_or_default();
     RollbackPlan {
-        service: seen.service.clone(),
+        service: view.service.clone(),
         action: plan.word(),
         to: plan.target().map(|release| release.id.clone()),
         migrations: crossed.iter().map(|crossed| crossed.release.to_owned()).collect(),
         quarantine: None,
-        text: seen.describe(plan),
-        warnings: seen
-            .dropped(plan)
+        text: view.describe(plan),
+        warnings: view
+            .drop_warning(plan)
             .into_iter()
-            .chain(crossed.iter().map(migrations::Crossed::describe))
+            .chain(crossed.iter().map(migrations::CrossedMigration::describe))
             .collect(),
     }
 }
 
-async fn carry_out(
+async fn execute(
     context: &Context,
     service: &ServiceName,
     plan: Plan<'_>,
@@ -167,14 +170,16 @@ async fn carry_out(
         Plan::Join(active) => {
             Ok(PushResponse { rollout: active.id, joined: true, release: active.target.clone(), after: None })
         }
-        Plan::Go(Way { to: Some(to), plain: false, .. }) => push(context, service, &to, by, basis).await,
+        Plan::Start(Target { to: Some(to), is_default: false, .. }) => {
+            push(context, service, &to, by, basis).await
+        }
         // A plain `Rollback` request would abort the active rollout, which the plan does not call for.
-        Plan::Go(Way { to: None, plain: false, .. }) => Err(nothing_before(service)),
+        Plan::Start(Target { to: None, is_default: false, .. }) => Err(no_earlier_release(service)),
         _ => Ok(context.client.rollback(service, by, basis).await?),
     }
 }
 
-fn nothing_before(service: &ServiceName) -> Failure {
+fn no_earlier_release(service: &ServiceName) -> Failure {
     let text = format!("roll back {service}: no earlier release has completed");
     Failure::new(Exit::Rejected, text, Some("push the release that you want"))
 }
@@ -206,20 +211,20 @@ async fn push(
     match context.client.push(push.clone()).await {
         // An old agent treats the id as a path, and prefixes its error with it. Any other rejection is final.
         Err(ClientError::Refused { reason, .. }) if reason.starts_with(&format!("{id}: ")) => (),
-        answer => return Ok(answer?),
+        result => return Ok(result?),
     }
     let push = PushRequest { source: source.clone(), ..push };
-    let what = format!("roll back {service} to {id}: the agent can only find it by its source");
+    let action = format!("roll back {service} to {id}: the agent can only find it by its source");
     let found = context.client.preview_push(push.clone()).await.map_err(|error| {
         let Failure { exit, text, next } = error.into();
-        Failure { exit, text: format!("{what}: {text}"), next }
+        Failure { exit, text: format!("{action}: {text}"), next }
     })?;
     let found = found.release.unwrap_or_default().id;
     if found != *id {
         let next = "push a directory with the same content, or upgrade the agents first";
         return Err(Failure::new(
             Exit::Rejected,
-            format!("{what}, and {source} now contains {found}"),
+            format!("{action}, and {source} now contains {found}"),
             Some(next),
         ));
     }

@@ -14,8 +14,8 @@ use crate::{args::Run, failure::Failure};
 
 const QUEUED_CHUNKS: usize = 4;
 
-pub(super) async fn start(context: &mut Context, args: Run) -> Result<u8, Failure> {
-    let service = context.service(args.which.name()).await?;
+pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure> {
+    let service = context.service(args.service_arg.name()).await?;
     let mut hosts = Hosts::new(&context.client, &service).await?;
     let host = match args.host {
         Some(host) => host.to_string(),

@@ -12,9 +12,10 @@ use super::{
 };
 use crate::{args::Runs, failure::Failure, render};
 
-pub(super) async fn manage(context: &mut Context, args: Runs) -> Result<u8, Failure> {
-    let (Runs::List { which, .. } | Runs::Logs { which, .. } | Runs::Stop { which, .. }) = &args;
-    let service = context.service(which.clone().name()).await?;
+pub(super) async fn run(context: &mut Context, args: Runs) -> Result<u8, Failure> {
+    let (Runs::List { service_arg, .. } | Runs::Logs { service_arg, .. } | Runs::Stop { service_arg, .. }) =
+        &args;
+    let service = context.service(service_arg.clone().name()).await?;
     let mut hosts = Hosts::new(&context.client, &service).await?;
     match args {
         Runs::List { host, .. } => list(context, hosts, &service, host).await,
@@ -57,7 +58,7 @@ async fn list(
     }
     runs.sort_by_key(|run| std::cmp::Reverse(run.began_ms));
     context.printer.runs(&runs, &missing);
-    Ok(super::stale(!missing.is_empty()))
+    Ok(super::stale_exit_code(!missing.is_empty()))
 }
 
 fn host_of(run: &str) -> Result<&str, Failure> {

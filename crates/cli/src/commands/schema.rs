@@ -3,8 +3,9 @@
 use api::{Operation, v1::SetSchemaRequest};
 
 use super::{
-    Context, exit_of, only,
+    Context, into_service,
     shared::{confirm::Override, fleet_level, lookup},
+    status_exit_code,
 };
 use crate::{
     args::{Schema, SchemaSet},
@@ -15,23 +16,23 @@ use crate::{
 pub(super) async fn run(context: &mut Context, args: Schema) -> Result<u8, Failure> {
     match args {
         Schema::Show(args) => {
-            let status = context.client.status(args.only().as_ref()).await?;
+            let status = context.client.status(args.name().as_ref()).await?;
             context.printer.schemas(&status);
-            Ok(exit_of(&status))
+            Ok(status_exit_code(&status))
         }
         Schema::Set(args) => set(context, args).await,
     }
 }
 
 async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
-    let SchemaSet { generation, undo, keep_migrations, which, word } = args;
-    let service = context.service(which.name()).await?;
+    let SchemaSet { generation, undo, keep_migrations, service_arg, confirmation } = args;
+    let service = context.service(service_arg.name()).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "a schema floor")?;
-    let now = only(status, &service).unwrap_or_default();
+    let now = into_service(status, &service).unwrap_or_default();
     let recorded = || now.migrations.iter().map(|known| &known.release);
-    let look = format!("list the migrations: `deployinator migration show --service {service}`");
-    let undo = undo.iter().map(|typed| lookup::release(recorded(), typed, "undo a migration", &look));
+    let hint = format!("list the migrations: `deployinator migration show --service {service}`");
+    let undo = undo.iter().map(|typed| lookup::release(recorded(), typed, "undo a migration", &hint));
     let undo: Vec<String> = undo.collect::<Result<_, _>>()?;
     let newest = now.active.as_ref().map_or(now.completed.as_ref(), |active| active.target.as_ref());
     if let Some(kept) = newest.filter(|it| it.generation() <= generation && undo.is_empty())
@@ -44,9 +45,9 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
     }
     let database = now.database.unwrap_or_default();
     let names = [vec![service.to_string()], database.partners.clone()].concat().join(", ");
-    let mut what = format!("set the schema floor of {names} to generation {generation}");
+    let mut action = format!("set the schema floor of {names} to generation {generation}");
     if !undo.is_empty() {
-        what = format!("{what}, without the migrations of {}", undo.join(", "));
+        action = format!("{action}, without the migrations of {}", undo.join(", "));
     }
     let repeated = if keep_migrations { "contract" } else { "migrate and contract" };
     let risk = format!(
@@ -54,11 +55,11 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
          if the database is newer than that, they may fail or damage data"
     );
     let assumes = format!("the database is at generation {generation}, for example after a restore");
-    Override { what: what.clone(), now: render::database_lines(&database), assumes, risk }
-        .confirm(word.yes)?;
+    Override { action: action.clone(), now: render::database_lines(&database), assumes, risk }
+        .confirm(confirmation.yes)?;
     let request = SetSchemaRequest {
         service: service.to_string(),
-        by: Some(word.operator().into()),
+        by: Some(confirmation.operator().into()),
         generation: Some(generation),
         undo,
         keep_migrations,
@@ -67,6 +68,6 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
     let next = format!(
         "roll back, or push a release that fits the database; see what runs: `deployinator status {service}`"
     );
-    context.printer.done(&Done::of("schema set", service, revision).says(what).next(next));
+    context.printer.done(&Done::of("schema set", service, revision).line(action).next(next));
     Ok(0)
 }

@@ -27,9 +27,9 @@ use self::{
 };
 use super::shared::connection;
 use crate::{
-    args::{self, Common, Destination, Setup},
+    args::{self, Destination, GlobalOptions, Setup},
     failure::Failure,
-    render::{Printer, suggest_with, warn},
+    render::{Printer, set_fleet_options, warn},
 };
 
 struct Run<'a> {
@@ -43,7 +43,7 @@ struct Run<'a> {
     members: Option<Vec<(HostId, SocketAddr)>>,
 }
 
-pub(super) async fn run(printer: &mut Printer, args: &Setup, common: &Common) -> Result<u8, Failure> {
+pub(super) async fn run(printer: &mut Printer, args: &Setup, common: &GlobalOptions) -> Result<u8, Failure> {
     let usage = |text: &str, next| Err(Failure::new(Exit::Usage, text, Some(next)));
     if common.tls.is_some() || common.oidc.is_some() {
         return usage("setup creates and uses its own certificates", "omit --tls and --oidc");
@@ -51,17 +51,17 @@ pub(super) async fn run(printer: &mut Printer, args: &Setup, common: &Common) ->
     if !args.addresses.is_empty() && args.addresses.len() != args.hosts.len() {
         return usage("--address needs one address for each host", "list them in the order of the hosts");
     }
-    let extra_agents = args::typed_agents(&common.agents).map_err(connection::misread)?;
+    let extra_agents = args::agents_from_option(&common.agents).map_err(connection::invalid_agents)?;
     let extra_agents: Vec<String> = extra_agents.iter().map(ToString::to_string).collect();
-    let mut local = LocalState::open(connection::kept()?, common.fleet.as_deref(), args.dry_run)?;
+    let mut local = LocalState::open(connection::saved_fleets()?, common.fleet.as_deref(), args.dry_run)?;
     if args.service.is_none() && local.record.hosts.is_empty() {
         return usage("a new fleet needs a service", "add `--service web --port 8080 --probe /healthz`");
     }
     if !local.is_default()? {
-        suggest_with(format!("--fleet {}", local.fleet));
+        set_fleet_options(format!("--fleet {}", local.fleet));
     }
     let kind = if local.record.hosts.is_empty() { "new" } else { "existing" };
-    printer.going(&format!("checking the hosts for the {kind} fleet {}", local.fleet));
+    printer.progress(&format!("checking the hosts for the {kind} fleet {}", local.fleet));
     let members = cluster::members(&local, &extra_agents).await?;
     local.record.formed |= members.is_some();
 
@@ -149,7 +149,7 @@ impl Run<'_> {
     }
 
     fn inspect(&mut self, ssh: &Destination, requested_address: Option<IpAddr>) -> Result<Host, Failure> {
-        self.printer.going(&format!("{ssh}: connecting"));
+        self.printer.progress(&format!("{ssh}: connecting"));
         let report = self.ssh.run(ssh, "log in", &Requests::single("inspect", ""))?;
         let facts = Facts::parse(&report).map_err(|cause| {
             Failure::new(Exit::Rejected, format!("{ssh}: {cause}"), Some("replace or delete that file"))
@@ -179,7 +179,7 @@ impl Run<'_> {
 
     async fn apply(&mut self, plans: &[HostPlan], certificates: &[TlsFiles]) -> Result<(), Failure> {
         for (plan, tls) in plans.iter().zip(certificates) {
-            self.printer.going(&summary::installing(plan));
+            self.printer.progress(&summary::installing(plan));
             apply::install(&self.ssh, plan, tls)?;
         }
         // Before any agent starts: a later run must know every host that may be in a cluster.
@@ -187,7 +187,7 @@ impl Run<'_> {
         self.local.save_hosts(hosts, &self.extra_agents).map_err(apply::incomplete)?;
         for plan in plans {
             if let Some(text) = summary::activating(plan) {
-                self.printer.going(&text);
+                self.printer.progress(&text);
             }
             apply::activate(&self.ssh, plan, self.is_member(&plan.host.name()))?;
         }

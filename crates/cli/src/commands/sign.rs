@@ -19,7 +19,7 @@ use model::{
 };
 
 use super::{
-    Context, only, operator,
+    Context, into_service, operator,
     shared::{confirm, lookup},
 };
 use crate::{args::Sign, failure::Failure, render::Done};
@@ -27,42 +27,42 @@ use crate::{args::Sign, failure::Failure, render::Done};
 /// Tells OpenSSH whether to ask for a passphrase or PIN in a window.
 const ASKPASS_VARIABLE: &str = "SSH_ASKPASS_REQUIRE";
 
-pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, args: Sign) -> Result<u8, Failure> {
     let service = context.service(args.service).await?;
-    let now = only(context.client.status(Some(&service)).await?, &service).unwrap_or_default();
+    let now = into_service(context.client.status(Some(&service)).await?, &service).unwrap_or_default();
     let history = context.client.history(&service, 0).await?;
-    let release = meant(args.what.as_deref(), &now, &history.rollouts)?;
-    let what = format!("sign {release} of {service}");
-    let asked = StatementRequest { release: release.clone(), content: args.content.clone() };
-    let told = context.client.statement(asked).await?;
+    let release = resolve_release(args.what.as_deref(), &now, &history.rollouts)?;
+    let action = format!("sign {release} of {service}");
+    let query = StatementRequest { release: release.clone(), content: args.content.clone() };
+    let details = context.client.statement(query).await?;
     // Build the statement locally from validated fields, so that an agent cannot get anything else signed.
-    let content = args.content.unwrap_or(told.content);
+    let content = args.content.unwrap_or(details.content);
     signature::check_content(&content)
-        .map_err(|problem| Failure::new(Exit::Usage, format!("{what}: {problem}"), None))?;
+        .map_err(|problem| Failure::new(Exit::Usage, format!("{action}: {problem}"), None))?;
     let statement = Statement {
-        cluster: told.cluster.parse().map_err(|error| lookup::unknown(&error))?,
+        cluster: details.cluster.parse().map_err(|error| lookup::invalid_id(&error))?,
         service: service.clone(),
-        release: release.parse().map_err(|error| lookup::unknown(&error))?,
+        release: release.parse().map_err(|error| lookup::invalid_id(&error))?,
         content,
     };
     show(&statement, &now, &history.rollouts);
     if !args.yes {
-        if !confirm::can_ask() {
+        if !confirm::can_prompt() {
             let next = "name the rollout or the release, and add --yes";
             return Err(Failure::new(
                 Exit::Usage,
-                format!("{what}: confirmation is required, and there is no terminal to ask on"),
+                format!("{action}: confirmation is required, and there is no terminal to ask on"),
                 Some(next),
             ));
         }
-        confirm::ask(&what)?;
+        confirm::prompt(&action)?;
     }
     let signature = keygen(&args.key, &statement).map_err(|error| {
         let next = match error.kind() {
             io::ErrorKind::NotFound => "install the OpenSSH client",
             _ => "set --key to your private SSH key, or to a public key whose private key is in ssh-agent",
         };
-        Failure::new(Exit::Rejected, format!("{what}: run ssh-keygen: {error}"), Some(next))
+        Failure::new(Exit::Rejected, format!("{action}: run ssh-keygen: {error}"), Some(next))
     })?;
     let request = SignRequest {
         service: service.to_string(),
@@ -74,16 +74,20 @@ pub(super) async fn sign(context: &mut Context, args: Sign) -> Result<u8, Failur
     let revision = context.client.operate(Operation::Sign(request)).await?;
     let text = format!("signed {release} of {service}");
     let next = format!("see whether more signatures are needed: `deployinator status --service {service}`");
-    let done = Done::of("sign", service, revision).says(text).next(next);
+    let done = Done::of("sign", service, revision).line(text).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)
 }
 
 /// Returns the id of the release to sign.
-fn meant(typed: Option<&str>, now: &ServiceStatus, rollouts: &[Rollout]) -> Result<String, Failure> {
-    let what = format!("sign a release of {}", now.service);
-    let look = format!("list past pushes: `deployinator history --service {}`", now.service);
-    let none = |why: String| Failure::new(Exit::Rejected, format!("{what}: {why}"), Some(&look));
+fn resolve_release(
+    typed: Option<&str>,
+    now: &ServiceStatus,
+    rollouts: &[Rollout],
+) -> Result<String, Failure> {
+    let action = format!("sign a release of {}", now.service);
+    let hint = format!("list past pushes: `deployinator history --service {}`", now.service);
+    let none = |why: String| Failure::new(Exit::Rejected, format!("{action}: {why}"), Some(&hint));
     let Some(typed) = typed else {
         let open = now.next.iter().chain(&now.active).find_map(|rollout| rollout.target.as_ref());
         let release = open.or(now.completed.as_ref()).map(|release| release.id.clone());
@@ -99,23 +103,27 @@ fn meant(typed: Option<&str>, now: &ServiceStatus, rollouts: &[Rollout]) -> Resu
             .ok_or_else(|| none(format!("there is no rollout {typed} with a release")));
     }
     let known = rollouts.iter().filter_map(|rollout| rollout.target.as_ref()).chain(&now.completed);
-    lookup::release(known.map(|release| &release.id), typed, &what, &look)
+    lookup::release(known.map(|release| &release.id), typed, &action, &hint)
 }
 
 fn show(statement: &Statement, now: &ServiceStatus, rollouts: &[Rollout]) {
     let pusher;
-    let mut told = vec![("current release", now.completed.as_ref().map_or("none", |release| &release.id))];
+    let mut details = vec![("current release", now.completed.as_ref().map_or("none", |release| &release.id))];
     let mut pushes = rollouts.iter().filter_map(|rollout| Some((rollout, rollout.target.as_ref()?)));
     if let Some((rollout, target)) = pushes.find(|(_, target)| target.id == statement.release.as_str()) {
-        told.push(("source", &target.source));
+        details.push(("source", &target.source));
         pusher = rollout.by.as_ref().map(Operator::attribution).unwrap_or_default();
-        told.push(("pushed by", &pusher));
+        details.push(("pushed by", &pusher));
         if let Some(from) = &rollout.provenance {
-            told.extend([("revision", &*from.git_rev), ("author", &*from.author), ("CI run", &*from.ci_run)]);
+            details.extend([
+                ("revision", &*from.git_rev),
+                ("author", &*from.author),
+                ("CI run", &*from.ci_run),
+            ]);
         }
     }
     eprintln!("unverified details, not covered by your signature:");
-    for (name, value) in told.into_iter().filter(|(_, value)| !value.is_empty()) {
+    for (name, value) in details.into_iter().filter(|(_, value)| !value.is_empty()) {
         // The pusher controls these values, and control characters could hide the statement.
         eprintln!("  {name} {}", model::output::neutral(value));
     }

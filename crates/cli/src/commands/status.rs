@@ -5,15 +5,15 @@ use std::time::Duration;
 use api::{Exit, v1::StatusResponse};
 use model::ServiceName;
 
-use super::{Context, exit_of};
+use super::{Context, status_exit_code};
 use crate::{args::Status, failure::Failure, render::StatusFeed};
 
 /// The poll interval grows by one second per this many host rows, to limit the load on the leader.
 const ROWS_PER_SECOND: usize = 250;
 const MAX_INTERVAL: Duration = Duration::from_secs(15);
 
-pub(super) async fn status(context: &mut Context, args: Status) -> Result<u8, Failure> {
-    let service = args.service.only();
+pub(super) async fn run(context: &mut Context, args: Status) -> Result<u8, Failure> {
+    let service = args.service.name();
     // Even with `--follow`, the first query is not retried: the address or the name may be wrong.
     let status = context.client.status(service.as_ref()).await?;
     if args.follow {
@@ -21,7 +21,11 @@ pub(super) async fn status(context: &mut Context, args: Status) -> Result<u8, Fa
     }
     context.printer.status(&status, args.all);
     let is_alarming = status.with_system().any(|service| service.capacity().condition.is_alarming());
-    Ok(if args.check && is_alarming && !status.stale { Exit::Failed.code() } else { exit_of(&status) })
+    Ok(if args.check && is_alarming && !status.stale {
+        Exit::Failed.code()
+    } else {
+        status_exit_code(&status)
+    })
 }
 
 /// Polls, because health and holds change without an event, and because agents of every release answer `Status`.

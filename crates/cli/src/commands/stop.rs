@@ -7,7 +7,7 @@ use super::{
     Context,
     shared::{
         confirm,
-        wait::{Goal, wait},
+        wait::{Goal, wait_for_service},
     },
 };
 use crate::{
@@ -16,33 +16,34 @@ use crate::{
     render::{self, Done},
 };
 
-pub(super) async fn stop(context: &mut Context, args: Stop) -> Result<u8, Failure> {
-    let service = context.service(args.which.name()).await?;
-    if !args.word.yes {
+pub(super) async fn run(context: &mut Context, args: Stop) -> Result<u8, Failure> {
+    let service = context.service(args.service_arg.name()).await?;
+    if !args.confirmation.yes {
         confirm_stop(context, &service).await?;
     }
-    let request = ServiceRequest { service: service.to_string(), by: Some(args.word.operator().into()) };
+    let request =
+        ServiceRequest { service: service.to_string(), by: Some(args.confirmation.operator().into()) };
     let revision = context.client.operate(Operation::Stop(request)).await?;
     let done = Done::of("stop", service.clone(), revision)
-        .says(format!("{service} is draining and stopping on all hosts, and stays stopped"))
+        .line(format!("{service} is draining and stopping on all hosts, and stays stopped"))
         .next(format!("to start it again: `deployinator start {service}`"));
-    let hosts = context.look(&service).await.map(|now| now.hosts).unwrap_or_default();
+    let hosts = context.try_status(&service).await.map(|now| now.hosts).unwrap_or_default();
     let silent = hosts.iter().filter(|host| host.silent_ms.is_some());
     let done = silent.fold(done, |done, host| {
-        done.says(format!("{} is silent, and may keep running it until its agent is reachable", host.host))
+        done.line(format!("{} is silent, and may keep running it until its agent is reachable", host.host))
     });
     context.printer.done(&done);
-    wait(context, service, &args.wait, Goal::Out).await
+    wait_for_service(context, service, &args.wait, Goal::Out).await
 }
 
 async fn confirm_stop(context: &Context, service: &ServiceName) -> Result<(), Failure> {
     let status = context.client.status(Some(service)).await?;
     let hosts = status.service(service.as_str()).map_or(0, |found| found.hosts.len());
-    let what = format!("stop {service}");
-    let effect = format!("{what}: this stops it on all of its hosts ({hosts}), so it serves no requests");
-    if !confirm::can_ask() {
+    let action = format!("stop {service}");
+    let effect = format!("{action}: this stops it on all of its hosts ({hosts}), so it serves no requests");
+    if !confirm::can_prompt() {
         return Err(Failure::new(Exit::Usage, effect, Some("add --yes to confirm")));
     }
     render::warn(&effect);
-    confirm::ask(&what)
+    confirm::prompt(&action)
 }

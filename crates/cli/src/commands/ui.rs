@@ -16,14 +16,14 @@ use tokio::{
 
 use super::{Context, shared::connection};
 use crate::{
-    args::{self, Common, Ui},
-    credentials::Shown,
+    args::{self, GlobalOptions, Ui},
+    credentials::TlsSource,
     failure::Failure,
     render::warn,
     saved_fleets::Fleets,
 };
 
-pub(super) async fn run(context: &mut Context, args: &Ui, common: &Common) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions) -> Result<u8, Failure> {
     let port = args.port.unwrap_or(0);
     let server = ui::Server::bind(port).await.map_err(|error| {
         let next = "choose another --port, or leave it out to get a free one";
@@ -52,19 +52,19 @@ pub(super) async fn run(context: &mut Context, args: &Ui, common: &Common) -> Re
 }
 
 /// The options that select this fleet in another terminal, whose directory, variables and default fleet may differ.
-fn fleet_options(common: &Common) -> Result<Vec<String>, Failure> {
-    let is_listed = !args::listed_agents(args::environment()).unwrap_or_default().is_empty();
-    let fleet = match (&common.fleet, Fleets::of_user()) {
-        (None, Some(fleets)) if common.agents.is_empty() && !is_listed => fleets.used()?,
+fn fleet_options(common: &GlobalOptions) -> Result<Vec<String>, Failure> {
+    let is_listed = !args::agents_from_env(args::agents_env_var()).unwrap_or_default().is_empty();
+    let fleet = match (&common.fleet, Fleets::for_current_user()) {
+        (None, Some(fleets)) if common.agents.is_empty() && !is_listed => fleets.default_name()?,
         (named, _) => named.clone(),
     };
-    let known = connection::asked(common)?;
+    let known = connection::select_agents(common)?;
     let agents = (fleet.is_none() || !common.agents.is_empty()).then(|| known.agents.join(","));
     let tls = match common.fleet.is_some() && known.tls.is_some() {
-        true => common.tls.as_deref().map(Shown::read),
-        false => connection::shown(common),
+        true => common.tls.as_deref().map(TlsSource::read),
+        false => connection::tls_source(common),
     };
-    let tls = tls.map(|tls| tls.of_fleet(fleet.as_deref().unwrap_or_default())).transpose()?;
+    let tls = tls.map(|tls| tls.for_fleet(fleet.as_deref().unwrap_or_default())).transpose()?;
     let oidc = common.oidc.clone().or_else(|| env::var("DEPLOYINATOR_OIDC").ok()).filter(|it| !it.is_empty());
     let options =
         [("--fleet", fleet), ("--agent", agents), ("--tls", tls.map(|it| it.to_string())), ("--oidc", oidc)];

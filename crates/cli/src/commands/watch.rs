@@ -6,36 +6,36 @@ use model::{RolloutId, ServiceName};
 use super::{
     Context,
     shared::{
-        follow::{What, follow},
+        follow::{FollowOptions, follow},
         witness,
     },
 };
 use crate::{
-    args::{Watch, Watched},
+    args::{Watch, WatchTarget},
     failure::Failure,
 };
 
-pub(super) async fn watch(context: &mut Context, args: Watch) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failure> {
     let Watch { of, service, until, timeout, witness } = args;
-    let (rollout, service) = watched(of, service)?;
+    let (rollout, service) = parse_targets(of, service)?;
     let service = context.service(service).await?;
     if witness {
         witness::check(context, &service, witness).await?;
     }
-    let what = What { service, rollout, after: None, until, witness };
-    follow(context, &what, timeout).await
+    let options = FollowOptions { service, rollout, after: None, until, witness };
+    follow(context, &options, timeout).await
 }
 
 /// Extracts the rollout and the service from the arguments. Fails if either is given twice.
-fn watched(
-    of: Vec<Watched>,
+fn parse_targets(
+    of: Vec<WatchTarget>,
     mut service: Option<ServiceName>,
 ) -> Result<(Option<RolloutId>, Option<ServiceName>), Failure> {
     let mut rollout = None;
     for word in of {
         let twice = match word {
-            Watched::Rollout(named) => rollout.replace(named).is_some(),
-            Watched::Service(named) => service.replace(named).is_some(),
+            WatchTarget::Rollout(named) => rollout.replace(named).is_some(),
+            WatchTarget::Service(named) => service.replace(named).is_some(),
         };
         if twice {
             let next = "follow one rollout: `deployinator watch r12 --service SERVICE`; or the latest: \

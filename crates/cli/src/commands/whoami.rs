@@ -5,7 +5,7 @@ use api::Exit;
 use super::Context;
 use crate::failure::Failure;
 
-pub(super) async fn whoami(context: &mut Context) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context) -> Result<u8, Failure> {
     let known = context.client.who_am_i().await?;
     context.printer.whoami(&known);
     Ok(Exit::Done.code())

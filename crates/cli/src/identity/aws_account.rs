@@ -14,17 +14,17 @@ use tokio::sync::OnceCell;
 /// Proves the user's AWS identity, and verifies those of the fleet's instances.
 pub(crate) struct Account {
     cluster: ClusterId,
-    hosts: Hosts,
+    hosts: TrustedHosts,
     session: OnceCell<(Session, Sts)>,
     own: OnceCell<Caller>,
 }
 
 /// The EC2 instances that are trusted as hosts of the fleet.
-enum Hosts {
+enum TrustedHosts {
     /// Instances with this role. The check needs no AWS credentials.
-    Of(config::Principal),
+    WithRole(config::Principal),
     /// Instances in the user's own account, optionally restricted to a role name.
-    Local(Option<String>),
+    InOwnAccount(Option<String>),
 }
 
 impl Account {
@@ -32,9 +32,9 @@ impl Account {
     pub(crate) fn new(cluster: &str, role: Option<&str>) -> Result<Self, String> {
         let hosts = match role {
             Some(arn) if arn.starts_with("arn:") => {
-                Hosts::Of(arn.parse().map_err(|why| format!("{arn} {why}"))?)
+                TrustedHosts::WithRole(arn.parse().map_err(|why| format!("{arn} {why}"))?)
             }
-            name => Hosts::Local(name.map(str::to_owned)),
+            name => TrustedHosts::InOwnAccount(name.map(str::to_owned)),
         };
         let cluster = cluster.parse::<ClusterId>().map_err(|error| error.to_string())?;
         Ok(Self { cluster, hosts, session: OnceCell::new(), own: OnceCell::new() })
@@ -53,14 +53,14 @@ impl Account {
             Principal::Role { name, session, .. } if aws::is_instance_id(session) => (name, session),
             other => return Err(format!("it is {other}, not an EC2 instance")),
         };
-        let fits = match &self.hosts {
-            Hosts::Of(role) => role.is(&caller.partition, &caller.account, true, name),
-            Hosts::Local(role) => {
+        let has_trusted_role = match &self.hosts {
+            TrustedHosts::WithRole(role) => role.is(&caller.partition, &caller.account, true, name),
+            TrustedHosts::InOwnAccount(role) => {
                 self.check_local(&caller).await?;
                 role.as_ref().is_none_or(|role| role == name)
             }
         };
-        if !fits {
+        if !has_trusted_role {
             return Err(format!(
                 "it has the role {name} of account {}, but --tls names another role",
                 caller.account

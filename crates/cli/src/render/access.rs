@@ -5,8 +5,9 @@ use api::v1::{ListBansResponse, WhoAmIResponse};
 use super::{Printer, json, paint::Paint, stale, table::Table, text};
 
 impl Printer {
-    pub(crate) fn whoami(&mut self, known: &WhoAmIResponse) {
-        let WhoAmIResponse { name, known_by, role, answered_by, services, identity, agent_key, key } = known;
+    pub(crate) fn whoami(&mut self, response: &WhoAmIResponse) {
+        let WhoAmIResponse { name, known_by, role, answered_by, services, identity, agent_key, key } =
+            response;
         let part = |before: &str, text: &str| {
             if text.is_empty() { String::new() } else { format!("{before}{text}") }
         };
@@ -18,11 +19,11 @@ impl Printer {
                  {answered_by}{agent_key}\n"
             )
         };
-        self.answer(|| json::plain(known).into(), |_| text());
+        self.print(|| json::to_object(response).into(), |_| text());
     }
 
     pub(crate) fn bans(&mut self, list: &ListBansResponse) {
-        self.answer(|| json::plain(list).into(), |paint| stale::stale(list, paint) + &bans(list, paint));
+        self.print(|| json::to_object(list).into(), |paint| stale::banner(list, paint) + &bans(list, paint));
     }
 }
 

@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 
 use api::v1::ClusterShowResponse;
 
-use super::{paint::Paint, stale::stale, table::Table};
+use super::{paint::Paint, stale, table::Table};
 
 pub(super) fn cluster(cluster: &ClusterShowResponse, paint: Paint) -> String {
-    let mut text = stale(cluster, paint);
+    let mut text = stale::banner(cluster, paint);
     let leader = cluster.leader.as_deref().unwrap_or("no leader");
     let voters = cluster.voters.len();
     let _ = writeln!(

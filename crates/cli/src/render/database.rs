@@ -25,7 +25,9 @@ pub(crate) fn database_lines(database: &Database) -> Vec<String> {
         lines.push(format!("shares its database with {}", partners.join(", ")));
     }
     lines.extend(last_backup.iter().map(|name| format!("last backup: {name}")));
-    lines.extend(contract.iter().map(|contract| contract_line(contract) + &way_back(contract, *floor)));
+    lines.extend(
+        contract.iter().map(|contract| contract_line(contract) + &rollback_window_hint(contract, *floor)),
+    );
     lines
 }
 
@@ -43,7 +45,7 @@ pub(crate) fn contract_line(contract: &PendingContract) -> String {
     format!("bin/contract of {} (generation {}): {state}", contract.release, contract.generation)
 }
 
-fn way_back(contract: &PendingContract, floor: u32) -> String {
+fn rollback_window_hint(contract: &PendingContract, floor: u32) -> String {
     if !is_waiting(contract) || contract.due_in_ms == Some(0) {
         return String::new();
     }
@@ -80,7 +82,7 @@ fn succeeded(Database { contracted, .. }: &Database) -> Option<String> {
 }
 
 pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
-    let mut text = stale::stale(status, paint);
+    let mut text = stale::banner(status, paint);
     for service in &status.services {
         let release = service.completed.as_ref().map_or("not deployed yet".to_owned(), |it| {
             format!("last completed release: {}, generation {}", it.id, it.generation())

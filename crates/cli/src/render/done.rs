@@ -17,7 +17,7 @@ pub(crate) struct Done {
     pub(crate) rollback: Option<RolloutId>,
     pub(crate) host: Option<HostId>,
     pub(crate) release: Option<String>,
-    pub(crate) says: Vec<String>,
+    pub(crate) details: Vec<String>,
     pub(crate) next: String,
 }
 
@@ -27,17 +27,17 @@ impl Done {
     }
 
     pub(crate) fn of(verb: &'static str, service: ServiceName, revision: Revision) -> Self {
-        Self::of_all(verb, vec![service], revision)
+        Self::for_services(verb, vec![service], revision)
     }
 
-    pub(crate) fn of_all(verb: &'static str, services: Vec<ServiceName>, revision: Revision) -> Self {
+    pub(crate) fn for_services(verb: &'static str, services: Vec<ServiceName>, revision: Revision) -> Self {
         Self { verb, services, revision: Some(revision), ..Self::default() }
     }
 
     /// Appends a line. The first line is the summary.
     #[must_use]
-    pub(crate) fn says(mut self, line: impl Into<String>) -> Self {
-        self.says.push(line.into());
+    pub(crate) fn line(mut self, line: impl Into<String>) -> Self {
+        self.details.push(line.into());
         self
     }
 
@@ -48,7 +48,7 @@ impl Done {
     }
 
     pub(super) fn text(&self, paint: Paint) -> String {
-        let mut lines = self.says.iter();
+        let mut lines = self.details.iter();
         let mut text = lines.next().cloned().unwrap_or_else(|| self.verb.to_owned());
         for line in lines {
             text.push_str("\n  ");
@@ -70,7 +70,7 @@ impl Done {
             "rollout": self.rollout.map(|rollout| rollout.to_string()),
             "rollback": self.rollback.map(|rollback| rollback.to_string()),
             "revision": self.revision,
-            "text": self.says,
+            "text": self.details,
             "next": self.next,
         })
     }

@@ -6,20 +6,20 @@ use std::{borrow::Cow, sync::OnceLock};
 const PROGRAM: &str = "`deployinator";
 
 /// The options that selected the fleet.
-static NAMED: OnceLock<String> = OnceLock::new();
+static FLEET_OPTIONS: OnceLock<String> = OnceLock::new();
 
 /// Sets the options to insert into all suggested commands.
-pub(crate) fn suggest_with(options: String) {
+pub(crate) fn set_fleet_options(options: String) {
     // A process runs only one command, so the first value stays valid.
-    let _ = NAMED.set(options);
+    let _ = FLEET_OPTIONS.set(options);
 }
 
-pub(super) fn suggested(text: &str) -> Cow<'_, str> {
-    NAMED.get().map_or(Cow::Borrowed(text), |options| with(text, options).into())
+pub(super) fn with_fleet_options(text: &str) -> Cow<'_, str> {
+    FLEET_OPTIONS.get().map_or(Cow::Borrowed(text), |options| insert_options(text, options).into())
 }
 
 /// Inserts `options` into each suggested command, except `ca` and `fleets`, which work offline.
-fn with(text: &str, options: &str) -> String {
+fn insert_options(text: &str, options: &str) -> String {
     let named = text.replace(&format!("{PROGRAM} "), &format!("{PROGRAM} {options} "));
     ["ca", "fleets"].iter().fold(named, |named, verb| {
         named.replace(&format!("{PROGRAM} {options} {verb} "), &format!("{PROGRAM} {verb} "))
@@ -31,9 +31,9 @@ mod tests {
     #[test]
     fn a_suggested_command_names_the_fleet_and_the_name_of_the_program_does_not() {
         let text = "deployinator: busy; `deployinator status web`, or `deployinator abort web`, not `deployinator ca new web`";
-        let said = super::with(text, "--fleet test");
+        let output = super::insert_options(text, "--fleet test");
         assert_eq!(
-            said,
+            output,
             "deployinator: busy; `deployinator --fleet test status web`, or `deployinator --fleet test abort web`, not `deployinator ca new web`"
         );
     }

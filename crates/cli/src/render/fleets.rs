@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::{paint::Paint, table::Table};
-use crate::{failure::Failure, saved_fleets::Known};
+use crate::{failure::Failure, saved_fleets::SavedFleet};
 
-type Named = (Result<Known, Failure>, String);
+type Named = (Result<SavedFleet, Failure>, String);
 
 pub(super) fn text(fleets: &[Named], used: Option<&str>, paint: Paint) -> String {
     if fleets.is_empty() {

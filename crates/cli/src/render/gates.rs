@@ -7,7 +7,7 @@ use api::{
 use model::{RolloutId, ServiceName};
 use serde_json::Value;
 
-use super::{Printer, holds, json, paint::Paint, status::How, text};
+use super::{Printer, holds, json, paint::Paint, status::RenderOptions, text};
 
 /// "since DATE UTC, by ann: REASON".
 pub(crate) fn frozen_by(freeze: &Freeze) -> String {
@@ -78,7 +78,7 @@ impl Printer {
                 let (mut object, text) =
                     (hold_json(service, hold), self.hold_lines(&[(service, hold)], false));
                 object["item"] = "hold".into();
-                self.answer(|| object, |_| text);
+                self.print(|| object, |_| text);
             }
             self.announced.push(key);
         }
@@ -90,31 +90,32 @@ impl Printer {
         service: &ServiceName,
         rollout: RolloutId,
         all: &[(&str, &Hold)],
-        again: &str,
+        watch_command: &str,
     ) {
         if let Some(live) = &mut self.live {
             // Clear the live view, which shows the same holds.
             live.draw("");
         }
-        self.leave();
+        self.end_live_view();
         let (lines, code) = (self.hold_lines(all, true), Exit::Halted.code());
         let holds: Vec<Value> = all.iter().map(|(service, hold)| hold_json(service, hold)).collect();
-        self.answer(
+        self.print(
             || json!({ "item": "held", "service": service, "rollout": rollout.to_string(), "holds": holds, "exit_code": code }),
             |paint| {
                 let (name, exit) = (paint.strong(&format!("rollout {rollout}")), paint.faint(&format!("exit code {code}")));
-                format!("\n{name} {}\n{lines}  then follow it: `{again}`\n  {exit}", paint.busy("is held"))
+                format!("\n{name} {}\n{lines}  then follow it: `{watch_command}`\n  {exit}", paint.busy("is held"))
             },
         );
     }
 
-    fn hold_lines(&self, all: &[(&str, &Hold)], whole: bool) -> String {
+    fn hold_lines(&self, all: &[(&str, &Hold)], detailed: bool) -> String {
         let named = |&(service, hold): &(&str, &Hold)| {
             let prefix = if self.names_services { format!("{service}: ") } else { String::new() };
             Hold { text: prefix + &hold.text, ..hold.clone() }
         };
-        let (how, mut text) = (How { paint: self.paint, width: None, all: false, whole }, String::new());
-        holds::lines(&all.iter().map(named).collect::<Vec<_>>(), how, &mut text);
+        let (options, mut text) =
+            (RenderOptions { paint: self.paint, width: None, all: false, detailed }, String::new());
+        holds::lines(&all.iter().map(named).collect::<Vec<_>>(), options, &mut text);
         text
     }
 }

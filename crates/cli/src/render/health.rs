@@ -11,7 +11,7 @@ const IN_SERVICE: &str = "in service";
 pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String> {
     let health = host.health.as_ref().filter(|health| !health.instances.is_empty())?;
     let idle = health.up() == 0 && host.current.is_none() && host.change.is_none();
-    if idle || !all && is_plain(health) {
+    if idle || (!all && is_fully_healthy(health)) {
         return None;
     }
     let mut words = vec![up(health, paint)];
@@ -19,11 +19,11 @@ pub(super) fn line(host: &HostStatus, all: bool, paint: Paint) -> Option<String>
     words.extend(ready(health, paint));
     words.push(healthy(health.probe.as_ref(), paint));
     words.extend(standing(health.standing.as_deref(), paint));
-    words.extend(health.instances_wanted.map(|wanted| paint.busy(&wanted_words(wanted))));
+    words.extend(health.instances_wanted.map(|wanted| paint.busy(&describe_scaling(wanted))));
     Some(words.join(&paint.faint(", ")))
 }
 
-fn is_plain(health: &Health) -> bool {
+fn is_fully_healthy(health: &Health) -> bool {
     health.instances.iter().all(|instance| instance.pid.is_some() && instance.restarts == 0)
         && health.ready != Some(false)
         && health.probe.as_ref().is_none_or(|probe| probe.passed)
@@ -48,7 +48,7 @@ fn up(health: &Health, paint: Paint) -> String {
     }
     let (up, all) = (health.up(), health.instances.len());
     let down = health.instances.iter().enumerate().filter(|(_, instance)| instance.pid.is_none());
-    let down: Vec<String> = down.map(|(number, instance)| down_words(number, instance)).collect();
+    let down: Vec<String> = down.map(|(number, instance)| describe_down(number, instance)).collect();
     let words = match down.is_empty() {
         true => paint.faint(&format!("{up} of {all} up")),
         false => paint.bad(&format!("{up} of {all} up: {}", down.join("; "))),
@@ -56,7 +56,7 @@ fn up(health: &Health, paint: Paint) -> String {
     format!("{words}{restarted}")
 }
 
-fn down_words(number: usize, instance: &Instance) -> String {
+fn describe_down(number: usize, instance: &Instance) -> String {
     match &instance.ended {
         Some(ended) => format!("instance {number} {ended}"),
         None => format!("instance {number} is not running"),
@@ -65,11 +65,11 @@ fn down_words(number: usize, instance: &Instance) -> String {
 
 fn ready(health: &Health, paint: Paint) -> Option<String> {
     // Replace backticks, so that a service's status text cannot be rendered as a suggested command.
-    let said =
+    let detail =
         health.status.as_ref().map(|status| format!(" ({})", status.replace('`', "'"))).unwrap_or_default();
     match health.ready {
-        Some(true) => Some(paint.faint(&format!("ready{said}"))),
-        Some(false) => Some(paint.bad(&format!("not ready{said}"))),
+        Some(true) => Some(paint.faint(&format!("ready{detail}"))),
+        Some(false) => Some(paint.bad(&format!("not ready{detail}"))),
         None => None,
     }
 }
@@ -89,7 +89,7 @@ fn standing(standing: Option<&str>, paint: Paint) -> Option<String> {
     })
 }
 
-fn wanted_words(wanted: u32) -> String {
+fn describe_scaling(wanted: u32) -> String {
     match wanted {
         1 => "1 instance after the next start".to_owned(),
         wanted => format!("{wanted} instances after the next start"),
@@ -114,7 +114,7 @@ mod tests {
         HostStatus { host: "h1".into(), current, health: Some(health), ..Default::default() }
     }
 
-    fn said(health: Health) -> String {
+    fn render(health: Health) -> String {
         line(&host(health), true, Paint { colored: false }).unwrap_or_default()
     }
 
@@ -159,7 +159,7 @@ mod tests {
                 "2 of 2 up, healthy 0.4 s ago, in service, 3 instances after the next start",
             ),
         ] {
-            assert_eq!(said(health), words);
+            assert_eq!(render(health), words);
         }
     }
 

@@ -15,7 +15,7 @@ use super::{
 };
 
 pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
-    let mut text = stale::stale(history, paint);
+    let mut text = stale::banner(history, paint);
     if history.rollouts.is_empty() {
         text.push_str("no rollouts yet");
         return text;
@@ -37,7 +37,7 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
         table.row([
             RolloutId(rollout.id).to_string(),
             date(rollout.began_ms),
-            why(rollout),
+            kind(rollout),
             release,
             state,
             by,
@@ -53,7 +53,7 @@ pub(crate) fn history(history: &HistoryResponse, paint: Paint) -> String {
     text + &table.text(paint)
 }
 
-fn why(rollout: &Rollout) -> String {
+fn kind(rollout: &Rollout) -> String {
     let of = RolloutId(rollout.rollback_of.unwrap_or_default());
     match (rollout.kind(), rollout.aborted) {
         (RolloutKind::RollbackOf, false) => format!("rollback of {of}"),

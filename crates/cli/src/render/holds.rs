@@ -10,32 +10,33 @@ use api::{
 use super::{
     ids::shortened,
     paint::wrap,
-    status::How,
+    status::RenderOptions,
     text::{seconds, some_of},
 };
 use crate::hold_guide;
 
 /// Maximum number of additional hosts to list per hold.
-const NAMED: usize = 6;
+const MAX_LISTED_HOSTS: usize = 6;
 
-pub(super) fn lines(all: &[Hold], how: How, text: &mut String) {
+pub(super) fn lines(all: &[Hold], options: RenderOptions, text: &mut String) {
     let mut line = |line: String| {
-        let _ = writeln!(text, "{}", wrap(&shortened(&line), how.width, 4));
+        let _ = writeln!(text, "{}", wrap(&shortened(&line), options.width, 4));
     };
     for group in hold_groups(all) {
         let hold = group.first;
         let needs_person = hold.waits_for_person();
-        let label = if needs_person { how.paint.bad("needs a person:") } else { how.paint.busy("waiting:") };
+        let label =
+            if needs_person { options.paint.bad("needs a person:") } else { options.paint.busy("waiting:") };
         let ends = hold.ends_in_ms.map(|ends| format!(", {} left", seconds(ends))).unwrap_or_default();
         line(format!("  {label} {} ({}{ends})", reason(&group), seconds(hold.lasted_ms)));
         // A person can shorten some waits that would end by themselves, such as the one for a silent host in staging.
         let can_shorten = hold.remedies.iter().any(|remedy| remedy.call != "Abort");
         // Watching alarms is routine, so do not suggest an override for it.
         let has_advice = needs_person || (can_shorten && hold.name != "alarm_watch");
-        if how.whole || has_advice {
+        if options.detailed || has_advice {
             line(format!("    until {}", hold.ends_when));
         }
-        if how.whole && has_advice && hold_guide::explained(&hold.name).is_some() {
+        if options.detailed && has_advice && hold_guide::help_for(&hold.name).is_some() {
             line(format!("    for more help: `deployinator explain {}`", hold.name));
         }
     }
@@ -45,6 +46,6 @@ pub(super) fn reason(HoldGroup { first, others }: &HoldGroup<'_>) -> String {
     if others.is_empty() {
         first.text.clone()
     } else {
-        format!("{}; also {}", first.text, some_of(others, NAMED))
+        format!("{}; also {}", first.text, some_of(others, MAX_LISTED_HOSTS))
     }
 }

@@ -15,7 +15,7 @@ use super::{
     health,
     ids::{short, shortened},
     paint::{Paint, columns, has_command, pad, wrap},
-    status::How,
+    status::RenderOptions,
     system,
     text::{failed, seconds, some_of},
 };
@@ -31,10 +31,10 @@ const STEPS: [HostPhase; 6] = [
 ];
 
 /// Hosts are grouped if a service has more than this many.
-const FOLD_ABOVE: usize = 12;
-const ALIKE: usize = 3;
+const GROUP_ABOVE: usize = 12;
+const MIN_GROUP_SIZE: usize = 3;
 /// Maximum number of hosts to list per group.
-const NAMED: usize = 4;
+const MAX_LISTED_HOSTS: usize = 4;
 
 /// The output line of a host or a group of hosts.
 struct Line<'a> {
@@ -43,77 +43,85 @@ struct Line<'a> {
     text: String,
 }
 
-pub(super) fn lines(service: &ServiceStatus, how: How, text: &mut String) {
-    let lines = folded(service, how);
+pub(super) fn lines(service: &ServiceStatus, options: RenderOptions, text: &mut String) {
+    let lines = grouped_lines(service, options);
     let width = lines.iter().map(|line| columns(&line.name)).max().unwrap_or(0);
     for line in &lines {
-        let told = shortened(&format!("  {}  {}", pad(&line.name, width), line.text));
+        let rendered = shortened(&format!("  {}  {}", pad(&line.name, width), line.text));
         // A watch truncates each host to one line instead of wrapping it.
         let _ = writeln!(
             text,
             "{}",
-            wrap(told.trim_end(), how.width.filter(|_| how.whole || has_command(&told)), width + 13)
+            wrap(
+                rendered.trim_end(),
+                options.width.filter(|_| options.detailed || has_command(&rendered)),
+                width + 13
+            )
         );
         let [host] = line.hosts[..] else { continue };
-        if !how.whole {
+        if !options.detailed {
             continue;
         }
-        let all = how.all || service.hosts.len() <= FOLD_ABOVE;
-        if let Some(health) = health::line(host, all, how.paint) {
-            let _ = writeln!(text, "{}", wrap(&format!("    {health}"), how.width, 6));
+        let all = options.all || service.hosts.len() <= GROUP_ABOVE;
+        if let Some(health) = health::line(host, all, options.paint) {
+            let _ = writeln!(text, "{}", wrap(&format!("    {health}"), options.width, 6));
         }
         if let Some(failure) = &host.last_failure {
-            let _ = writeln!(text, "{}", wrap(&failure_words(service, failure, how.paint), how.width, 6));
+            let _ = writeln!(
+                text,
+                "{}",
+                wrap(&describe_failure(service, failure, options.paint), options.width, 6)
+            );
         }
     }
 }
 
 /// Groups idle hosts in the same state, so that they do not push the changing hosts off the screen.
-fn folded(service: &ServiceStatus, how: How) -> Vec<Line<'_>> {
+fn grouped_lines(service: &ServiceStatus, options: RenderOptions) -> Vec<Line<'_>> {
     let mut lines: Vec<Line<'_>> = Vec::new();
-    let folds = !how.all && FOLD_ABOVE < service.hosts.len();
+    let folds = !options.all && GROUP_ABOVE < service.hosts.len();
     for host in &service.hosts {
-        let text = host_words(host, service, how.paint);
-        let plain = host.last_failure.is_none() && health::line(host, false, how.paint).is_none();
-        let quiet = host.change.is_none() && (plain || !how.whole);
+        let text = host_line(host, service, options.paint);
+        let plain = host.last_failure.is_none() && health::line(host, false, options.paint).is_none();
+        let quiet = host.change.is_none() && (plain || !options.detailed);
         let alike =
-            lines.iter_mut().find(|line| folds && quiet && line.text == text && is_quiet(line.hosts[0]));
+            lines.iter_mut().find(|line| folds && quiet && line.text == text && is_idle(line.hosts[0]));
         match alike {
             Some(line) => line.hosts.push(host),
             None => lines.push(Line { hosts: vec![host], name: host.host.clone(), text }),
         }
     }
-    let mut told = Vec::new();
+    let mut rendered = Vec::new();
     for mut line in lines {
-        if line.hosts.len() < ALIKE {
+        if line.hosts.len() < MIN_GROUP_SIZE {
             let text = line.text;
             let one = |host| Line {
                 hosts: vec![host],
                 name: host.host.clone(),
-                text: format!("{text}{}", staging_words(&[host], how.paint)),
+                text: format!("{text}{}", staging_progress(&[host], options.paint)),
             };
-            told.extend(line.hosts.into_iter().map(one));
+            rendered.extend(line.hosts.into_iter().map(one));
             continue;
         }
         line.name = format!("{} hosts", line.hosts.len());
         let names: Vec<&str> = line.hosts.iter().map(|host| host.host.as_str()).collect();
-        let names = how.paint.faint(&some_of(&names, NAMED));
-        line.text = format!("{}{}  {names}", line.text, staging_words(&line.hosts, how.paint));
-        told.push(line);
+        let names = options.paint.faint(&some_of(&names, MAX_LISTED_HOSTS));
+        line.text = format!("{}{}  {names}", line.text, staging_progress(&line.hosts, options.paint));
+        rendered.push(line);
     }
-    told
+    rendered
 }
 
-fn is_quiet(host: &HostStatus) -> bool {
+fn is_idle(host: &HostStatus) -> bool {
     host.change.is_none()
 }
 
 /// A host's line, without its name.
-pub(super) fn host_words(host: &HostStatus, service: &ServiceStatus, paint: Paint) -> String {
+pub(super) fn host_line(host: &HostStatus, service: &ServiceStatus, paint: Paint) -> String {
     let none = if service.is_system() { system::ORIGINAL } else { "-" };
     let release = host.current.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
     let mut parts = vec![pad(&availability(host, paint), 7), pad(&release, 12)];
-    parts.extend(doing(host, service.active.as_ref(), paint));
+    parts.extend(activity(host, service.active.as_ref(), paint));
     let other = host.health.as_ref().and_then(|health| health.other.as_ref());
     parts.extend(
         other.map(|other| paint.faint(&format!("beside {} ({})", short(&other.release), other.step))),
@@ -145,7 +153,7 @@ pub(super) fn availability(host: &HostStatus, paint: Paint) -> String {
 }
 
 /// The hosts' combined progress, such as "staging 12 of 40 paths, 80.0 of 200.0 MB". Omits unknown totals.
-fn staging_words(hosts: &[&HostStatus], paint: Paint) -> String {
+fn staging_progress(hosts: &[&HostStatus], paint: Paint) -> String {
     let staging: Vec<&Staging> = hosts.iter().filter_map(|host| host.staging.as_ref()).collect();
     if staging.is_empty() {
         return String::new();
@@ -158,8 +166,8 @@ fn staging_words(hosts: &[&HostStatus], paint: Paint) -> String {
         let megabytes = |bytes: u64| bytes as f64 / 1e6;
         format!("{:.1} of {:.1} MB", megabytes(bytes_done), megabytes(bytes))
     });
-    let told: Vec<String> = paths.into_iter().chain(bytes).collect();
-    format!("  {}", paint.busy(format!("staging {}", told.join(", ")).trim_end()))
+    let rendered: Vec<String> = paths.into_iter().chain(bytes).collect();
+    format!("  {}", paint.busy(format!("staging {}", rendered.join(", ")).trim_end()))
 }
 
 fn is_parked(host: &HostStatus) -> bool {
@@ -167,15 +175,15 @@ fn is_parked(host: &HostStatus) -> bool {
 }
 
 /// Describes the host's current activity, or the reason why it is idle.
-fn doing(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option<String> {
+fn activity(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option<String> {
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &*target.id);
     let is_reboot = active.is_some_and(|active| active.reboot.is_some());
     if let Some(by) = host.excluded.as_ref().filter(|by| Taker::named(&by.attribution()).is_some()) {
-        return Some(paint.busy(&said("taken out of service", by)));
+        return Some(paint.busy(&attributed("taken out of service", by)));
     }
     if let Some(by) = &host.excluded {
         let ends = format!("to undo: `deployinator hosts include {}`", host.host);
-        return Some(format!("{}; {ends}", paint.busy(&said("excluded", by))));
+        return Some(format!("{}; {ends}", paint.busy(&attributed("excluded", by))));
     }
     let current = host.current.as_ref().map(|release| &*release.id);
     let words = match &host.change {
@@ -185,16 +193,16 @@ fn doing(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option<St
         Some(change) if change.phase() == HostPhase::Parked => {
             let by = host.parked.clone().unwrap_or_default();
             let ends = format!("to undo: `deployinator hosts admit {}`", host.host);
-            format!("{}, {}; {ends}", paint.busy(&said("drained", &by)), since(change))
+            format!("{}, {}; {ends}", paint.busy(&attributed("drained", &by)), since(change))
         }
         Some(change) if change.for_system => paint.busy(&system::step(host)),
-        Some(change) => change_words(change, host.system.is_some(), is_reboot, paint),
+        Some(change) => describe_change(change, host.system.is_some(), is_reboot, paint),
         None if host.system.as_ref().is_some_and(|it| it.unnamed) => {
             paint.faint("not in the index, left unchanged")
         }
         None if host.parked.is_some() => {
             let by = host.parked.clone().unwrap_or_default();
-            paint.busy(&said("drain requested", &by))
+            paint.busy(&attributed("drain requested", &by))
         }
         None if host.part() == PartState::Failed => paint.bad("failed"),
         None if is_reboot && host.part() == PartState::Changed => paint.good("done"),
@@ -207,7 +215,7 @@ fn doing(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option<St
     Some(words)
 }
 
-fn said(what: &str, by: &Operator) -> String {
+fn attributed(what: &str, by: &Operator) -> String {
     format!("{what} by {}", super::text::by(by))
 }
 
@@ -215,7 +223,7 @@ fn since(change: &Change) -> String {
     if change.since_ms == 0 { "just now".to_owned() } else { format!("for {}", seconds(change.since_ms)) }
 }
 
-fn change_words(change: &Change, is_system: bool, is_reboot: bool, paint: Paint) -> String {
+fn describe_change(change: &Change, is_system: bool, is_reboot: bool, paint: Paint) -> String {
     let to = match &change.to {
         _ if is_reboot => "reboot".to_owned(),
         Some(release) => short(&release.id),
@@ -246,7 +254,7 @@ fn change_words(change: &Change, is_system: bool, is_reboot: bool, paint: Paint)
 }
 
 /// Includes the output tail if the rollout is halted or targets the failed release. Otherwise returns one line.
-fn failure_words(service: &ServiceStatus, failure: &HostFailure, paint: Paint) -> String {
+fn describe_failure(service: &ServiceStatus, failure: &HostFailure, paint: Paint) -> String {
     let active = service.active.as_ref();
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &target.id);
     let halted = active.is_some_and(|active| active.phase_word() == RolloutWord::Halted);

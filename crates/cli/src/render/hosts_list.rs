@@ -8,8 +8,7 @@ use super::{
     hosts::availability,
     ids::short,
     paint::{Paint, columns},
-    stale::stale,
-    system,
+    stale, system,
     table::Table,
     text::seconds,
 };
@@ -22,7 +21,7 @@ pub(super) fn hosts(
 ) -> String {
     let wide = hosts_table(cluster, status, paint, true);
     let fits = width.is_none_or(|width| wide.lines().all(|line| columns(line) <= width));
-    stale(cluster, paint) + &if fits { wide } else { hosts_table(cluster, status, paint, false) }
+    stale::banner(cluster, paint) + &if fits { wide } else { hosts_table(cluster, status, paint, false) }
 }
 
 /// A narrow table has each service on a line below its host.
@@ -39,7 +38,7 @@ fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Pa
     // Highlight hosts below the highest level, because they hold back the fleet level.
     let newest = cluster.hosts.iter().map(|host| host.level).max().unwrap_or_default();
     for host in &cluster.hosts {
-        let heard = match host.quiet_ms {
+        let reachable = match host.quiet_ms {
             Some(quiet) if cluster.silent.contains(&host.host) => {
                 paint.bad(&format!("silent for {}", seconds(quiet)))
             }
@@ -56,7 +55,7 @@ fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Pa
             host.address.clone(),
             host.zone.clone().unwrap_or_else(|| "-".into()),
             cluster.role_of(&host.host).to_owned(),
-            heard,
+            reachable,
             level,
             match (wide, services.is_empty()) {
                 (false, _) => String::new(),
@@ -70,11 +69,11 @@ fn hosts_table(cluster: &ClusterShowResponse, status: &StatusResponse, paint: Pa
 }
 
 fn on_host(service: &ServiceStatus, host: &str, paint: Paint) -> Option<String> {
-    Some(format!("{} {}", service.service, stands(service.host(host)?, paint)))
+    Some(format!("{} {}", service.service, service_summary(service.host(host)?, paint)))
 }
 
 /// Summarizes a service on a host: availability, release, and any change, exclusion or drain.
-fn stands(host: &HostStatus, paint: Paint) -> String {
+fn service_summary(host: &HostStatus, paint: Paint) -> String {
     let none = if host.system.is_some() { system::ORIGINAL } else { "(not deployed)" };
     let release = host.current.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
     let mut text = format!("{} {release}", availability(host, paint));
@@ -93,7 +92,12 @@ fn stands(host: &HostStatus, paint: Paint) -> String {
 }
 
 /// A plain-text summary of a service on a host, for confirmation prompts.
-pub(crate) fn host_sentence(service: &ServiceStatus, host: &HostStatus) -> String {
+pub(crate) fn host_summary(service: &ServiceStatus, host: &HostStatus) -> String {
     let silent = host.silent_ms.map(|silent| format!(", silent for {}", seconds(silent))).unwrap_or_default();
-    format!("{} for {}: {}{silent}", host.host, service.service, stands(host, Paint { colored: false }))
+    format!(
+        "{} for {}: {}{silent}",
+        host.host,
+        service.service,
+        service_summary(host, Paint { colored: false })
+    )
 }

@@ -20,7 +20,7 @@ use serde_json::{Map, Value, json};
 type Object = Map<String, Value>;
 
 /// Serializes a protocol message unchanged.
-pub(super) fn plain(message: &impl Serialize) -> Object {
+pub(super) fn to_object(message: &impl Serialize) -> Object {
     match serde_json::to_value(message) {
         Ok(Value::Object(fields)) => fields,
         other => unreachable!("a message has fields: {other:?}"),
@@ -28,7 +28,7 @@ pub(super) fn plain(message: &impl Serialize) -> Object {
 }
 
 /// Overrides fields. A value of `None` removes the field.
-fn with<const N: usize>(mut fields: Object, others: [(&str, Option<Value>); N]) -> Value {
+fn with_fields<const N: usize>(mut fields: Object, others: [(&str, Option<Value>); N]) -> Value {
     for (name, value) in others {
         match value {
             Some(value) => drop(fields.insert(name.to_owned(), value)),
@@ -38,38 +38,38 @@ fn with<const N: usize>(mut fields: Object, others: [(&str, Option<Value>); N]) 
     Value::Object(fields)
 }
 
-fn each<T>(items: &[T], write: impl Fn(&T) -> Value) -> Option<Value> {
+fn to_array<T>(items: &[T], write: impl Fn(&T) -> Value) -> Option<Value> {
     Some(items.iter().map(write).collect())
 }
 
 /// Serializes an optional value, with `null` for `None`.
-fn maybe<T>(item: Option<&T>, write: impl Fn(&T) -> Value) -> Option<Value> {
+fn or_null<T>(item: Option<&T>, write: impl Fn(&T) -> Value) -> Option<Value> {
     Some(item.map_or(Value::Null, write))
 }
 
-fn named(rollout: Option<u64>) -> Option<Value> {
+fn rollout_name(rollout: Option<u64>) -> Option<Value> {
     Some(json!(rollout.map(|rollout| RolloutId(rollout).to_string())))
 }
 
 /// Serializes a response, merging its staleness fields into `stale`.
-fn dated(answer: &(impl Dated + Serialize)) -> Object {
-    let mut fields = plain(answer);
+fn with_staleness(answer: &(impl Dated + Serialize)) -> Object {
+    let mut fields = to_object(answer);
     fields.retain(|name, _| name != "stale_reason" && name != "missing");
     fields.insert("stale".into(), json!(answer.why_stale()));
     fields
 }
 
 pub(crate) fn event(event: &Event) -> Value {
-    with(plain(event), [("item", Some("event".into())), ("detail", Some(events::detail(event)))])
+    with_fields(to_object(event), [("item", Some("event".into())), ("detail", Some(events::detail(event)))])
 }
 
 pub(crate) fn gap(gap: &v1::Gap) -> Value {
-    with(plain(gap), [("item", Some("gap".into()))])
+    with_fields(to_object(gap), [("item", Some("gap".into()))])
 }
 
 pub(crate) fn begun(services: &[ServiceName], pushed: &v1::PushResponse) -> Value {
-    with(
-        plain(pushed),
+    with_fields(
+        to_object(pushed),
         [
             ("item", Some("begun".into())),
             ("service", Some(json!(services.first()))),
@@ -81,44 +81,44 @@ pub(crate) fn begun(services: &[ServiceName], pushed: &v1::PushResponse) -> Valu
 
 pub(crate) fn ended(ended: &v1::Ended) -> Value {
     let service = |it: &v1::ServiceOutcome| {
-        with(plain(it), [("outcome", Some(json!(it.outcome.map(code::<v1::Outcome>))))])
+        with_fields(to_object(it), [("outcome", Some(json!(it.outcome.map(code::<v1::Outcome>))))])
     };
     let rollback = |rollback: &u64| {
         let outcome = ended.rollback_outcome.map(code::<v1::Outcome>);
         json!({ "rollout": RolloutId(*rollback).to_string(), "outcome": outcome })
     };
-    with(
-        plain(ended),
+    with_fields(
+        to_object(ended),
         [
             ("item", Some("ended".into())),
             ("outcome", Some(code::<v1::Outcome>(ended.outcome).into())),
             ("exit_code", Some(ended.exit().into())),
-            ("superseded_by", named(ended.superseded_by)),
-            ("rollback", maybe(ended.rollback.as_ref(), rollback)),
+            ("superseded_by", rollout_name(ended.superseded_by)),
+            ("rollback", or_null(ended.rollback.as_ref(), rollback)),
             ("rollback_outcome", None),
-            ("services", each(&ended.services, service)),
+            ("services", to_array(&ended.services, service)),
         ],
     )
 }
 
 pub(crate) fn history(history: &HistoryResponse) -> Value {
-    with(dated(history), [("rollouts", each(&history.rollouts, rollout))])
+    with_fields(with_staleness(history), [("rollouts", to_array(&history.rollouts, rollout))])
 }
 
 fn rollout(rollout: &v1::Rollout) -> Value {
-    let part = |part: &v1::Part| (part.host.clone(), with(plain(part), [("host", None)]));
+    let part = |part: &v1::Part| (part.host.clone(), with_fields(to_object(part), [("host", None)]));
     let parts: BTreeMap<String, Value> = rollout.parts.iter().map(part).collect();
-    with(
-        plain(rollout),
+    with_fields(
+        to_object(rollout),
         [
             ("id", None),
-            ("rollout", named(Some(rollout.id))),
+            ("rollout", rollout_name(Some(rollout.id))),
             ("target", None),
             ("release", Some(json!(rollout.target))),
             ("kind", None),
             ("rollback_of", None),
             ("aborted", None),
-            ("why", Some(why(rollout.kind, rollout.rollback_of, rollout.aborted))),
+            ("why", Some(rollout_kind(rollout.kind, rollout.rollback_of, rollout.aborted))),
             ("phase", None),
             ("state", Some(state(rollout).into())),
             ("exit_code", Some(json!(rollout.exit_code()))),
@@ -128,41 +128,44 @@ fn rollout(rollout: &v1::Rollout) -> Value {
 }
 
 pub(crate) fn status(status: &StatusResponse) -> Value {
-    with(
-        dated(status),
-        [("services", each(&status.services, service)), ("system", maybe(status.system.as_ref(), service))],
+    with_fields(
+        with_staleness(status),
+        [
+            ("services", to_array(&status.services, service)),
+            ("system", or_null(status.system.as_ref(), service)),
+        ],
     )
 }
 
 fn service(service: &ServiceStatus) -> Value {
-    with(
-        plain(service),
+    with_fields(
+        to_object(service),
         [
             // Only `policy show` prints the policy.
             ("policy", None),
             ("condition", Some(service.capacity().condition.word().into())),
             ("needs_person", Some(service.needs_person().into())),
-            ("active", maybe(service.active.as_ref(), rollout)),
-            ("next", maybe(service.next.as_ref(), rollout)),
-            ("migrations", each(&service.migrations, migration)),
-            ("holds", each(&service.holds, hold)),
-            ("hosts", each(&service.hosts, host)),
-            ("database", maybe(service.database.as_ref(), database)),
+            ("active", or_null(service.active.as_ref(), rollout)),
+            ("next", or_null(service.next.as_ref(), rollout)),
+            ("migrations", to_array(&service.migrations, migration)),
+            ("holds", to_array(&service.holds, hold)),
+            ("hosts", to_array(&service.hosts, host)),
+            ("database", or_null(service.database.as_ref(), database)),
         ],
     )
 }
 
 pub(super) fn hold(hold: &v1::Hold) -> Value {
-    with(plain(hold), [("runbook", None), ("needs_person", Some(hold.waits_for_person().into()))])
+    with_fields(to_object(hold), [("runbook", None), ("needs_person", Some(hold.waits_for_person().into()))])
 }
 
 fn migration(migration: &v1::Migration) -> Value {
-    with(plain(migration), [("state", maybe(migration.state.as_ref(), migration_state))])
+    with_fields(to_object(migration), [("state", or_null(migration.state.as_ref(), migration_state))])
 }
 
 fn host(host: &HostStatus) -> Value {
-    let health = |health: &v1::Health| with(plain(health), [("up", Some(health.up().into()))]);
-    with(plain(host), [("health", maybe(host.health.as_ref(), health))])
+    let health = |health: &v1::Health| with_fields(to_object(health), [("up", Some(health.up().into()))]);
+    with_fields(to_object(host), [("health", or_null(host.health.as_ref(), health))])
 }
 
 /// Builds a map from service name to that service's items.
@@ -194,13 +197,14 @@ fn databases(status: &StatusResponse) -> Value {
 }
 
 fn database(database: &v1::Database) -> Value {
-    let contract =
-        |it: &v1::PendingContract| with(plain(it), [("state", maybe(it.state.as_ref(), migration_state))]);
-    with(plain(database), [("contract", maybe(database.contract.as_ref(), contract))])
+    let contract = |it: &v1::PendingContract| {
+        with_fields(to_object(it), [("state", or_null(it.state.as_ref(), migration_state))])
+    };
+    with_fields(to_object(database), [("contract", or_null(database.contract.as_ref(), contract))])
 }
 
 pub(super) fn quarantine(status: &StatusResponse) -> Value {
-    let mut answer = by_service(status, "quarantine", |service| &service.quarantine, |kept| json!(kept));
+    let mut answer = by_service(status, "quarantine", |service| &service.quarantine, |entry| json!(entry));
     answer["system"] = json!(status.system.as_ref().map(|system| &system.quarantine));
     answer
 }
@@ -215,17 +219,17 @@ pub(super) fn policies(status: &StatusResponse) -> Value {
 /// Nests the deadlines in a `deadlines` object.
 fn policy(policy: &v1::Policy) -> Value {
     let (mut keys, mut deadlines) = (Object::new(), Object::new());
-    for (key, value) in plain(policy) {
+    for (key, value) in to_object(policy) {
         match key.strip_suffix("_deadline_ms") {
             Some(deadline) => deadlines.insert(format!("{deadline}_ms"), value),
             None => keys.insert(key, value),
         };
     }
-    with(keys, [("deadlines", Some(deadlines.into()))])
+    with_fields(keys, [("deadlines", Some(deadlines.into()))])
 }
 
 pub(super) fn cluster(cluster: &ClusterShowResponse) -> Value {
-    dated(cluster).into()
+    with_staleness(cluster).into()
 }
 
 pub(super) fn hosts(cluster: &ClusterShowResponse, status: &StatusResponse) -> Value {
@@ -233,36 +237,36 @@ pub(super) fn hosts(cluster: &ClusterShowResponse, status: &StatusResponse) -> V
         let on_host =
             |service: &ServiceStatus| Some((service.service.clone(), host(service.host(&known.host)?)));
         let services: BTreeMap<String, Value> = status.services.iter().filter_map(on_host).collect();
-        with(
-            plain(known),
+        with_fields(
+            to_object(known),
             [
                 ("role", Some(cluster.role_of(&known.host).into())),
                 ("silent", Some(cluster.silent.contains(&known.host).into())),
-                ("system", maybe(status.system.as_ref().and_then(|it| it.host(&known.host)), host)),
+                ("system", or_null(status.system.as_ref().and_then(|it| it.host(&known.host)), host)),
                 ("services", Some(json!(services))),
             ],
         )
     };
-    json!({ "hosts": each(&cluster.hosts, of), "stale": cluster.why_stale().or(status.why_stale()) })
+    json!({ "hosts": to_array(&cluster.hosts, of), "stale": cluster.why_stale().or(status.why_stale()) })
 }
 
 pub(super) fn backup(about: &v1::Backup, file: &str) -> Value {
-    with(dated(about), [("item", Some("backup".into())), ("file", Some(file.into()))])
+    with_fields(with_staleness(about), [("item", Some("backup".into())), ("file", Some(file.into()))])
 }
 
 pub(super) fn recovery(recovery: &v1::ClusterRecoverResponse, answers: bool, next: &[String]) -> Value {
     let some = |text: &String| Some(json!(Some(text).filter(|text| !text.is_empty())));
     let voter = |voter: &v1::RecoveredVoter| {
         let holds = voter.answers.then_some(voter.revision);
-        with(plain(voter), [("holds", Some(json!(holds))), ("answers", None), ("revision", None)])
+        with_fields(to_object(voter), [("holds", Some(json!(holds))), ("answers", None), ("revision", None)])
     };
-    with(
-        plain(recovery),
+    with_fields(
+        to_object(recovery),
         [
             ("item", Some("recovery".into())),
             ("cluster", some(&recovery.cluster)),
             ("replaces", some(&recovery.replaces)),
-            ("voters", each(&recovery.voters, voter)),
+            ("voters", to_array(&recovery.voters, voter)),
             ("answers", Some(answers.into())),
             ("next", Some(json!(next))),
         ],
@@ -270,20 +274,21 @@ pub(super) fn recovery(recovery: &v1::ClusterRecoverResponse, answers: bool, nex
 }
 
 pub(super) fn preview(preview: &PreviewPushResponse) -> Value {
-    let wave = |it: &v1::WaveAhead| with(plain(it), [("number", None), ("wave", Some(it.number.into()))]);
+    let wave =
+        |it: &v1::WaveAhead| with_fields(to_object(it), [("number", None), ("wave", Some(it.number.into()))]);
     let outcome = (preview.end() == v1::PreviewEnd::Over).then(|| code::<v1::Outcome>(preview.outcome));
-    with(
-        plain(preview),
+    with_fields(
+        to_object(preview),
         [
             ("item", Some("preview".into())),
             ("other", None),
-            ("also", each(&preview.also, self::preview)),
-            ("rollout", named(preview.other)),
-            ("replaces", named(preview.replaces)),
-            ("superseded_by", named(preview.superseded_by)),
-            ("migration", maybe(preview.migration.as_ref(), migration_ahead)),
-            ("waves", each(&preview.waves, wave)),
-            ("holds", each(&preview.holds, hold)),
+            ("also", to_array(&preview.also, self::preview)),
+            ("rollout", rollout_name(preview.other)),
+            ("replaces", rollout_name(preview.replaces)),
+            ("superseded_by", rollout_name(preview.superseded_by)),
+            ("migration", or_null(preview.migration.as_ref(), migration_ahead)),
+            ("waves", to_array(&preview.waves, wave)),
+            ("holds", to_array(&preview.holds, hold)),
             ("outcome", Some(json!(outcome))),
             ("exit_code", Some(preview.exit().into())),
         ],
@@ -291,18 +296,18 @@ pub(super) fn preview(preview: &PreviewPushResponse) -> Value {
 }
 
 fn migration_ahead(ahead: &v1::MigrationAhead) -> Value {
-    let mut fields = plain(ahead);
+    let mut fields = to_object(ahead);
     let is = fields.remove("word").unwrap_or_default();
     // Omit the fields that are set only if the migration runs.
     fields.retain(|_, value| !value.is_null());
-    with(fields, [("is", Some(is))])
+    with_fields(fields, [("is", Some(is))])
 }
 
 pub(super) fn log_lines(service: &str, of: &LogLines) -> Vec<Value> {
-    let mut shared = plain(&LogLines { lines: Vec::new(), ..of.clone() });
+    let mut shared = to_object(&LogLines { lines: Vec::new(), ..of.clone() });
     shared.remove("lines");
     shared.extend([("item".to_owned(), "line".into()), ("service".to_owned(), service.into())]);
-    let line = |line: &LogLine| shared.clone().into_iter().chain(plain(line)).collect();
+    let line = |line: &LogLine| shared.clone().into_iter().chain(to_object(line)).collect();
     of.lines.iter().map(line).collect()
 }
 
@@ -336,7 +341,7 @@ fn snake(word: &str) -> Value {
     word.replace(' ', "_").into()
 }
 
-fn why(kind: i32, of: Option<u64>, aborted: bool) -> Value {
+fn rollout_kind(kind: i32, of: Option<u64>, aborted: bool) -> Value {
     let word = snake(&code::<v1::RolloutKind>(kind));
     match of {
         Some(rollout) => json!({ "rollback_of": { "rollout": rollout, "aborted": aborted } }),

@@ -7,58 +7,58 @@ use rustix::termios::tcgetwinsize;
 use super::paint::{columns, cut, has_command};
 
 /// Used if the terminal does not report its size.
-const WIDTH: usize = 100;
+const DEFAULT_WIDTH: usize = 100;
 
 /// The frame that is currently on screen.
 #[derive(Debug, Default)]
 pub(crate) struct Live {
-    picture: String,
-    drawn: usize,
+    frame: String,
+    drawn_rows: usize,
 }
 
 impl Live {
     /// Prints a line above the live view.
     pub(crate) fn print_above(&mut self, line: &str) {
         let text = format!("{}{line}\n", self.erase());
-        let picture = self.paint();
-        write(&format!("{text}{picture}"));
+        let frame = self.paint();
+        write(&format!("{text}{frame}"));
     }
 
     /// Replaces the current frame.
-    pub(crate) fn draw(&mut self, picture: &str) {
-        if self.picture == picture {
+    pub(crate) fn draw(&mut self, frame: &str) {
+        if self.frame == frame {
             return;
         }
         let erase = self.erase();
-        picture.clone_into(&mut self.picture);
-        let picture = self.paint();
-        write(&format!("{erase}{picture}"));
+        frame.clone_into(&mut self.frame);
+        let frame = self.paint();
+        write(&format!("{erase}{frame}"));
     }
 
     /// Stops redrawing, and leaves the last frame on screen.
-    pub(crate) fn leave(&mut self) {
-        self.picture.clear();
-        self.drawn = 0;
+    pub(crate) fn end_live_view(&mut self) {
+        self.frame.clear();
+        self.drawn_rows = 0;
     }
 
     fn erase(&mut self) -> String {
-        let up = std::mem::take(&mut self.drawn);
+        let up = std::mem::take(&mut self.drawn_rows);
         if up == 0 { String::new() } else { format!("\x1b[{up}A\x1b[J") }
     }
 
     fn paint(&mut self) -> String {
         let (width, height) = size();
         let mut text = String::new();
-        self.drawn = 0;
-        for line in self.picture.lines() {
+        self.drawn_rows = 0;
+        for line in self.frame.lines() {
             // Let the terminal wrap a command, so that it can still be pasted.
             let line = if has_command(line) { line.to_owned() } else { cut(line, width) };
             let rows = columns(&line).div_ceil(width).max(1);
             // A frame taller than the screen could not be erased.
-            if height.saturating_sub(2) < self.drawn + rows {
+            if height.saturating_sub(2) < self.drawn_rows + rows {
                 break;
             }
-            self.drawn += rows;
+            self.drawn_rows += rows;
             text.push_str(&line);
             text.push('\n');
         }
@@ -81,7 +81,7 @@ pub(super) fn size() -> (usize, usize) {
     tcgetwinsize(std::io::stdout())
         .ok()
         .filter(|size| size.ws_col != 0 && size.ws_row != 0)
-        .map_or((WIDTH, 50), |size| (size.ws_col.into(), size.ws_row.into()))
+        .map_or((DEFAULT_WIDTH, 50), |size| (size.ws_col.into(), size.ws_row.into()))
 }
 
 pub(super) fn write(text: &str) {

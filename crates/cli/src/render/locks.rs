@@ -26,7 +26,7 @@ pub(crate) struct Lock {
     pub(crate) release: Option<String>,
     pub(crate) since_ms: Option<u64>,
     /// A description of the holder's current activity.
-    pub(crate) does: String,
+    pub(crate) activity: String,
     /// Time since the holder's last status report, if the holder is silent.
     pub(crate) silent_ms: Option<u64>,
     /// The condition that releases the lock.
@@ -45,7 +45,7 @@ impl Lock {
             Some(silent) => format!("silent for {}", seconds(silent)),
             None => "reachable".to_owned(),
         };
-        format!("held by {}{since} (fence {}); {}; {silent}", self.holder, self.fence, self.does)
+        format!("held by {}{since} (fence {}); {}; {silent}", self.holder, self.fence, self.activity)
     }
 }
 
@@ -62,8 +62,8 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
         fence: lock.fence.unwrap_or_default(),
         release: lock.release.as_ref().map(|release| release.id.clone()),
         since_ms: lock.granted_at_ms,
-        does: match lock.program_name() {
-            "bin/migrate" => migrates(service, &lock.host),
+        activity: match lock.program_name() {
+            "bin/migrate" => migration_activity(service, &lock.host),
             other => format!("running {other}"),
         },
         silent_ms: silent_ms(&lock.host),
@@ -79,7 +79,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
             fence: change.fence.unwrap_or_default(),
             release: change.to.as_ref().map(|to| to.id.clone()),
             since_ms: change.granted_at_ms,
-            does: format!("{}{}", super::system::step(host), since.unwrap_or_default()),
+            activity: format!("{}{}", super::system::step(host), since.unwrap_or_default()),
             silent_ms: host.silent_ms,
             ends_when: match change.phase() {
                 _ if change.for_system => "the host's system change ends".to_owned(),
@@ -100,7 +100,7 @@ fn hold_of<'a>(holds: &'a [Hold], host: &str) -> Option<&'a Hold> {
     ["host_silent", "host_stuck", "migrating", "changing", "system_change"].iter().find_map(of_host)
 }
 
-fn migrates(service: &ServiceStatus, holder: &str) -> String {
+fn migration_activity(service: &ServiceStatus, holder: &str) -> String {
     let states = service.migrations.iter().filter_map(|known| known.state.as_ref());
     let mut running = states.filter(|state| state.word() == MigrationWord::Running);
     match running.find(|state| state.host.as_deref() == Some(holder)).map(|state| state.started) {
@@ -112,15 +112,15 @@ fn migrates(service: &ServiceStatus, holder: &str) -> String {
 
 pub(super) fn text(status: &StatusResponse, paint: Paint) -> String {
     let locks: Vec<Lock> = status.with_system().flat_map(locks_of).collect();
-    let stale = stale::stale(status, paint);
+    let stale = stale::banner(status, paint);
     if locks.is_empty() {
         return format!("{stale}no lock is held");
     }
     let mut table = Table::new(["service", "lock", "holder", "fence", "release", "since (UTC)", "state"]);
     for lock in &locks {
-        let does = match lock.silent_ms {
-            Some(silent) => paint.bad(&format!("{}, silent for {}", lock.does, seconds(silent))),
-            None => lock.does.clone(),
+        let activity = match lock.silent_ms {
+            Some(silent) => paint.bad(&format!("{}, silent for {}", lock.activity, seconds(silent))),
+            None => lock.activity.clone(),
         };
         let release = lock.release.as_deref().map_or_else(|| "none".to_owned(), short);
         let since = lock.since_ms.map_or_else(|| "-".to_owned(), date);
@@ -131,7 +131,7 @@ pub(super) fn text(status: &StatusResponse, paint: Paint) -> String {
             lock.fence.to_string(),
             release,
             since,
-            does,
+            activity,
         ]);
         table.note(&format!("until {}", lock.ends_when));
     }
@@ -148,7 +148,7 @@ pub(super) fn json(status: &StatusResponse) -> Value {
             "fence": lock.fence,
             "release": lock.release,
             "since_ms": lock.since_ms,
-            "does": lock.does,
+            "does": lock.activity,
             "silent_ms": lock.silent_ms,
             "ends_when": lock.ends_when,
         })

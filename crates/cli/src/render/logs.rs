@@ -18,16 +18,16 @@ use super::{
     paint::{Paint, pad},
 };
 
-const TIME: usize = 24;
-const RELEASE: usize = 12;
-const ATTEMPT: usize = 4;
-const KIND: usize = 8;
+const TIME_WIDTH: usize = 24;
+const RELEASE_WIDTH: usize = 12;
+const ATTEMPT_WIDTH: usize = 4;
+const KIND_WIDTH: usize = 8;
 
 /// Layout state that keeps labels aligned: the widest host name so far, and the hosts with several instances.
 #[derive(Debug, Default)]
 pub(super) struct Columns {
     host: usize,
-    several: BTreeSet<String>,
+    multi_instance: BTreeSet<String>,
     shows_times: bool,
 }
 
@@ -42,17 +42,17 @@ impl Printer {
         self.columns.shows_times = true;
     }
 
-    pub(crate) fn log_lines(&mut self, service: &ServiceName, of: &LogLines) {
+    pub(crate) fn log_lines(&mut self, service: &ServiceName, batch: &LogLines) {
         let mut text = String::new();
         if self.json {
-            for line in log_lines(service.as_str(), of) {
+            for line in log_lines(service.as_str(), batch) {
                 let _ = writeln!(text, "{line}");
             }
         } else {
-            let label = self.columns.label(service, of, self.paint);
-            for line in &of.lines {
+            let label = self.columns.label(service, batch, self.paint);
+            for line in &batch.lines {
                 let time = self.columns.time(line.at_ms, line.estimated, self.paint);
-                let _ = writeln!(text, "{time}{label} {}", line_text(line, of.restored, self.paint));
+                let _ = writeln!(text, "{time}{label} {}", line_text(line, batch.restored, self.paint));
             }
         }
         self.write(text.trim_end_matches('\n'));
@@ -72,7 +72,7 @@ impl Printer {
     /// Records whether the host runs several instances.
     pub(crate) fn log_places(&mut self, host: &LogHost) {
         if host.places.iter().any(|place| 0 < place.instance % LogSpot::BESIDE) {
-            self.columns.several.insert(host.host.clone());
+            self.columns.multi_instance.insert(host.host.clone());
         }
     }
 
@@ -106,9 +106,9 @@ impl Printer {
     }
 
     /// Reports that no agent is responding. Text goes to stderr.
-    pub(crate) fn log_waits(&mut self, waits: &Waits) {
+    pub(crate) fn log_unavailable(&mut self, waits: &Waits) {
         if self.json {
-            return self.nobody_says(waits);
+            return self.status_unavailable(waits);
         }
         eprintln!("({})", waits.reason);
     }
@@ -130,7 +130,7 @@ impl Printer {
     }
 
     /// Reports that no line matched. Includes the parsed time range, which reveals a mistaken time zone.
-    pub(crate) fn log_nothing(
+    pub(crate) fn log_no_match(
         &mut self,
         service: &ServiceName,
         since_ms: Option<u64>,
@@ -155,16 +155,16 @@ impl Columns {
         if !self.shows_times {
             return String::new();
         }
-        let time = pad(&at_ms.map_or_else(|| "-".to_owned(), timestamp), TIME);
+        let time = pad(&at_ms.map_or_else(|| "-".to_owned(), timestamp), TIME_WIDTH);
         format!("{}{} ", paint.faint(&time), if estimated { "~" } else { "" })
     }
 
     /// "web h1       dir-86f0b2eb #3   serve    │", with an instance as "h1/2".
-    fn label(&mut self, service: &ServiceName, of: &LogLines, paint: Paint) -> String {
-        let release = of.release.as_deref().map_or_else(|| "?".to_owned(), short);
-        let kind = if of.restored { "restored".to_owned() } else { word::<LogStream>(of.stream) };
-        let kind = pad(of.task.as_ref().unwrap_or(&kind), KIND);
-        let painted = match (of.restored, of.stream()) {
+    fn label(&mut self, service: &ServiceName, batch: &LogLines, paint: Paint) -> String {
+        let release = batch.release.as_deref().map_or_else(|| "?".to_owned(), short);
+        let kind = if batch.restored { "restored".to_owned() } else { word::<LogStream>(batch.stream) };
+        let kind = pad(batch.task.as_ref().unwrap_or(&kind), KIND_WIDTH);
+        let painted = match (batch.restored, batch.stream()) {
             (true, _) => paint.busy(&kind),
             (false, LogStream::Migrate) => paint.strong(&kind),
             (false, _) => paint.faint(&kind),
@@ -172,15 +172,19 @@ impl Columns {
         format!(
             "{} {} {} {painted} {}",
             paint.faint(service.as_str()),
-            self.host(&of.spot()),
-            paint.faint(&format!("{} {}", pad(&release, RELEASE), pad(&format!("#{}", of.attempt), ATTEMPT))),
+            self.host(&batch.spot()),
+            paint.faint(&format!(
+                "{} {}",
+                pad(&release, RELEASE_WIDTH),
+                pad(&format!("#{}", batch.attempt), ATTEMPT_WIDTH)
+            )),
             paint.faint("│")
         )
     }
 
     fn host(&mut self, spot: &LogSpot) -> String {
-        let several = self.several.contains(&spot.host);
-        let name = match (spot.instance.checked_sub(LogSpot::BESIDE), several) {
+        let multi_instance = self.multi_instance.contains(&spot.host);
+        let name = match (spot.instance.checked_sub(LogSpot::BESIDE), multi_instance) {
             (None, false) => spot.host.clone(),
             (None, true) => format!("{}/{}", spot.host, spot.instance),
             (Some(_), false) => format!("{}/b", spot.host),
@@ -243,7 +247,7 @@ mod tests {
         assert_eq!(columns.label(&web, &source(false), plain), "web h1 dir-01234567 #3   serve    │");
         let mut other = source(true);
         (other.host, other.instance) = ("host-2".into(), 4);
-        columns.several.insert(other.host.clone());
+        columns.multi_instance.insert(other.host.clone());
         assert_eq!(columns.label(&web, &other, plain), "web host-2/4 dir-01234567 #3   restored │");
         (other.restored, other.stream, other.release) = (false, LogStream::Migrate.into(), None);
         assert_eq!(columns.label(&web, &other, plain), "web host-2/4 ?            #3   migrate  │");
@@ -267,8 +271,8 @@ mod tests {
         assert_eq!(neutral("windows\r"), "windows");
         assert_eq!(neutral("\u{9b}2J a\u{202e}b\u{2028}"), "<U+009B>2J a<U+202E>b<U+2028>");
         let coloured = LogLines { lines: vec![line("\x1b[31m"), line("b")], ..source(false) };
-        let said: Vec<_> = log_lines("web", &coloured).iter().map(|line| line["text"].clone()).collect();
-        assert_eq!(said, ["\x1b[31m", "b"], "programs get what was written");
+        let texts: Vec<_> = log_lines("web", &coloured).iter().map(|line| line["text"].clone()).collect();
+        assert_eq!(texts, ["\x1b[31m", "b"], "programs get what was written");
     }
 
     #[test]

@@ -7,7 +7,7 @@ use api::{
     word,
 };
 
-use super::{paint::Paint, stale::stale, text::tail};
+use super::{paint::Paint, stale, text::tail};
 
 pub(crate) fn migration_line(known: &Migration) -> String {
     let of = known.host.as_ref().map(|host| format!(" on {host}")).unwrap_or_default();
@@ -28,7 +28,7 @@ pub(super) fn program_state(state: Option<&MigrationState>) -> String {
 }
 
 pub(super) fn migrations(status: &StatusResponse, none: &str, paint: Paint) -> String {
-    let mut text = stale(status, paint);
+    let mut text = stale::banner(status, paint);
     let mut any = false;
     for service in &status.services {
         for known in &service.migrations {

@@ -48,47 +48,47 @@ use serde_json::{Value, json};
 pub(crate) use self::{
     database::{contract_line, contract_remedy, contract_report, database_lines},
     done::Done,
-    fleet_options::suggest_with,
+    fleet_options::set_fleet_options,
     gates::{frozen_by, gate_line},
-    hosts_list::host_sentence,
+    hosts_list::host_summary,
     ids::{prefix, short},
     locks::{Lock, locks_of},
     logs::timestamp,
     migrations::migration_line,
     policies::changes,
-    progress::Meter,
-    recovery::{Rebuilt, Saved, saved, what_is_lost},
+    progress::ProgressMeter,
+    recovery::{BackupResult, RecoveryResult, describe_backup, describe_data_loss},
     status_feed::StatusFeed,
     text::{date, host_phase, some_of},
 };
-use self::{fleet_options::suggested, live::Live, paint::Paint};
+use self::{fleet_options::with_fleet_options, live::Live, paint::Paint};
 use crate::{
     args::{Color, Output},
     failure::Failure,
-    saved_fleets::Known,
+    saved_fleets::SavedFleet,
 };
 
 /// Redacts, sanitizes and wraps a line for stderr.
-pub(crate) fn for_errors(line: &str) -> String {
+pub(crate) fn format_for_stderr(line: &str) -> String {
     let line = output::neutral_lines(&output::redact(line));
-    output::without_commands(&laid_out(&line, live::columns_of(std::io::stderr()), 4)).into_owned()
+    output::without_commands(&lay_out(&line, live::columns_of(std::io::stderr()), 4)).into_owned()
 }
 
 /// Shortens ids. On a terminal, also wraps lines and puts each suggested command on its own line.
-fn laid_out(text: &str, width: Option<usize>, indent: usize) -> String {
-    // Agents suggest the old name, because the command lines of 0.1.0 and 0.2.0 know no other.
+fn lay_out(text: &str, width: Option<usize>, indent: usize) -> String {
+    // Agents suggest the `release` alias, for compatibility with the CLIs of 0.1.0 and 0.2.0.
     let renamed = |line: &str| {
         let (ours, output) = line.split_at(line.find(paint::GUTTER).unwrap_or(line.len()));
         ours.replace("deployinator quarantine release ", "deployinator quarantine lift ") + output
     };
     let text: String = text.split_inclusive('\n').map(renamed).collect();
-    paint::copyable(&paint::wrap(&suggested(&ids::shortened(&text)), width, indent), width)
+    paint::copyable(&paint::wrap(&with_fleet_options(&ids::shortened(&text)), width, indent), width)
 }
 
 /// Prints a warning to standard error.
 pub(crate) fn warn(text: &str) {
     // A failure to print a warning is not fatal.
-    let _ = writeln!(std::io::stderr(), "{}", for_errors(&format!("warning: {text}")));
+    let _ = writeln!(std::io::stderr(), "{}", format_for_stderr(&format!("warning: {text}")));
 }
 
 /// The plan of a `rollback`.
@@ -104,7 +104,7 @@ pub(crate) struct RollbackPlan {
 }
 
 /// The result of `pack`.
-pub(crate) struct Archived {
+pub(crate) struct PackResult {
     pub(crate) path: PathBuf,
     pub(crate) packed: dirstore::Packed,
 }
@@ -116,7 +116,7 @@ pub(crate) struct Printer {
     paint: Paint,
     live: Option<Live>,
     columns: logs::Columns,
-    unread: bool,
+    closed: bool,
     /// Whether events name their service, as in the watch of a joint push.
     names_services: bool,
     /// The gate holds that a watch has printed and that still apply, by service and text.
@@ -138,15 +138,15 @@ impl Printer {
             paint: Paint { colored },
             live,
             columns: logs::Columns::default(),
-            unread: false,
+            closed: false,
             names_services: false,
             announced: Vec::new(),
         }
     }
 
     /// Prints a progress line. On a terminal, continuation lines are indented by `indent`.
-    fn line_in(&mut self, text: &str, indent: usize) {
-        self.line(&laid_out(text, live::width().filter(|_| !self.json), indent));
+    fn wrapped_line(&mut self, text: &str, indent: usize) {
+        self.line(&lay_out(text, live::width().filter(|_| !self.json), indent));
     }
 
     fn line(&mut self, text: &str) {
@@ -161,17 +161,17 @@ impl Printer {
     fn write(&mut self, text: &str) {
         let text = if self.json { output::neutral_json(text) } else { output::without_commands(text) };
         let written = writeln!(std::io::stdout(), "{text}");
-        self.unread |= written.is_err();
+        self.closed |= written.is_err();
     }
 
     /// Whether a write to stdout has failed.
-    pub(crate) fn is_unread(&self) -> bool {
-        self.unread
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed
     }
 
     /// Prints a result as JSON or as text.
-    fn answer(&mut self, json: impl FnOnce() -> Value, text: impl FnOnce(Paint) -> String) {
-        let text = if self.json { json().to_string() } else { laid_out(&text(self.paint), live::width(), 4) };
+    fn print(&mut self, json: impl FnOnce() -> Value, text: impl FnOnce(Paint) -> String) {
+        let text = if self.json { json().to_string() } else { lay_out(&text(self.paint), live::width(), 4) };
         self.write(text.trim_end());
     }
 
@@ -179,53 +179,53 @@ impl Printer {
         let object = |(name, says): &(&str, &str)| json!({ "name": name, "says": says });
         let line = |(name, says): &(&str, &str)| format!("{name:<24}{says}");
         let text = || holds.iter().map(line).collect::<Vec<_>>().join("\n");
-        self.answer(|| json!({ "holds": holds.iter().map(object).collect::<Vec<_>>() }), |_| text());
+        self.print(|| json!({ "holds": holds.iter().map(object).collect::<Vec<_>>() }), |_| text());
     }
 
-    pub(crate) fn explained(&mut self, hold: &str, text: &str) {
-        self.answer(|| json!({ "name": hold, "text": text }), |_| text.to_owned());
+    pub(crate) fn hold_help(&mut self, hold: &str, text: &str) {
+        self.print(|| json!({ "name": hold, "text": text }), |_| text.to_owned());
     }
 
     pub(crate) fn status(&mut self, status: &StatusResponse, all: bool) {
-        let how = |paint| status::How { paint, width: live::width(), all, whole: true };
-        self.answer(|| json::status(status), |paint| status::status(status, how(paint)));
+        let options = |paint| status::RenderOptions { paint, width: live::width(), all, detailed: true };
+        self.print(|| json::status(status), |paint| status::status(status, options(paint)));
     }
 
     pub(crate) fn history(&mut self, history: &HistoryResponse) {
-        self.answer(|| json::history(history), |paint| history::history(history, paint));
+        self.print(|| json::history(history), |paint| history::history(history, paint));
     }
 
     pub(crate) fn hosts(&mut self, cluster: &ClusterShowResponse, status: &StatusResponse) {
-        self.answer(
+        self.print(
             || json::hosts(cluster, status),
             |paint| hosts_list::hosts(cluster, status, paint, live::width()),
         );
     }
 
     pub(crate) fn locks(&mut self, status: &StatusResponse) {
-        self.answer(|| locks::json(status), |paint| locks::text(status, paint));
+        self.print(|| locks::json(status), |paint| locks::text(status, paint));
     }
 
     /// `none` is the text to print if there are no migrations.
     pub(crate) fn migrations(&mut self, status: &StatusResponse, none: &str) {
-        self.answer(|| json::migrations(status), |paint| migrations::migrations(status, none, paint));
+        self.print(|| json::migrations(status), |paint| migrations::migrations(status, none, paint));
     }
 
     pub(crate) fn schemas(&mut self, status: &StatusResponse) {
-        self.answer(|| json::schemas(status), |paint| database::schemas(status, paint));
+        self.print(|| json::schemas(status), |paint| database::schemas(status, paint));
     }
 
     pub(crate) fn quarantine(&mut self, status: &StatusResponse) {
-        self.answer(|| json::quarantine(status), |paint| quarantine::quarantine(status, paint));
+        self.print(|| json::quarantine(status), |paint| quarantine::quarantine(status, paint));
     }
 
     pub(crate) fn cluster(&mut self, cluster: &ClusterShowResponse) {
-        self.answer(|| json::cluster(cluster), |paint| cluster::cluster(cluster, paint));
+        self.print(|| json::cluster(cluster), |paint| cluster::cluster(cluster, paint));
     }
 
     /// Text output is only the path, so that scripts can pass it to the next command.
-    pub(crate) fn packed(&mut self, archived: &Archived) {
-        let Archived { path, packed } = archived;
+    pub(crate) fn packed(&mut self, archived: &PackResult) {
+        let PackResult { path, packed } = archived;
         let dirstore::Packed { sha256, bytes, release } = packed;
         let file = path.display().to_string();
         let json =
@@ -233,35 +233,35 @@ impl Printer {
         self.write(&if self.json { json.to_string() } else { file });
     }
 
-    pub(crate) fn saved(&mut self, saved: &Saved) {
-        self.answer(
+    pub(crate) fn backup(&mut self, saved: &BackupResult) {
+        self.print(
             || json::backup(&saved.about, &saved.path.display().to_string()),
-            |paint| recovery::saved_text(saved, paint),
+            |paint| recovery::backup_text(saved, paint),
         );
     }
 
-    pub(crate) fn rebuilt(&mut self, rebuilt: &Rebuilt) {
-        self.answer(
+    pub(crate) fn recovery(&mut self, rebuilt: &RecoveryResult) {
+        self.print(
             || json::recovery(&rebuilt.recovery, rebuilt.answers, &recovery::next(rebuilt)),
-            |paint| recovery::rebuilt_text(rebuilt, paint),
+            |paint| recovery::recovery_text(rebuilt, paint),
         );
     }
 
     /// Prints the saved fleets, and marks the default.
-    pub(crate) fn fleets(&mut self, fleets: &[(Result<Known, Failure>, String)], used: Option<&str>) {
-        self.answer(|| fleets::json(fleets, used), |paint| fleets::text(fleets, used, paint));
+    pub(crate) fn fleets(&mut self, fleets: &[(Result<SavedFleet, Failure>, String)], used: Option<&str>) {
+        self.print(|| fleets::json(fleets, used), |paint| fleets::text(fleets, used, paint));
     }
 
     pub(crate) fn done(&mut self, done: &Done) {
-        self.answer(|| done.json(), |paint| done.text(paint));
+        self.print(|| done.json(), |paint| done.text(paint));
     }
 
     /// Prints the reason why a host has not reached the awaited state.
-    pub(crate) fn waits(&mut self, host: &str, service: &str, why: &str) {
+    pub(crate) fn pending(&mut self, host: &str, service: &str, why: &str) {
         let host = Some(host).filter(|host| !host.is_empty());
         let json = || json!({ "item": "waits", "host": host, "service": service, "text": why });
         let subject = host.map_or(service.to_owned(), |host| format!("{host} {service}"));
-        self.answer(json, |paint| format!("{subject}: {}", paint.busy(why)));
+        self.print(json, |paint| format!("{subject}: {}", paint.busy(why)));
     }
 
     /// Reports that a host, or a whole service if `host` is `None`, has reached the awaited state.
@@ -270,54 +270,54 @@ impl Printer {
         let subject =
             host.map(HostId::as_str).or(services.first().map(ServiceName::as_str)).unwrap_or_default();
         let shown = if state == "parked" { "drained" } else { state };
-        self.answer(json, |paint| format!("{subject} is {}", paint.good(shown)));
+        self.print(json, |paint| format!("{subject} is {}", paint.good(shown)));
     }
 
     pub(crate) fn rollback_plan(&mut self, plan: &RollbackPlan, dry_run: bool) {
         let RollbackPlan { service, action, to, migrations, quarantine, text, warnings } = plan;
         let json = || json!({ "item": "rollback_plan", "service": service, "action": action, "to": to, "migrations": migrations, "quarantine": quarantine, "dry_run": dry_run });
         let end = dry_run.then(|| "nothing was changed (dry run)".to_owned());
-        self.answer(json, |_| text.iter().chain(warnings).cloned().chain(end).collect::<Vec<_>>().join("\n"));
+        self.print(json, |_| text.iter().chain(warnings).cloned().chain(end).collect::<Vec<_>>().join("\n"));
     }
 
     pub(crate) fn preview(&mut self, shown: &PreviewPushResponse) {
-        self.answer(|| json::preview(shown), |paint| preview::text(shown, paint));
+        self.print(|| json::preview(shown), |paint| preview::text(shown, paint));
     }
 
-    pub(crate) fn begun(&mut self, services: &[ServiceName], pushed: &PushResponse, waits: bool) {
+    pub(crate) fn rollout_started(&mut self, services: &[ServiceName], pushed: &PushResponse, waits: bool) {
         if self.json {
             self.write(&json::begun(services, pushed).to_string());
         } else {
-            self.line_in(&text::begun(services, pushed, waits), 2);
+            self.wrapped_line(&text::begun(services, pushed, waits), 2);
         }
     }
 
     /// Prints a progress message. JSON output omits it.
-    pub(crate) fn going(&mut self, text: &str) {
+    pub(crate) fn progress(&mut self, text: &str) {
         if !self.json {
-            self.line_in(text, 4);
+            self.wrapped_line(text, 4);
         }
     }
 
-    /// Like [`Self::going`], but with JSON output the message goes to stderr.
+    /// Like [`Self::progress`], but with JSON output the message goes to stderr.
     pub(crate) fn notice(&mut self, text: &str) {
-        if self.json { warn(text) } else { self.going(text) }
+        if self.json { warn(text) } else { self.progress(text) }
     }
 
     /// Reports that all hosts already run the pushed release.
-    pub(crate) fn runs_already(&mut self, service: &ServiceName, pushed: &PushResponse) {
+    pub(crate) fn already_deployed(&mut self, service: &ServiceName, pushed: &PushResponse) {
         let release = pushed.release.as_ref().map_or("this release", |release| &release.id);
         let text = format!(
             "{service} already runs {release}: {} has completed, nothing to do",
             RolloutId(pushed.rollout)
         );
-        self.line_in(&text, 4);
+        self.wrapped_line(&text, 4);
     }
 
     /// Ends the live view, leaving its last frame on screen, and flushes stdout.
-    pub(crate) fn leave(&mut self) {
+    pub(crate) fn end_live_view(&mut self) {
         if let Some(live) = &mut self.live {
-            live.leave();
+            live.end_live_view();
         }
         // Ignore a broken pipe.
         let _ = std::io::stdout().flush();

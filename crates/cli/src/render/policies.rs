@@ -178,10 +178,10 @@ mod tests {
             model::Policy { wave: NonZeroU32::new(3), soak: Duration::from_millis(300), ..before.clone() };
         after.deadlines.healthy = Duration::from_secs(20);
         let soak = humantime::format_duration(before.soak);
-        let told = changes(&before.clone().into(), &after.clone().into());
-        assert_eq!(told[0], "wave: all remaining hosts → 3");
-        assert_eq!(told[1], format!("soak: \"{soak}\" → \"300ms\""));
-        assert!(told[2].starts_with("deadlines.healthy: ") && told.len() == 3, "{told:?}");
+        let rendered = changes(&before.clone().into(), &after.clone().into());
+        assert_eq!(rendered[0], "wave: all remaining hosts → 3");
+        assert_eq!(rendered[1], format!("soak: \"{soak}\" → \"300ms\""));
+        assert!(rendered[2].starts_with("deadlines.healthy: ") && rendered.len() == 3, "{rendered:?}");
         let after = after.into();
         assert!(changes(&after, &after).is_empty());
     }

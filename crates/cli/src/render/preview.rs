@@ -19,7 +19,7 @@ use super::{
 };
 
 /// Maximum number of batches to list per wave.
-const TURNS_SHOWN: usize = 12;
+const BATCHES_SHOWN: usize = 12;
 /// Maximum number of hosts per list.
 const HOSTS_SHOWN: usize = 12;
 
@@ -33,8 +33,12 @@ pub(crate) fn text(ahead: &PreviewPushResponse, paint: Paint) -> String {
 
 fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     let release = ahead.release.as_ref().map(|release| &*release.id).unwrap_or_default();
-    let mut text =
-        format!("{} to {}: {}\n", paint.strong(&short(release)), paint.strong(&ahead.service), begins(ahead));
+    let mut text = format!(
+        "{} to {}: {}\n",
+        paint.strong(&short(release)),
+        paint.strong(&ahead.service),
+        describe_start(ahead)
+    );
     let mut line = |what: &str, how: &str| {
         if !how.is_empty() {
             let _ = writeln!(text, "  {} {how}", pad(&paint.faint(what), 15));
@@ -53,11 +57,11 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     line("migration", &ahead.migration.as_ref().map(migration).unwrap_or_default());
     for wave in &ahead.waves {
         let canary = if wave.canary { " (canary)" } else { "" };
-        line(&format!("wave {}{canary}", wave.number), &first_turn(wave, ahead.max_unavailable));
-        for turn in wave.turns.iter().skip(1).take(TURNS_SHOWN - 1) {
-            line("", &turn_words(turn, ahead.max_unavailable));
+        line(&format!("wave {}{canary}", wave.number), &first_batch(wave, ahead.max_unavailable));
+        for turn in wave.turns.iter().skip(1).take(BATCHES_SHOWN - 1) {
+            line("", &describe_batch(turn, ahead.max_unavailable));
         }
-        let more = wave.turns.len().saturating_sub(TURNS_SHOWN);
+        let more = wave.turns.len().saturating_sub(BATCHES_SHOWN);
         if 0 < more {
             line("", &paint.faint(&format!("and {more} more batches")));
         }
@@ -80,7 +84,7 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     }
     line("skipped", &reasons(&ahead.left_out));
     for hold in &ahead.holds {
-        let _ = writeln!(text, "  {}", hold_words(hold, paint));
+        let _ = writeln!(text, "  {}", describe_hold(hold, paint));
     }
     for HostReason { host, reason } in &ahead.troubles {
         let _ = writeln!(text, "  {} {host} reports: {reason}", paint.busy("note:"));
@@ -88,7 +92,7 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     text
 }
 
-fn begins(ahead: &PreviewPushResponse) -> String {
+fn describe_start(ahead: &PreviewPushResponse) -> String {
     let rollout = RolloutId(ahead.other.unwrap_or_default());
     let is_over = ahead.waves.is_empty() && ahead.end() == PreviewEnd::Over;
     let is_held = ahead.gates.iter().any(|gate| {
@@ -135,14 +139,14 @@ fn migration(ahead: &MigrationAhead) -> String {
     }
 }
 
-fn first_turn(wave: &WaveAhead, limit: u32) -> String {
+fn first_batch(wave: &WaveAhead, limit: u32) -> String {
     match wave.turns.first() {
-        Some(turn) => turn_words(turn, limit),
+        Some(turn) => describe_batch(turn, limit),
         None => format!("{} would wait", some_of(&wave.waiting, HOSTS_SHOWN)),
     }
 }
 
-fn turn_words(turn: &TurnAhead, limit: u32) -> String {
+fn describe_batch(turn: &TurnAhead, limit: u32) -> String {
     let host = |going: &GoingAhead| match (going.sick, going.beside) {
         (true, _) => format!("{} (already out)", going.host),
         (false, true) => format!("{} (starts beside)", going.host),
@@ -153,7 +157,7 @@ fn turn_words(turn: &TurnAhead, limit: u32) -> String {
     format!("{} {} of {limit} {out}", pad(&some_of(&hosts, HOSTS_SHOWN), 24), turn.out)
 }
 
-fn hold_words(hold: &Hold, paint: Paint) -> String {
+fn describe_hold(hold: &Hold, paint: Paint) -> String {
     let ends = hold.ends_in_ms.map(|ends| format!(", up to {}", time(ends))).unwrap_or_default();
     let line = format!("{} {}{ends}", paint.busy("blocked by:"), hold.text);
     format!("{line}\n              until {}", hold.ends_when)
@@ -246,7 +250,7 @@ mod tests {
                 state: GateState::Closed.into(),
                 ..Default::default()
             }];
-            assert_eq!(begins(&ahead).contains("then wait"), waits, "{at:?}");
+            assert_eq!(describe_start(&ahead).contains("then wait"), waits, "{at:?}");
         }
     }
 

@@ -8,38 +8,38 @@ use std::{
 use model::StageProgress;
 
 /// Minimum time between updates. On a terminal, each update overwrites the previous one.
-const ON_TERMINAL: Duration = Duration::from_millis(200);
-const IN_LOG: Duration = Duration::from_secs(10);
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Shows the progress of an operation, unless it ends within the first interval.
-pub(crate) struct Meter {
+pub(crate) struct ProgressMeter {
     on_terminal: bool,
-    told: Instant,
+    last_update: Instant,
 }
 
-impl Meter {
+impl ProgressMeter {
     pub(crate) fn begin() -> Self {
-        Self { on_terminal: std::io::stderr().is_terminal(), told: Instant::now() }
+        Self { on_terminal: std::io::stderr().is_terminal(), last_update: Instant::now() }
     }
 
     /// Shows byte progress. `done` is a verb such as "uploaded".
     pub(crate) fn show(&mut self, done: &str, so_far: StageProgress) {
         let bar = if self.on_terminal { bar(so_far) } else { String::new() };
-        self.say(&format!("{bar}{}", words(done, so_far)));
+        self.show_message(&format!("{bar}{}", format_bytes(done, so_far)));
     }
 
     /// Shows a message without a progress bar.
-    pub(crate) fn say(&mut self, text: &str) {
-        if self.told.elapsed() < if self.on_terminal { ON_TERMINAL } else { IN_LOG } {
+    pub(crate) fn show_message(&mut self, text: &str) {
+        if self.last_update.elapsed() < if self.on_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
             return;
         }
-        self.told = Instant::now();
+        self.last_update = Instant::now();
         let text = if self.on_terminal { format!("\r\x1b[K{text}") } else { format!("{text}\n") };
         write(&text);
     }
 }
 
-impl Drop for Meter {
+impl Drop for ProgressMeter {
     fn drop(&mut self) {
         if self.on_terminal {
             write("\r\x1b[K");
@@ -53,7 +53,7 @@ fn bar(StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
     filled.map(|filled| format!("[{:WIDTH$}] ", "=".repeat(filled as usize))).unwrap_or_default()
 }
 
-fn words(done: &str, StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
+fn format_bytes(done: &str, StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
     let megabytes = |bytes: u64| bytes as f64 / 1e6;
     let of = if bytes == 0 { String::new() } else { format!(" of {:.1}", megabytes(bytes)) };
     format!("{done} {:.1}{of} MB", megabytes(bytes_done))
@@ -72,8 +72,8 @@ mod tests {
     #[test]
     fn what_is_not_known_is_left_out() {
         let so_far = |bytes| StageProgress { bytes_done: 1_500_000, bytes, ..StageProgress::default() };
-        assert_eq!(words("packed", so_far(2_000_000)), "packed 1.5 of 2.0 MB");
-        assert_eq!(words("fetched", so_far(0)), "fetched 1.5 MB");
+        assert_eq!(format_bytes("packed", so_far(2_000_000)), "packed 1.5 of 2.0 MB");
+        assert_eq!(format_bytes("fetched", so_far(0)), "fetched 1.5 MB");
         assert_eq!([3_000_000, 0].map(so_far).map(bar), ["[============            ] ", ""]);
     }
 }

@@ -3,16 +3,16 @@
 use api::v1::StatusResponse;
 use model::RolloutId;
 
-use super::{ids::short, paint::Paint, stale::stale, table::Table};
+use super::{ids::short, paint::Paint, stale, table::Table};
 
 pub(super) fn quarantine(status: &StatusResponse, paint: Paint) -> String {
-    let mut text = stale(status, paint);
+    let mut text = stale::banner(status, paint);
     let mut table = Table::new(["service", "release", "rollout", "reason"]);
     for service in status.with_system() {
-        for kept in &service.quarantine {
+        for entry in &service.quarantine {
             let rollout =
-                kept.rollout.map_or_else(|| "-".to_owned(), |rollout| RolloutId(rollout).to_string());
-            table.row([service.service.clone(), short(&kept.release), rollout, kept.reason.clone()]);
+                entry.rollout.map_or_else(|| "-".to_owned(), |rollout| RolloutId(rollout).to_string());
+            table.row([service.service.clone(), short(&entry.release), rollout, entry.reason.clone()]);
         }
     }
     if table.is_empty() {

@@ -8,20 +8,20 @@ use model::RolloutId;
 use super::{paint::Paint, table::Table, text::date};
 
 /// A backup that was written to a file.
-pub(crate) struct Saved {
+pub(crate) struct BackupResult {
     pub(crate) about: Backup,
     pub(crate) path: PathBuf,
 }
 
 /// The result of a recovery or its dry run.
-pub(crate) struct Rebuilt {
+pub(crate) struct RecoveryResult {
     pub(crate) recovery: ClusterRecoverResponse,
     /// Whether the new cluster has responded.
     pub(crate) answers: bool,
 }
 
 /// Describes a backup. A second line warns if it is stale.
-pub(crate) fn saved(about: &Backup) -> String {
+pub(crate) fn describe_backup(about: &Backup) -> String {
     let voters: Vec<&str> = about.voters.iter().map(|voter| voter.host.as_str()).collect();
     let mut text = format!(
         "backup of cluster {} at revision {}, made by {} at {} UTC; {} bytes; voters: {}",
@@ -39,17 +39,17 @@ pub(crate) fn saved(about: &Backup) -> String {
 }
 
 /// Describes the data that a recovery would lose, for the confirmation prompt.
-pub(crate) fn what_is_lost(would: &ClusterRecoverResponse) -> Vec<String> {
-    let ClusterRecoverResponse { host, revision, acknowledged, .. } = would;
+pub(crate) fn describe_data_loss(preview: &ClusterRecoverResponse) -> Vec<String> {
+    let ClusterRecoverResponse { host, revision, acknowledged, .. } = preview;
     let mut lines = Vec::new();
-    for voter in &would.voters {
+    for voter in &preview.voters {
         let RecoveredVoter { host, address, answers, revision } = voter;
         lines.push(match answers {
             true => format!("{host} is reachable, and has the log up to revision {revision}"),
             false => format!("{host} ({address}) is unreachable"),
         });
     }
-    match would.taken_at_ms {
+    match preview.taken_at_ms {
         Some(at) => {
             lines.push(format!("the backup was made at {} UTC, at revision {revision}", date(at)));
             lines.push(format!(
@@ -66,21 +66,21 @@ pub(crate) fn what_is_lost(would: &ClusterRecoverResponse) -> Vec<String> {
             ));
         }
     }
-    if !would.replaces.is_empty() {
-        let cluster = &would.replaces;
+    if !preview.replaces.is_empty() {
+        let cluster = &preview.replaces;
         lines.push(format!(
             "cluster {cluster}, which {host} is in now, is superseded; all of its changes are lost"
         ));
     }
-    for paused in would.paused.iter().chain(&would.paused_system) {
+    for paused in preview.paused.iter().chain(&preview.paused_system) {
         let (rollout, service) = (RolloutId(paused.rollout), &paused.service);
         lines.push(format!("{rollout} of {service} is in progress, and will be paused"));
     }
     lines
 }
 
-pub(super) fn saved_text(Saved { about, path }: &Saved, paint: Paint) -> String {
-    let mut lines = saved(about).lines().map(str::to_owned).collect::<Vec<_>>();
+pub(super) fn backup_text(BackupResult { about, path }: &BackupResult, paint: Paint) -> String {
+    let mut lines = describe_backup(about).lines().map(str::to_owned).collect::<Vec<_>>();
     if let Some(stale) = lines.get_mut(1) {
         *stale = format!("  {}", paint.bad(stale));
     }
@@ -94,7 +94,7 @@ pub(super) fn saved_text(Saved { about, path }: &Saved, paint: Paint) -> String 
 }
 
 /// The suggested next steps.
-pub(super) fn next(Rebuilt { recovery, answers }: &Rebuilt) -> Vec<String> {
+pub(super) fn next(RecoveryResult { recovery, answers }: &RecoveryResult) -> Vec<String> {
     if recovery.cluster.is_empty() {
         return vec!["to rebuild the cluster, run the same command without --dry-run".into()];
     }
@@ -126,7 +126,7 @@ pub(super) fn next(Rebuilt { recovery, answers }: &Rebuilt) -> Vec<String> {
     next
 }
 
-pub(super) fn rebuilt_text(rebuilt: &Rebuilt, paint: Paint) -> String {
+pub(super) fn recovery_text(rebuilt: &RecoveryResult, paint: Paint) -> String {
     let ClusterRecoverResponse { lost_cluster, cluster, host, revision, voters, .. } = &rebuilt.recovery;
     let mut text = match cluster.is_empty() {
         false => format!(
@@ -146,7 +146,7 @@ pub(super) fn rebuilt_text(rebuilt: &Rebuilt, paint: Paint) -> String {
             text.push_str(&table.text(paint));
             text.push('\n');
             let answers = voters.len();
-            for line in what_is_lost(&rebuilt.recovery).into_iter().skip(answers) {
+            for line in describe_data_loss(&rebuilt.recovery).into_iter().skip(answers) {
                 text.push_str(&format!("  {line}\n"));
             }
             text

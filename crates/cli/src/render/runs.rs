@@ -3,23 +3,25 @@
 use api::v1::RunStatus;
 use serde_json::json;
 
-use super::{Printer, date, for_errors, short, table::Table};
+use super::{Printer, date, format_for_stderr, short, table::Table};
 
 impl Printer {
     /// Only the id goes to standard output, for scripts.
     pub(crate) fn run_detached(&mut self, status: &RunStatus) {
         let RunStatus { run, service, .. } = status;
-        self.answer(|| json!(status), |_| run.clone());
+        self.print(|| json!(status), |_| run.clone());
         if !self.json {
             eprintln!(
                 "{}",
-                for_errors(&format!("  next: `deployinator runs logs {run} --service {service} --follow`"))
+                format_for_stderr(&format!(
+                    "  next: `deployinator runs logs {run} --service {service} --follow`"
+                ))
             );
         }
     }
 
     pub(crate) fn run_stopped(&mut self, status: &RunStatus) {
-        self.answer(|| json!(status), |_| format!("{}: {}", status.run, state(status)));
+        self.print(|| json!(status), |_| format!("{}: {}", status.run, state(status)));
     }
 
     pub(crate) fn runs(&mut self, runs: &[RunStatus], missing: &[String]) {
@@ -35,7 +37,7 @@ impl Printer {
             ]);
         }
         let text = |paint| if table.is_empty() { "no runs".to_owned() } else { table.text(paint) };
-        self.answer(|| json!({ "runs": runs, "missing": missing }), text);
+        self.print(|| json!({ "runs": runs, "missing": missing }), text);
     }
 }
 

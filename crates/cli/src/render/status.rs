@@ -21,26 +21,26 @@ use super::{
 };
 
 /// Maximum number of quarantined releases to list, newest first. Quarantines never expire, so they accumulate.
-const QUARANTINES: usize = 3;
+const MAX_LISTED_QUARANTINES: usize = 3;
 /// Maximum number of hosts to list per notice.
-const NAMED: usize = 6;
+const MAX_LISTED_HOSTS: usize = 6;
 
 /// Options for rendering a status.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct How {
+pub(crate) struct RenderOptions {
     pub(crate) paint: Paint,
     /// The width to wrap at, or `None` in a pipe.
     pub(crate) width: Option<usize>,
     /// Show one line per host, even in a large fleet.
     pub(crate) all: bool,
     /// Include details and advice. The live view omits them to fit the screen.
-    pub(crate) whole: bool,
+    pub(crate) detailed: bool,
 }
 
-pub(crate) fn status(status: &StatusResponse, how: How) -> String {
-    let mut text = header(status, how) + &notices(status, how);
+pub(crate) fn status(status: &StatusResponse, options: RenderOptions) -> String {
+    let mut text = header(status, options) + &notices(status, options);
     for service in status.with_system() {
-        let _ = write!(text, "\n{}", one(service, how));
+        let _ = write!(text, "\n{}", service_section(service, options));
     }
     if status.with_system().next().is_none() {
         text.push_str("no services\n");
@@ -48,15 +48,15 @@ pub(crate) fn status(status: &StatusResponse, how: How) -> String {
     text
 }
 
-pub(super) fn header(status: &StatusResponse, how: How) -> String {
-    let paint = how.paint;
+pub(super) fn header(status: &StatusResponse, options: RenderOptions) -> String {
+    let paint = options.paint;
     let leader = status.leader.as_deref().unwrap_or("no leader");
     let mut text = format!(
         "cluster {}  leader {leader}  revision {}\n",
         paint.strong(&shortened(&status.cluster)),
         status.revision
     );
-    text.push_str(&stale::stale(status, paint));
+    text.push_str(&stale::banner(status, paint));
     if let Some(freeze) = &status.freeze {
         let _ = writeln!(
             text,
@@ -68,8 +68,8 @@ pub(super) fn header(status: &StatusResponse, how: How) -> String {
     text
 }
 
-pub(super) fn notices(status: &StatusResponse, how: How) -> String {
-    let (paint, mut text) = (how.paint, String::new());
+pub(super) fn notices(status: &StatusResponse, options: RenderOptions) -> String {
+    let (paint, mut text) = (options.paint, String::new());
     for (hosts, what) in [
         (&status.plaintext, "still using plaintext"),
         (&status.other_roles, "with roles that differ from the leader's"),
@@ -83,37 +83,41 @@ pub(super) fn notices(status: &StatusResponse, how: How) -> String {
         let line = format!(
             "{} {}: {}",
             paint.busy("notice:"),
-            some_of(&notice.hosts, NAMED),
+            some_of(&notice.hosts, MAX_LISTED_HOSTS),
             shortened(&notice.text)
         );
-        let _ = writeln!(text, "{}", wrap(&line, how.width, 4));
+        let _ = writeln!(text, "{}", wrap(&line, options.width, 4));
     }
     text
 }
 
 /// Renders the live view of a watch.
-pub(crate) fn watched(status: &StatusResponse, paint: Paint, width: Option<usize>) -> String {
-    let stale = stale::marked(status, paint);
-    let how = How { paint, width, all: false, whole: false };
-    status.with_system().fold(stale, |text, service| text + &one(service, how))
+pub(crate) fn live_view(status: &StatusResponse, paint: Paint, width: Option<usize>) -> String {
+    let stale = stale::banner_without_advice(status, paint);
+    let options = RenderOptions { paint, width, all: false, detailed: false };
+    status.with_system().fold(stale, |text, service| text + &service_section(service, options))
 }
 
-pub(super) fn one(service: &ServiceStatus, how: How) -> String {
-    let mut text = headline(service, how.paint);
-    if how.whole {
-        details(service, how, &mut text);
+pub(super) fn service_section(service: &ServiceStatus, options: RenderOptions) -> String {
+    let mut text = headline(service, options.paint);
+    if options.detailed {
+        details(service, options, &mut text);
     }
-    hosts::lines(service, how, &mut text);
-    holds::lines(&service.holds, how, &mut text);
-    if how.whole {
-        advice(service, how, &mut text);
+    hosts::lines(service, options, &mut text);
+    holds::lines(&service.holds, options, &mut text);
+    if options.detailed {
+        advice(service, options, &mut text);
     }
     text
 }
 
-pub(super) fn advice(service: &ServiceStatus, how: How, text: &mut String) {
+pub(super) fn advice(service: &ServiceStatus, options: RenderOptions, text: &mut String) {
     for step in next_steps(service) {
-        let _ = writeln!(text, "{}", wrap(&format!("  {} {step}", how.paint.faint("next:")), how.width, 4));
+        let _ = writeln!(
+            text,
+            "{}",
+            wrap(&format!("  {} {step}", options.paint.faint("next:")), options.width, 4)
+        );
     }
 }
 
@@ -171,12 +175,12 @@ pub(super) fn headline(service: &ServiceStatus, paint: Paint) -> String {
     let phase = paint.busy(&active.state());
     let paused = if active.paused.is_some() { paint.bad(" paused") } else { String::new() };
     let next = service.next.as_ref().map(|next| format!("  next {} {}", RolloutId(next.id), next.state()));
-    let (what, next) = (moves(active, &completed, none), next.unwrap_or_default());
+    let (what, next) = (describe_rollout(active, &completed, none), next.unwrap_or_default());
     format!("{name}  {} {what}  {phase}{paused}  {done} of {all} hosts{next}\n", RolloutId(active.id))
 }
 
 /// Describes a rollout's kind, and its source and target releases.
-fn moves(rollout: &Rollout, completed: &str, none: &str) -> String {
+fn describe_rollout(rollout: &Rollout, completed: &str, none: &str) -> String {
     let target = rollout.target.as_ref().map_or_else(|| none.to_owned(), |release| short(&release.id));
     match rollout.kind() {
         RolloutKind::Rollback => format!("{completed} → {target} (rollback)"),
@@ -201,13 +205,13 @@ pub(super) fn progress(rollout: &Rollout) -> (usize, usize) {
     (counted.clone().filter(|part| part.state() == PartState::Changed).count(), counted.count())
 }
 
-fn channel_line(channel: &Channel, how: How) -> String {
+fn channel_line(channel: &Channel, options: RenderOptions) -> String {
     let Channel { url, release, refused, trouble } = channel;
     if let Some(why) = trouble {
-        return how.paint.bad(&format!("channel {url} cannot be read: {why}"));
+        return options.paint.bad(&format!("channel {url} cannot be read: {why}"));
     }
     match (refused, release) {
-        (Some(why), _) => how.paint.bad(&format!("channel {url}: not pushed: {why}")),
+        (Some(why), _) => options.paint.bad(&format!("channel {url}: not pushed: {why}")),
         (None, Some(release)) => format!("channel {url}: {release}"),
         (None, None) => format!("channel {url}: no release yet"),
     }
@@ -221,10 +225,10 @@ fn downtime_line(downtime: Downtime) -> &'static str {
     }
 }
 
-pub(super) fn details(service: &ServiceStatus, how: How, text: &mut String) {
-    let paint = how.paint;
+pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mut String) {
+    let paint = options.paint;
     let mut line = |line: &str| {
-        let _ = writeln!(text, "{}", wrap(&format!("  {}", shortened(line)), how.width, 6));
+        let _ = writeln!(text, "{}", wrap(&format!("  {}", shortened(line)), options.width, 6));
     };
     if let Some(active) = &service.active {
         let by = active.by.as_ref().map(text::by).unwrap_or_default();
@@ -252,10 +256,10 @@ pub(super) fn details(service: &ServiceStatus, how: How, text: &mut String) {
     let (mut quarantine, old): (Vec<_>, Vec<_>) = service
         .quarantine
         .iter()
-        .partition(|kept| kept.rollout.is_none_or(|rollout| service.last_good_push <= rollout));
+        .partition(|entry| entry.rollout.is_none_or(|rollout| service.last_good_push <= rollout));
     for known in &service.migrations {
         match known.word() {
-            MigrationWord::Failed if old.iter().any(|kept| kept.release == known.release) => (),
+            MigrationWord::Failed if old.iter().any(|entry| entry.release == known.release) => (),
             MigrationWord::Succeeded | MigrationWord::NotNeeded | MigrationWord::Never => (),
             MigrationWord::Failed | MigrationWord::Unknown => {
                 line(&paint.bad(&migrations::migration_line(known)))
@@ -265,16 +269,16 @@ pub(super) fn details(service: &ServiceStatus, how: How, text: &mut String) {
             }
         }
     }
-    quarantine.sort_by_key(|kept| std::cmp::Reverse(kept.rollout));
-    for kept in quarantine.iter().take(QUARANTINES) {
-        line(&format!("{} {}: {}", paint.bad("quarantined"), kept.release, kept.reason));
+    quarantine.sort_by_key(|entry| std::cmp::Reverse(entry.rollout));
+    for entry in quarantine.iter().take(MAX_LISTED_QUARANTINES) {
+        line(&format!("{} {}: {}", paint.bad("quarantined"), entry.release, entry.reason));
     }
-    let more = service.quarantine.len().saturating_sub(quarantine.len().min(QUARANTINES));
+    let more = service.quarantine.len().saturating_sub(quarantine.len().min(MAX_LISTED_QUARANTINES));
     if 0 < more && !quarantine.is_empty() {
         line(&format!("and {more} more: `deployinator quarantine list --service {}`", service.service));
     }
     if let Some(channel) = &service.channel {
-        line(&channel_line(channel, how));
+        line(&channel_line(channel, options));
     }
     if service.mixed {
         line(

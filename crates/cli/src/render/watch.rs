@@ -3,7 +3,7 @@
 use api::v1::{Ended, Event, Gap, StatusResponse};
 use model::{RolloutId, ServiceName};
 
-use super::{Printer, ids, json, laid_out, live, paint, status, suggested, text};
+use super::{Printer, ids, json, lay_out, live, paint, status, text, with_fleet_options};
 
 impl Printer {
     pub(crate) fn event(&mut self, event: &Event) {
@@ -14,7 +14,7 @@ impl Printer {
             let sentence =
                 service.map(|name| format!("{name}: ")).unwrap_or_default() + &ids::shortened(&event.text);
             let text = text::event(&Event { text: sentence, ..event.clone() }, self.paint);
-            self.line_in(&text, text::EVENT_INDENT);
+            self.wrapped_line(&text, text::EVENT_INDENT);
         }
     }
 
@@ -27,15 +27,15 @@ impl Printer {
         }
     }
 
-    pub(crate) fn picture(&mut self, status: &StatusResponse) {
+    pub(crate) fn live_status(&mut self, status: &StatusResponse) {
         self.names_services = 1 < status.services.len();
         if let Some(live) = &mut self.live {
-            let picture = status::watched(status, self.paint, live::width());
-            live.draw(&paint::copyable(&suggested(&picture), live::width()));
+            let picture = status::live_view(status, self.paint, live::width());
+            live.draw(&paint::copyable(&with_fleet_options(&picture), live::width()));
         }
     }
 
-    pub(crate) fn lost(&mut self, attempt: &api::Attempt) {
+    pub(crate) fn connection_lost(&mut self, attempt: &api::Attempt) {
         if self.json {
             let agent = attempt.address.to_string();
             return self
@@ -45,7 +45,7 @@ impl Printer {
     }
 
     /// Reports that the status is temporarily unavailable.
-    pub(crate) fn nobody_says(&mut self, waits: &api::Waits) {
+    pub(crate) fn status_unavailable(&mut self, waits: &api::Waits) {
         let api::Waits { reason, lasted, left } = waits;
         if self.json {
             let left = left.map(|left| left.as_millis());
@@ -59,29 +59,32 @@ impl Printer {
             None => "retrying until the timeout".to_owned(),
         };
         let line = self.paint.bad(&format!("({reason}; {trying})"));
-        self.line_in(&line, 4);
+        self.wrapped_line(&line, 4);
     }
 
     pub(crate) fn ended(&mut self, service: &ServiceName, ended: &Ended) {
-        self.leave();
+        self.end_live_view();
         if self.json {
             self.write(&json::ended(ended).to_string());
         } else {
-            let text = laid_out(&text::ended(ended, service.is_system(), self.paint), live::width(), 6);
+            let text = lay_out(&text::ended(ended, service.is_system(), self.paint), live::width(), 6);
             self.write(text.trim_end());
         }
     }
 
     /// Ends a watch with `--until canary`.
-    pub(crate) fn canary(&mut self, service: &ServiceName, rollout: Option<RolloutId>, again: &str) {
-        self.leave();
+    pub(crate) fn canary(&mut self, service: &ServiceName, rollout: Option<RolloutId>, watch_command: &str) {
+        self.end_live_view();
         let json = || {
             let rollout = rollout.map(|rollout| rollout.to_string());
             json!({ "item": "canary_soaked", "service": service, "rollout": rollout, "exit_code": 0 })
         };
-        self.answer(json, |paint| {
+        self.print(json, |paint| {
             let named = rollout.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
-            format!("\n{}; {named} continues; follow it: `{again}`", paint.good("the canary wave has soaked"))
+            format!(
+                "\n{}; {named} continues; follow it: `{watch_command}`",
+                paint.good("the canary wave has soaked")
+            )
         });
     }
 }

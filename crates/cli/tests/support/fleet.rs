@@ -42,7 +42,7 @@ pub(crate) fn failure() -> Failure {
     }
 }
 
-pub(crate) fn on_h1(release: Option<&str>) -> v1::HostFailure {
+pub(crate) fn failure_on_h1(release: Option<&str>) -> v1::HostFailure {
     let h1: HostId = "h1".parse().unwrap();
     failed_on(&h1, release.map(|release| release.parse().unwrap()).as_ref(), &failure())
 }
@@ -51,7 +51,7 @@ pub(crate) fn in_phase(word: RolloutWord) -> Option<RolloutPhase> {
     Some(RolloutPhase { word: word.into(), ..RolloutPhase::default() })
 }
 
-pub(crate) fn over(outcome: Outcome, exit_code: u32) -> Option<RolloutPhase> {
+pub(crate) fn ended_phase(outcome: Outcome, exit_code: u32) -> Option<RolloutPhase> {
     let (word, outcome) = (RolloutWord::Ended.into(), outcome.into());
     Some(RolloutPhase { word, outcome, exit_code: Some(exit_code), ..RolloutPhase::default() })
 }
@@ -92,8 +92,8 @@ pub(crate) fn failed() -> Rollout {
     Rollout {
         id: 30,
         target: Some(release("dir-0bad")),
-        phase: over(Outcome::RolledBack, 1),
-        failures: vec![on_h1(Some("dir-0bad"))],
+        phase: ended_phase(Outcome::RolledBack, 1),
+        failures: vec![failure_on_h1(Some("dir-0bad"))],
         ended_ms: Some(AT_MS + 60_000),
         ..rollout()
     }
@@ -132,7 +132,7 @@ fn host(name: &str, on: &str) -> HostStatus {
 fn hosts() -> Vec<HostStatus> {
     let h1 = HostStatus {
         part: PartState::Changed.into(),
-        last_failure: Some(on_h1(Some("dir-0bad"))),
+        last_failure: Some(failure_on_h1(Some("dir-0bad"))),
         ..host("h1", "dir-2222")
     };
     let h2 = HostStatus {
@@ -248,7 +248,7 @@ pub(crate) fn without_h2(reason: &str) -> Stale {
 }
 
 /// Marks a status as stale.
-pub(crate) fn old(status: StatusResponse, why: Stale) -> StatusResponse {
+pub(crate) fn stale(status: StatusResponse, why: Stale) -> StatusResponse {
     let (stale, stale_reason, missing) = Stale::fields(Some(why));
     StatusResponse { stale, stale_reason, missing, ..status }
 }

@@ -17,10 +17,10 @@ use model::{
 use tokio::process::{Child, Command};
 
 /// Timeout for a command that is expected to exit.
-const LIMIT: Duration = Duration::from_secs(30);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A command's exit code, stdout and stderr.
-pub(crate) struct Said {
+pub(crate) struct Output {
     pub(crate) code: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
@@ -39,14 +39,14 @@ pub(crate) fn start(agents: &[&FakeAgent], arguments: &[&str]) -> Child {
     command(&agents, arguments).spawn().expect("start the command line")
 }
 
-pub(crate) async fn ended(child: Child) -> Said {
-    let output = tokio::time::timeout(LIMIT, child.wait_with_output()).await;
+pub(crate) async fn ended(child: Child) -> Output {
+    let output = tokio::time::timeout(EXIT_TIMEOUT, child.wait_with_output()).await;
     let output = output.expect("the command line to end").expect("its output");
     let text = |bytes| String::from_utf8(bytes).expect("text");
-    Said { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+    Output { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
 }
 
-pub(crate) async fn run(agents: &[&FakeAgent], arguments: &[&str]) -> Said {
+pub(crate) async fn run(agents: &[&FakeAgent], arguments: &[&str]) -> Output {
     ended(start(agents, arguments)).await
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn end(outcome: Outcome) -> Ended {
     }
 }
 
-pub(crate) fn the_end(outcome: Outcome) -> Play<Item> {
+pub(crate) fn play_end(outcome: Outcome) -> Play<Item> {
     Play::Say(Item::Ended(end(outcome)))
 }
 

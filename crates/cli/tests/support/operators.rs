@@ -6,7 +6,7 @@ use api::{
     v1::StatusResponse,
 };
 
-use super::{Said, fleet};
+use super::{Output, fleet};
 
 /// An agent whose fleet is in the middle of a rollout.
 pub(crate) async fn agent() -> FakeAgent {
@@ -20,20 +20,20 @@ pub(crate) async fn agent() -> FakeAgent {
 }
 
 /// An agent that returns these statuses in order, and then repeats the last one.
-pub(crate) async fn with(statuses: Vec<StatusResponse>) -> FakeAgent {
+pub(crate) async fn agent_with_statuses(statuses: Vec<StatusResponse>) -> FakeAgent {
     let last = statuses.last().cloned().expect("a status");
     let statuses = statuses.into();
     FakeAgent::start(Script { statuses, status: Some(Ok(last)), ..Script::default() }).await
 }
 
 /// The `Operation`s that the agent received. Excludes calls that have their own response type.
-pub(crate) fn asked(agent: &FakeAgent) -> Vec<Operation> {
+pub(crate) fn operations(agent: &FakeAgent) -> Vec<Operation> {
     let plain = |asked: &Operated| if let Operated::Operation(it) = asked { Some(it.clone()) } else { None };
     agent.script().operated.iter().filter_map(plain).collect()
 }
 
-pub(crate) fn contains(said: &Said, words: &[&str]) {
+pub(crate) fn assert_contains(output: &Output, words: &[&str]) {
     for word in words {
-        assert!(said.out.contains(word), "{word:?} is not in:\n{}{}", said.out, said.err);
+        assert!(output.out.contains(word), "{word:?} is not in:\n{}{}", output.out, output.err);
     }
 }

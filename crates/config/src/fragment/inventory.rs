@@ -37,7 +37,7 @@ pub(crate) struct HostFragment {
 }
 
 /// The allowed polling intervals. A new host can join only after the next poll.
-const POLL: std::ops::RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(600);
+const POLL_INTERVALS: std::ops::RangeInclusive<Duration> = Duration::from_secs(5)..=Duration::from_secs(600);
 
 /// EC2's limit on the number of values in a filter.
 const VALUES_LIMIT: usize = 200;
@@ -59,35 +59,39 @@ pub(super) fn read(mut section: Section<'_>) -> InventoryFragment {
         ),
         port: section.read("port", number(1..=u16::MAX)),
         region: section.read("region", label),
-        poll: section.read("poll", duration(POLL)),
+        poll: section.read("poll", duration(POLL_INTERVALS)),
         command: section.read("command", host_command),
         timeout: section.read("timeout", program_timeout),
     };
-    only_for(&fragment, &section);
+    reject_other_kinds_keys(&fragment, &section);
     section.finish(|_| None);
     fragment
 }
 
 /// Reports the keys that do not apply to this kind of inventory.
-fn only_for(fragment: &InventoryFragment, section: &Section<'_>) {
-    let Some((kind, _)) = fragment.kind.given() else { return };
+fn reject_other_kinds_keys(fragment: &InventoryFragment, section: &Section<'_>) {
+    let Some((kind, _)) = fragment.kind.present() else { return };
     let of: [(&[InventoryKind], _, &[_]); 4] = [
-        (&[InventoryKind::Static], "\"static\"", &[fragment.hosts.place()]),
+        (&[InventoryKind::Static], "\"static\"", &[fragment.hosts.location()]),
         (
             &[InventoryKind::Ec2],
             "\"ec2\"",
-            &[fragment.tags.place(), fragment.address.place(), fragment.region.place()],
+            &[fragment.tags.location(), fragment.address.location(), fragment.region.location()],
         ),
         (
             &[InventoryKind::Ec2, InventoryKind::Program],
             "\"ec2\" or \"program\"",
-            &[fragment.port.place(), fragment.poll.place()],
+            &[fragment.port.location(), fragment.poll.location()],
         ),
-        (&[InventoryKind::Program], "\"program\"", &[fragment.command.place(), fragment.timeout.place()]),
+        (
+            &[InventoryKind::Program],
+            "\"program\"",
+            &[fragment.command.location(), fragment.timeout.location()],
+        ),
     ];
-    for (_, words, places) in of.into_iter().filter(|(kinds, ..)| !kinds.contains(kind)) {
-        for place in places.iter().flatten() {
-            section.sink().at(place, format!("applies only to kind = {words}"));
+    for (_, words, locations) in of.into_iter().filter(|(kinds, ..)| !kinds.contains(kind)) {
+        for location in locations.iter().flatten() {
+            section.sink().at(location, format!("applies only to kind = {words}"));
         }
     }
 }
@@ -107,12 +111,12 @@ fn tags(section: &mut Section<'_>) -> Field<BTreeMap<String, Vec<String>>> {
     let sink = section.sink();
     section.values("tags").map(|entries| {
         let mut tags = BTreeMap::new();
-        for (name, value, place) in entries {
+        for (name, value, location) in entries {
             match tag(&name, &value) {
                 Ok(values) => {
                     tags.insert(name, values);
                 }
-                Err(text) => sink.at(&place, text),
+                Err(text) => sink.at(&location, text),
             }
         }
         tags

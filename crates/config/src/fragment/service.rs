@@ -92,8 +92,8 @@ pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
 
 /// Parses a list of distinct service names.
 pub(crate) fn names(value: &Value) -> Result<Vec<ServiceName>, String> {
-    let right = "must be a list of services, such as [\"db-proxy\"]";
-    let Value::Array(names) = value else { return Err(format!("{right}, not {}", kind(value))) };
+    let expected = "must be a list of services, such as [\"db-proxy\"]";
+    let Value::Array(names) = value else { return Err(format!("{expected}, not {}", kind(value))) };
     let named = |value: &Value| name::<ServiceName>(value).map_err(|problem| format!("{value}: {problem}"));
     let names: Vec<ServiceName> = names.iter().map(named).collect::<Result<_, _>>()?;
     let mut once = std::collections::BTreeSet::new();
@@ -134,20 +134,20 @@ fn variables<T>(
 ) -> BTreeMap<String, T> {
     let sink = section.sink();
     let mut variables = BTreeMap::new();
-    for (name, value, place) in section.texts(key) {
-        let fits = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
+    for (name, value, location) in section.texts(key) {
+        let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        if !fits {
+        if !is_valid {
             sink.at(
-                &place,
+                &location,
                 "a variable name may contain only letters, digits and `_`, and must not start with a digit",
             );
         } else if ["PORT", "NOTIFY_SOCKET"].contains(&name.as_str()) || name.starts_with("DEPLOYINATOR_") {
-            sink.at(&place, "is set by Deployinator itself");
+            sink.at(&location, "is set by Deployinator itself");
         } else {
             match read(&value) {
                 Ok(value) => drop(variables.insert(name, value)),
-                Err(problem) => sink.at(&place, problem),
+                Err(problem) => sink.at(&location, problem),
             }
         }
     }
@@ -172,32 +172,32 @@ fn probe(mut section: Section<'_>) -> ProbeFragment {
         command: section.read("command", command),
         timeout,
     };
-    if let Some((kind, _)) = fragment.kind.given() {
+    if let Some((kind, _)) = fragment.kind.present() {
         let kind = *kind;
-        only_for(kind, &mut fragment, &section);
+        reject_other_kinds_keys(kind, &mut fragment, &section);
     }
     section.finish(|_| None);
     fragment
 }
 
 /// Reports the keys that do not apply to this kind of probe.
-fn only_for(kind: ProbeKind, fragment: &mut ProbeFragment, section: &Section<'_>) {
+fn reject_other_kinds_keys(kind: ProbeKind, fragment: &mut ProbeFragment, section: &Section<'_>) {
     let sink = section.sink();
     let of = [
-        (ProbeKind::Http, "http", fragment.path.given().map(|(_, place)| place)),
-        (ProbeKind::Http, "http", fragment.status.given().map(|(_, place)| place)),
-        (ProbeKind::Grpc, "grpc", fragment.service.given().map(|(_, place)| place)),
-        (ProbeKind::Command, "command", fragment.command.given().map(|(_, place)| place)),
+        (ProbeKind::Http, "http", fragment.path.present().map(|(_, location)| location)),
+        (ProbeKind::Http, "http", fragment.status.present().map(|(_, location)| location)),
+        (ProbeKind::Grpc, "grpc", fragment.service.present().map(|(_, location)| location)),
+        (ProbeKind::Command, "command", fragment.command.present().map(|(_, location)| location)),
     ];
-    for (only, word, place) in of {
-        if let Some(place) = place.filter(|_| only != kind) {
-            sink.at(place, format!("applies only to kind = {word:?}"));
+    for (only, word, location) in of {
+        if let Some(location) = location.filter(|_| only != kind) {
+            sink.at(location, format!("applies only to kind = {word:?}"));
         }
     }
     if kind != ProbeKind::Http
         && let Some(header) = std::mem::take(&mut fragment.headers).into_keys().next()
     {
-        sink.at(section.place(), format!("headers, such as {header:?}, apply only to kind = \"http\""));
+        sink.at(section.location(), format!("headers, such as {header:?}, apply only to kind = \"http\""));
     }
 }
 
@@ -221,18 +221,18 @@ fn path(value: &Value) -> Result<String, String> {
 fn headers(section: &mut Section<'_>) -> BTreeMap<String, String> {
     let sink = section.sink();
     let mut headers = BTreeMap::<String, String>::new();
-    for (name, value, place) in section.texts("headers") {
+    for (name, value, location) in section.texts("headers") {
         let is_token =
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
         let framing = ["connection", "content-length", "transfer-encoding"];
         if name.is_empty() || !is_token {
-            sink.at(&place, "is not a valid header name");
+            sink.at(&location, "is not a valid header name");
         } else if framing.iter().any(|taken| name.eq_ignore_ascii_case(taken)) {
-            sink.at(&place, "is set by the probe itself");
+            sink.at(&location, "is set by the probe itself");
         } else if headers.keys().any(|known| known.eq_ignore_ascii_case(&name)) {
-            sink.at(&place, "is a duplicate: header names are case-insensitive");
+            sink.at(&location, "is a duplicate: header names are case-insensitive");
         } else if !value.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') {
-            sink.at(&place, "must contain only printable ASCII");
+            sink.at(&location, "must contain only printable ASCII");
         } else {
             headers.insert(name, value);
         }

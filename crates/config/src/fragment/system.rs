@@ -9,7 +9,7 @@ use super::service::{ChannelFragment, channel, signatures};
 use crate::{
     DEFAULTS, SshLogin, SystemDeadlines,
     section::{Field, Section},
-    values::{duration, label, number, one_of, switch, text},
+    values::{boolean, duration, label, number, one_of, text},
 };
 
 const DEADLINE: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(6 * 3600);
@@ -38,8 +38,8 @@ pub(super) fn read(mut section: Section<'_>) -> SystemFragment {
         ssh_port: section.read("ssh_port", number(1..=u16::MAX)),
         witnesses: section.read("witnesses", number(0..=1)),
         always_drains: section.read("drain", one_of([("always", true), ("when_needed", false)])),
-        unguarded_boot: section.read("unguarded_boot", switch),
-        unsigned_channel: section.read("unsigned_channel", switch),
+        unguarded_boot: section.read("unguarded_boot", boolean),
+        unsigned_channel: section.read("unsigned_channel", boolean),
         deadlines: deadlines(section.section("deadlines")),
         channel: section.optional_section("channel").map(channel::read),
         signatures: section.optional_section("signatures").map(signatures::read),

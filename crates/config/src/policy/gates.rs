@@ -8,11 +8,11 @@ use model::policy::{
 use ports::alarm::AlarmArn;
 use toml::Value;
 
-use super::whole;
+use super::reject_sub_millisecond;
 use crate::{
     alarms::{check_base_url, check_url},
     section::Section,
-    values::{duration, kind, label, number, one_of, switch, text, texts},
+    values::{boolean, duration, kind, label, number, one_of, text, texts},
 };
 
 pub(super) fn gate(mut section: Section<'_>) -> Option<Gate> {
@@ -20,7 +20,7 @@ pub(super) fn gate(mut section: Section<'_>) -> Option<Gate> {
     let points = [GatePoint::Start, GatePoint::Wave, GatePoint::Done].map(|it| (it.word(), it));
     let at = section.read("at", one_of(points)).or(GatePoint::default());
     let approvals = section.read("approvals", number(0..=APPROVALS_LIMIT)).or(0);
-    let self_approval = section.read("self_approval", switch).or(false);
+    let self_approval = section.read("self_approval", boolean).or(false);
     let window = window(&mut section);
     section.finish(misplaced);
     Some(Gate { name: name?, at: at?, approvals: approvals?, self_approval: self_approval?, window: window? })
@@ -43,7 +43,7 @@ fn window(section: &mut Section<'_>) -> Option<Option<Window>> {
         Window { open: open?, closed: closed?, zone: zone?, every_weeks: every_weeks?, starting: starting? };
     let window = (window != Window::default()).then_some(window);
     for problem in window.iter().flat_map(schedule::problems) {
-        section.refuse(problem.key, problem.text);
+        section.report_key(problem.key, problem.text);
     }
     Some(window)
 }
@@ -72,7 +72,9 @@ fn date(value: &Value) -> Result<String, String> {
 pub(super) fn alarm(mut section: Section<'_>) -> Option<Alarm> {
     let name = section.read("name", text).required(section.sink());
     let source = source(&mut section);
-    let lasting = section.read("lasting", whole(duration(Duration::ZERO..=WAIT_LIMIT))).or(DEFAULT_LASTING);
+    let lasting = section
+        .read("lasting", reject_sub_millisecond(duration(Duration::ZERO..=WAIT_LIMIT)))
+        .or(DEFAULT_LASTING);
     let actions = [AlarmAction::Halt, AlarmAction::Rollback].map(|it| (it.word(), it));
     let then = section.read("then", one_of(actions)).or(AlarmAction::default());
     section.finish(misplaced);
@@ -90,12 +92,12 @@ fn source(section: &mut Section<'_>) -> Option<AlarmSource> {
         (None, None, Some(arn), None, None) => return Some(AlarmSource::CloudWatch { arn }),
         (None, None, None, Some(url), None) => return Some(AlarmSource::Url { url }),
         (None, None, None, None, Some(name)) => return Some(AlarmSource::Program { name }),
-        (Some(_), None, None, None, None) => section.refuse("query", "is required with prometheus"),
-        (None, Some(_), ..) => section.refuse("query", "needs prometheus = \"URL\""),
+        (Some(_), None, None, None, None) => section.report_key("query", "is required with prometheus"),
+        (None, Some(_), ..) => section.report_key("query", "needs prometheus = \"URL\""),
         _ => {
             section
                 .sink()
-                .at(section.place(), "needs exactly one of prometheus, cloudwatch, url and program");
+                .at(section.location(), "needs exactly one of prometheus, cloudwatch, url and program");
         }
     }
     None

@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, net::SocketAddr};
 use model::HostId;
 use ports::{Listed, ListedState};
 
-use super::{check_loopback, only_once, program};
+use super::{check_loopback, check_unique, program};
 use crate::{
     fragment::inventory::{HostFragment, InventoryFragment, InventoryKind},
-    problem::{Place, Sink},
+    problem::{Location, Sink},
     section::Field,
     settings::{Agent, DEFAULTS, Ec2, Inventory},
 };
@@ -22,8 +22,8 @@ pub(super) fn inventory(
     sink: &Sink,
 ) -> Option<Inventory> {
     match fragment.kind {
-        Field::Given(InventoryKind::Ec2, _) => ec2(fragment, agent, sink).map(Inventory::Ec2),
-        Field::Given(InventoryKind::Program, _) => Some(Inventory::Program {
+        Field::Present(InventoryKind::Ec2, _) => ec2(fragment, agent, sink).map(Inventory::Ec2),
+        Field::Present(InventoryKind::Program, _) => Some(Inventory::Program {
             program: program(fragment.command, fragment.timeout, sink)?,
             poll: fragment.poll.or(DEFAULTS.poll)?,
             port: fragment.port.optional()?.or(agent.map(|agent| agent.listen.port()))?,
@@ -34,10 +34,10 @@ pub(super) fn inventory(
 
 fn ec2(fragment: InventoryFragment, agent: Option<&Agent>, sink: &Sink) -> Option<Ec2> {
     let tags = match fragment.tags {
-        Field::Given(tags, place) if tags.is_empty() => {
+        Field::Present(tags, location) if tags.is_empty() => {
             // The tags may be empty because of an error that was already reported.
             if sink.is_empty() {
-                sink.at(&place, NO_TAGS);
+                sink.at(&location, NO_TAGS);
             }
             None
         }
@@ -66,33 +66,33 @@ fn list(
     sink: &Sink,
 ) -> Option<Vec<Listed>> {
     let kind = fragment.kind.required(sink);
-    let place = fragment.hosts.given().map(|(_, place)| place.clone());
+    let location = fragment.hosts.present().map(|(_, location)| location.clone());
     let fragments = fragment.hosts.required(sink)?;
-    let mut hosts: BTreeMap<HostId, Place> = BTreeMap::new();
-    let mut addresses: BTreeMap<SocketAddr, Place> = BTreeMap::new();
+    let mut hosts: BTreeMap<HostId, Location> = BTreeMap::new();
+    let mut addresses: BTreeMap<SocketAddr, Location> = BTreeMap::new();
     for listed in &fragments {
-        if let Some((address, place)) = listed.address.given() {
+        if let Some((address, location)) = listed.address.present() {
             if must_be_loopback {
-                check_loopback(address.ip(), place, sink);
+                check_loopback(address.ip(), location, sink);
             }
             if address.ip().is_unspecified() {
-                sink.at(place, "is not an address that other hosts can reach");
+                sink.at(location, "is not an address that other hosts can reach");
             }
-            only_once(&mut addresses, *address, place, sink);
+            check_unique(&mut addresses, *address, location, sink);
         }
-        if let Some((host, place)) = listed.host.given() {
-            only_once(&mut hosts, host.clone(), place, sink);
+        if let Some((host, location)) = listed.host.present() {
+            check_unique(&mut hosts, host.clone(), location, sink);
         }
         if let Some(agent) = agent {
             check_own(listed, agent, sink);
         }
     }
-    let readable = fragments.iter().all(|listed| listed.host.given().is_some());
-    if let (Some(place), Some(agent)) = (place, agent)
+    let readable = fragments.iter().all(|listed| listed.host.present().is_some());
+    if let (Some(location), Some(agent)) = (location, agent)
         && readable
         && !hosts.contains_key(&agent.host)
     {
-        sink.at(&place, format!("must list this host, {} at {}", agent.host, agent.advertise));
+        sink.at(&location, format!("must list this host, {} at {}", agent.host, agent.advertise));
     }
     let listed = fragments.into_iter().zip(0..).map(|(fragment, launched)| listed(fragment, launched, sink));
     // Collect first, so that one invalid entry does not hide the problems of the others.
@@ -103,18 +103,19 @@ fn list(
 
 /// Checks that this host's inventory entry matches its `[agent]` table.
 fn check_own(listed: &HostFragment, agent: &Agent, sink: &Sink) {
-    if listed.host.given().is_none_or(|(host, _)| *host != agent.host) {
+    if listed.host.present().is_none_or(|(host, _)| *host != agent.host) {
         return;
     }
-    if let Some((_, place)) = listed.address.given().filter(|(address, _)| **address != agent.advertise) {
-        let advertise = agent.advertise;
-        sink.at(place, format!("must be {advertise}, the address that this host advertises"));
-    }
-    if let Some((_, place)) = listed.zone.given()
-        && let Some(own) = &agent.zone
-        && listed.zone.given().is_some_and(|(zone, _)| zone != own)
+    if let Some((_, location)) = listed.address.present().filter(|(address, _)| **address != agent.advertise)
     {
-        sink.at(place, format!("must be {own:?}, to match this host's agent.zone"));
+        let advertise = agent.advertise;
+        sink.at(location, format!("must be {advertise}, the address that this host advertises"));
+    }
+    if let Some((_, location)) = listed.zone.present()
+        && let Some(own) = &agent.zone
+        && listed.zone.present().is_some_and(|(zone, _)| zone != own)
+    {
+        sink.at(location, format!("must be {own:?}, to match this host's agent.zone"));
     }
 }
 

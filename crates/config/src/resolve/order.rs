@@ -6,19 +6,19 @@ use model::ServiceName;
 
 use crate::{
     fragment::service::ServiceFragment,
-    problem::{Place, Sink},
+    problem::{Location, Sink},
 };
 
-type After<'a> = BTreeMap<&'a ServiceName, (&'a Vec<ServiceName>, &'a Place)>;
+type After<'a> = BTreeMap<&'a ServiceName, (&'a Vec<ServiceName>, &'a Location)>;
 
 pub(super) fn check(fragments: &[(ServiceName, ServiceFragment)], sink: &Sink) {
     let known: BTreeSet<&ServiceName> = fragments.iter().map(|(name, _)| name).collect();
-    let given = fragments.iter().filter_map(|(name, fragment)| Some((name, fragment.after.given()?)));
-    let after: After<'_> = given.collect();
-    for (name, (named, place)) in &after {
+    let present = fragments.iter().filter_map(|(name, fragment)| Some((name, fragment.after.present()?)));
+    let after: After<'_> = present.collect();
+    for (name, (named, location)) in &after {
         for other in *named {
             if other == *name {
-                sink.at(place, "must not include the service itself");
+                sink.at(location, "must not include the service itself");
             } else if !known.contains(other) {
                 let known: Vec<&str> =
                     known.iter().filter(|known| *known != name).map(|known| known.as_str()).collect();
@@ -26,44 +26,44 @@ pub(super) fn check(fragments: &[(ServiceName, ServiceFragment)], sink: &Sink) {
                     true => "there are no others".to_owned(),
                     false => format!("the others are: {}", known.join(", ")),
                 };
-                sink.at(place, format!("{other} is not a service on this host; {others}"));
+                sink.at(location, format!("{other} is not a service on this host; {others}"));
             }
         }
     }
     for name in after.keys() {
-        if let Some(circle) = circle(name, &after) {
-            let words: Vec<&str> = circle.iter().map(|name| name.as_str()).collect();
+        if let Some(cycle) = find_cycle(name, &after) {
+            let words: Vec<&str> = cycle.iter().map(|name| name.as_str()).collect();
             sink.at(after[name].1, format!("has a dependency cycle: {}", words.join(" after ")));
         }
     }
 }
 
 /// Finds a cycle in which `first` has the smallest name, so that each cycle is reported only once.
-fn circle<'a>(first: &'a ServiceName, after: &After<'a>) -> Option<Vec<&'a ServiceName>> {
-    let mut tried = BTreeSet::new();
-    let mut way = vec![first];
+fn find_cycle<'a>(first: &'a ServiceName, after: &After<'a>) -> Option<Vec<&'a ServiceName>> {
+    let mut visited = BTreeSet::new();
+    let mut path = vec![first];
     // The unvisited dependencies at each level of the depth-first search.
-    let mut left = vec![next(first, after)];
-    while let Some(choices) = left.last_mut() {
+    let mut stack = vec![dependencies(first, after)];
+    while let Some(choices) = stack.last_mut() {
         match choices.pop() {
-            Some(name) if name == first && 1 < way.len() => {
-                way.push(name);
-                return Some(way);
+            Some(name) if name == first && 1 < path.len() => {
+                path.push(name);
+                return Some(path);
             }
-            Some(name) if first < name && tried.insert(name) => {
-                way.push(name);
-                left.push(next(name, after));
+            Some(name) if first < name && visited.insert(name) => {
+                path.push(name);
+                stack.push(dependencies(name, after));
             }
             Some(_) => {}
             None => {
-                left.pop();
-                way.pop();
+                stack.pop();
+                path.pop();
             }
         }
     }
     None
 }
 
-fn next<'a>(name: &ServiceName, after: &After<'a>) -> Vec<&'a ServiceName> {
+fn dependencies<'a>(name: &ServiceName, after: &After<'a>) -> Vec<&'a ServiceName> {
     after.get(name).map(|(named, _)| named.iter().rev().collect()).unwrap_or_default()
 }

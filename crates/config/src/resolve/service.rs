@@ -17,7 +17,7 @@ use crate::{
         LimitsFragment, ProbeFragment, ProbeKind, ProgramsFragment, ServiceFragment,
         signatures::SignaturesFragment,
     },
-    problem::{Place, Sink},
+    problem::{Location, Sink},
     section::Field,
     settings::{Agent, Balancer, DEFAULTS, Programs, Service, Signatures},
 };
@@ -33,28 +33,29 @@ pub(super) fn services(
 ) -> Option<BTreeMap<ServiceName, Service>> {
     check_ports(&fragments, agent, sink);
     order::check(&fragments, sink);
-    let made: Vec<_> = fragments
+    let resolved: Vec<_> = fragments
         .into_iter()
         .map(|(name, fragment)| {
             let service = service(&name, fragment, agent, is_plaintext_refused, sink);
             Some((name, service?))
         })
         .collect();
-    made.into_iter().collect()
+    resolved.into_iter().collect()
 }
 
 /// Reports port conflicts between instances, check responders and the agent.
 fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agent>, sink: &Sink) {
-    let mut taken: BTreeMap<u16, &Place> = BTreeMap::new();
+    let mut taken: BTreeMap<u16, &Location> = BTreeMap::new();
     let ranges = fragments.iter().flat_map(|(_, fragment)| {
         let sides =
-            [&fragment.port, &fragment.beside].map(|first| (fragment, first, fragment.instances.given()));
-        let responder = fragment.balancer.given().map(|(balancer, _)| (fragment, &balancer.check.port, None));
+            [&fragment.port, &fragment.beside].map(|first| (fragment, first, fragment.instances.present()));
+        let responder =
+            fragment.balancer.present().map(|(balancer, _)| (fragment, &balancer.check.port, None));
         sides.into_iter().chain(responder)
     });
     for (fragment, first, instances) in ranges {
-        let Some((port, place)) = first.given() else { continue };
-        let (count, further) = instances.map_or((1, place), |(count, place)| (*count, place));
+        let Some((port, location)) = first.present() else { continue };
+        let (count, further) = instances.map_or((1, location), |(count, location)| (*count, location));
         let Some(last) = port.checked_add(count - 1) else {
             let last = u32::from(*port) + u32::from(count) - 1;
             sink.at(
@@ -66,22 +67,28 @@ fn check_ports(fragments: &[(ServiceName, ServiceFragment)], agent: Option<&Agen
         let ports = *port..=last;
         let first_taken = ports.clone().find_map(|port| Some((port, *taken.get(&port)?)));
         if let Some((found, by)) = first_taken {
-            clash(found, &by.key, (*port, place), further, sink);
+            report_port_conflict(found, &by.key, (*port, location), further, sink);
         } else {
-            taken.extend(ports.clone().map(|port| (port, place)));
+            taken.extend(ports.clone().map(|port| (port, location)));
         }
         let Some(agent) = agent.filter(|agent| ports.contains(&agent.listen.port())) else { continue };
-        let ip = fragment.address.given().map_or(default_ip(agent), |(ip, _)| *ip);
+        let ip = fragment.address.present().map_or(default_ip(agent), |(ip, _)| *ip);
         if agent.listen.ip().is_unspecified() || agent.listen.ip() == ip {
-            clash(agent.listen.port(), "agent.listen", (*port, place), further, sink);
+            report_port_conflict(agent.listen.port(), "agent.listen", (*port, location), further, sink);
         }
     }
 }
 
 /// Reports that port `found` is taken: at the port's key for the first instance, and at `instances` for the others.
-fn clash(found: u16, by: &str, (port, place): (u16, &Place), further: &Place, sink: &Sink) {
+fn report_port_conflict(
+    found: u16,
+    by: &str,
+    (port, location): (u16, &Location),
+    further: &Location,
+    sink: &Sink,
+) {
     if found == port {
-        sink.at(place, format!("{port} is already used by {by}"));
+        sink.at(location, format!("{port} is already used by {by}"));
     } else {
         let number = found - port;
         sink.at(
@@ -92,10 +99,10 @@ fn clash(found: u16, by: &str, (port, place): (u16, &Place), further: &Place, si
 }
 
 /// Reports a plaintext endpoint, such as a channel or a balancer, that is not on loopback.
-fn check_plaintext(ip: IpAddr, place: &Place, sink: &Sink) {
+fn check_plaintext(ip: IpAddr, location: &Location, sink: &Sink) {
     if !ip.is_loopback() {
         sink.at(
-            place,
+            location,
             "must be a loopback address: plaintext traffic could be read or modified in transit; on a trusted network, \
              set transport.insecure = true",
         );
@@ -118,10 +125,10 @@ fn service(
     let ip = fragment.address.optional().and_then(|ip| ip.or(agent.map(default_ip)));
     let readiness = fragment.readiness.or(DEFAULTS.readiness);
     let probe = optional(fragment.probe, |probe| self::probe(probe, sink));
-    if let (Some((true, place)), Some(Some(ProbeSpec::Tcp { .. }))) =
-        (fragment.programs.holds_socket.given(), &probe)
+    if let (Some((true, location)), Some(Some(ProbeSpec::Tcp { .. }))) =
+        (fragment.programs.holds_socket.present(), &probe)
     {
-        sink.at(place, "a \"tcp\" probe always passes on a held socket; use another probe.kind");
+        sink.at(location, "a \"tcp\" probe always passes on a held socket; use another probe.kind");
     }
     let instances = fragment.instances.or(DEFAULTS.instances);
     let ports = port.zip(instances);
@@ -135,7 +142,7 @@ fn service(
     let after_limit = fragment.after_limit.or(DEFAULTS.after_limit);
     let log_limit_bytes = fragment.log_limit_bytes.or(DEFAULTS.log_limit_bytes);
     let programs = programs(fragment.programs, sink);
-    let beside = fragment.beside.given().map(|(_, place)| place.clone());
+    let beside = fragment.beside.present().map(|(_, location)| location.clone());
     let service = Service {
         address: SocketAddr::new(ip?, port?),
         beside: fragment.beside.optional()?,
@@ -154,26 +161,26 @@ fn service(
         secrets: fragment.secrets,
         log_limit_bytes: log_limit_bytes?,
     };
-    if let Some((place, why)) = beside.zip(against_beside(&service)) {
-        sink.at(&place, why);
+    if let Some((location, why)) = beside.zip(beside_conflict(&service)) {
+        sink.at(&location, why);
     }
     Some(service)
 }
 
 /// The service's port, or 0 for a worker without one.
 fn port(fragment: &ServiceFragment, sink: &Sink) -> Option<u16> {
-    let probe = fragment.probe.given().and_then(|(probe, _)| probe.kind.given());
+    let probe = fragment.probe.present().and_then(|(probe, _)| probe.kind.present());
     let users = [
-        probe.filter(|(kind, _)| !matches!(kind, ProbeKind::Command)).map(|(_, place)| place),
-        fragment.balancer.given().map(|(_, place)| place),
-        fragment.beside.given().map(|(_, place)| place),
-        fragment.programs.holds_socket.given().filter(|(holds, _)| **holds).map(|(_, place)| place),
+        probe.filter(|(kind, _)| !matches!(kind, ProbeKind::Command)).map(|(_, location)| location),
+        fragment.balancer.present().map(|(_, location)| location),
+        fragment.beside.present().map(|(_, location)| location),
+        fragment.programs.holds_socket.present().filter(|(holds, _)| **holds).map(|(_, location)| location),
     ];
     match (&fragment.port, users.into_iter().flatten().next()) {
-        (Field::Given(port, _), _) => Some(*port),
+        (Field::Present(port, _), _) => Some(*port),
         (Field::Absent(_), None) => Some(0),
-        (Field::Absent(place), Some(user)) => {
-            sink.at(place, format!("is required by {}", user.key));
+        (Field::Absent(location), Some(user)) => {
+            sink.at(location, format!("is required by {}", user.key));
             None
         }
         _ => None,
@@ -181,7 +188,7 @@ fn port(fragment: &ServiceFragment, sink: &Sink) -> Option<u16> {
 }
 
 /// Returns the reason why the service cannot use `beside`, if any.
-fn against_beside(service: &Service) -> Option<&'static str> {
+fn beside_conflict(service: &Service) -> Option<&'static str> {
     match &service.balancer {
         None => Some("needs a balancer to switch between the two ports; without one use socket = \"held\""),
         Some(_) if service.instances_at_once.is_some() => {
@@ -198,10 +205,10 @@ fn against_beside(service: &Service) -> Option<&'static str> {
 }
 
 fn programs(fragment: ProgramsFragment, sink: &Sink) -> Option<Programs> {
-    if let Some((false, place)) = fragment.metadata.given()
-        && fragment.user.given().is_none_or(|(user, _)| ["root", "0"].contains(&user.as_str()))
+    if let Some((false, location)) = fragment.metadata.present()
+        && fragment.user.present().is_none_or(|(user, _)| ["root", "0"].contains(&user.as_str()))
     {
-        sink.at(place, "needs a `user` other than root: the firewall rule matches that user");
+        sink.at(location, "needs a `user` other than root: the firewall rule matches that user");
     }
     let (user, group) = (fragment.user.optional(), fragment.group.optional());
     let working_directory = fragment.working_directory.optional();

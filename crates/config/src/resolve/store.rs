@@ -2,7 +2,7 @@
 
 use crate::{
     fragment::{StoreFragment, StoreKind},
-    problem::{Place, Sink},
+    problem::{Location, Sink},
     section::Field,
     settings::{DEFAULTS, NixStore, Store},
 };
@@ -11,17 +11,17 @@ use crate::{
 pub(super) fn store(fragment: StoreFragment, is_nixos: bool, sink: &Sink) -> Option<(Store, Store)> {
     let StoreFragment { kind, keep_releases, substituters, trusted_public_keys, nix_bin, store_dir } =
         fragment;
-    if let Some((StoreKind::Directory, _)) = kind.given().filter(|_| !is_nixos) {
-        for place in [
-            place_of(&substituters),
-            place_of(&trusted_public_keys),
-            place_of(&nix_bin),
-            place_of(&store_dir),
+    if let Some((StoreKind::Directory, _)) = kind.present().filter(|_| !is_nixos) {
+        for location in [
+            location_of(&substituters),
+            location_of(&trusted_public_keys),
+            location_of(&nix_bin),
+            location_of(&store_dir),
         ]
         .into_iter()
         .flatten()
         {
-            sink.at(place, "applies only to store.kind = \"nix\"");
+            sink.at(location, "applies only to store.kind = \"nix\"");
         }
     }
     let kind = kind.required(sink);
@@ -43,6 +43,6 @@ pub(super) fn store(fragment: StoreFragment, is_nixos: bool, sink: &Sink) -> Opt
     Some((store(kind? == StoreKind::Nix), store(is_nixos)))
 }
 
-fn place_of<T>(field: &Field<T>) -> Option<&Place> {
-    field.given().map(|(_, place)| place)
+fn location_of<T>(field: &Field<T>) -> Option<&Location> {
+    field.present().map(|(_, location)| location)
 }

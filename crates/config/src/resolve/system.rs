@@ -11,10 +11,10 @@ pub(super) fn system(
     is_plaintext_refused: bool,
     sink: &Sink,
 ) -> Option<System> {
-    if let (Some((_, place)), Field::Absent(_), Some(false)) =
-        (fragment.channel.given(), &fragment.signatures, fragment.unsigned_channel.or(false))
+    if let (Some((_, location)), Field::Absent(_), Some(false)) =
+        (fragment.channel.present(), &fragment.signatures, fragment.unsigned_channel.or(false))
     {
-        sink.at(place, "gives root on this host to anyone who can write to the channel; set system.signatures, or system.unsigned_channel = true");
+        sink.at(location, "gives root on this host to anyone who can write to the channel; set system.signatures, or system.unsigned_channel = true");
     }
     let kind = fragment.kind.required(sink);
     let channel = optional(fragment.channel, |fragment| channel(fragment, is_plaintext_refused, sink));

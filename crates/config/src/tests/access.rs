@@ -4,7 +4,7 @@ use crate::EXAMPLE;
 
 #[test]
 fn a_restriction_that_would_have_no_effect_is_refused() {
-    for (more, says) in [
+    for (more, expected) in [
         ("transport.insecure = true\naccess.local_accounts = 'root'", "cannot be enforced"),
         ("service.job.metadata = false", "needs a `user`"),
         ("service.job = { metadata = false, user = 'root' }", "needs a `user`"),
@@ -16,6 +16,6 @@ fn a_restriction_that_would_have_no_effect_is_refused() {
     ] {
         let files = [EXAMPLE, more].map(|text| ("file".to_owned(), text.to_owned()));
         let problems = crate::parse("files", &files).expect_err(more);
-        assert!(problems.iter().any(|problem| problem.text.contains(says)), "{problems:?}");
+        assert!(problems.iter().any(|problem| problem.text.contains(expected)), "{problems:?}");
     }
 }

@@ -22,7 +22,7 @@ fn it_needs_a_balancer_and_ports_of_its_own() {
         ("beside = 9001\ninstances = 2", BALANCER, "9001 is already used by service.api.port"),
         ("beside = 65535\ninstances = 2", BALANCER, "the maximum is 65535"),
     ] {
-        let said = read(&format!("{lines}\n{balancer}")).unwrap_err();
-        assert!(said.contains(problem), "{lines}: {said}");
+        let input = read(&format!("{lines}\n{balancer}")).unwrap_err();
+        assert!(input.contains(problem), "{lines}: {input}");
     }
 }

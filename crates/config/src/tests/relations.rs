@@ -28,8 +28,8 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
     ];
     let of_balancers = |problems: &[Problem]| {
         for (key, text) in balancers {
-            let told = problems.iter().any(|found| found.key == key && found.text.contains(text));
-            assert!(told, "{key}: {text}\nin {problems:#?}");
+            let is_reported = problems.iter().any(|found| found.key == key && found.text.contains(text));
+            assert!(is_reported, "{key}: {text}\nin {problems:#?}");
         }
     };
     assert_eq!(problems.len(), keys.len() + balancers.len(), "{problems:#?}");

@@ -36,7 +36,7 @@ pub(super) fn attention(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                     p.small.muted { "More help: " code { "deployinator explain " (quote(&group.first.name)) } }
                 }
             }
-            @for advice in &hosts { div.entry { (own(page, advice)) } }
+            @for advice in &hosts { div.entry { (trusted(page, advice)) } }
             (show_all(&id, limit, groups.len()))
             @if is_only_viewer(page, service) {
                 p.more { "You can only view " (service.service) ". Ask one of its operators to make changes." }
@@ -67,7 +67,7 @@ pub(super) fn waits(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 }
 
 /// Renders trusted advice. It must be hard-coded, and contain no text from the fleet except names.
-pub(super) fn own(page: &Page<'_>, advice: &str) -> Markup {
+pub(super) fn trusted(page: &Page<'_>, advice: &str) -> Markup {
     suggestions(page, &command::split(advice, |_| true))
 }
 

@@ -29,7 +29,7 @@ pub(super) fn render(page: &Page<'_>, timeline: &Timeline<'_>, is_system: bool) 
     let mut lanes: Vec<_> = timeline.hosts.iter().collect();
     lanes.sort_by_key(|(_, lane)| Reverse((lane.failed_at_ms.is_some(), lane.busy_ms())));
     lanes.truncate(page.limit(LANES_SHOWN));
-    lanes.sort_by_key(|(host, lane)| (lane.turn_ms().unwrap_or(u64::MAX), **host));
+    lanes.sort_by_key(|(host, lane)| (lane.change_started_ms().unwrap_or(u64::MAX), **host));
     let has_phases = !timeline.overall.spans.is_empty();
     html! {
         section.card #timeline {

@@ -43,7 +43,7 @@ pub(super) fn of_rollout(
         let own = service
             .migrations
             .iter()
-            .filter(|it| rollout.target.as_ref().is_some_and(|to| to.id == it.release));
+            .filter(|migration| rollout.target.as_ref().is_some_and(|to| to.id == migration.release));
         failures.extend(own.filter_map(|it| of_program("bin/migrate", it.state.as_ref()?)));
     }
     let on_hosts = rollout.failures.iter().chain(rollback.into_iter().flat_map(|it| &it.failures));

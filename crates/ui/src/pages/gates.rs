@@ -21,7 +21,7 @@ pub(super) fn freeze(page: &Page<'_>) -> Markup {
             }
             div.entry {
                 @if let Some(by) = &freeze.by { p.reason { (shortened(&operator(by))) } }
-                (advice::own(page, "Rollbacks still work. Other rollouts wait until an operator runs: `deployinator thaw`"))
+                (advice::trusted(page, "Rollbacks still work. Other rollouts wait until an operator runs: `deployinator thaw`"))
             }
         }
     }

@@ -84,7 +84,7 @@ fn outage(page: &Page<'_>) -> Markup {
         Some(error) => ("The fleet does not answer", error.to_string(), html! {}),
         None if status.stale => {
             let next = super::widgets::capitalized(&api::refusal::without_majority(&status.missing));
-            ("The fleet has no majority", status.stale_reason.clone(), advice::own(page, &next))
+            ("The fleet has no majority", status.stale_reason.clone(), advice::trusted(page, &next))
         }
         None => return html! {},
     };

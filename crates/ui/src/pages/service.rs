@@ -107,7 +107,7 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     html! {
         section.card #commands {
             header { h2 { "Commands" } }
-            div.entry { @for line in &advice { (advice::own(page, line)) } }
+            div.entry { @for line in &advice { (advice::trusted(page, line)) } }
         }
     }
 }
@@ -115,9 +115,9 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 /// `None` if the previous release may no longer work with the database.
 fn abort_label(service: &ServiceStatus, active: &Rollout) -> Option<String> {
     let floor = service.database.as_ref().map_or(0, |it| it.floor);
-    let is_outgrown =
+    let is_below_floor =
         active.before.as_ref().is_some_and(|it| it.schema.unwrap_or_default().generation < floor);
-    if is_outgrown || active.downtime.as_ref().is_some_and(|it| it.irreversible) {
+    if is_below_floor || active.downtime.as_ref().is_some_and(|it| it.irreversible) {
         None
     } else if active.reboot.is_some() {
         Some("Abort the remaining reboots".to_owned())

@@ -57,7 +57,7 @@ impl Lane {
     }
 
     /// When the host's change began.
-    pub(crate) fn turn_ms(&self) -> Option<u64> {
+    pub(crate) fn change_started_ms(&self) -> Option<u64> {
         self.spans.iter().find(|span| matches!(span.activity, Activity::Host(_))).map(|span| span.start_ms)
     }
 

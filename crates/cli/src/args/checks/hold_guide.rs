@@ -169,9 +169,9 @@ fn every_section_says_what_its_hold_says() {
         }
     }
     let line = |texts: &[String]| format!("**Says:** {}", texts.join(", or "));
-    let is_there =
+    let is_documented =
         |name: &str, texts: &[String]| section(&page, name).lines().any(|said| said == line(texts));
-    let differs = said.iter().filter(|(name, texts)| !is_there(name, texts));
+    let differs = said.iter().filter(|(name, texts)| !is_documented(name, texts));
     let differs: Vec<String> =
         differs.map(|(name, texts)| format!("{name} should have: {}", line(texts))).collect();
     assert!(differs.is_empty(), "{}", differs.join("\n"));
@@ -186,7 +186,7 @@ fn every_section_names_what_its_hold_tells_to_type() {
         for command in
             quoted(&api::advised(&hold.ends_when())).iter().filter(|said| said.starts_with(PROGRAM))
         {
-            let verb: Vec<&str> = command.split(' ').take_while(|word| is_of_a_verb(word)).collect();
+            let verb: Vec<&str> = command.split(' ').take_while(|word| is_command_word(word)).collect();
             // The CLI rewrites this alias when it prints advice.
             let verb = verb.join(" ").replace("quarantine release", "quarantine lift");
             assert!(
@@ -198,7 +198,7 @@ fn every_section_names_what_its_hold_tells_to_type() {
 }
 
 /// Whether a word is part of a command's name, rather than an argument.
-fn is_of_a_verb(word: &str) -> bool {
+fn is_command_word(word: &str) -> bool {
     let arguments = ["h2", "errors", "freeze", "hours", "review", "retry", "succeeded|failed|retry"];
     word.chars().all(|c| c.is_ascii_lowercase()) && !arguments.contains(&word)
 }

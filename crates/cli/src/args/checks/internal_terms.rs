@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use super::suggested_commands::{files, root};
 
 /// Crates whose strings appear on a terminal or in a log.
-const SPEAKING: [&str; 16] = [
+const USER_FACING_CRATES: [&str; 16] = [
     "agent",
     "api",
     "adapters/aws",
@@ -36,7 +36,7 @@ fn literals(source: &str) -> Vec<String> {
             &here[3..]
         } else if let Some(text) = here.strip_prefix('"') {
             let raw = rest[..at].ends_with('#');
-            let end = if raw { text.find("\"#") } else { end_of(text) }.unwrap_or(text.len());
+            let end = if raw { text.find("\"#") } else { closing_quote(text) }.unwrap_or(text.len());
             found.push(text[..end].to_owned());
             text.get(end + 1..).unwrap_or_default()
         } else {
@@ -47,7 +47,7 @@ fn literals(source: &str) -> Vec<String> {
 }
 
 /// Returns the offset of the closing quote.
-fn end_of(text: &str) -> Option<usize> {
+fn closing_quote(text: &str) -> Option<usize> {
     let mut escaped = false;
     text.bytes().position(|byte| {
         let ends = byte == b'"' && !escaped;
@@ -64,17 +64,17 @@ fn calls() -> Vec<String> {
     names.filter(joined).map(str::to_owned).collect()
 }
 
-fn private_words(text: &str, calls: &[String]) -> Vec<String> {
-    let is_promise = |word: &str| {
+fn internal_terms(text: &str, calls: &[String]) -> Vec<String> {
+    let is_guarantee = |word: &str| {
         let number = word.strip_prefix('P').and_then(|number| number.parse::<u8>().ok());
         number.is_some_and(|number| (1..=12).contains(&number))
     };
     let words = text.split(|c: char| !c.is_ascii_alphanumeric());
-    let private = words.filter(|word| is_promise(word) || calls.iter().any(|call| call == word));
+    let private = words.filter(|word| is_guarantee(word) || calls.iter().any(|call| call == word));
     private.map(str::to_owned).collect()
 }
 
-fn is_spoken(path: &Path) -> bool {
+fn is_product_code(path: &Path) -> bool {
     let parts: Vec<_> =
         path.components().map(|part| part.as_os_str().to_string_lossy().into_owned()).collect();
     !parts.iter().any(|part| {
@@ -87,14 +87,14 @@ fn no_text_has_a_word_that_only_its_authors_know() {
     let calls = calls();
     assert!(calls.contains(&"RemoveHost".to_owned()), "{calls:?}");
     let (mut sources, mut texts, mut found) = (Vec::new(), 0, Vec::new());
-    for name in SPEAKING {
+    for name in USER_FACING_CRATES {
         files(&root().join("crates").join(name).join("src"), "rs", &mut sources);
     }
-    for path in sources.iter().filter(|path| is_spoken(path)) {
+    for path in sources.iter().filter(|path| is_product_code(path)) {
         let source = fs::read_to_string(path).expect("a source");
         for text in literals(&source) {
             texts += 1;
-            let words = private_words(&text, &calls);
+            let words = internal_terms(&text, &calls);
             if !words.is_empty() {
                 found.push(format!("{}: {words:?} in {text:?}", path.display()));
             }
@@ -112,7 +112,7 @@ fn the_command_line_names_no_page_of_the_repository() {
         files(&root().join("crates").join(name).join("src"), "rs", &mut sources);
     }
     sources.retain(|path| {
-        is_spoken(path)
+        is_product_code(path)
             && !path.ends_with("checks/suggested_commands.rs")
             && !path.ends_with("checks/hold_guide.rs")
     });
@@ -130,5 +130,8 @@ fn the_command_line_names_no_page_of_the_repository() {
 fn texts_are_told_from_comments_and_code() {
     let source = "// \"P1\"\nlet a = \"one \\\" P2\"; // P3\nlet b = ('\"', r#\"P4 \"x\"#);\n#[cfg(test)]\nmod tests { \"P5\" }";
     assert_eq!(literals(source), ["one \\\" P2", "P4 \"x"]);
-    assert_eq!(private_words("see P2: RemoveHost, P13 or IP1", &["RemoveHost".into()]), ["P2", "RemoveHost"]);
+    assert_eq!(
+        internal_terms("see P2: RemoveHost, P13 or IP1", &["RemoveHost".into()]),
+        ["P2", "RemoveHost"]
+    );
 }

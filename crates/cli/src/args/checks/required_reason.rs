@@ -52,9 +52,9 @@ fn a_command_requires_a_reason_where_its_call_owes_one() {
         assert_eq!(is_required, call.rules().owes_reason, "{name}");
     }
     // `rollback` checks the reason itself, because only `--quarantine` needs one.
-    let owing =
+    let needing_reason =
         Call::ALL.iter().filter(|call| call.rules().owes_reason && **call != Call::RollbackAndQuarantine);
-    for call in owing {
+    for call in needing_reason {
         assert!(COMMANDS.iter().any(|(_, made)| made == call), "{call:?} has no command here");
     }
 }

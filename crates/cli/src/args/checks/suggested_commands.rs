@@ -55,7 +55,7 @@ pub(super) fn quoted(text: &str) -> Vec<String> {
 
 /// Approximates how a source file's strings are printed: joins continued lines, and replaces each format placeholder
 /// with `r1`, which is valid as any kind of name.
-fn told(source: &str) -> String {
+fn expand_strings(source: &str) -> String {
     let mut out = String::new();
     let mut rest = source;
     while let Some(at) = rest.find("\\\n") {
@@ -63,7 +63,7 @@ fn told(source: &str) -> String {
         rest = rest[at + 2..].trim_start();
     }
     out.push_str(rest);
-    let mut told = String::new();
+    let mut expanded = String::new();
     let mut depth = 0;
     for c in out.chars() {
         match c {
@@ -71,22 +71,22 @@ fn told(source: &str) -> String {
             '}' if 0 < depth => {
                 depth -= 1;
                 if depth == 0 {
-                    told.push_str("r1");
+                    expanded.push_str("r1");
                 }
             }
             '\n' => {
                 depth = 0;
-                told.push(c);
+                expanded.push(c);
             }
-            _ if depth == 0 => told.push(c),
+            _ if depth == 0 => expanded.push(c),
             _ => (),
         }
     }
-    told
+    expanded
 }
 
 /// Returns the commands in a page's fenced code blocks.
-fn shown(page: &str) -> Vec<String> {
+fn fenced_commands(page: &str) -> Vec<String> {
     let page = page.replace("\\\n", " ");
     let (mut inside, mut found) = (false, Vec::new());
     for line in page.lines() {
@@ -125,25 +125,25 @@ fn words(command: &str) -> Vec<String> {
 }
 
 /// Returns the parser's error, if it rejects the command.
-fn refusal(command: &str) -> Option<String> {
+fn parse_error(command: &str) -> Option<String> {
     let error = Arguments::try_parse_from(words(command)).err()?;
     // clap reports `--help` as an error.
     error.use_stderr().then(|| format!("`{command}`: {error}"))
 }
 
-fn refusals(commands: impl IntoIterator<Item = String>) -> Vec<String> {
+fn parse_errors(commands: impl IntoIterator<Item = String>) -> Vec<String> {
     commands
         .into_iter()
         .filter(|command| command.starts_with(PROGRAM))
-        .filter_map(|it| refusal(&it))
+        .filter_map(|it| parse_error(&it))
         .collect()
 }
 
 #[test]
 fn what_would_end_a_hold_can_be_typed_as_it_is_said() {
     for hold in holds() {
-        let said = api::advised(&hold.ends_when());
-        assert_eq!(refusals(quoted(&said)), Vec::<String>::new(), "{}: {said}", hold.why.name());
+        let advice = api::advised(&hold.ends_when());
+        assert_eq!(parse_errors(quoted(&advice)), Vec::<String>::new(), "{}: {advice}", hold.why.name());
     }
 }
 
@@ -151,8 +151,8 @@ fn what_would_end_a_hold_can_be_typed_as_it_is_said() {
 fn every_command_that_the_programs_name_is_one() {
     for path in sources() {
         let source = fs::read_to_string(&path).expect("a source");
-        let named = quoted(&told(&source));
-        assert_eq!(refusals(named), Vec::<String>::new(), "{}", path.display());
+        let named = quoted(&expand_strings(&source));
+        assert_eq!(parse_errors(named), Vec::<String>::new(), "{}", path.display());
     }
 }
 
@@ -162,7 +162,7 @@ fn what_the_programs_tell_to_do_is_told_whole() {
     let parser = Arguments::command();
     let verbs: Vec<&str> = parser.get_subcommands().map(clap::Command::get_name).collect();
     for path in sources() {
-        let source = told(&fs::read_to_string(&path).expect("a source"));
+        let source = expand_strings(&fs::read_to_string(&path).expect("a source"));
         let code = source.lines().filter(|line| !line.trim_start().starts_with("//"));
         for snippet in code.flat_map(quoted) {
             let first = snippet.split(' ').next().unwrap_or_default();
@@ -176,9 +176,9 @@ fn every_command_that_the_pages_name_is_one() {
     let mut named = 0;
     for path in pages() {
         let page = fs::read_to_string(&path).expect("a page");
-        let commands: Vec<String> = quoted(&page).into_iter().chain(shown(&page)).collect();
+        let commands: Vec<String> = quoted(&page).into_iter().chain(fenced_commands(&page)).collect();
         named += commands.iter().filter(|command| command.starts_with(PROGRAM)).count();
-        assert_eq!(refusals(commands), Vec::<String>::new(), "{}", path.display());
+        assert_eq!(parse_errors(commands), Vec::<String>::new(), "{}", path.display());
     }
     assert!(20 < named, "only {named} commands were found in the pages");
 }

@@ -15,14 +15,14 @@ use model::HostId;
 
 use crate::{
     args::{Backup, Recover},
-    commands::{Context, shared::confirm::Override, stale},
+    commands::{Context, shared::confirm::Override, stale_exit_code},
     failure::Failure,
-    render::{self, Rebuilt, Saved},
+    render::{self, BackupResult, RecoveryResult},
 };
 
 /// How long to wait for the rebuilt cluster to respond.
-const ANSWERS: Duration = Duration::from_secs(30);
-const LOOK: Duration = Duration::from_millis(250);
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Failure> {
     let Backup { to } = args;
@@ -37,20 +37,20 @@ pub(super) async fn backup(context: &mut Context, args: Backup) -> Result<u8, Fa
              store.headers to fetch those releases",
         );
     }
-    let exit = stale(about.stale);
+    let exit = stale_exit_code(about.stale);
     match to {
         Some(path) => {
             write(&path, &file).map_err(|error| {
                 Failure::new(Exit::Usage, format!("write the backup {}: {error}", path.display()), None)
             })?;
-            context.printer.saved(&Saved { about, path });
+            context.printer.backup(&BackupResult { about, path });
         }
         None => {
             // A broken pipe is an error here, because the reader has a truncated backup.
             io::stdout().lock().write_all(&file).map_err(|error| {
                 Failure::new(Exit::Usage, format!("write the backup to standard output: {error}"), None)
             })?;
-            eprintln!("{}", render::for_errors(&render::saved(&about)));
+            eprintln!("{}", render::format_for_stderr(&render::describe_backup(&about)));
         }
     }
     Ok(exit)
@@ -62,36 +62,36 @@ fn write(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 pub(super) async fn recover(context: &mut Context, args: Recover) -> Result<u8, Failure> {
-    let Recover { lost, from, dry_run, word } = args;
+    let Recover { lost, from, dry_run, confirmation } = args;
     let backup = from.as_deref().map(read).transpose()?;
-    let ask = |dry_run| ClusterRecoverRequest {
+    let request = |dry_run| ClusterRecoverRequest {
         lost: lost.iter().map(ToString::to_string).collect(),
-        by: Some(word.operator().into()),
+        by: Some(confirmation.operator().into()),
         dry_run,
         ..ClusterRecoverRequest::default()
     };
-    let would = context.client.recover(ask(true), backup.as_deref()).await?;
+    let preview = context.client.recover(request(true), backup.as_deref()).await?;
     if dry_run {
-        context.printer.rebuilt(&Rebuilt { recovery: would, answers: false });
+        context.printer.recovery(&RecoveryResult { recovery: preview, answers: false });
         return Ok(0);
     }
     let names: Vec<&str> = lost.iter().map(HostId::as_str).collect();
     let names = names.join(", ");
     Override {
-        what: format!("rebuild cluster {} without {names}", would.lost_cluster),
-        now: render::what_is_lost(&would),
+        action: format!("rebuild cluster {} without {names}", preview.lost_cluster),
+        now: render::describe_data_loss(&preview),
         assumes: format!("you cannot bring back {names}"),
-        risk: risk(&would, &names),
+        risk: risk(&preview, &names),
     }
-    .confirm(word.yes)?;
-    let recovery = context.client.recover(ask(false), backup.as_deref()).await?;
-    let answers = answers(context, &recovery).await;
-    context.printer.rebuilt(&Rebuilt { recovery, answers });
+    .confirm(confirmation.yes)?;
+    let recovery = context.client.recover(request(false), backup.as_deref()).await?;
+    let answers = wait_until_ready(context, &recovery).await;
+    context.printer.recovery(&RecoveryResult { recovery, answers });
     Ok(0)
 }
 
-fn risk(would: &ClusterRecoverResponse, names: &str) -> String {
-    let own = if would.taken_at_ms.is_some() {
+fn risk(preview: &ClusterRecoverResponse, names: &str) -> String {
+    let own = if preview.taken_at_ms.is_some() {
         "hosts that run a release newer than the backup are rolled back, changes since the backup may be \
          lost, and a migration may run twice"
     } else {
@@ -104,27 +104,27 @@ fn risk(would: &ClusterRecoverResponse, names: &str) -> String {
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, Failure> {
-    let wrong =
+    let read_error =
         |why: String| Failure::new(Exit::Usage, format!("read the backup {}: {why}", path.display()), None);
     let limit = u64::try_from(api::BACKUP_LIMIT_BYTES).unwrap_or(u64::MAX);
     let mut file = Vec::new();
     let opened = File::open(path).and_then(|opened| opened.take(limit + 1).read_to_end(&mut file));
-    opened.map_err(|error| wrong(error.to_string()))?;
+    opened.map_err(|error| read_error(error.to_string()))?;
     if limit < file.len() as u64 {
-        return Err(wrong(format!("it is larger than {limit} bytes, the limit for a backup")));
+        return Err(read_error(format!("it is larger than {limit} bytes, the limit for a backup")));
     }
     Ok(file)
 }
 
 /// Waits until an agent reports the new cluster with a quorum. Returns `false` on timeout.
-async fn answers(context: &Context, recovery: &ClusterRecoverResponse) -> bool {
-    let deadline = Instant::now() + ANSWERS;
+async fn wait_until_ready(context: &Context, recovery: &ClusterRecoverResponse) -> bool {
+    let deadline = Instant::now() + READY_TIMEOUT;
     let is_new = |cluster: &ClusterShowResponse| cluster.cluster == recovery.cluster && !cluster.stale;
     while Instant::now() < deadline {
         if context.client.cluster().await.is_ok_and(|cluster| is_new(&cluster)) {
             return true;
         }
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     false
 }

@@ -6,9 +6,9 @@ use api::{
 };
 use model::{HostId, ServiceName};
 
-use super::{declared, each, list, services_and_system};
+use super::{declared, for_each_service, join_names, services_and_system};
 use crate::{
-    args::{HostWord, Remove},
+    args::{HostExclude, Remove},
     commands::{Context, shared::confirm::Override},
     failure::Failure,
     render::Done,
@@ -16,11 +16,11 @@ use crate::{
 
 const SYSTEM_HALTS: &str = "the system rollout halts";
 
-pub(super) async fn exclude(context: &mut Context, args: HostWord) -> Result<u8, Failure> {
-    let HostWord { host, service, word } = args;
+pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<u8, Failure> {
+    let HostExclude { host, service, confirmation } = args;
     let (services, now) = services_and_system(context, &host, service).await?;
     Override {
-        what: format!("exclude {host} from {}", list(&services)),
+        action: format!("exclude {host} from {}", join_names(&services)),
         now,
         assumes: format!("the service can do without {host}"),
         risk: format!(
@@ -28,29 +28,30 @@ pub(super) async fn exclude(context: &mut Context, args: HostWord) -> Result<u8,
              max_unavailable allows may be out of service at once"
         ),
     }
-    .confirm(word.yes)?;
-    let revision = each(context, &services, &word.operator(), &host, Operation::ExcludeHost).await?;
-    let text = format!("{host} is excluded from {}: rollouts skip it", list(&services));
+    .confirm(confirmation.yes)?;
+    let revision =
+        for_each_service(context, &services, &confirmation.operator(), &host, Operation::ExcludeHost).await?;
+    let text = format!("{host} is excluded from {}: rollouts skip it", join_names(&services));
     let next = format!("to undo this: `deployinator hosts include {host}`");
-    let done = Done::of_all("hosts exclude", services, revision).says(text).next(next);
+    let done = Done::for_services("hosts exclude", services, revision).line(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
 }
 
 pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Failure> {
-    let Remove { host, word } = args;
+    let Remove { host, confirmation } = args;
     let status = context.client.status(None).await.unwrap_or_default();
     // A host without a service can be removed as well.
     let mut now = declared(&status, &host, None, true).map(|(_, now)| now).unwrap_or_default();
     let on_trial = effect_on_system(&status, &host);
     now.extend(on_trial.map(|effect| format!("{host} is changing its system: if you remove it, {effect}")));
-    if is_heard_of(context, &host).await {
+    if is_reachable(context, &host).await {
         now.push(format!(
             "{host} is reachable: its agent is running, and will rejoin as a new host unless you stop it"
         ));
     }
     Override {
-        what: format!("remove {host} from the fleet"),
+        action: format!("remove {host} from the fleet"),
         now,
         assumes: format!("{host} is permanently gone"),
         risk: format!(
@@ -58,8 +59,8 @@ pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Fa
              max_unavailable allows may be out of service at once, and a migration may run twice"
         ),
     }
-    .confirm(word.yes)?;
-    let removed = RemoveHostRequest { host: host.to_string(), by: Some(word.operator().into()) };
+    .confirm(confirmation.yes)?;
+    let removed = RemoveHostRequest { host: host.to_string(), by: Some(confirmation.operator().into()) };
     let revision = context.client.operate(Operation::RemoveHost(removed)).await?;
     let on_system = on_trial.or(has_system_halted(context, &status).await.then_some(SYSTEM_HALTS));
     let effect = on_system.unwrap_or("rollouts continue without it");
@@ -68,9 +69,9 @@ pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Fa
         "stop its agent if it is still running; a new machine can reuse the name {host} with an empty \
          state directory"
     );
-    let mut done = Done::of_all("hosts remove", Vec::new(), revision).says(text).next(next);
+    let mut done = Done::for_services("hosts remove", Vec::new(), revision).line(text).next(next);
     if on_system.is_some() {
-        done = done.says("rollouts of services continue; for the system, see `deployinator system status`");
+        done = done.line("rollouts of services continue; for the system, see `deployinator system status`");
     }
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
@@ -92,13 +93,13 @@ fn effect_on_system(status: &StatusResponse, host: &HostId) -> Option<&'static s
 async fn has_system_halted(context: &Context, before: &StatusResponse) -> bool {
     let phase = |system: Option<&ServiceStatus>| Some(system?.active.as_ref()?.phase_word());
     phase(before.system.as_ref()) == Some(RolloutWord::Rolling)
-        && phase(context.look(&ServiceName::system()).await.as_ref()) == Some(RolloutWord::Halted)
+        && phase(context.try_status(&ServiceName::system()).await.as_ref()) == Some(RolloutWord::Halted)
 }
 
 /// Whether the host's agent is known to be reporting to the leader.
-async fn is_heard_of(context: &Context, host: &HostId) -> bool {
+async fn is_reachable(context: &Context, host: &HostId) -> bool {
     let Ok(cluster) = context.client.cluster().await else { return false };
     let host = host.as_str();
-    let is_there = cluster.hosts.iter().any(|there| there.host == host && there.quiet_ms.is_some());
-    is_there && !cluster.stale && cluster.silent.iter().all(|silent| silent != host)
+    let has_reported = cluster.hosts.iter().any(|entry| entry.host == host && entry.quiet_ms.is_some());
+    has_reported && !cluster.stale && cluster.silent.iter().all(|silent| silent != host)
 }

@@ -2,13 +2,13 @@
 
 use model::fleet::Provenance;
 
-use crate::args::From;
+use crate::args::ProvenanceArgs;
 
 /// Environment values are truncated to this length, so that an auto-detected value cannot get a push rejected.
 const LIMIT_BYTES: usize = 512;
 
 /// Options take precedence over the environment.
-pub(super) fn of(said: From, environment: impl Fn(&str) -> Option<String>) -> Provenance {
+pub(super) fn resolve(args: ProvenanceArgs, environment: impl Fn(&str) -> Option<String>) -> Provenance {
     let variable = |name: &str| {
         let value = environment(name)?;
         let value: String = value.chars().filter(|letter| !letter.is_control()).collect();
@@ -24,9 +24,9 @@ pub(super) fn of(said: From, environment: impl Fn(&str) -> Option<String>) -> Pr
     let rev = || first(["GITHUB_SHA", "CI_COMMIT_SHA", "BUILDKITE_COMMIT"]);
     let author = || first(["GITHUB_ACTOR", "GITLAB_USER_LOGIN", "BUILDKITE_BUILD_AUTHOR"]);
     Provenance {
-        git_rev: said.git_rev.or_else(rev).unwrap_or_default(),
-        ci_run: said.ci_run.or_else(run).unwrap_or_default(),
-        author: said.author.or_else(author).unwrap_or_default(),
+        git_rev: args.git_rev.or_else(rev).unwrap_or_default(),
+        ci_run: args.ci_run.or_else(run).unwrap_or_default(),
+        author: args.author.or_else(author).unwrap_or_default(),
     }
 }
 
@@ -34,9 +34,9 @@ pub(super) fn of(said: From, environment: impl Fn(&str) -> Option<String>) -> Pr
 mod tests {
     use super::*;
 
-    fn told(said: [Option<&str>; 3], environment: &[(&str, &str)]) -> [String; 3] {
-        let [git_rev, ci_run, author] = said.map(|word| word.map(str::to_owned));
-        let found = of(From { git_rev, ci_run, author }, |name| {
+    fn provenance(args: [Option<&str>; 3], environment: &[(&str, &str)]) -> [String; 3] {
+        let [git_rev, ci_run, author] = args.map(|word| word.map(str::to_owned));
+        let found = resolve(ProvenanceArgs { git_rev, ci_run, author }, |name| {
             let found = environment.iter().find(|(known, _)| *known == name);
             found.map(|(_, value)| (*value).to_owned())
         });
@@ -53,19 +53,19 @@ mod tests {
             ("GITHUB_ACTOR", "ann"),
         ];
         let run = "https://github.com/acme/web/actions/runs/77";
-        assert_eq!(told([None; 3], &github), ["1a2b", run, "ann"]);
-        assert_eq!(told([Some("x"), Some(""), Some("bob")], &github), ["x", "", "bob"]);
+        assert_eq!(provenance([None; 3], &github), ["1a2b", run, "ann"]);
+        assert_eq!(provenance([Some("x"), Some(""), Some("bob")], &github), ["x", "", "bob"]);
         let gitlab =
             [("CI_COMMIT_SHA", "3c4d"), ("CI_JOB_URL", "https://gitlab/1"), ("GITLAB_USER_LOGIN", "")];
-        assert_eq!(told([None; 3], &gitlab), ["3c4d", "https://gitlab/1", ""]);
-        assert_eq!(told([None; 3], &github[..3]), ["1a2b", "", ""], "half an address is none");
-        assert_eq!(told([None; 3], &[]), ["", "", ""]);
+        assert_eq!(provenance([None; 3], &gitlab), ["3c4d", "https://gitlab/1", ""]);
+        assert_eq!(provenance([None; 3], &github[..3]), ["1a2b", "", ""], "half an address is none");
+        assert_eq!(provenance([None; 3], &[]), ["", "", ""]);
     }
 
     #[test]
     fn what_nobody_has_asked_for_is_cut_to_what_fits() {
         let long = "ä".repeat(400);
-        let [rev, _, author] = told([None; 3], &[("GITHUB_SHA", &long), ("GITHUB_ACTOR", "a\nb")]);
+        let [rev, _, author] = provenance([None; 3], &[("GITHUB_SHA", &long), ("GITHUB_ACTOR", "a\nb")]);
         assert_eq!((rev.len(), author.as_str()), (512, "ab"));
     }
 }

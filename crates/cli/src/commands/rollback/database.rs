@@ -6,34 +6,34 @@ use api::{
 };
 use model::fleet::Refusal;
 
-use super::plan::{Plan, Seen};
+use super::plan::{Plan, ServiceView};
 use crate::{commands::shared::lookup, failure::Failure};
 
-pub(super) fn check(seen: Seen, plan: &Plan) -> Result<(), Failure> {
-    let (Some(now), Some(target)) = (seen.now, plan.target()) else { return Ok(()) };
+pub(super) fn check(view: ServiceView, plan: &Plan) -> Result<(), Failure> {
+    let (Some(now), Some(target)) = (view.now, plan.target()) else { return Ok(()) };
     match plan {
-        Plan::Go(_) => check_floor(seen, now, target).and_then(|()| check_no_downtime(now, target)),
+        Plan::Start(_) => check_floor(view, now, target).and_then(|()| check_no_downtime(now, target)),
         // An abort starts the previous release only if hosts have left it.
-        Plan::GiveUp(active) if 0 < active.waves || active.downtime.is_some_and(|it| it.stopped) => {
-            check_floor(seen, now, target)
+        Plan::Abort(active) if 0 < active.waves || active.downtime.is_some_and(|it| it.stopped) => {
+            check_floor(view, now, target)
         }
         _ => Ok(()),
     }
 }
 
 /// The leader enforces the floor. This check reports the same error earlier.
-fn check_floor(seen: Seen, now: &ServiceStatus, target: &Release) -> Result<(), Failure> {
+fn check_floor(view: ServiceView, now: &ServiceStatus, target: &Release) -> Result<(), Failure> {
     let generation = target.generation();
     let Some(database) = now.database.as_ref().filter(|it| generation < it.floor) else { return Ok(()) };
-    let release = target.id.parse().map_err(|error| lookup::unknown(&error))?;
+    let release = target.id.parse().map_err(|error| lookup::invalid_id(&error))?;
     let why = Refusal::BelowFloor {
         release,
         generation,
         floor: database.floor,
         backup: database.floor_backup.clone(),
     };
-    let next = refusal::next_of(&refusal::refused_of(seen.service, &why));
-    Err(Failure { exit: Exit::Rejected, text: format!("roll back {}: {why}", seen.service), next })
+    let next = refusal::next_of(&refusal::refused_of(view.service, &why));
+    Err(Failure { exit: Exit::Rejected, text: format!("roll back {}: {why}", view.service), next })
 }
 
 /// A rollback may be sent as a push. That would stop all hosts if the policy sets `downtime` and the target's migration

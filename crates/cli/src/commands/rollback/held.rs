@@ -2,9 +2,9 @@
 
 use api::v1::{GatePoint, GateState, GateStatus, Hold, Release, Rollout, RolloutWord};
 
-use super::{plan::Seen, target::goes_back};
+use super::{plan::ServiceView, target::is_rollback};
 
-impl<'a> Seen<'a> {
+impl<'a> ServiceView<'a> {
     /// Whether a gate, an alarm or a freeze keeps the rollout from its first wave.
     pub(super) fn is_held_at_start(self, rollout: &Rollout) -> bool {
         let is_staging = rollout.phase_word() == RolloutWord::Staging;
@@ -20,11 +20,11 @@ impl<'a> Seen<'a> {
             && !rollout.downtime.is_some_and(|it| it.stopped)
             && (self.is_held_at_gate(rollout)
                 || holds.any(|hold| hold.rollout == Some(rollout.id) && is_partner(hold))
-                || is_staging && rollout.gates.iter().any(will_hold))
+                || (is_staging && rollout.gates.iter().any(will_hold)))
     }
 
     /// The active rollout, if a rollback should drop it and replace the last completed release instead.
-    pub(super) fn waiting(self) -> Option<&'a Rollout> {
+    pub(super) fn droppable_rollout(self) -> Option<&'a Rollout> {
         let now = self.now?;
         let completed = now.completed.as_ref()?;
         let has_completed = |release: &Release| {
@@ -36,7 +36,7 @@ impl<'a> Seen<'a> {
         let is_untouched = hosts.filter_map(|host| host.current.as_ref()).all(has_completed);
         // A pause would hold the rollback too.
         let active =
-            self.active().filter(|it| it.paused.is_none() && it.reboot.is_none() && !goes_back(it))?;
+            self.active().filter(|it| it.paused.is_none() && it.reboot.is_none() && !is_rollback(it))?;
         (is_untouched && self.is_held_at_start(active)).then_some(active)
     }
 }

@@ -3,11 +3,11 @@
 use api::v1::{MigrationWord, Release, Rollout};
 use model::RolloutId;
 
-use super::{plan::Seen, target::goes_back};
+use super::{plan::ServiceView, target::is_rollback};
 use crate::render::{date, short};
 
 /// A migration that ran after the rollback target was first pushed.
-pub(super) struct Crossed<'a> {
+pub(super) struct CrossedMigration<'a> {
     pub(super) release: &'a str,
     /// The first rollout of `release`.
     rollout: &'a Rollout,
@@ -15,31 +15,32 @@ pub(super) struct Crossed<'a> {
 }
 
 /// Returns the migrations that ran after `target`, oldest first.
-pub(super) fn crossed<'a>(seen: Seen<'a>, target: &Release) -> Vec<Crossed<'a>> {
+pub(super) fn crossed<'a>(view: ServiceView<'a>, target: &Release) -> Vec<CrossedMigration<'a>> {
     let mut firsts: Vec<(&Release, &Rollout)> = Vec::new();
-    for rollout in seen.history.rollouts.iter().rev() {
+    for rollout in view.history.rollouts.iter().rev() {
         let is_new = |release: &&Release| firsts.iter().all(|(known, _)| known.id != release.id);
         firsts.extend(rollout.target.as_ref().filter(is_new).map(|release| (release, rollout)));
     }
     // If the target predates the retained history, every migration in the history counts.
-    let oldest = seen.history.rollouts.last();
+    let oldest = view.history.rollouts.last();
     let precedes =
         oldest.and_then(|oldest| oldest.before.as_ref()).is_some_and(|before| before.id == target.id);
-    let after =
-        firsts.iter().position(|(release, first)| release.id == target.id && !goes_back(first) && !precedes);
+    let after = firsts
+        .iter()
+        .position(|(release, first)| release.id == target.id && !is_rollback(first) && !precedes);
     let later =
         firsts.into_iter().skip(after.map_or(0, |at| at + 1)).filter(|(release, _)| release.id != target.id);
     later
         .filter_map(|(release, rollout)| {
-            Some(Crossed { release: &release.id, rollout, state: state(seen, release)? })
+            Some(CrossedMigration { release: &release.id, rollout, state: state(view, release)? })
         })
         .collect()
 }
 
 /// Returns the state of the release's migration, or `None` if it never started.
-fn state(seen: Seen, release: &Release) -> Option<MigrationWord> {
+fn state(view: ServiceView, release: &Release) -> Option<MigrationWord> {
     use MigrationWord::{Failed, Running, Succeeded, Unknown};
-    let known = seen.now.iter().flat_map(|now| &now.migrations).filter(|known| known.release == release.id);
+    let known = view.now.iter().flat_map(|now| &now.migrations).filter(|known| known.release == release.id);
     let has_completed = |rollout: &Rollout| {
         rollout.exit_code() == Some(0) && rollout.target.as_ref().is_some_and(|it| it.id == release.id)
     };
@@ -48,12 +49,12 @@ fn state(seen: Seen, release: &Release) -> Option<MigrationWord> {
     let recorded =
         known.map(|known| known.word()).find(|word| matches!(word, Succeeded | Failed | Unknown | Running));
     recorded.or_else(|| {
-        (release.migrates && !is_listed && seen.history.rollouts.iter().any(has_completed))
+        (release.migrates && !is_listed && view.history.rollouts.iter().any(has_completed))
             .then_some(Succeeded)
     })
 }
 
-impl Crossed<'_> {
+impl CrossedMigration<'_> {
     pub(super) fn describe(&self) -> String {
         let how = match self.state {
             MigrationWord::Failed => "ran and failed",
@@ -81,9 +82,9 @@ mod tests {
         for release in history.rollouts.iter_mut().filter_map(|rollout| rollout.target.as_mut()) {
             release.migrates = release.id.starts_with('m');
         }
-        let seen = Seen { service: &"web".parse().unwrap(), now: None, history: &history };
+        let view = ServiceView { service: &"web".parse().unwrap(), now: None, history: &history };
         let target = Release { id: target.into(), ..Release::default() };
-        crossed(seen, &target).iter().map(|it| it.release).collect::<Vec<_>>().join(" ")
+        crossed(view, &target).iter().map(|it| it.release).collect::<Vec<_>>().join(" ")
     }
 
     #[test]

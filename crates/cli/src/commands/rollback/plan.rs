@@ -6,12 +6,12 @@ use api::{
 };
 use model::{RolloutId, ServiceName};
 
-use super::target::{Way, goes_back, way};
+use super::target::{Target, choose_target, is_rollback};
 use crate::{commands::shared::lookup, failure::Failure, render::short};
 
 /// The input for planning a rollback.
 #[derive(Clone, Copy)]
-pub(super) struct Seen<'a> {
+pub(super) struct ServiceView<'a> {
     pub(super) service: &'a ServiceName,
     pub(super) now: Option<&'a ServiceStatus>,
     pub(super) history: &'a HistoryResponse,
@@ -20,16 +20,16 @@ pub(super) struct Seen<'a> {
 #[derive(Debug, PartialEq)]
 pub(super) enum Plan<'a> {
     /// Do nothing: the service no longer runs this release.
-    Left(&'a Release),
+    AlreadyLeft(&'a Release),
     /// Follow this rollout, which already has the requested effect.
     Join(&'a Rollout),
     /// Abort this rollout.
-    GiveUp(&'a Rollout),
+    Abort(&'a Rollout),
     /// Start a new rollout.
-    Go(Way),
+    Start(Target),
 }
 
-impl<'a> Seen<'a> {
+impl<'a> ServiceView<'a> {
     pub(super) fn active(self) -> Option<&'a Rollout> {
         self.now?.active.as_ref()
     }
@@ -42,63 +42,66 @@ impl<'a> Seen<'a> {
 
     /// The active rollout, unless it is held before its first wave and a rollback would drop it.
     pub(super) fn running(self) -> Option<&'a Rollout> {
-        self.active().filter(|_| self.waiting().is_none())
+        self.active().filter(|_| self.droppable_rollout().is_none())
     }
 
     /// The release that a plain `rollback` replaces.
-    pub(super) fn present(self) -> Option<&'a Release> {
+    pub(super) fn current_release(self) -> Option<&'a Release> {
         self.running().map_or(self.now?.completed.as_ref(), |active| active.target.as_ref())
     }
 
     pub(super) fn plan(self, to: Option<&str>, from: Option<&str>) -> Result<Plan<'a>, Failure> {
         match (from, to, self.running()) {
-            (Some(from), ..) => self.leave(from, to),
+            (Some(from), ..) => self.plan_from(from, to),
             // A second request would abort this rollback, and restore the release that it is replacing.
-            (None, None, Some(active)) if goes_back(active) => Ok(Plan::Join(active)),
-            (None, None, Some(active)) => Ok(Plan::GiveUp(active)),
-            (None, ..) => Ok(Plan::Go(way(self.service, self.now, self.history, to)?)),
+            (None, None, Some(active)) if is_rollback(active) => Ok(Plan::Join(active)),
+            (None, None, Some(active)) => Ok(Plan::Abort(active)),
+            (None, ..) => Ok(Plan::Start(choose_target(self.service, self.now, self.history, to)?)),
         }
     }
 
     /// Resolves the value of `--from`.
-    pub(super) fn named(self, typed: &str) -> Result<&'a Release, Failure> {
+    pub(super) fn resolve_from(self, typed: &str) -> Result<&'a Release, Failure> {
         let Self { service, now, history } = self;
-        let what = format!("roll back {service}");
-        let look = format!("list past releases: `deployinator history {service}`");
-        let named = lookup::known_releases(now, history, typed, &what, &look)?;
+        let action = format!("roll back {service}");
+        let hint = format!("list past releases: `deployinator history {service}`");
+        let named = lookup::known_releases(now, history, typed, &action, &hint)?;
         // If a git revision has several builds, prefer the deployed one.
         let running =
             now.into_iter().flat_map(|now| now.hosts.iter().filter_map(|host| host.current.as_ref()));
-        let mut in_use = self.present().into_iter().chain(running);
+        let mut in_use = self.current_release().into_iter().chain(running);
         Ok(in_use.find(|used| named.iter().any(|release| release.id == used.id)).unwrap_or(named[0]))
     }
 
-    fn leave(self, typed: &str, to: Option<&str>) -> Result<Plan<'a>, Failure> {
+    fn plan_from(self, typed: &str, to: Option<&str>) -> Result<Plan<'a>, Failure> {
         let Self { service, now, history } = self;
-        let what = format!("roll back {service}");
-        let from = self.named(typed)?;
-        let is_it = |release: Option<&Release>| release.is_some_and(|release| release.id == from.id);
+        let action = format!("roll back {service}");
+        let from = self.resolve_from(typed)?;
+        let is_from = |release: Option<&Release>| release.is_some_and(|release| release.id == from.id);
         let refuse = |why: String, next: String| {
-            Err(Failure::new(Exit::Rejected, format!("{what}: {why}"), Some(&next)))
+            Err(Failure::new(Exit::Rejected, format!("{action}: {why}"), Some(&next)))
         };
-        if let Some(next) = now.and_then(|now| now.next.as_ref()).filter(|next| is_it(next.target.as_ref())) {
+        if let Some(next) = now.and_then(|now| now.next.as_ref()).filter(|next| is_from(next.target.as_ref()))
+        {
             let why = format!("{} has not started: it is queued as {}", short(&from.id), RolloutId(next.id));
             return refuse(why, format!("replace it: `deployinator rollback {service} --to RELEASE`"));
         }
-        let runs_it = |host: &HostStatus| {
-            let goes_there = host.change.as_ref().is_some_and(|change| is_it(change.to.as_ref()));
-            host.parked.is_none() && host.excluded.is_none() && (is_it(host.current.as_ref()) || goes_there)
+        let runs_from = |host: &HostStatus| {
+            let is_updating_to_it = host.change.as_ref().is_some_and(|change| is_from(change.to.as_ref()));
+            host.parked.is_none()
+                && host.excluded.is_none()
+                && (is_from(host.current.as_ref()) || is_updating_to_it)
         };
-        let still_runs = now.is_some_and(|now| now.hosts.iter().any(runs_it));
+        let still_runs = now.is_some_and(|now| now.hosts.iter().any(runs_from));
         let completed = now.and_then(|now| now.completed.as_ref());
-        let drops_waiting = is_it(completed) && self.waiting().is_some();
+        let drops_waiting = is_from(completed) && self.droppable_rollout().is_some();
         match self.active() {
-            Some(active) if !is_it(active.target.as_ref()) && !drops_waiting => {
+            Some(active) if !is_from(active.target.as_ref()) && !drops_waiting => {
                 // If the active rollout fails, the service returns to its previous release.
-                let may_return = !active.is_rollback() && is_it(active.before.as_ref());
+                let may_return = !active.is_rollback() && is_from(active.before.as_ref());
                 match to {
-                    _ if !still_runs && !may_return => Ok(Plan::Left(from)),
-                    Some(_) => Ok(Plan::Go(way(service, now, history, to)?)),
+                    _ if !still_runs && !may_return => Ok(Plan::AlreadyLeft(from)),
+                    Some(_) => Ok(Plan::Start(choose_target(service, now, history, to)?)),
                     None if active.paused.is_some() || active.phase_word() == RolloutWord::Halted => {
                         let why = format!(
                             "{} would replace {}, but is paused or halted",
@@ -119,7 +122,7 @@ impl<'a> Seen<'a> {
                     None => Ok(Plan::Join(active)),
                 }
             }
-            Some(active) if goes_back(active) && !is_it(completed) && to.is_none() => {
+            Some(active) if is_rollback(active) && !is_from(completed) && to.is_none() => {
                 let why = format!("{} is already rolling back to {}", RolloutId(active.id), short(&from.id));
                 refuse(
                     why,
@@ -129,38 +132,38 @@ impl<'a> Seen<'a> {
                     ),
                 )
             }
-            Some(active) if !is_it(completed) && to.is_none() => Ok(Plan::GiveUp(active)),
-            None if !is_it(completed) && !still_runs => Ok(Plan::Left(from)),
+            Some(active) if !is_from(completed) && to.is_none() => Ok(Plan::Abort(active)),
+            None if !is_from(completed) && !still_runs => Ok(Plan::AlreadyLeft(from)),
             // Only some hosts run the release, after `abort --leave` or a failed rollback.
-            None if !is_it(completed) && to.is_none() => Ok(Plan::Go(Way {
+            None if !is_from(completed) && to.is_none() => Ok(Plan::Start(Target {
                 from: Some(from.id.clone()),
                 to: completed.cloned(),
-                plain: completed.is_none(),
+                is_default: completed.is_none(),
             })),
-            _ => Ok(Plan::Go(way(service, now, history, to)?)),
+            _ => Ok(Plan::Start(choose_target(service, now, history, to)?)),
         }
     }
 
     pub(super) fn describe(self, plan: &Plan) -> Vec<String> {
         let service = self.service;
         match plan {
-            Plan::Left(from) => {
+            Plan::AlreadyLeft(from) => {
                 vec![format!(
                     "{service} has already left {} and is on {}: nothing to do",
                     short(&from.id),
-                    name(self.present())
+                    name(self.current_release())
                 )]
             }
-            Plan::Join(active) => vec![self.joins(active)],
-            Plan::GiveUp(active) if active.reboot.is_some() => {
+            Plan::Join(active) => vec![self.describe_join(active)],
+            Plan::Abort(active) if active.reboot.is_some() => {
                 vec![format!("aborting the reboot {}; the hosts keep their system", RolloutId(active.id))]
             }
-            Plan::GiveUp(active) if self.is_held_at_start(active) => vec![format!(
+            Plan::Abort(active) if self.is_held_at_start(active) => vec![format!(
                 "aborting {}, which waits at a gate: {service} stays on {}. To leave that release too, roll back again",
                 RolloutId(active.id),
                 name(active.before.as_ref())
             )],
-            Plan::GiveUp(active) => {
+            Plan::Abort(active) => {
                 let to = name(active.before.as_ref());
                 let of = if active.joint.is_empty() {
                     String::new()
@@ -172,8 +175,8 @@ impl<'a> Seen<'a> {
                     RolloutId(active.id)
                 )]
             }
-            Plan::Go(Way { from, to, .. }) => {
-                let waiting = self.waiting();
+            Plan::Start(Target { from, to, .. }) => {
+                let waiting = self.droppable_rollout();
                 let from =
                     waiting.map_or(from.clone(), |it| it.before.as_ref().map(|before| before.id.clone()));
                 let to = to.as_ref().filter(|to| from.as_ref() != Some(&to.id));
@@ -184,16 +187,17 @@ impl<'a> Seen<'a> {
     }
 
     /// Returns a warning if the plan drops a held rollout.
-    pub(super) fn dropped(self, plan: &Plan) -> Option<String> {
-        let held = self.waiting().filter(|_| matches!(plan, Plan::Go(Way { to: Some(_), .. })))?;
+    pub(super) fn drop_warning(self, plan: &Plan) -> Option<String> {
+        let held =
+            self.droppable_rollout().filter(|_| matches!(plan, Plan::Start(Target { to: Some(_), .. })))?;
         let (id, release) = (RolloutId(held.id), name(held.target.as_ref()));
         let services = if held.joint.is_empty() { self.service.to_string() } else { held.joint.join(", ") };
         Some(format!("dropping {id} ({release}) of {services}, which is held and has changed no host"))
     }
 
-    fn joins(self, active: &Rollout) -> String {
+    fn describe_join(self, active: &Rollout) -> String {
         let (service, to) = (self.service, name(active.target.as_ref()));
-        let back = if goes_back(active) { " back" } else { "" };
+        let back = if is_rollback(active) { " back" } else { "" };
         let mut text = format!("{} is already moving {service}{back} to {to}", RolloutId(active.id));
         if let Some(next) = self.now.and_then(|now| now.next.as_ref()) {
             text += &format!("; then {} moves it to {}", RolloutId(next.id), name(next.target.as_ref()));
@@ -206,13 +210,14 @@ impl<'a> Seen<'a> {
 
     /// Returns a notice if the last push was already rolled back. A plain `rollback` then goes back one release further
     /// than the caller may expect.
-    pub(super) fn already_back(self) -> Option<String> {
-        let waiting = self.waiting().map(|it| it.id);
+    pub(super) fn already_rolled_back_notice(self) -> Option<String> {
+        let waiting = self.droppable_rollout().map(|it| it.id);
         let mut rollouts =
             self.history.rollouts.iter().filter(|it| !it.is_rollback() && Some(it.id) != waiting);
         let last =
             rollouts.next().filter(|last| last.exit_code() == Some(1) && last.kind() == RolloutKind::Push)?;
-        let (service, failed, present) = (self.service, name(last.target.as_ref()), name(self.present()));
+        let (service, failed, present) =
+            (self.service, name(last.target.as_ref()), name(self.current_release()));
         self.now.filter(|now| self.running().is_none() && !now.mixed && now.completed.is_some())?;
         Some(format!(
             "already rolled back: {} to {failed} did not complete, and {service} is on {present}. This \
@@ -227,20 +232,20 @@ impl Plan<'_> {
     /// The release that the service runs afterwards.
     pub(super) fn target(&self) -> Option<&Release> {
         match self {
-            Plan::Left(_) => None,
+            Plan::AlreadyLeft(_) => None,
             Plan::Join(active) => active.target.as_ref(),
-            Plan::GiveUp(active) => active.before.as_ref(),
-            Plan::Go(way) => way.to.as_ref(),
+            Plan::Abort(active) => active.before.as_ref(),
+            Plan::Start(chosen) => chosen.to.as_ref(),
         }
     }
 
     /// The value of `action` in JSON output.
     pub(super) fn word(&self) -> &'static str {
         match self {
-            Plan::Left(_) => "nothing",
+            Plan::AlreadyLeft(_) => "nothing",
             Plan::Join(_) => "join",
-            Plan::GiveUp(_) => "abort",
-            Plan::Go(_) => "roll_back",
+            Plan::Abort(_) => "abort",
+            Plan::Start(_) => "roll_back",
         }
     }
 }
@@ -258,7 +263,7 @@ mod tests {
     }
 
     /// Plans `--from` after r1 and r2 have completed, given each host's release and the active rollout.
-    fn leaves(from: &str, hosts: &str, active: Option<(RolloutKind, &str)>) -> String {
+    fn plan_from(from: &str, hosts: &str, active: Option<(RolloutKind, &str)>) -> String {
         let mut history = history("r1 r2");
         let active = active.map(|(kind, to)| Rollout {
             id: 9,
@@ -271,8 +276,8 @@ mod tests {
         let hosts =
             hosts.split(' ').map(|id| HostStatus { current: release(id), ..HostStatus::default() }).collect();
         let now = ServiceStatus { completed: release("r2"), active, hosts, ..ServiceStatus::default() };
-        let seen = Seen { service: &"web".parse().unwrap(), now: Some(&now), history: &history };
-        match seen.plan(None, Some(from)) {
+        let view = ServiceView { service: &"web".parse().unwrap(), now: Some(&now), history: &history };
+        match view.plan(None, Some(from)) {
             Ok(plan) => format!("{} {}", plan.word(), name(plan.target())),
             Err(failure) => failure.text,
         }
@@ -280,7 +285,7 @@ mod tests {
 
     #[test]
     fn a_plain_rollback_passes_only_a_held_push_that_has_changed_nothing() {
-        let plain = |gate: Option<&str>, waves, running| {
+        let is_default = |gate: Option<&str>, waves, running| {
             let active =
                 Rollout { id: 9, target: release("r4"), before: release("r2"), waves, ..Rollout::default() };
             let now = ServiceStatus {
@@ -295,29 +300,32 @@ mod tests {
                 }],
                 ..ServiceStatus::default()
             };
-            let seen = Seen { service: &"web".parse().unwrap(), now: Some(&now), history: &history("r1 r2") };
-            let plan = seen.plan(None, None).unwrap();
+            let view =
+                ServiceView { service: &"web".parse().unwrap(), now: Some(&now), history: &history("r1 r2") };
+            let plan = view.plan(None, None).unwrap();
             format!("{} {}", plan.word(), name(plan.target()))
         };
-        assert_eq!(plain(Some("night"), 0, "r2"), "roll_back r1");
-        assert_eq!(plain(Some("alarm_watch"), 0, "r2"), "abort r2");
-        assert_eq!(plain(None, 0, "r2"), "abort r2");
-        assert_eq!(plain(Some("night"), 1, "r2"), "abort r2");
-        assert_eq!(plain(Some("night"), 0, "r3"), "abort r2", "an earlier canary is left");
+        assert_eq!(is_default(Some("night"), 0, "r2"), "roll_back r1");
+        assert_eq!(is_default(Some("alarm_watch"), 0, "r2"), "abort r2");
+        assert_eq!(is_default(None, 0, "r2"), "abort r2");
+        assert_eq!(is_default(Some("night"), 1, "r2"), "abort r2");
+        assert_eq!(is_default(Some("night"), 0, "r3"), "abort r2", "an earlier canary is left");
     }
 
     #[test]
     fn from_leaves_only_the_release_that_it_names() {
         use RolloutKind::{Push, Restart, Rollback};
-        assert_eq!(leaves("r2", "r2 r2", None), "roll_back r1");
-        assert_eq!(leaves("r1", "r2 r2", None), "nothing no release");
-        assert_eq!(leaves("r3", "r3 r2", None), "roll_back r2", "a mixed fleet has not left it");
-        assert_eq!(leaves("r3", "r3 r2", Some((Push, "r3"))), "abort r2");
-        assert_eq!(leaves("r2", "r3 r3", Some((Push, "r3"))), "join r3");
-        assert_eq!(leaves("r1", "r3 r2", Some((Push, "r3"))), "nothing no release");
-        assert_eq!(leaves("r2", "r1 r2", Some((Rollback, "r1"))), "join r1");
-        assert_eq!(leaves("r2", "r2 r2", Some((Restart, "r2"))), "roll_back r1");
-        assert!(leaves("r1", "r1 r2", Some((Rollback, "r1"))).contains("r9 is already rolling back to r1"));
-        assert!(leaves("x", "r2 r2", None).contains("no release matches"));
+        assert_eq!(plan_from("r2", "r2 r2", None), "roll_back r1");
+        assert_eq!(plan_from("r1", "r2 r2", None), "nothing no release");
+        assert_eq!(plan_from("r3", "r3 r2", None), "roll_back r2", "a mixed fleet has not left it");
+        assert_eq!(plan_from("r3", "r3 r2", Some((Push, "r3"))), "abort r2");
+        assert_eq!(plan_from("r2", "r3 r3", Some((Push, "r3"))), "join r3");
+        assert_eq!(plan_from("r1", "r3 r2", Some((Push, "r3"))), "nothing no release");
+        assert_eq!(plan_from("r2", "r1 r2", Some((Rollback, "r1"))), "join r1");
+        assert_eq!(plan_from("r2", "r2 r2", Some((Restart, "r2"))), "roll_back r1");
+        assert!(
+            plan_from("r1", "r1 r2", Some((Rollback, "r1"))).contains("r9 is already rolling back to r1")
+        );
+        assert!(plan_from("x", "r2 r2", None).contains("no release matches"));
     }
 }

@@ -7,14 +7,14 @@ use api::{Exit, v1::PushResponse};
 use model::{ServiceName, fleet::Operator};
 
 use super::{
-    plan::{Plan, Seen},
-    target::goes_back,
+    plan::{Plan, ServiceView},
+    target::is_rollback,
 };
 use crate::{
     args::{Rollback, Wait},
     commands::{
         Context, quarantine,
-        shared::{fleet_level, follow::begun},
+        shared::{fleet_level, follow::report_and_follow},
     },
     failure::Failure,
     render::{self, RollbackPlan},
@@ -29,50 +29,54 @@ pub(super) async fn check(context: &Context, args: &Rollback) -> Result<(), Fail
 
 /// Chooses the release to quarantine, and adds it to the printed plan.
 pub(super) fn choose(
-    seen: Seen,
+    view: ServiceView,
     plan: &Plan,
     from: Option<&str>,
-    shown: &mut RollbackPlan,
+    report: &mut RollbackPlan,
 ) -> Result<(), Failure> {
-    let service = seen.service;
+    let service = view.service;
     let refused = |why: &str| {
         let next = format!(
             "name the bad release: `deployinator rollback {service} --from RELEASE --quarantine --reason WHY`"
         );
         Failure::new(Exit::Rejected, format!("roll back {service} with --quarantine: {why}"), Some(&next))
     };
-    let bad = match (from, seen.running()) {
-        (Some(typed), _) => Some(seen.named(typed)?),
-        (None, Some(active)) if goes_back(active) => return Err(refused("it is already rolling back")),
+    let bad = match (from, view.running()) {
+        (Some(typed), _) => Some(view.resolve_from(typed)?),
+        (None, Some(active)) if is_rollback(active) => return Err(refused("it is already rolling back")),
         (None, Some(active)) if active.waves == 0 => {
             return Err(refused(
                 "a rollout has not reached any host yet, so its release or the running one could be meant",
             ));
         }
-        (None, None) if seen.already_back().is_some() || seen.now.is_some_and(|now| now.mixed) => {
+        (None, None)
+            if view.already_rolled_back_notice().is_some() || view.now.is_some_and(|now| now.mixed) =>
+        {
             return Err(refused(
                 "the last push did not complete, so this would quarantine the release before it",
             ));
         }
-        (None, _) => seen.present(),
+        (None, _) => view.current_release(),
     };
     let bad = bad.filter(|bad| plan.target().is_none_or(|target| target.id != bad.id));
     let bad = bad.ok_or_else(|| refused("this rollback leaves no release"))?;
-    if matches!(plan, Plan::Left(_)) {
-        shown.text = vec![format!("{service} has already left {}", bad.id)];
+    if matches!(plan, Plan::AlreadyLeft(_)) {
+        report.text = vec![format!("{service} has already left {}", bad.id)];
     }
     let when =
-        if matches!(plan, Plan::Go(_) | Plan::Join(_)) { " once the rollback has completed" } else { "" };
-    shown.text.push(format!("{} will be quarantined{when}", bad.id));
-    shown.quarantine = Some(bad.id.clone());
+        if matches!(plan, Plan::Start(_) | Plan::Join(_)) { " once the rollback has completed" } else { "" };
+    report.text.push(format!("{} will be quarantined{when}", bad.id));
+    report.quarantine = Some(bad.id.clone());
     Ok(())
 }
 
 /// Whether a single `RollbackAndQuarantine` request executes the plan and quarantines the chosen release.
-pub(super) fn is_atomic(seen: Seen, plan: &Plan, shown: &RollbackPlan) -> bool {
-    seen.present().is_some_and(|present| shown.quarantine.as_ref() == Some(&present.id))
-        && (matches!(plan, Plan::GiveUp(active) if 0 < active.waves)
-            || matches!(plan, Plan::Go(way) if way.plain))
+pub(super) fn is_atomic(view: ServiceView, plan: &Plan, report: &RollbackPlan) -> bool {
+    let quarantines_current =
+        view.current_release().is_some_and(|current| report.quarantine.as_ref() == Some(&current.id));
+    let leader_chooses_target = matches!(plan, Plan::Abort(active) if 0 < active.waves)
+        || matches!(plan, Plan::Start(chosen) if chosen.is_default);
+    quarantines_current && leader_chooses_target
 }
 
 /// Quarantines the chosen releases. Call it only after their services have been rolled back.
@@ -80,7 +84,7 @@ pub(super) async fn add(context: &mut Context, plans: &[RollbackPlan], by: &Oper
     for plan in plans {
         if let Some(release) = &plan.quarantine {
             quarantine::request(context, &plan.service, release, by.clone()).await?;
-            context.printer.going(&format!("quarantined {release} of {}", plan.service));
+            context.printer.progress(&format!("quarantined {release} of {}", plan.service));
         }
     }
     Ok(())
@@ -106,9 +110,9 @@ pub(super) async fn after_rollback(
         add(context, plans, by)
             .await
             .map_err(|failure| Failure::new(Exit::Failed, failure.text, Some(&next)))?;
-        return begun(context, services, pushed, &wait).await;
+        return report_and_follow(context, services, pushed, &wait).await;
     }
-    let ended = begun(context, services, pushed, &Wait { wait: true, ..wait }).await;
+    let ended = report_and_follow(context, services, pushed, &Wait { wait: true, ..wait }).await;
     let code = ended.inspect_err(|_| render::warn(&next))?;
     // `Rejected` would claim that nothing was changed.
     let exit = Exit::from_code(code).filter(|exit| *exit != Exit::Done).unwrap_or(Exit::Failed);

@@ -12,7 +12,7 @@ use model::ServiceName;
 use crate::{commands::shared::lookup, failure::Failure, render::short};
 
 /// Whether a rollout is a rollback, either automatic or requested by an operator.
-pub(super) fn goes_back(rollout: &Rollout) -> bool {
+pub(super) fn is_rollback(rollout: &Rollout) -> bool {
     let is_marked = |target: &Release| {
         rollout
             .by
@@ -26,53 +26,53 @@ pub(super) fn goes_back(rollout: &Rollout) -> bool {
 
 /// The source and target releases of a rollback.
 #[derive(Debug, PartialEq)]
-pub(super) struct Way {
+pub(super) struct Target {
     pub(super) from: Option<String>,
     /// `None` if the history has no candidate. The leader then chooses the target.
     pub(super) to: Option<Release>,
     /// Whether the leader would choose the same target, so that a plain `Rollback` request is enough.
-    pub(super) plain: bool,
+    pub(super) is_default: bool,
 }
 
-pub(super) fn way(
+pub(super) fn choose_target(
     service: &ServiceName,
     now: Option<&ServiceStatus>,
     history: &HistoryResponse,
     to: Option<&str>,
-) -> Result<Way, Failure> {
-    let what = format!("roll back {service}");
-    let look = format!("list past releases: `deployinator history {service}`");
-    let fit = |release: &&&Release| {
-        now.is_none_or(|now| now.quarantine.iter().all(|kept| kept.release != release.id))
+) -> Result<Target, Failure> {
+    let action = format!("roll back {service}");
+    let hint = format!("list past releases: `deployinator history {service}`");
+    let is_not_quarantined = |release: &&&Release| {
+        now.is_none_or(|now| now.quarantine.iter().all(|entry| entry.release != release.id))
     };
-    let Past { present, before, completed } = Past::of(&history.rollouts);
+    let CompletedReleases { present, before, completed } = CompletedReleases::of(&history.rollouts);
     let active = now.and_then(|now| now.active.as_ref());
     let from = active.map_or(present, |active| active.target.as_ref()).map(|from| from.id.clone());
-    let by_itself = completed.iter().rev().find(fit);
+    let default_target = completed.iter().rev().find(is_not_quarantined);
     let to = match to {
         Some(typed) => {
-            Some(lookup::only(&lookup::known_releases(now, history, typed, &what, &look)?, typed, &what)?)
+            Some(lookup::only(&lookup::known_releases(now, history, typed, &action, &hint)?, typed, &action)?)
         }
-        None => before.iter().rev().find(fit).copied(),
+        None => before.iter().rev().find(is_not_quarantined).copied(),
     };
-    if to.is_none() && by_itself.is_some() {
+    if to.is_none() && default_target.is_some() {
         let left: Vec<String> = completed.iter().rev().map(|release| short(&release.id)).collect();
         let present = from.as_ref().map_or_else(|| "the current release".to_owned(), |from| short(from));
         let text = format!(
-            "{what}: every release that completed before {present} was already rolled back: {}",
+            "{action}: every release that completed before {present} was already rolled back: {}",
             left.join(", ")
         );
         let next = format!("name a target: `deployinator rollback {service} --to RELEASE`");
         return Err(Failure::new(Exit::Rejected, text, Some(&next)));
     }
     // During a rollout, a plain request would abort that rollout instead.
-    let plain = active.is_none() && to.map(|to| &to.id) == by_itself.map(|release| &release.id);
-    Ok(Way { from, to: to.cloned(), plain })
+    let is_default = active.is_none() && to.map(|to| &to.id) == default_target.map(|release| &release.id);
+    Ok(Target { from, to: to.cloned(), is_default })
 }
 
 /// The completed releases of a service.
 #[derive(Debug, Default)]
-struct Past<'a> {
+struct CompletedReleases<'a> {
     present: Option<&'a Release>,
     /// Earlier releases, the newest last, except those that were rolled back.
     before: Vec<&'a Release>,
@@ -80,14 +80,14 @@ struct Past<'a> {
     completed: Vec<&'a Release>,
 }
 
-impl<'a> Past<'a> {
+impl<'a> CompletedReleases<'a> {
     /// `rollouts` must be sorted newest first.
     fn of(rollouts: &'a [Rollout]) -> Self {
         let (mut before, mut completed): (Vec<&Release>, Vec<&Release>) = Default::default();
         let done = |rollout: &&Rollout| rollout.exit_code() == Some(0) && !rollout.is_rollback();
         for rollout in rollouts.iter().rev().filter(done) {
             let Some(target) = &rollout.target else { continue };
-            let goes_back = goes_back(rollout);
+            let goes_back = is_rollback(rollout);
             let is_known = completed.iter().any(|known| known.id == target.id);
             let at = before.iter().position(|known| known.id == target.id);
             match at {

@@ -30,7 +30,7 @@ pub(super) fn stage(
     requests.push("try-programs", "");
     let hosts: Vec<_> = plans.iter().map(|plan| &plan.host).filter(|host| host.needs_programs()).collect();
     for (index, host) in hosts.iter().enumerate() {
-        printer.going(&format!(
+        printer.progress(&format!(
             "{}: copying the programs (host {} of {})",
             host.name(),
             index + 1,

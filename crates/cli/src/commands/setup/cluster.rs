@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{local::LocalState, plan::HostPlan};
 use crate::{
-    args::read_agents,
-    credentials::{Shown, login},
+    args::parse_agents,
+    credentials::{TlsSource, login},
     failure::Failure,
     render::Printer,
 };
@@ -19,9 +19,10 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 async fn connect(local: &LocalState, extra_agents: &[String]) -> Result<Client, Failure> {
     let saved = local.saved_fleet()?;
-    let agents = read_agents("the saved fleet", extra_agents.iter().chain(&saved.agents).map(String::as_str));
+    let agents =
+        parse_agents("the saved fleet", extra_agents.iter().chain(&saved.agents).map(String::as_str));
     let agents = agents.map_err(|error| Failure::new(Exit::Usage, error, None))?;
-    let credentials = login(&Shown::read(&saved.tls.unwrap_or_default()), None, &[])?.prepare().await?;
+    let credentials = login(&TlsSource::read(&saved.tls.unwrap_or_default()), None, &[])?.prepare().await?;
     Ok(Client::over_tls(agents, credentials).for_printing())
 }
 
@@ -51,7 +52,7 @@ pub(super) async fn wait(
     plans: &[HostPlan],
     timeout: Duration,
 ) -> Result<(), Failure> {
-    printer.going("waiting for the cluster");
+    printer.progress("waiting for the cluster");
     let client = connect(local, &[]).await?;
     let (started, mut reported) = (Instant::now(), Instant::now());
     while let Err(reason) = check_ready(&client, plans).await {
@@ -66,7 +67,7 @@ pub(super) async fn wait(
             return Err(Failure::new(Exit::GaveUp, text, Some(&next)));
         }
         if PROGRESS_INTERVAL <= reported.elapsed() {
-            printer.going(&format!("still waiting: {reason}"));
+            printer.progress(&format!("still waiting: {reason}"));
             reported = Instant::now();
         }
         sleep(POLL_INTERVAL).await;

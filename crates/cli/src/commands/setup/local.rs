@@ -19,7 +19,7 @@ use tls::{Authority, Kind};
 use crate::{
     args::Destination,
     failure::Failure,
-    saved_fleets::{Fleets, Known},
+    saved_fleets::{Fleets, SavedFleet},
 };
 
 const DEFAULT_FLEET: &str = "prod";
@@ -58,7 +58,8 @@ pub(super) struct LocalState {
 impl LocalState {
     /// Opens the named fleet, or the default one. With `read_only`, nothing is created.
     pub(super) fn open(fleets: Fleets, name: Option<&str>, read_only: bool) -> Result<Self, Failure> {
-        let name = name.map(str::to_owned).or(fleets.used()?).unwrap_or_else(|| DEFAULT_FLEET.to_owned());
+        let name =
+            name.map(str::to_owned).or(fleets.default_name()?).unwrap_or_else(|| DEFAULT_FLEET.to_owned());
         let next = "to create a new fleet, give it another name: `--fleet NAME`";
         let fleet = name
             .parse()
@@ -91,16 +92,16 @@ impl LocalState {
     pub(super) fn is_default(&self) -> Result<bool, Failure> {
         let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
         let is_overridden = is_set("DEPLOYINATOR_AGENTS") || is_set("DEPLOYINATOR_TLS");
-        Ok(!is_overridden && self.fleets.used()?.is_none_or(|used| used == self.fleet.as_str()))
+        Ok(!is_overridden && self.fleets.default_name()?.is_none_or(|used| used == self.fleet.as_str()))
     }
 
     /// The saved fleet, which the user may have changed, or else one with the recorded hosts.
-    pub(super) fn saved_fleet(&self) -> Result<Known, Failure> {
+    pub(super) fn saved_fleet(&self) -> Result<SavedFleet, Failure> {
         if self.fleets.names()?.contains(&self.fleet.to_string()) {
             return self.fleets.get(self.fleet.as_str());
         }
         let agents = self.record.hosts.iter().map(|host| host.agent.clone()).collect();
-        Ok(Known { agents, tls: Some(self.admin_folder().display().to_string()) })
+        Ok(SavedFleet { agents, tls: Some(self.admin_folder().display().to_string()) })
     }
 
     /// Records the hosts, and applies only the difference to the saved fleet. `extra_agents` are tried first.
@@ -110,7 +111,7 @@ impl LocalState {
         extra_agents: &[String],
     ) -> Result<(), Failure> {
         let has = |hosts: &[RecordedHost], agent: &String| hosts.iter().any(|host| host.agent == *agent);
-        let Known { agents: mut kept, tls } = self.saved_fleet()?;
+        let SavedFleet { agents: mut kept, tls } = self.saved_fleet()?;
         kept.retain(|agent| has(&hosts, agent) || !has(&self.record.hosts, agent));
         let added = hosts
             .iter()
@@ -122,9 +123,9 @@ impl LocalState {
                 agents.push(agent.clone());
             }
         }
-        self.fleets.add(self.fleet.as_str(), &Known { agents, tls })?;
-        if self.fleets.used()?.is_none() {
-            self.fleets.make_used(self.fleet.as_str())?;
+        self.fleets.add(self.fleet.as_str(), &SavedFleet { agents, tls })?;
+        if self.fleets.default_name()?.is_none() {
+            self.fleets.set_default(self.fleet.as_str())?;
         }
         self.record.hosts = hosts;
         self.save()
@@ -244,8 +245,10 @@ mod tests {
         let home = tempfile::tempdir().unwrap();
         let mut local = LocalState::open(Fleets::at(home.path()), None, false).unwrap();
         local.save_hosts(hosts(&["h1", "h2", "h3"]), &[]).unwrap();
-        let known =
-            |agents: [&str; 3]| Known { agents: agents.map(str::to_owned).into(), tls: Some("/mine".into()) };
+        let known = |agents: [&str; 3]| SavedFleet {
+            agents: agents.map(str::to_owned).into(),
+            tls: Some("/mine".into()),
+        };
         local.fleets.add("prod", &known(["tunnel", "h2", "h3"])).unwrap();
         local.save_hosts(hosts(&["h1", "h2", "h4"]), &[]).unwrap();
         assert_eq!(local.saved_fleet(), Ok(known(["tunnel", "h2", "h4"])));
@@ -255,12 +258,12 @@ mod tests {
     fn another_fleet_keeps_its_entry_and_stays_the_default() {
         let home = tempfile::tempdir().unwrap();
         let fleets = || Fleets::at(home.path());
-        fleets().add("old", &Known { agents: vec!["h9".into()], tls: None }).unwrap();
-        fleets().make_used("old").unwrap();
+        fleets().add("old", &SavedFleet { agents: vec!["h9".into()], tls: None }).unwrap();
+        fleets().set_default("old").unwrap();
         assert_eq!(LocalState::open(fleets(), None, false).err().unwrap().exit, Exit::Rejected);
         let mut local = LocalState::open(fleets(), Some("new"), false).unwrap();
         local.save_hosts(hosts(&["h1"]), &[]).unwrap();
-        assert_eq!((fleets().used(), local.is_default()), (Ok(Some("old".into())), Ok(false)));
+        assert_eq!((fleets().default_name(), local.is_default()), (Ok(Some("old".into())), Ok(false)));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::{
 use api::Exit;
 use model::StageProgress;
 
-use crate::{args::Destination, failure::Failure, render::Meter};
+use crate::{args::Destination, failure::Failure, render::ProgressMeter};
 
 const SCRIPT: &str = include_str!("host.sh");
 const REPORT_PREFIX: &str = "deployinator-setup ";
@@ -135,7 +135,7 @@ fn exchange(mut command: Command, script: &str, requests: &Requests<'_>) -> io::
 fn send(mut input: ChildStdin, script: &str, requests: &Requests<'_>) -> io::Result<()> {
     input.write_all(script.as_bytes())?;
     let bytes = requests.0.iter().map(|part| part.len() as u64).sum();
-    let (mut meter, mut bytes_done) = (Meter::begin(), 0);
+    let (mut meter, mut bytes_done) = (ProgressMeter::begin(), 0);
     for chunk in requests.0.iter().flat_map(|part| part.chunks(CHUNK_BYTES)) {
         input.write_all(chunk)?;
         bytes_done += chunk.len() as u64;

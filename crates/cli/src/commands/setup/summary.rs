@@ -13,23 +13,23 @@ use crate::render::Done;
 
 pub(super) fn dry_run(local: &LocalState, plans: &[HostPlan]) -> Done {
     let mut done = Done { services: services(plans), ..Done::plain("setup --dry-run") }
-        .says(format!("plan for fleet {}", local.fleet));
+        .line(format!("plan for fleet {}", local.fleet));
     if !local.ca_folder().exists() {
         done = done
-            .says("this machine:")
-            .says(format!(
+            .line("this machine:")
+            .line(format!(
                 "  create a CA, and a certificate for the admin {}, in {}",
                 local.record.admin,
                 local.folder.display()
             ))
-            .says(format!("  save the fleet as {}", local.fleet));
+            .line(format!("  save the fleet as {}", local.fleet));
     }
     for plan in plans {
         let agent = &plan.settings.agent;
-        done = done.says(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
-        done.says.extend(steps(plan).iter().map(|step| format!("  {step}")));
+        done = done.line(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
+        done.details.extend(steps(plan).iter().map(|step| format!("  {step}")));
     }
-    done.says("nothing was changed (dry run)").next("run the same command without --dry-run")
+    done.line("nothing was changed (dry run)").next("run the same command without --dry-run")
 }
 
 fn steps(plan: &HostPlan) -> Vec<String> {
@@ -78,27 +78,27 @@ pub(super) fn activating(plan: &HostPlan) -> Option<String> {
 pub(super) fn ready(local: &LocalState, plans: &[HostPlan], service: Option<&ServiceName>) -> Done {
     let hosts: Vec<&str> = plans.iter().map(|plan| plan.settings.agent.host.as_str()).collect();
     let services = services(plans);
-    let mut done = Done::plain("setup").says(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
+    let mut done = Done::plain("setup").line(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
     if plans.iter().any(|plan| plan.host.is_new()) {
-        done = done.says(format!("the new certificates are valid for {CERTIFICATE_DAYS} days"));
+        done = done.line(format!("the new certificates are valid for {CERTIFICATE_DAYS} days"));
     }
     done =
-        done.says(format!("back up {}, and keep it secret: it has the fleet's CA", local.folder.display()));
+        done.line(format!("back up {}, and keep it secret: it has the fleet's CA", local.folder.display()));
     for name in &services {
         let mut configured = plans.iter().filter_map(|plan| plan.settings.services.get(name));
         if configured.any(|it| it.port().is_some() && it.balancer.is_none() && !it.programs.holds_socket) {
             let single_host =
                 if plans.len() == 1 { ", and with only one host also beside = PORT" } else { "" };
             done = done
-                .says(format!("requests to {name} can fail while a host restarts it"))
-                .says(format!(
+                .line(format!("requests to {name} can fail while a host restarts it"))
+                .line(format!(
                     "to drop none, enable one line in {CONFIG_DIR}/{} on each host:",
                     service_file(name)
                 ))
-                .says(format!(
+                .line(format!(
                     "  behind a load balancer: balancer = {{ kind = \"check\", ... }}{single_host}"
                 ))
-                .says("  without one, if the service supports socket activation: socket = \"held\"");
+                .line("  without one, if the service supports socket activation: socket = \"held\"");
         }
     }
     let next = match service.or(services.first()).filter(|_| 1 < services.len()) {

@@ -9,7 +9,7 @@ use crate::{failure::Failure, render};
 /// An action that overrides a safety check.
 pub(crate) struct Override {
     /// The action: "break the slot of h2 for web".
-    pub(crate) what: String,
+    pub(crate) action: String,
     /// The current state, as far as it is known.
     pub(crate) now: Vec<String>,
     /// The fact that the operator must check first.
@@ -21,10 +21,10 @@ pub(crate) struct Override {
 impl Override {
     /// Prints the risk, and prompts unless `confirmed` is set.
     pub(crate) fn confirm(&self, confirmed: bool) -> Result<(), Failure> {
-        let Self { what, now, assumes, risk } = self;
-        let asks = !confirmed && can_ask();
-        if !confirmed && !asks {
-            let text = format!("{what}: confirmation is required, and there is no terminal to ask on");
+        let Self { action, now, assumes, risk } = self;
+        let should_prompt = !confirmed && can_prompt();
+        if !confirmed && !should_prompt {
+            let text = format!("{action}: confirmation is required, and there is no terminal to ask on");
             let next = format!("make sure that {assumes}, then add --yes. Effect: {risk}");
             return Err(Failure::new(Exit::Usage, text, Some(&next)));
         }
@@ -32,20 +32,20 @@ impl Override {
         // Write errors are ignored. The override is recorded in the event log regardless.
         let now = now.iter().map(|line| format!("  now: {line}"));
         let rest = [format!("  make sure that {assumes}"), format!("  effect: {risk}")];
-        for line in [what.clone()].into_iter().chain(now).chain(rest) {
-            let _ = writeln!(err, "{}", render::for_errors(&model::output::neutral(&line)));
+        for line in [action.clone()].into_iter().chain(now).chain(rest) {
+            let _ = writeln!(err, "{}", render::format_for_stderr(&model::output::neutral(&line)));
         }
-        if asks { ask(what) } else { Ok(()) }
+        if should_prompt { prompt(action) } else { Ok(()) }
     }
 }
 
 /// Whether stdin and stderr are terminals.
-pub(crate) fn can_ask() -> bool {
+pub(crate) fn can_prompt() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
 /// Prompts, and fails unless the user types "yes".
-pub(crate) fn ask(what: &str) -> Result<(), Failure> {
+pub(crate) fn prompt(action: &str) -> Result<(), Failure> {
     let mut err = std::io::stderr().lock();
     let _ = write!(err, "type yes to continue: ");
     let _ = err.flush();
@@ -54,5 +54,5 @@ pub(crate) fn ask(what: &str) -> Result<(), Failure> {
     if read.is_ok() && answer.trim().eq_ignore_ascii_case("yes") {
         return Ok(());
     }
-    Err(Failure::new(Exit::Rejected, format!("{what}: not confirmed; nothing was changed"), None))
+    Err(Failure::new(Exit::Rejected, format!("{action}: not confirmed; nothing was changed"), None))
 }

@@ -14,18 +14,18 @@ use crate::{
 };
 
 /// The part of a push that needs fleet level 3, if any.
-pub(crate) fn of_push(args: &Push, source: &str, policy: Option<&Policy>) -> Option<&'static str> {
+pub(crate) fn push_feature(args: &Push, source: &str, policy: Option<&Policy>) -> Option<&'static str> {
     first_used([
         (args.downtime, "--downtime"),
         (1 < args.services.names().len(), "a push to several services"),
         (has_manifest(Path::new(source)), "a release with a deployinator.toml"),
     ])
     .or_else(|| args.services.names().iter().any(ServiceName::is_system).then_some("a system release"))
-    .or_else(|| of_policy(policy?))
+    .or_else(|| policy_feature(policy?))
 }
 
 /// The part of a policy that needs fleet level 3, if any.
-pub(crate) fn of_policy(policy: &Policy) -> Option<&'static str> {
+pub(crate) fn policy_feature(policy: &Policy) -> Option<&'static str> {
     first_used([
         (policy.downtime, "the policy key downtime"),
         (policy.contract_after != DEFAULTS.contract_after, "the policy key contract_after"),

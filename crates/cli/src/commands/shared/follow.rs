@@ -5,7 +5,7 @@ mod held;
 use std::time::Duration;
 
 use api::{
-    Exit, Step, Watch as Watching,
+    Exit, Step, Watch as WatchStream,
     v1::{
         Cursor, PartState, PushResponse, Rollout, RolloutWord, ServiceStatus, StatusResponse,
         watch_response::Item,
@@ -20,7 +20,7 @@ use crate::{
     failure::Failure,
 };
 
-pub(crate) struct What {
+pub(crate) struct FollowOptions {
     pub(crate) service: ServiceName,
     /// `None` selects the active rollout, or else the last one.
     pub(crate) rollout: Option<RolloutId>,
@@ -31,14 +31,14 @@ pub(crate) struct What {
     pub(crate) witness: bool,
 }
 
-impl What {
+impl FollowOptions {
     /// The command that resumes this watch.
-    fn again(&self) -> String {
-        watching(&self.service, self.rollout) + if self.witness { " --witness" } else { "" }
+    fn resume_command(&self) -> String {
+        watch_command(&self.service, self.rollout) + if self.witness { " --witness" } else { "" }
     }
 }
 
-pub(crate) fn watching(service: &ServiceName, rollout: Option<RolloutId>) -> String {
+pub(crate) fn watch_command(service: &ServiceName, rollout: Option<RolloutId>) -> String {
     match rollout {
         Some(rollout) => format!("deployinator watch {rollout} --service {service}"),
         None => format!("deployinator watch --service {service}"),
@@ -48,30 +48,30 @@ pub(crate) fn watching(service: &ServiceName, rollout: Option<RolloutId>) -> Str
 /// Follows a rollout until the `until` point, the timeout or Ctrl-C. The rollout itself is not affected.
 pub(crate) async fn follow(
     context: &mut Context,
-    what: &What,
+    options: &FollowOptions,
     limit: Option<Duration>,
 ) -> Result<u8, Failure> {
-    let gave_up = async {
+    let deadline = async {
         match limit {
             Some(limit) => tokio::time::sleep(limit).await,
             None => std::future::pending().await,
         }
     };
-    let mut watch = context.client.watch(&what.service, what.rollout, what.after);
+    let mut watch = context.client.watch(&options.service, options.rollout, options.after);
     if limit.is_some() {
         // An explicit timeout also replaces the default limit on waiting for a quorum.
         watch = watch.patient();
     }
-    let mut missing = Missing { agent: Some("no agent has answered".to_owned()), quorum: None };
+    let mut missing = Outage { agent: Some("no agent has answered".to_owned()), quorum: None };
     let witnessing = witness::serve(context.client.clone());
     let code = tokio::select! {
-        never = witnessing, if what.witness => match never {},
-        ended = to_the_end(context, what, &mut watch, &mut missing) => return ended,
-        () = gave_up => Exit::GaveUp,
+        never = witnessing, if options.witness => match never {},
+        ended = stream_until_done(context, options, &mut watch, &mut missing) => return ended,
+        () = deadline => Exit::GaveUp,
         _ = tokio::signal::ctrl_c() => Exit::Interrupted,
     };
-    context.printer.leave();
-    let again = format!("keep watching: `{}`", what.again());
+    context.printer.end_live_view();
+    let hint = format!("keep watching: `{}`", options.resume_command());
     let (code, why) = match (code, missing.quorum.or(missing.agent)) {
         (Exit::GaveUp, Some(missing)) => {
             let why = format!("timed out, and the status is unknown: {missing}");
@@ -80,26 +80,26 @@ pub(crate) async fn follow(
         (Exit::GaveUp, None) => (code, "timed out; the rollout continues".to_owned()),
         _ => (code, "interrupted; the rollout continues".to_owned()),
     };
-    Err(Failure::new(code, format!("watch {}: {why}", what.service), Some(&again)))
+    Err(Failure::new(code, format!("watch {}: {why}", options.service), Some(&hint)))
 }
 
 /// The reasons why the rollout's status is currently unknown.
-struct Missing {
+struct Outage {
     /// Set while no agent is connected.
     agent: Option<String>,
     /// Set while the connected agent has no quorum.
     quorum: Option<String>,
 }
 
-async fn to_the_end(
+async fn stream_until_done(
     context: &mut Context,
-    what: &What,
-    watch: &mut Watching,
-    missing: &mut Missing,
+    options: &FollowOptions,
+    watch: &mut WatchStream,
+    missing: &mut Outage,
 ) -> Result<u8, Failure> {
-    let service = &what.service;
-    let mut rollout = what.rollout;
-    let mut held_pictures = 0;
+    let service = &options.service;
+    let mut rollout = options.rollout;
+    let mut held_snapshots = 0;
     while let Some(step) = watch.next().await? {
         let mut soaked = false;
         if let Step::Item(_) = step {
@@ -108,20 +108,20 @@ async fn to_the_end(
         match step {
             Step::Item(Item::Event(event)) => context.printer.event(&event),
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
-            Step::Item(Item::Picture(picture)) => {
-                context.printer.picture(&picture);
-                rollout = rollout.or_else(|| under_way(&picture, service));
-                if !picture.stale {
+            Step::Item(Item::Picture(snapshot)) => {
+                context.printer.live_status(&snapshot);
+                rollout = rollout.or_else(|| active_rollout(&snapshot, service));
+                if !snapshot.stale {
                     missing.quorum = None;
-                    soaked = is_past_canary(&picture, rollout);
-                    let holds = held::holds_of(&picture, rollout);
-                    held_pictures = if held::needs_person(&holds) { held_pictures + 1 } else { 0 };
+                    soaked = is_past_canary(&snapshot, rollout);
+                    let holds = held::holds_of(&snapshot, rollout);
+                    held_snapshots = if held::needs_person(&holds) { held_snapshots + 1 } else { 0 };
                     // Wait for a second snapshot: the first may still have holds from before an approval or a thaw.
-                    if let Some(id) = rollout.filter(|_| what.until == Until::Held && 1 < held_pictures) {
-                        context.printer.held(service, id, &holds, &watching(service, rollout));
+                    if let Some(id) = rollout.filter(|_| options.until == Until::Held && 1 < held_snapshots) {
+                        context.printer.held(service, id, &holds, &watch_command(service, rollout));
                         return Ok(Exit::Halted.code());
                     }
-                    if what.until != Until::Held || held_pictures == 0 {
+                    if options.until != Until::Held || held_snapshots == 0 {
                         context.printer.gate_holds(&holds);
                     }
                 }
@@ -131,16 +131,16 @@ async fn to_the_end(
                 return Ok(ended.exit());
             }
             Step::Lost(attempt) => {
-                context.printer.lost(&attempt);
+                context.printer.connection_lost(&attempt);
                 missing.agent = Some(format!("{}: {}", attempt.address, attempt.reason));
             }
             Step::Waits(waits) => {
-                context.printer.nobody_says(&waits);
+                context.printer.status_unavailable(&waits);
                 missing.quorum = Some(waits.reason);
             }
         }
-        if soaked && what.until == Until::Canary {
-            context.printer.canary(service, rollout, &watching(service, rollout));
+        if soaked && options.until == Until::Canary {
+            context.printer.canary(service, rollout, &watch_command(service, rollout));
             return Ok(Exit::Done.code());
         }
     }
@@ -152,7 +152,7 @@ async fn to_the_end(
     ))
 }
 
-fn under_way(status: &StatusResponse, service: &ServiceName) -> Option<RolloutId> {
+fn active_rollout(status: &StatusResponse, service: &ServiceName) -> Option<RolloutId> {
     status.service(service.as_str())?.active.as_ref().map(Rollout::followed)
 }
 
@@ -166,9 +166,9 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
             return false;
         };
         // Treat an unknown phase from a newer agent as still in progress.
-        let rolls = matches!(active.phase_word(), RolloutWord::Rolling | RolloutWord::Unspecified);
+        let is_rolling = matches!(active.phase_word(), RolloutWord::Rolling | RolloutWord::Unspecified);
         // A service with a single wave has no wave soak, and waits for the later services.
-        let is_through = active.joint.last().is_some_and(|last| *last != service.service)
+        let has_updated_all = active.joint.last().is_some_and(|last| *last != service.service)
             && active
                 .parts
                 .iter()
@@ -177,9 +177,9 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
             service.holds.iter().any(|it| it.rollout == Some(active.id) && it.name.starts_with(prefix))
         };
         // Alarms are evaluated after a wave's soak, together with the next wave's gates.
-        let is_judged = service.whole_policy().alarms.is_empty() || has_hold("gate_");
-        let has_soaked = 1 < active.waves || (active.waves == 1 && active.wave_soaked && is_judged);
-        rolls && !may_skip_first_wave(active) && !has_hold("alarm_") && (has_soaked || is_through)
+        let alarms_passed = service.whole_policy().alarms.is_empty() || has_hold("gate_");
+        let has_soaked = 1 < active.waves || (active.waves == 1 && active.wave_soaked && alarms_passed);
+        is_rolling && !may_skip_first_wave(active) && !has_hold("alarm_") && (has_soaked || has_updated_all)
     };
     status.with_system().next().is_some() && status.with_system().all(has_passed)
 }
@@ -191,7 +191,7 @@ fn may_skip_first_wave(rollout: &Rollout) -> bool {
 }
 
 /// Prints the accepted rollout, and follows it as far as `wait` specifies.
-pub(crate) async fn begun(
+pub(crate) async fn report_and_follow(
     context: &mut Context,
     services: &[ServiceName],
     pushed: PushResponse,
@@ -199,29 +199,30 @@ pub(crate) async fn begun(
 ) -> Result<u8, Failure> {
     let (service, until) = (services[0].clone(), wait.until());
     // JSON output treats a joined rollout like any other, and includes all its events.
-    let over = if pushed.joined && !context.json { over(context, &service, &pushed).await } else { None };
-    match over {
-        Some(_) => services.iter().for_each(|service| context.printer.runs_already(service, &pushed)),
-        None => context.printer.begun(services, &pushed, until.is_some()),
+    let end_cursor =
+        if pushed.joined && !context.json { cursor_if_ended(context, &service, &pushed).await } else { None };
+    match end_cursor {
+        Some(_) => services.iter().for_each(|service| context.printer.already_deployed(service, &pushed)),
+        None => context.printer.rollout_started(services, &pushed, until.is_some()),
     }
     let Some(until) = until else { return Ok(0) };
     // For a joined rollout, show all retained events, or only the outcome if it has already ended.
-    let what = What {
+    let options = FollowOptions {
         service,
         rollout: Some(RolloutId(pushed.rollout)),
-        after: over.or(pushed.after),
+        after: end_cursor.or(pushed.after),
         until,
         witness: wait.witness,
     };
-    follow(context, &what, wait.timeout).await
+    follow(context, &options, wait.timeout).await
 }
 
 /// Returns the current event cursor if the joined rollout has ended, which means that all hosts run the release.
-async fn over(context: &Context, service: &ServiceName, pushed: &PushResponse) -> Option<Cursor> {
+async fn cursor_if_ended(context: &Context, service: &ServiceName, pushed: &PushResponse) -> Option<Cursor> {
     let status = context.client.status(Some(service)).await.ok().filter(|status| !status.stale)?;
     let now = status.service(service.as_str())?;
-    let mut under_way = now.active.iter().chain(&now.next);
-    under_way.all(|rollout| rollout.id != pushed.rollout).then_some(status.cursor?)
+    let mut in_progress = now.active.iter().chain(&now.next);
+    in_progress.all(|rollout| rollout.id != pushed.rollout).then_some(status.cursor?)
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use api::v1::{GateState, Rollout, RolloutWord, ServiceStatus, StatusResponse};
 use model::{RolloutId, ServiceName};
 
-use super::follow::watching;
+use super::follow::watch_command;
 use crate::render::{self, Done};
 
 pub(crate) fn in_progress(service: Option<&ServiceStatus>) -> impl Iterator<Item = &Rollout> {
@@ -20,16 +20,16 @@ pub(crate) fn describe(service: &ServiceName, id: RolloutId, rollout: Option<&Ro
 }
 
 /// Adds the gates that the rollout has yet to pass, and the next step.
-pub(crate) fn with_outlook(mut done: Done, id: RolloutId, rollout: Option<&Rollout>) -> Done {
+pub(crate) fn with_remaining_gates(mut done: Done, id: RolloutId, rollout: Option<&Rollout>) -> Done {
     let gates = rollout.into_iter().flat_map(|it| &it.gates);
     let closed =
         gates.filter(|it| matches!(it.state(), GateState::Closed | GateState::Firing | GateState::Unknown));
-    done.says.extend(closed.map(|gate| format!("remaining: {}", render::gate_line(gate))));
+    done.details.extend(closed.map(|gate| format!("remaining: {}", render::gate_line(gate))));
     let service = &done.services[0];
     let next = if rollout.is_some_and(|it| it.paused.is_some() || it.phase_word() == RolloutWord::Halted) {
         format!("it is still paused or halted; to continue: `deployinator resume --service {service}`")
     } else {
-        format!("follow it: `{}`", watching(service, Some(id)))
+        format!("follow it: `{}`", watch_command(service, Some(id)))
     };
     Done { rollout: Some(id), ..done.next(next) }
 }

@@ -2,10 +2,10 @@
 
 use api::v1::{PartState, Rollout};
 
-pub(crate) fn count(rollout: &Rollout, state: PartState) -> usize {
+pub(crate) fn hosts_in_state(rollout: &Rollout, state: PartState) -> usize {
     rollout.parts.iter().filter(|part| part.state() == state).count()
 }
 
-pub(crate) fn all(rollout: &Rollout) -> usize {
-    rollout.parts.len() - count(rollout, PartState::Dropped)
+pub(crate) fn total_hosts(rollout: &Rollout) -> usize {
+    rollout.parts.len() - hosts_in_state(rollout, PartState::Dropped)
 }

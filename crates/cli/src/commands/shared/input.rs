@@ -9,14 +9,14 @@ use std::{
 /// Input beyond this size is ignored.
 const LIMIT_BYTES: u64 = 16 << 20;
 
-pub(crate) fn is_standard(path: &Path) -> bool {
+pub(crate) fn is_stdin(path: &Path) -> bool {
     path == Path::new("-")
 }
 
 /// Reads the text, and decodes it according to its byte order mark.
 pub(crate) fn text(path: &Path) -> Result<String, String> {
     let mut bytes = Vec::new();
-    let read = match is_standard(path) {
+    let read = match is_stdin(path) {
         true => io::stdin().take(LIMIT_BYTES).read_to_end(&mut bytes),
         false => File::open(path).and_then(|file| file.take(LIMIT_BYTES).read_to_end(&mut bytes)),
     };

@@ -32,7 +32,7 @@ impl Context {
         let status = self.client.status(None).await?;
         let names: Vec<&str> = status.services.iter().map(|service| &*service.service).collect();
         let next = match names[..] {
-            [only] => return only.parse().map_err(|error| unknown(&error)),
+            [only] => return only.parse().map_err(|error| invalid_id(&error)),
             [] if status.system.is_some() => "for the hosts' system, see `deployinator system --help`",
             [] => "declare a service in the configuration of the hosts",
             _ => "name one, as the last argument or with --service",
@@ -46,7 +46,7 @@ impl Context {
 }
 
 /// The error for an id from an agent that this version cannot parse.
-pub(crate) fn unknown(error: &InvalidId) -> Failure {
+pub(crate) fn invalid_id(error: &InvalidId) -> Failure {
     Failure::new(
         Exit::Unavailable,
         error.to_string(),
@@ -55,7 +55,7 @@ pub(crate) fn unknown(error: &InvalidId) -> Failure {
 }
 
 /// Whether `typed` is a prefix of the release's id, or of the short form that `status` prints.
-pub(crate) fn fits(release: &str, typed: &str) -> bool {
+pub(crate) fn matches_prefix(release: &str, typed: &str) -> bool {
     release.starts_with(typed) || short(release).starts_with(typed)
 }
 
@@ -63,8 +63,8 @@ pub(crate) fn fits(release: &str, typed: &str) -> bool {
 pub(crate) fn release<'a>(
     known: impl Iterator<Item = &'a String>,
     typed: &str,
-    what: &str,
-    look: &str,
+    action: &str,
+    hint: &str,
 ) -> Result<String, Failure> {
     // The id of a store path is its last component.
     let typed = typed.rsplit('/').find(|part| !part.is_empty()).unwrap_or(typed);
@@ -73,18 +73,18 @@ pub(crate) fn release<'a>(
         if release == typed {
             return Ok(release.clone());
         }
-        if fits(release, typed) && !found.contains(&release) {
+        if matches_prefix(release, typed) && !found.contains(&release) {
             found.push(release);
         }
     }
     let refused = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
     match &found[..] {
         [one] => Ok((*one).clone()),
-        [] => refused(format!("{what}: no release matches {typed:?}"), look),
+        [] => refused(format!("{action}: no release matches {typed:?}"), hint),
         several => {
             let names = several.iter().map(|release| release.as_str()).collect::<Vec<_>>().join(", ");
             let text =
-                format!("{what}: {typed:?} is ambiguous; it matches {} releases: {names}", several.len());
+                format!("{action}: {typed:?} is ambiguous; it matches {} releases: {names}", several.len());
             refused(text, "type more characters of the id")
         }
     }
@@ -96,8 +96,8 @@ pub(crate) fn known_releases<'a>(
     now: Option<&'a ServiceStatus>,
     history: &'a HistoryResponse,
     typed: &str,
-    what: &str,
-    look: &str,
+    action: &str,
+    hint: &str,
 ) -> Result<Vec<&'a Release>, Failure> {
     let known = || releases(now, history);
     let is_labelled = |rollout: &&Rollout| {
@@ -107,7 +107,7 @@ pub(crate) fn known_releases<'a>(
     let mut found: Vec<&Release> =
         history.rollouts.iter().filter(is_labelled).filter_map(|rollout| rollout.target.as_ref()).collect();
     if found.is_empty() || known().any(|release| release.id == typed) {
-        let id = release(known().map(|release| &release.id), typed, what, look)?;
+        let id = release(known().map(|release| &release.id), typed, action, hint)?;
         found = known().filter(|release| release.id == id).collect();
     }
     found.sort_by_key(|release| &release.id);
@@ -122,12 +122,12 @@ fn is_source(release: &Release, typed: &str) -> bool {
 }
 
 /// Fails unless `found` has exactly one release.
-pub(crate) fn only<'a>(found: &[&'a Release], typed: &str, what: &str) -> Result<&'a Release, Failure> {
+pub(crate) fn only<'a>(found: &[&'a Release], typed: &str, action: &str) -> Result<&'a Release, Failure> {
     if let [only] = found {
         return Ok(only);
     }
     let names: Vec<String> = found.iter().map(|release| short(&release.id)).collect();
-    let text = format!("{what}: {} releases came from {typed:?}: {}", names.len(), names.join(", "));
+    let text = format!("{action}: {} releases came from {typed:?}: {}", names.len(), names.join(", "));
     Err(Failure::new(Exit::Rejected, text, Some("name one of them by its id")))
 }
 
@@ -135,9 +135,9 @@ pub(crate) fn only<'a>(found: &[&'a Release], typed: &str, what: &str) -> Result
 fn is_same_revision(recorded: &str, typed: &str) -> bool {
     let is_hash =
         |text: &str| GIT_ABBREVIATION <= text.len() && text.bytes().all(|it| it.is_ascii_hexdigit());
-    let begin_alike =
+    let share_prefix =
         || recorded.bytes().zip(typed.bytes()).all(|(one, other)| one.eq_ignore_ascii_case(&other));
-    (!typed.is_empty() && recorded == typed) || (is_hash(recorded) && is_hash(typed) && begin_alike())
+    (!typed.is_empty() && recorded == typed) || (is_hash(recorded) && is_hash(typed) && share_prefix())
 }
 
 /// All releases in a service's history, newest first, followed by the deployed ones. May contain duplicates.
@@ -156,7 +156,7 @@ pub(crate) fn releases<'a>(
 mod tests {
     use super::*;
 
-    fn meant(typed: &str) -> Result<String, String> {
+    fn resolve(typed: &str) -> Result<String, String> {
         let known = [
             "dir-0123456789abcdef",
             "dir-0199999999999999",
@@ -185,21 +185,21 @@ mod tests {
     #[test]
     fn any_beginning_that_fits_one_release_is_enough() {
         for typed in ["dir-012", "dir-0123456789", "dir-0123456789abcdef"] {
-            assert_eq!(meant(typed).as_deref(), Ok("dir-0123456789abcdef"), "{typed}");
+            assert_eq!(resolve(typed).as_deref(), Ok("dir-0123456789abcdef"), "{typed}");
         }
-        assert_eq!(meant("dir-01").as_deref(), Ok("dir-01"), "typed in full, it is no beginning");
+        assert_eq!(resolve("dir-01").as_deref(), Ok("dir-01"), "typed in full, it is no beginning");
         let web = "mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
         for typed in
             ["mxg", "mxgjd2-web-1.2", web, &format!("/nix/store/{web}"), &format!("/nix/store/{web}/")]
         {
-            assert_eq!(meant(typed).as_deref(), Ok(web), "{typed}");
+            assert_eq!(resolve(typed).as_deref(), Ok(web), "{typed}");
         }
     }
 
     #[test]
     fn what_fits_none_or_several_is_refused_with_those_that_fit() {
-        let several = meant("dir-").unwrap_err();
+        let several = resolve("dir-").unwrap_err();
         assert!(several.contains("3 releases") && several.contains("dir-0199999999999999"), "{several}");
-        assert!(meant("dir-02").unwrap_err().contains("no release matches"));
+        assert!(resolve("dir-02").unwrap_err().contains("no release matches"));
     }
 }

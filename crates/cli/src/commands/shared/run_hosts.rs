@@ -3,7 +3,7 @@
 use api::{Client, ClientError, Exit, InvalidAddress, v1::HostStatus};
 use model::ServiceName;
 
-use crate::{commands::only, failure::Failure};
+use crate::{commands::into_service, failure::Failure};
 
 const CONNECT_DIRECTLY: &str =
     "agents do not relay commands: give an address at which you can reach that host with --agent";
@@ -26,7 +26,8 @@ impl Hosts {
     /// Fetched only when needed, so that the connected host works without a quorum.
     pub(crate) async fn all(&mut self) -> Result<&[HostStatus], Failure> {
         if self.all.is_none() {
-            self.all = only(self.client.status(Some(&self.service)).await?, &self.service).map(|it| it.hosts);
+            self.all = into_service(self.client.status(Some(&self.service)).await?, &self.service)
+                .map(|it| it.hosts);
         }
         Ok(self.all.as_deref().unwrap_or_default())
     }

@@ -15,7 +15,7 @@ use crate::render;
 /// Number of bytes to read from each executable.
 const HEAD_BYTES: u64 = 1024;
 /// Maximum number of scripts to list in the warning.
-const NAMED: usize = 5;
+const MAX_LISTED_SCRIPTS: usize = 5;
 
 /// Only warns, because most such scripts are never run.
 pub(crate) fn warn(root: &Path) {
@@ -39,7 +39,7 @@ fn warning(root: &Path) -> Option<String> {
     Some(format!(
         "the first line of {} points into the build folder, so it would run code from outside the release. \
          Start such a script through the release's own interpreter: `exec {} {}`",
-        render::some_of(&names, NAMED),
+        render::some_of(&names, MAX_LISTED_SCRIPTS),
         interpreter.display(),
         script.display()
     ))

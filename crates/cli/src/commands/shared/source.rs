@@ -14,10 +14,10 @@ use serde_json::Value;
 use super::input;
 use crate::failure::Failure;
 
-const LINKS: usize = 40;
+const MAX_SYMLINKS: usize = 40;
 
 /// Resolves the source argument. `sha256` is the digest of an archive whose name does not contain it.
-pub(crate) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failure> {
+pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<String, Failure> {
     if let Some(address) = argument.to_str().filter(|address| Archive::is_named(address)) {
         let source = sha256.map_or(address.to_owned(), |digest| Archive::with_digest(address, digest));
         return Archive::read(&source).map(|_| source).map_err(|why| {
@@ -35,8 +35,8 @@ pub(crate) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failur
         let next = "push a directory with an executable bin/serve (bin/apply for a system), an archive of one, an executable, or a Nix store path";
         Failure::new(Exit::Rejected, format!("push {}: {why}", argument.display()), Some(next))
     };
-    if input::is_standard(argument) {
-        return input::text(argument).and_then(|text| piped(&text)).map_err(|why| {
+    if input::is_stdin(argument) {
+        return input::text(argument).and_then(|text| parse_stdin(&text)).map_err(|why| {
             let next = "pipe in a path, or the output of `nix build --json` for one package";
             Failure::new(Exit::Rejected, format!("push from standard input: {why}"), Some(next))
         });
@@ -49,7 +49,7 @@ pub(crate) fn of(argument: &Path, sha256: Option<&str>) -> Result<String, Failur
 /// which need not exist locally.
 pub(crate) fn absolute(argument: &Path) -> Result<PathBuf, String> {
     let mut path = argument.to_owned();
-    for _ in 0..LINKS {
+    for _ in 0..MAX_SYMLINKS {
         if is_store_path(&path) {
             return Ok(path);
         }
@@ -77,10 +77,10 @@ pub(crate) fn is_store_path(path: &Path) -> bool {
 }
 
 /// Parses the output of `nix build --print-out-paths` or `nix build --json`.
-fn piped(text: &str) -> Result<String, String> {
+fn parse_stdin(text: &str) -> Result<String, String> {
     let text = text.trim();
     if !text.starts_with('/') {
-        return built(text);
+        return parse_nix_build(text);
     }
     if text.contains('\n') {
         return Err(format!("it has {} lines, but only one release can be pushed", text.lines().count()));
@@ -90,7 +90,7 @@ fn piped(text: &str) -> Result<String, String> {
 }
 
 /// Extracts the single store path from the output of `nix build --json`.
-fn built(json: &str) -> Result<String, String> {
+fn parse_nix_build(json: &str) -> Result<String, String> {
     if json.trim().is_empty() {
         return Err("it is empty".into());
     }
@@ -116,8 +116,8 @@ fn built(json: &str) -> Result<String, String> {
 }
 
 /// Resolves a path such as `./result` to the source that `push` would send. Returns other text unchanged.
-pub(crate) fn as_pushed(typed: String) -> String {
-    let resolved = typed.contains('/').then(|| of(typed.as_ref(), None).ok());
+pub(crate) fn resolve_if_path(typed: String) -> String {
+    let resolved = typed.contains('/').then(|| resolve(typed.as_ref(), None).ok());
     resolved.flatten().unwrap_or(typed)
 }
 
@@ -137,7 +137,7 @@ mod tests {
         let further = folder.path().join("further");
         symlink("result", &further).unwrap();
         for argument in [Path::new(STORE_PATH), &link, &further] {
-            assert_eq!(of(argument, None).unwrap(), STORE_PATH, "{}", argument.display());
+            assert_eq!(resolve(argument, None).unwrap(), STORE_PATH, "{}", argument.display());
         }
         let inside = format!("{STORE_PATH}/bin");
         assert!(absolute(Path::new(&inside)).is_err(), "what is inside is none, and is not here");
@@ -150,7 +150,7 @@ mod tests {
         fs::create_dir(&real).unwrap();
         let link = folder.path().join("current");
         symlink("release", &link).unwrap();
-        assert_eq!(of(&link, None).unwrap(), real.to_str().unwrap());
+        assert_eq!(resolve(&link, None).unwrap(), real.to_str().unwrap());
         assert_eq!(absolute(&folder.path().join("none")), Err("no such file or directory".to_owned()));
         symlink("round", folder.path().join("round")).unwrap();
         assert!(absolute(&folder.path().join("round")).is_err(), "a link to itself ends");
@@ -159,10 +159,10 @@ mod tests {
     #[test]
     fn an_archive_needs_a_digest_in_its_name_or_beside_it() {
         let digest = "0123456789abcdef".repeat(4);
-        let of = |address: &str, sha256: Option<&str>| of(Path::new(address), sha256);
+        let resolve = |address: &str, sha256: Option<&str>| resolve(Path::new(address), sha256);
         let named = format!("s3://releases/web/dist-{digest}.tar.zst?region=eu-west-1");
-        assert_eq!(of(&named, None).unwrap(), named);
-        let beside = of("https://example.com/web.tar.zst", Some(&digest)).unwrap();
+        assert_eq!(resolve(&named, None).unwrap(), named);
+        let beside = resolve("https://example.com/web.tar.zst", Some(&digest)).unwrap();
         assert_eq!(beside, format!("https://example.com/web.tar.zst#sha256={digest}"));
         for (address, sha256, exit, words) in [
             ("https://example.com/web.tar.zst", None, Exit::Rejected, "its SHA-256 is unknown"),
@@ -170,30 +170,31 @@ mod tests {
             ("s3://releases", Some(&*digest), Exit::Rejected, "its address must be s3://BUCKET/KEY"),
             ("/srv/releases/42", Some(&*digest), Exit::Usage, "--sha256 is for an archive"),
         ] {
-            let failure = of(address, sha256).unwrap_err();
+            let failure = resolve(address, sha256).unwrap_err();
             assert!(failure.exit == exit && failure.text.contains(words), "{failure:?}");
         }
     }
 
     #[test]
     fn a_path_may_be_piped_in() {
-        assert_eq!(piped(&format!("{STORE_PATH}\r\n")).unwrap(), STORE_PATH);
-        assert!(piped(&format!("{STORE_PATH}\n/nix/store/y\n")).unwrap_err().contains("2 lines"));
-        assert!(piped("/nowhere/at/all").unwrap_err().contains("no such file"));
+        assert_eq!(parse_stdin(&format!("{STORE_PATH}\r\n")).unwrap(), STORE_PATH);
+        assert!(parse_stdin(&format!("{STORE_PATH}\n/nix/store/y\n")).unwrap_err().contains("2 lines"));
+        assert!(parse_stdin("/nowhere/at/all").unwrap_err().contains("no such file"));
     }
 
     #[test]
     fn one_output_of_one_package_is_what_nix_has_built() {
-        let of =
-            |outputs: &str| built(&format!(r#"[{{"drvPath":"/nix/store/x.drv","outputs":{{{outputs}}}}}]"#));
+        let resolve = |outputs: &str| {
+            parse_nix_build(&format!(r#"[{{"drvPath":"/nix/store/x.drv","outputs":{{{outputs}}}}}]"#))
+        };
         let out = format!(r#""out":"{STORE_PATH}""#);
-        assert_eq!(of(&out).unwrap(), STORE_PATH);
-        assert_eq!(of(&format!(r#"{out},"dev":"/nix/store/y""#)).unwrap(), STORE_PATH);
-        assert_eq!(of(&format!(r#""bin":"{STORE_PATH}""#)).unwrap(), STORE_PATH);
-        assert!(of(r#""bin":"/a","dev":"/b""#).unwrap_err().contains("only bin, dev"));
-        assert!(built("").unwrap_err().contains("empty"));
-        assert!(built("error: x").unwrap_err().contains("not the JSON"));
-        assert!(built("[]").unwrap_err().contains("0 packages"));
-        assert!(built("{}").unwrap_err().contains("not a list"));
+        assert_eq!(resolve(&out).unwrap(), STORE_PATH);
+        assert_eq!(resolve(&format!(r#"{out},"dev":"/nix/store/y""#)).unwrap(), STORE_PATH);
+        assert_eq!(resolve(&format!(r#""bin":"{STORE_PATH}""#)).unwrap(), STORE_PATH);
+        assert!(resolve(r#""bin":"/a","dev":"/b""#).unwrap_err().contains("only bin, dev"));
+        assert!(parse_nix_build("").unwrap_err().contains("empty"));
+        assert!(parse_nix_build("error: x").unwrap_err().contains("not the JSON"));
+        assert!(parse_nix_build("[]").unwrap_err().contains("0 packages"));
+        assert!(parse_nix_build("{}").unwrap_err().contains("not a list"));
     }
 }

@@ -11,11 +11,11 @@ use tokio::time::{Instant, sleep};
 
 use crate::{args::WaitFor, commands::Context, failure::Failure, render::host_phase};
 
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Without `--timeout`, how long to wait while the fleet is unavailable.
-const NO_ANSWER: Duration = Duration::from_secs(60);
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Advice after a timeout or an interruption.
-const WAITS: &str = "see what is blocking it: `deployinator status`";
+const STATUS_HINT: &str = "see what is blocking it: `deployinator status`";
 
 /// The state to wait for: out of service or in service.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,9 +58,9 @@ impl Goal {
             _ if migrates && self == Self::Out => {
                 format!("{} is still running there", service.migration_lock.as_ref()?.program_name())
             }
-            (Some(change), _) => format!("{}{}", host_phase(change.phase), awaited(&host.waits_for)),
+            (Some(change), _) => format!("{}{}", host_phase(change.phase), waiting_suffix(&host.waits_for)),
             (None, Some(hold)) => hold.text.clone(),
-            (None, None) => format!("waiting for its turn{}", after(&host.trouble)),
+            (None, None) => format!("waiting for its turn{}", detail_suffix(&host.trouble)),
         };
         Some(Pending { host: host.host.clone(), service: service.service.clone(), why })
     }
@@ -70,11 +70,11 @@ pub(crate) fn migrates(service: &ServiceStatus, host: &str) -> bool {
     service.migration_lock.as_ref().is_some_and(|lock| lock.host == host)
 }
 
-fn awaited(what: &str) -> String {
-    if what.is_empty() { String::new() } else { format!(", waiting for {what}") }
+fn waiting_suffix(condition: &str) -> String {
+    if condition.is_empty() { String::new() } else { format!(", waiting for {condition}") }
 }
 
-fn after(words: &str) -> String {
+fn detail_suffix(words: &str) -> String {
     if words.is_empty() { String::new() } else { format!(": {words}") }
 }
 
@@ -91,62 +91,66 @@ pub(crate) async fn until(
     timeout: Option<Duration>,
     pending: impl Fn(&StatusResponse) -> Result<Vec<Pending>, Failure>,
 ) -> Result<(), Failure> {
-    let gave_up = async {
+    let deadline = async {
         match timeout {
             Some(limit) => sleep(limit).await,
             None => std::future::pending().await,
         }
     };
-    let mut heard = Heard::now(timeout.is_none());
+    let mut state = PollState::new(timeout.is_none());
     let code = tokio::select! {
-        reached = poll(context, subject, pending, &mut heard) => return reached,
-        () = gave_up => Exit::GaveUp,
+        reached = poll(context, subject, pending, &mut state) => return reached,
+        () = deadline => Exit::GaveUp,
         _ = tokio::signal::ctrl_c() => Exit::Interrupted,
     };
-    let (code, why) = match (code, heard.lacks()) {
+    let (code, why) = match (code, state.outage_reason()) {
         (Exit::GaveUp, Some(missing)) => {
             (Exit::Unavailable, format!("timed out, and the status is unknown: {missing}"))
         }
         (Exit::GaveUp, None) => (code, "timed out".to_owned()),
         _ => (code, "interrupted".to_owned()),
     };
-    Err(Failure::new(code, format!("wait for {subject}: {why}; the request stays in effect"), Some(WAITS)))
+    Err(Failure::new(
+        code,
+        format!("wait for {subject}: {why}; the request stays in effect"),
+        Some(STATUS_HINT),
+    ))
 }
 
 async fn poll(
     context: &mut Context,
     subject: &str,
     pending: impl Fn(&StatusResponse) -> Result<Vec<Pending>, Failure>,
-    heard: &mut Heard,
+    state: &mut PollState,
 ) -> Result<(), Failure> {
-    let mut said = BTreeSet::new();
+    let mut printed = BTreeSet::new();
     loop {
-        heard.asked = Some(Instant::now());
-        let answer = context.client.status(None).await;
-        heard.asked = None;
-        match answer {
+        state.request_started = Some(Instant::now());
+        let response = context.client.status(None).await;
+        state.request_started = None;
+        match response {
             Ok(status) if status.stale => {
-                heard.nothing(subject, format!("no quorum: {}", status.stale_reason))?;
+                state.record_failure(subject, format!("no quorum: {}", status.stale_reason))?;
             }
-            Err(error) if is_passing(&error) => heard.nothing(subject, error.to_string())?,
+            Err(error) if is_transient(&error) => state.record_failure(subject, error.to_string())?,
             Err(error) => return Err(error.into()),
             Ok(status) => {
-                (heard.at, heard.missing) = (Instant::now(), None);
+                (state.last_response, state.missing) = (Instant::now(), None);
                 let now: BTreeSet<Pending> = pending(&status)?.into_iter().collect();
                 if now.is_empty() {
                     return Ok(());
                 }
-                for Pending { host, service, why } in now.difference(&said) {
-                    context.printer.waits(host, service, why);
+                for Pending { host, service, why } in now.difference(&printed) {
+                    context.printer.pending(host, service, why);
                 }
-                said = now;
+                printed = now;
             }
         }
-        sleep(LOOK).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn is_passing(error: &ClientError) -> bool {
+fn is_transient(error: &ClientError) -> bool {
     matches!(
         error,
         ClientError::NoQuorum { .. } | ClientError::Unreachable { .. } | ClientError::AnswerLost { .. }
@@ -154,41 +158,44 @@ fn is_passing(error: &ClientError) -> bool {
 }
 
 /// Tracks whether the fleet responds to status requests.
-struct Heard {
-    at: Instant,
+struct PollState {
+    last_response: Instant,
     /// When the in-flight request was sent.
-    asked: Option<Instant>,
+    request_started: Option<Instant>,
     /// The error of the last request, if it failed.
     missing: Option<String>,
-    /// Whether to fail after [`NO_ANSWER`] without a current status.
-    gives_up: bool,
+    /// Whether to fail after [`OUTAGE_TIMEOUT`] without a current status.
+    has_outage_timeout: bool,
 }
 
-impl Heard {
+impl PollState {
     /// Assumes that the fleet has just responded.
-    fn now(gives_up: bool) -> Self {
-        Self { at: Instant::now(), asked: None, missing: None, gives_up }
+    fn new(has_outage_timeout: bool) -> Self {
+        Self { last_response: Instant::now(), request_started: None, missing: None, has_outage_timeout }
     }
 
     /// Returns the reason why the status is unknown: the last request failed, or the current one is overdue.
-    fn lacks(self) -> Option<String> {
-        let waited = self.asked.map(|asked| asked.elapsed()).filter(|waited| LOOK <= *waited);
+    fn outage_reason(self) -> Option<String> {
+        let waited = self
+            .request_started
+            .map(|request_started| request_started.elapsed())
+            .filter(|waited| POLL_INTERVAL <= *waited);
         let unanswered = || waited.map(|waited| format!("no answer for {:.1} s", waited.as_secs_f32()));
         self.missing.or_else(unanswered)
     }
 
     /// Records a failed request. Returns an error if the outage has lasted too long.
-    fn nothing(&mut self, subject: &str, why: String) -> Result<(), Failure> {
-        if self.gives_up && NO_ANSWER <= self.at.elapsed() {
+    fn record_failure(&mut self, subject: &str, why: String) -> Result<(), Failure> {
+        if self.has_outage_timeout && OUTAGE_TIMEOUT <= self.last_response.elapsed() {
             let text = format!("wait for {subject}: {why}; the request stays in effect");
-            return Err(Failure::new(Exit::Unavailable, text, Some(WAITS)));
+            return Err(Failure::new(Exit::Unavailable, text, Some(STATUS_HINT)));
         }
         self.missing = Some(why);
         Ok(())
     }
 }
 
-pub(crate) async fn wait(
+pub(crate) async fn wait_for_service(
     context: &mut Context,
     service: ServiceName,
     wait: &WaitFor,

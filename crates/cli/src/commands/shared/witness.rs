@@ -39,7 +39,7 @@ pub(crate) async fn remind(context: &Context, service: &ServiceName) {
 }
 
 async fn is_needed(context: &Context, system: &ServiceName) -> bool {
-    context.look(system).await.is_some_and(|it| it.hosts.len() == 1)
+    context.try_status(system).await.is_some_and(|it| it.hosts.len() == 1)
         && context.client.witness(WitnessRequest::default()).await.is_ok()
 }
 

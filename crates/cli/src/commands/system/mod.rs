@@ -16,22 +16,22 @@ use crate::{
 
 pub(super) async fn run(context: &mut Context, args: System) -> Result<u8, Failure> {
     match args {
-        System::Push(args) => push::push(context, args).await,
-        System::Rollback(args) => rollback::rollback(context, args).await,
+        System::Push(args) => push::run(context, args).await,
+        System::Rollback(args) => rollback::run(context, args).await,
         System::Reboot(args) => reboot(context, args).await,
         System::Pack(args) => {
             context.printer.index(&pack::pack(&args).await?);
             Ok(0)
         }
-        System::Sign(args) => sign::sign(context, args).await,
-        System::Status(args) => status::status(context, args).await,
-        System::History(args) => history::history(context, args).await,
-        System::Watch(args) => watch::watch(context, args).await,
-        System::Events(args) => events::events(context, args).await,
-        System::Pause(args) => pause::pause(context, args).await,
-        System::Resume(args) => resume::resume(context, args).await,
-        System::Approve(args) => approve::approve(context, args).await,
-        System::Abort(args) => abort::abort(context, args).await,
+        System::Sign(args) => sign::run(context, args).await,
+        System::Status(args) => status::run(context, args).await,
+        System::History(args) => history::run(context, args).await,
+        System::Watch(args) => watch::run(context, args).await,
+        System::Events(args) => events::run(context, args).await,
+        System::Pause(args) => pause::run(context, args).await,
+        System::Resume(args) => resume::run(context, args).await,
+        System::Approve(args) => approve::run(context, args).await,
+        System::Abort(args) => abort::run(context, args).await,
     }
 }
 
@@ -40,5 +40,5 @@ async fn reboot(context: &mut Context, args: Reboot) -> Result<u8, Failure> {
     fleet_level::require(context, Some("a rolling reboot")).await?;
     witness::check(context, &system[0], args.wait.witness).await?;
     let pushed = context.client.reboot(args.if_needed, operator(args.by)).await?;
-    follow::begun(context, &system, pushed, &args.wait).await
+    follow::report_and_follow(context, &system, pushed, &args.wait).await
 }

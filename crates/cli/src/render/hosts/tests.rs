@@ -8,11 +8,12 @@ fn service(hosts: Vec<HostStatus>) -> ServiceStatus {
     ServiceStatus { service: "web".into(), hosts, ..Default::default() }
 }
 
-const HOW: How = How { paint: Paint { colored: false }, width: None, all: false, whole: true };
+const OPTIONS: RenderOptions =
+    RenderOptions { paint: Paint { colored: false }, width: None, all: false, detailed: true };
 
-fn told(service: &ServiceStatus, how: How) -> String {
+fn rendered(service: &ServiceStatus, options: RenderOptions) -> String {
     let mut text = String::new();
-    lines(service, how, &mut text);
+    lines(service, options, &mut text);
     text
 }
 
@@ -25,7 +26,7 @@ fn a_large_fleet_is_told_in_groups_and_whoever_differs_by_name() {
     let mut hosts = many(30);
     hosts[4].availability = Availability::Out.into();
     hosts[4].trouble = "the probe does not pass".into();
-    let text = told(&service(hosts), HOW);
+    let text = rendered(&service(hosts), OPTIONS);
     assert_eq!(text.lines().count(), 2, "{text}");
     assert!(text.contains("29 hosts  in ") && text.contains("h1, h2, h3, h4 and 25 more"), "{text}");
     assert!(text.contains("h5        out ") && text.contains("the probe does not pass"), "{text}");
@@ -33,8 +34,8 @@ fn a_large_fleet_is_told_in_groups_and_whoever_differs_by_name() {
 
 #[test]
 fn all_hosts_are_told_where_that_is_asked_for_or_they_are_few() {
-    assert_eq!(told(&service(many(30)), How { all: true, ..HOW }).lines().count(), 30);
-    assert_eq!(told(&service(many(12)), HOW).lines().count(), 12);
+    assert_eq!(rendered(&service(many(30)), RenderOptions { all: true, ..OPTIONS }).lines().count(), 30);
+    assert_eq!(rendered(&service(many(12)), OPTIONS).lines().count(), 12);
 }
 
 #[test]
@@ -42,7 +43,7 @@ fn long_names_are_aligned_and_no_line_is_wider_than_the_terminal() {
     let mut hosts = vec![host("i-0123456789abcdef0"), host("h2")];
     hosts[0].trouble =
         "the balancer does not answer, and says neither yes nor no for as long as it is asked".into();
-    let text = told(&service(hosts), How { width: Some(60), ..HOW });
+    let text = rendered(&service(hosts), RenderOptions { width: Some(60), ..OPTIONS });
     let at = |line: &str| line.find("in ").unwrap();
     let lines: Vec<&str> = text.lines().collect();
     assert_eq!(at(lines[0]), at(lines[lines.len() - 1]), "{text}");
@@ -59,7 +60,7 @@ fn a_drained_and_an_excluded_host_say_who_why_and_how_that_ends() {
     let mut hosts = vec![host("h1"), host("h2")];
     hosts[0].excluded = Some(by());
     hosts[1].parked = Some(by());
-    let text = told(&service(hosts), HOW);
+    let text = rendered(&service(hosts), OPTIONS);
     assert!(text.contains("excluded by ann: new disk; to undo: `deployinator hosts include h1`"), "{text}");
     assert!(text.contains("drain requested by ann: new disk"), "{text}");
 }
@@ -70,7 +71,7 @@ fn a_host_that_its_cloud_takes_away_says_why_and_nothing_that_would_end_it() {
     let by = Some(Operator { name, reason: "the instance ends".into(), caller: None });
     let mut leaves = host("i-1");
     (leaves.excluded, leaves.parked) = (by.clone(), by);
-    let text = told(&service(vec![leaves]), HOW);
+    let text = rendered(&service(vec![leaves]), OPTIONS);
     assert!(text.contains("taken out of service by its Auto Scaling group: the instance ends"), "{text}");
     assert!(!text.contains("deployinator"), "{text}");
 }
@@ -85,12 +86,12 @@ fn how_far_staging_is_is_told_of_each_host_and_of_a_group_together() {
     let mut hosts = many(2);
     hosts[0].staging = at(12);
     hosts[1].staging = Some(Staging { release: "r2".into(), ..Default::default() });
-    let text = told(&service(hosts), HOW);
+    let text = rendered(&service(hosts), OPTIONS);
     assert!(text.contains("staging 12 of 40 paths, 24.0 of 80.0 MB\n"), "{text}");
     assert!(text.contains("staging\n"), "{text}");
     let mut hosts = many(30);
     hosts.iter_mut().zip(0..20).for_each(|(host, done)| host.staging = at(done));
-    let text = told(&service(hosts), HOW);
+    let text = rendered(&service(hosts), OPTIONS);
     assert_eq!(text.lines().count(), 1, "{text}");
     assert!(text.contains("staging 190 of 800 paths, 380.0 of 1600.0 MB  h1, h2"), "{text}");
 }
@@ -105,6 +106,6 @@ fn the_count_of_signatures_is_left_to_the_hold() {
     };
     let holds =
         vec![api::v1::Hold { name: "unsigned".into(), host: Some("h1".into()), ..Default::default() }];
-    let text = told(&ServiceStatus { holds, ..service(vec![h1]) }, HOW);
+    let text = rendered(&ServiceStatus { holds, ..service(vec![h1]) }, OPTIONS);
     assert!(text.trim_end().ends_with("not staged: unsigned"), "{text}");
 }

@@ -6,7 +6,7 @@ use api::{
 };
 use serde_json::{Value, json};
 
-use super::{migration_state, plain, snake, why, with};
+use super::{migration_state, rollout_kind, snake, to_object, with_fields};
 
 /// Null for an event that this version does not know.
 pub(super) fn detail(event: &Event) -> Value {
@@ -14,7 +14,7 @@ pub(super) fn detail(event: &Event) -> Value {
         None if event.kind == "enrolled" => json!({}),
         None => return Value::Null,
         Some(Detail::RolloutBegan(it)) => {
-            let why = why(it.kind, it.rollback_of, it.aborted);
+            let why = rollout_kind(it.kind, it.rollback_of, it.aborted);
             json!({ "release": it.release, "why": why, "by": it.by })
         }
         Some(Detail::RolloutMoved(moved)) => json!({ "phase": phase(moved) }),
@@ -31,7 +31,7 @@ pub(super) fn detail(event: &Event) -> Value {
             json!({ "fence": fence, "to": to })
         }
         Some(Detail::HostFailed(failure)) => {
-            let how = with(plain(failure), [("host", None), ("release", None)]);
+            let how = with_fields(to_object(failure), [("host", None), ("release", None)]);
             json!({ "release": failure.release, "failure": how })
         }
         Some(Detail::HostSettled(it)) => {
@@ -49,13 +49,13 @@ pub(super) fn detail(event: &Event) -> Value {
         Some(Detail::LevelRaised(level)) => json!({ "level": level }),
         // Other variants serialize as a message nested under the variant's name. Unwrap it.
         Some(other) => {
-            let mut named = plain(other);
+            let mut named = to_object(other);
             let fields = named.values_mut().next().filter(|fields| fields.is_object()).map(Value::take);
             fields.unwrap_or(named.into())
         }
     };
     match fields {
-        Value::Object(fields) => with(fields, [("kind", Some(event.kind.clone().into()))]),
+        Value::Object(fields) => with_fields(fields, [("kind", Some(event.kind.clone().into()))]),
         other => other,
     }
 }

@@ -4,8 +4,8 @@ use api::v1::event::Detail;
 use model::{
     Fence, Incarnation, Revision,
     fleet::{
-        Availability, Cause, Event as Happened, EventKind, Evidence, Failure, Halt, Halting, MigrationState,
-        Operator, Outcome, PhaseKind, RolloutKind, RolloutPhase, Settled,
+        Availability, Cause, Event as ModelEvent, EventKind, Evidence, Failure, Halt, Halting,
+        MigrationState, Operator, Outcome, PhaseKind, RolloutKind, RolloutPhase, Settled,
     },
     time::WallTime,
 };
@@ -58,7 +58,7 @@ fn kinds() -> Vec<EventKind> {
         EventKind::Enrolled,
         EventKind::Departed { evidence: Evidence::Terminated },
         EventKind::Departed { evidence: Evidence::Removed(by()) },
-        EventKind::Rebuilt { from: "c1-x".parse().unwrap(), last: Revision(40), by: by() },
+        EventKind::RecoveryResult { from: "c1-x".parse().unwrap(), last: Revision(40), by: by() },
         EventKind::ChannelRefused { channel: "s3://releases/web".into(), reason: reason() },
         EventKind::LevelRaised { level: 2 },
         EventKind::AlarmFired { alarm: "errors".into() },
@@ -96,8 +96,8 @@ fn states() -> Vec<EventKind> {
     moved.into_iter().chain(migrated).collect()
 }
 
-fn told(kind: EventKind) -> Event {
-    Event::from(&Happened {
+fn to_proto(kind: EventKind) -> Event {
+    Event::from(&ModelEvent {
         revision: Revision(40),
         index: 2,
         at: WallTime(1_700_000_000_123),
@@ -111,7 +111,7 @@ fn told(kind: EventKind) -> Event {
 #[test]
 fn an_event_has_the_fields_that_the_fleet_remembers_it_by() {
     for kind in kinds().into_iter().chain(states()) {
-        let shown = event(&told(kind.clone()));
+        let shown = event(&to_proto(kind.clone()));
         assert_eq!(shown["detail"], json!(kind));
         assert_eq!((&shown["cursor"], &shown["rollout"]), (&json!("40.2"), &json!("r12")));
     }
@@ -123,7 +123,7 @@ fn an_event_of_a_newer_agent_keeps_its_name_and_sentence() {
     let shown = event(&newer);
     assert_eq!((&shown["kind"], &shown["detail"]), (&json!("moon_phase"), &Value::Null));
     let moved = EventKind::HostMoved { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
-    let mut newer = told(moved);
+    let mut newer = to_proto(moved);
     if let Some(Detail::HostMoved(moved)) = &mut newer.detail {
         moved.to = 99;
     }

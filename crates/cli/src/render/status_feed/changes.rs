@@ -12,7 +12,7 @@ use api::{
 
 use crate::render::{
     health, holds, hosts,
-    status::{self, How},
+    status::{self, RenderOptions},
 };
 
 /// Clears the fields that change between queries even in an idle fleet.
@@ -52,12 +52,12 @@ fn without_durations(text: &str) -> String {
 }
 
 /// Empty if nothing has changed.
-pub(super) fn between(before: &StatusResponse, current: &StatusResponse, how: How) -> String {
+pub(super) fn between(before: &StatusResponse, current: &StatusResponse, options: RenderOptions) -> String {
     if before.stale && !current.stale {
-        return status::status(current, how);
+        return status::status(current, options);
     }
     let (old, new) = (comparable(before), comparable(current));
-    let header = |status| status::header(status, how) + &status::notices(status, how);
+    let header = |status| status::header(status, options) + &status::notices(status, options);
     let mut text = if header(&old) == header(&new) { String::new() } else { header(current) };
     // A stale status lacks holds and health, which must not read as if problems had ended.
     if current.stale {
@@ -68,8 +68,8 @@ pub(super) fn between(before: &StatusResponse, current: &StatusResponse, how: Ho
     }
     for (new, current) in new.with_system().zip(current.with_system()) {
         text += &match old.service(&new.service) {
-            Some(old) => Versions { old, new, current, how }.changes(),
-            None => status::one(current, how),
+            Some(old) => Versions { old, new, current, options }.changes(),
+            None => status::service_section(current, options),
         };
     }
     for gone in old.with_system().filter(|service| new.service(&service.service).is_none()) {
@@ -83,7 +83,7 @@ struct Versions<'a> {
     old: &'a ServiceStatus,
     new: &'a ServiceStatus,
     current: &'a ServiceStatus,
-    how: How,
+    options: RenderOptions,
 }
 
 impl Versions<'_> {
@@ -92,8 +92,8 @@ impl Versions<'_> {
         self.hosts(&mut text);
         self.holds(&mut text);
         text += &self.part(status::advice);
-        let headline = status::headline(self.current, self.how.paint);
-        if text.is_empty() && headline == status::headline(self.old, self.how.paint) {
+        let headline = status::headline(self.current, self.options.paint);
+        if text.is_empty() && headline == status::headline(self.old, self.options.paint) {
             text
         } else {
             headline + &text
@@ -101,10 +101,10 @@ impl Versions<'_> {
     }
 
     /// The new lines of one part of a service.
-    fn part(&self, render: fn(&ServiceStatus, How, &mut String)) -> String {
+    fn part(&self, render: fn(&ServiceStatus, RenderOptions, &mut String)) -> String {
         let rendered = |service| {
             let mut text = String::new();
-            render(service, self.how, &mut text);
+            render(service, self.options, &mut text);
             text
         };
         let [old, new, current] = [self.old, self.new, self.current].map(rendered);
@@ -113,10 +113,10 @@ impl Versions<'_> {
     }
 
     fn hosts(&self, text: &mut String) {
-        let paint = self.how.paint;
+        let paint = self.options.paint;
         let shown = |host: &HostStatus, service| {
             (
-                hosts::host_words(host, service, paint),
+                hosts::host_line(host, service, paint),
                 health::line(host, true, paint),
                 host.last_failure.clone(),
             )
@@ -126,7 +126,7 @@ impl Versions<'_> {
         let pairs = self.new.hosts.iter().zip(&self.current.hosts);
         let changed = pairs.filter(|(new, _)| old.remove(&new.host) != Some(shown(new, self.new)));
         let hosts = changed.map(|(_, current)| current.clone()).collect();
-        hosts::lines(&ServiceStatus { hosts, ..self.current.clone() }, self.how, text);
+        hosts::lines(&ServiceStatus { hosts, ..self.current.clone() }, self.options, text);
         for host in old.keys() {
             let _ = writeln!(text, "  {host}  removed");
         }
@@ -136,11 +136,11 @@ impl Versions<'_> {
         let mut ended = only_in(&self.old.holds, &self.new.holds, |hold| (&hold.name, &hold.host));
         ended.retain(Hold::waits_for_person);
         for group in hold_groups(&ended) {
-            let _ = writeln!(text, "  {} {}", self.how.paint.good("ended:"), holds::reason(&group));
+            let _ = writeln!(text, "  {} {}", self.options.paint.good("ended:"), holds::reason(&group));
         }
         let begun =
             only_in(&self.current.holds, &self.old.holds, |hold| (&hold.text, hold.waits_for_person()));
-        holds::lines(&begun, How { whole: false, ..self.how }, text);
+        holds::lines(&begun, RenderOptions { detailed: false, ..self.options }, text);
     }
 }
 

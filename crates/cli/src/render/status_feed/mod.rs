@@ -11,14 +11,14 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{
     Printer, json, live,
-    status::{self, How},
+    status::{self, RenderOptions},
     text::date,
 };
 
 /// Renders successive statuses.
 pub(crate) struct StatusFeed<'a> {
     printer: &'a mut Printer,
-    how: How,
+    options: RenderOptions,
     redraws: bool,
     last: StatusResponse,
     /// When `last` arrived.
@@ -28,12 +28,12 @@ pub(crate) struct StatusFeed<'a> {
 
 impl<'a> StatusFeed<'a> {
     pub(crate) fn start(printer: &'a mut Printer, first: StatusResponse, all: bool) -> Self {
-        let how = How { paint: printer.paint, width: None, all, whole: true };
+        let options = RenderOptions { paint: printer.paint, width: None, all, detailed: true };
         let redraws = printer.live.is_some() && std::env::var_os("TERM").is_none_or(|term| term != "dumb");
         if redraws {
             screen::make_room();
         }
-        let mut feed = Self { printer, how, redraws, last: first, updated: now(), is_unavailable: false };
+        let mut feed = Self { printer, options, redraws, last: first, updated: now(), is_unavailable: false };
         feed.show(None);
         feed
     }
@@ -52,11 +52,11 @@ impl<'a> StatusFeed<'a> {
     /// Reports that no agent answers. A pipe gets one line for each outage.
     pub(crate) fn unavailable(&mut self, error: &str) {
         let error = output::redact(error);
-        let warning = self.how.paint.bad(&format!("UNAVAILABLE, retrying: {}", output::neutral(&error)));
+        let warning = self.options.paint.bad(&format!("UNAVAILABLE, retrying: {}", output::neutral(&error)));
         if self.redraws {
-            screen::draw(&self.last, Some(&warning), &self.updated, self.how);
+            screen::draw(&self.last, Some(&warning), &self.updated, self.options);
         } else if !self.is_unavailable {
-            self.printer.answer(
+            self.printer.print(
                 || json!({ "item": "unavailable", "text": error }),
                 |_| format!("--- {}\n{warning}", now()),
             );
@@ -70,13 +70,13 @@ impl<'a> StatusFeed<'a> {
         let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
         let is_closed = poll(&mut watched, Some(&Timespec::default())).is_ok()
             && watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP);
-        !is_closed && !self.printer.is_unread()
+        !is_closed && !self.printer.is_closed()
     }
 
     fn show(&mut self, before: Option<&StatusResponse>) {
         let status = &self.last;
         if self.redraws {
-            screen::draw(status, None, &self.updated, self.how);
+            screen::draw(status, None, &self.updated, self.options);
         } else if self.printer.json {
             if before.is_none_or(|before| changes::comparable(before) != changes::comparable(status)) {
                 let mut document = json::status(status);
@@ -85,11 +85,11 @@ impl<'a> StatusFeed<'a> {
             }
         } else {
             let text = before.map_or_else(
-                || status::status(status, self.how),
-                |before| changes::between(before, status, self.how),
+                || status::status(status, self.options),
+                |before| changes::between(before, status, self.options),
             );
             if !text.is_empty() {
-                let text = super::laid_out(text.trim_end(), live::width(), 4);
+                let text = super::lay_out(text.trim_end(), live::width(), 4);
                 self.printer.write(&format!("--- {}\n{text}", self.updated));
             }
         }

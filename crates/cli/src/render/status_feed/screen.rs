@@ -8,9 +8,9 @@ use api::{
 };
 
 use crate::render::{
-    holds, hosts, laid_out, live,
+    holds, hosts, lay_out, live,
     paint::{columns, cut},
-    status::{self, How},
+    status::{self, RenderOptions},
 };
 
 const HOME: &str = "\x1b[H";
@@ -35,17 +35,17 @@ pub(super) fn make_room() {
     live::write(&"\n".repeat(live::size().1.saturating_sub(1)));
 }
 
-pub(super) fn draw(status: &StatusResponse, warning: Option<&str>, updated: &str, how: How) {
+pub(super) fn draw(status: &StatusResponse, warning: Option<&str>, updated: &str, options: RenderOptions) {
     let (width, height) = live::size();
-    let how = How { width: Some(width), ..how };
+    let options = RenderOptions { width: Some(width), ..options };
     // A list of many unreachable agents must not fill the screen.
     let mut lines = warning.map(|warning| split(&cut(warning, 2 * width), width)).unwrap_or_default();
     let room = height.saturating_sub(RESERVED_ROWS + total_rows(&lines, width));
-    let whole = split(&status::status(status, how), width);
-    let fits = total_rows(&whole, width) <= room;
-    lines.extend(if fits { whole } else { most_important(&summary(status, how), width, room) });
+    let detailed = split(&status::status(status, options), width);
+    let fits = total_rows(&detailed, width) <= room;
+    lines.extend(if fits { detailed } else { most_important(&summary(status, options), width, room) });
     let note = if fits { "" } else { "shortened to fit; " };
-    lines.push(how.paint.faint(&cut(&format!("{note}updated {updated}; Ctrl-C to quit"), width)));
+    lines.push(options.paint.faint(&cut(&format!("{note}updated {updated}; Ctrl-C to quit"), width)));
 
     let mut text = HOME.to_owned();
     for line in &lines {
@@ -57,23 +57,23 @@ pub(super) fn draw(status: &StatusResponse, warning: Option<&str>, updated: &str
 }
 
 /// The status without details, with the worst services and hosts first.
-fn summary(status: &StatusResponse, how: How) -> Vec<(Priority, String)> {
-    let how = How { whole: false, ..how };
+fn summary(status: &StatusResponse, options: RenderOptions) -> Vec<(Priority, String)> {
+    let options = RenderOptions { detailed: false, ..options };
     let mut parts = vec![
-        (Priority::Header, status::header(status, how)),
-        (Priority::Notice, status::notices(status, how)),
+        (Priority::Header, status::header(status, options)),
+        (Priority::Notice, status::notices(status, options)),
     ];
     let mut services: Vec<_> = status.with_system().map(|it| (status.state_of(it), it.clone())).collect();
     services.sort_by_key(|(state, _)| *state);
     for (state, mut service) in services {
         service.hosts.sort_by_key(|host| (host.change.is_none(), host.availability() == Availability::In));
         let (mut host_lines, mut hold_lines) = (String::new(), String::new());
-        hosts::lines(&service, how, &mut host_lines);
-        holds::lines(&service.holds, how, &mut hold_lines);
-        status::advice(&service, how, &mut hold_lines);
+        hosts::lines(&service, options, &mut host_lines);
+        holds::lines(&service.holds, options, &mut hold_lines);
+        status::advice(&service, options, &mut hold_lines);
         let priority = if state < State::Stopped { Priority::BusyService } else { Priority::QuietService };
         parts.extend([
-            (priority, status::headline(&service, how.paint)),
+            (priority, status::headline(&service, options.paint)),
             (Priority::Host, host_lines),
             (Priority::Hold, hold_lines),
         ]);
@@ -99,7 +99,7 @@ fn most_important(parts: &[(Priority, String)], width: usize, mut room: usize) -
 }
 
 fn split(text: &str, width: usize) -> Vec<String> {
-    laid_out(text, Some(width), 4).lines().map(str::to_owned).collect()
+    lay_out(text, Some(width), 4).lines().map(str::to_owned).collect()
 }
 
 /// The terminal wraps a long command by itself, so that it can still be copied.

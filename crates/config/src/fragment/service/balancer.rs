@@ -73,12 +73,12 @@ pub(super) fn read(mut section: Section<'_>) -> BalancerFragment {
         command: section.read("command", host_command),
         timeout: section.read("timeout", program_timeout),
     };
-    if let Some((groups, place)) = fragment.target_groups.given()
+    if let Some((groups, location)) = fragment.target_groups.present()
         && !(1..=GROUPS_LIMIT).contains(&groups.len())
     {
-        section.sink().at(place, format!("must name 1 to {GROUPS_LIMIT} target groups"));
+        section.sink().at(location, format!("must name 1 to {GROUPS_LIMIT} target groups"));
     }
-    only_for(&fragment, &section);
+    reject_other_kinds_keys(&fragment, &section);
     section.finish(|_| None);
     fragment
 }
@@ -110,27 +110,27 @@ fn networks(value: &Value) -> Result<Vec<IpNet>, String> {
 }
 
 /// Reports the keys that do not apply to a balancer of this kind.
-fn only_for(fragment: &BalancerFragment, section: &Section<'_>) {
-    let Some((kind, _)) = fragment.kind.given() else { return };
+fn reject_other_kinds_keys(fragment: &BalancerFragment, section: &Section<'_>) {
+    let Some((kind, _)) = fragment.kind.present() else { return };
     let CheckFragment { port, address, interval, fall, rise, drain, from } = &fragment.check;
     let check = [
-        port.place(),
-        address.place(),
-        interval.place(),
-        fall.place(),
-        rise.place(),
-        drain.place(),
-        from.place(),
+        port.location(),
+        address.location(),
+        interval.location(),
+        fall.location(),
+        rise.location(),
+        drain.location(),
+        from.location(),
     ];
     for (word, only) in KINDS.into_iter().filter(|(_, only)| only != kind) {
-        let places: &[_] = match only {
+        let locations: &[_] = match only {
             BalancerKind::Check => &check,
-            BalancerKind::Program => &[fragment.command.place(), fragment.timeout.place()],
-            BalancerKind::Aws => &[fragment.target_groups.place()],
-            BalancerKind::Local => &[fragment.url.place(), fragment.group.place()],
+            BalancerKind::Program => &[fragment.command.location(), fragment.timeout.location()],
+            BalancerKind::Aws => &[fragment.target_groups.location()],
+            BalancerKind::Local => &[fragment.url.location(), fragment.group.location()],
         };
-        for place in places.iter().flatten() {
-            section.sink().at(place, format!("applies only to kind = {word:?}"));
+        for location in locations.iter().flatten() {
+            section.sink().at(location, format!("applies only to kind = {word:?}"));
         }
     }
 }
@@ -144,39 +144,40 @@ fn group(mut section: Section<'_>) -> GroupFragment {
 
 fn arn(value: &Value) -> Result<Arn, String> {
     let text = text(value)?;
-    let right =
+    let expected =
         "must be the ARN of a target group: arn:aws:elasticloadbalancing:REGION:ACCOUNT:targetgroup/NAME/ID";
     let mut parts = text.split(':');
     let mut next = || parts.next().unwrap_or_default();
     let (arn, partition, service, region, account, what) = (next(), next(), next(), next(), next(), next());
     let rest = parts.next();
     let named: Vec<&str> = what.split('/').collect();
-    let fits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
-    let ["targetgroup", name, id] = named[..] else { return Err(right.into()) };
+    let is_valid =
+        |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-');
+    let ["targetgroup", name, id] = named[..] else { return Err(expected.into()) };
     let all = [partition, region, account, name, id];
-    if arn == "arn" && service == "elasticloadbalancing" && rest.is_none() && all.into_iter().all(fits) {
+    if arn == "arn" && service == "elasticloadbalancing" && rest.is_none() && all.into_iter().all(is_valid) {
         return Ok(Arn { region: region.to_owned(), name: name.to_owned(), text: text.clone() });
     }
-    Err(right.into())
+    Err(expected.into())
 }
 
 /// Parses `http://HOST:PORT`, and strips an optional trailing slash.
 fn url(value: &Value) -> Result<String, String> {
     let url = text(value)?;
-    let right = "must be http://HOST:PORT, with nothing after it";
+    let expected = "must be http://HOST:PORT, with nothing after it";
     let Some(authority) = url.strip_prefix("http://").map(|rest| rest.strip_suffix('/').unwrap_or(rest))
     else {
-        return Err(right.into());
+        return Err(expected.into());
     };
-    let Some((host, port)) = authority.rsplit_once(':') else { return Err(right.into()) };
+    let Some((host, port)) = authority.rsplit_once(':') else { return Err(expected.into()) };
     let inner = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    let host_fits = match inner {
+    let is_valid_host = match inner {
         Some(v6) => v6.parse::<std::net::Ipv6Addr>().is_ok(),
         None => {
             !host.is_empty() && host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-.".contains(&byte))
         }
     };
-    let port_fits =
+    let is_valid_port =
         port.bytes().all(|byte| byte.is_ascii_digit()) && port.parse::<u16>().is_ok_and(|p| p > 0);
-    if host_fits && port_fits { Ok(format!("http://{authority}")) } else { Err(right.into()) }
+    if is_valid_host && is_valid_port { Ok(format!("http://{authority}")) } else { Err(expected.into()) }
 }

@@ -17,11 +17,14 @@ pub(crate) struct ChannelFragment {
 
 /// The URL is included in each channel event, so its length is limited.
 const ADDRESS_LIMIT_BYTES: usize = 512;
-const POLL: std::ops::RangeInclusive<Duration> = Duration::from_millis(100)..=Duration::from_secs(3600);
+const POLL_INTERVALS: std::ops::RangeInclusive<Duration> =
+    Duration::from_millis(100)..=Duration::from_secs(3600);
 
 pub(crate) fn read(mut section: Section<'_>) -> ChannelFragment {
-    let fragment =
-        ChannelFragment { url: section.read("url", address), poll: section.read("poll", duration(POLL)) };
+    let fragment = ChannelFragment {
+        url: section.read("url", address),
+        poll: section.read("poll", duration(POLL_INTERVALS)),
+    };
     section.finish(|_| None);
     fragment
 }

@@ -8,7 +8,7 @@ use toml::Value;
 use crate::{
     fragment::absolute_path,
     section::{Field, Section},
-    values::{command, expand_home, host_command, number, one_of, switch, text, texts},
+    values::{boolean, command, expand_home, host_command, number, one_of, text, texts},
 };
 
 pub(crate) struct ProgramsFragment {
@@ -35,17 +35,17 @@ pub(crate) struct LimitsFragment {
 }
 
 /// The keeper must be able to start a program under this limit.
-const OPEN_FILES_LEAST: u64 = 256;
+const MIN_OPEN_FILES: u64 = 256;
 /// No program can run in less memory.
-const MEMORY_LEAST: u64 = 1 << 20;
+const MIN_MEMORY_BYTES: u64 = 1 << 20;
 /// Upper bound for limits in bytes (1 TiB).
-const MOST: u64 = 1 << 40;
+const MAX_BYTES: u64 = 1 << 40;
 
 pub(super) fn read(section: &mut Section<'_>) -> ProgramsFragment {
     ProgramsFragment {
         command: section.read("command", release_command),
         before_migrate: section.read("before_migrate", hook),
-        run: section.read("run", switch),
+        run: section.read("run", boolean),
         user: section.read("user", account),
         group: section.read("group", account),
         working_directory: section.read("working_directory", absolute_path),
@@ -53,17 +53,17 @@ pub(super) fn read(section: &mut Section<'_>) -> ProgramsFragment {
         stop_signal: section.read("stop_signal", one_of(StopSignal::ALL)),
         kill_mode: section.read("kill_mode", one_of(KillMode::ALL)),
         holds_socket: section.read("socket", one_of([("own", false), ("held", true)])),
-        metadata: section.read("metadata", switch),
+        metadata: section.read("metadata", boolean),
         limits: limits(section.section("limits")),
     }
 }
 
 fn limits(mut section: Section<'_>) -> LimitsFragment {
     let fragment = LimitsFragment {
-        open_files: section.read("open_files", number(OPEN_FILES_LEAST..=1 << 30)),
-        core_bytes: section.read("core_bytes", number(0..=MOST)),
+        open_files: section.read("open_files", number(MIN_OPEN_FILES..=1 << 30)),
+        core_bytes: section.read("core_bytes", number(0..=MAX_BYTES)),
         processes: section.read("processes", number(1..=1 << 22)),
-        memory_bytes: section.read("memory_bytes", number(MEMORY_LEAST..=MOST)),
+        memory_bytes: section.read("memory_bytes", number(MIN_MEMORY_BYTES..=MAX_BYTES)),
         cpu_weight: section.read("cpu_weight", number(1..=10_000)),
     };
     section.finish(|_| None);
@@ -91,8 +91,8 @@ fn hook(value: &Value) -> Result<Vec<String>, String> {
 /// Parses a user or group, by name or number. Its existence can be checked only on the host.
 fn account(value: &Value) -> Result<String, String> {
     let name = text(value)?;
-    let fits = |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, ':' | '/');
-    if name.chars().all(fits) {
+    let is_valid = |c: char| !c.is_whitespace() && !c.is_control() && !matches!(c, ':' | '/');
+    if name.chars().all(is_valid) {
         return Ok(name);
     }
     Err("must be a name or a number in quotes, without spaces, `:` or `/`".into())

@@ -8,12 +8,12 @@ use std::{
 use model::ServiceName;
 
 use super::{
-    super::{only_once, program},
+    super::{check_unique, program},
     check_plaintext,
 };
 use crate::{
     fragment::service::{BalancerFragment, BalancerKind, CheckFragment, GroupFragment},
-    problem::{Place, Sink},
+    problem::{Location, Sink},
     section::Field,
     settings::{Balancer, CheckBalancer, DEFAULTS, TargetGroup},
 };
@@ -27,12 +27,12 @@ pub(super) fn balancer(
     sink: &Sink,
 ) -> Option<Balancer> {
     match fragment.kind {
-        Field::Given(BalancerKind::Aws, _) => aws(fragment, ports, sink),
-        Field::Given(BalancerKind::Check, _) => check(fragment.check, ip, sink).map(Balancer::Check),
-        Field::Given(BalancerKind::Program, _) => {
+        Field::Present(BalancerKind::Aws, _) => aws(fragment, ports, sink),
+        Field::Present(BalancerKind::Check, _) => check(fragment.check, ip, sink).map(Balancer::Check),
+        Field::Present(BalancerKind::Program, _) => {
             program(fragment.command, fragment.timeout, sink).map(Balancer::Program)
         }
-        Field::Absent(_) | Field::Bad if fragment.url.given().is_none() => {
+        Field::Absent(_) | Field::Invalid if fragment.url.present().is_none() => {
             fragment.kind.required(sink).and(None)
         }
         _ => local(name, fragment, is_plaintext_refused, sink),
@@ -56,28 +56,28 @@ fn check(fragment: CheckFragment, service_ip: Option<IpAddr>, sink: &Sink) -> Op
 
 fn aws(fragment: BalancerFragment, ports: Option<(u16, u16)>, sink: &Sink) -> Option<Balancer> {
     let fragments = fragment.target_groups.required(sink)?;
-    let mut arns: BTreeMap<String, Place> = BTreeMap::new();
+    let mut arns: BTreeMap<String, Location> = BTreeMap::new();
     let mut region: Option<String> = None;
     for group in &fragments {
-        let Some((arn, place)) = group.arn.given() else { continue };
-        only_once(&mut arns, arn.text.clone(), place, sink);
+        let Some((arn, location)) = group.arn.present() else { continue };
+        check_unique(&mut arns, arn.text.clone(), location, sink);
         let first = region.get_or_insert_with(|| arn.region.clone());
         if *first != arn.region {
-            sink.at(place, format!("must be in region {first}, like the other target groups"));
+            sink.at(location, format!("must be in region {first}, like the other target groups"));
         }
     }
-    let made: Vec<_> = fragments.into_iter().map(|group| target_group(group, ports, sink)).collect();
-    let groups: Vec<TargetGroup> = made.into_iter().collect::<Option<_>>()?;
+    let resolved: Vec<_> = fragments.into_iter().map(|group| target_group(group, ports, sink)).collect();
+    let groups: Vec<TargetGroup> = resolved.into_iter().collect::<Option<_>>()?;
     (!groups.is_empty()).then_some(Balancer::Aws { groups })
 }
 
 fn target_group(fragment: GroupFragment, ports: Option<(u16, u16)>, sink: &Sink) -> Option<TargetGroup> {
     let arn = fragment.arn.required(sink);
     let (own, instances) = ports?;
-    if let Some((port, place)) = fragment.port.given()
+    if let Some((port, location)) = fragment.port.present()
         && port.checked_add(instances - 1).is_none()
     {
-        sink.at(place, format!("leaves no room for {instances} instances: the highest port is 65535"));
+        sink.at(location, format!("leaves no room for {instances} instances: the highest port is 65535"));
     }
     let port = fragment.port.or(own);
     let arn = arn?;
@@ -90,14 +90,14 @@ fn local(
     is_plaintext_refused: bool,
     sink: &Sink,
 ) -> Option<Balancer> {
-    if let Some((url, place)) = fragment.url.given()
+    if let Some((url, location)) = fragment.url.present()
         && is_plaintext_refused
         && !names_localhost(url)
     {
         match ip_of(url) {
-            Some(ip) => check_plaintext(ip, place, sink),
+            Some(ip) => check_plaintext(ip, location, sink),
             None => sink.at(
-                place,
+                location,
                 "must be a loopback address or localhost: a host name cannot be verified without TLS; \
                  on a trusted network, set transport.insecure = true",
             ),

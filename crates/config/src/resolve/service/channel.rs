@@ -12,14 +12,14 @@ use crate::{
 };
 
 pub(crate) fn channel(fragment: ChannelFragment, is_plaintext_refused: bool, sink: &Sink) -> Option<Channel> {
-    if let Some((Address::Http(web), place)) = fragment.url.given()
+    if let Some((Address::Http(web), location)) = fragment.url.present()
         && is_plaintext_refused
         && !web.host().eq_ignore_ascii_case("localhost")
     {
         match web.host().parse::<IpAddr>() {
-            Ok(ip) => check_plaintext(ip, place, sink),
+            Ok(ip) => check_plaintext(ip, location, sink),
             Err(_) => sink.at(
-                place,
+                location,
                 "must be https, or a loopback address or localhost: an attacker on the network could choose \
                  the release; on a trusted network, set transport.insecure = true",
             ),

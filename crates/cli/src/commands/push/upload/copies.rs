@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{MAX_ATTEMPTS, Upload};
 use crate::{
     failure::Failure,
-    render::{self, Meter},
+    render::{self, ProgressMeter},
 };
 
 const REQUIRED_COPIES: usize = 3;
@@ -28,7 +28,7 @@ impl Upload {
     pub(in crate::commands) async fn wait_for_copies(
         &mut self,
         rollout: RolloutId,
-        mut meter: Option<Meter>,
+        mut meter: Option<ProgressMeter>,
     ) -> Result<(), Failure> {
         let (mut idle, mut last_seen, mut uploads) = (Duration::ZERO, Instant::now(), 1);
         loop {
@@ -50,7 +50,7 @@ impl Upload {
                 continue;
             }
             if let Some(meter) = &mut meter {
-                meter.say(&format!("{present} of {required} hosts have the release"));
+                meter.show_message(&format!("{present} of {required} hosts have the release"));
             }
             sleep(POLL_INTERVAL).await;
             if !hosts.iter().any(|host| host.receiving) {

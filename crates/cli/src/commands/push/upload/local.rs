@@ -20,7 +20,7 @@ use ports::{
 use tempfile::TempDir;
 use tokio::task::spawn_blocking;
 
-use crate::{commands::shared::source::is_store_path, failure::Failure, render::Meter};
+use crate::{commands::shared::source::is_store_path, failure::Failure, render::ProgressMeter};
 
 pub(super) struct Local {
     pub(super) id: ReleaseId,
@@ -100,7 +100,7 @@ impl Local {
 }
 
 fn meter(verb: &'static str) -> Progress {
-    let meter = Mutex::new(Meter::begin());
+    let meter = Mutex::new(ProgressMeter::begin());
     Progress::new(move |so_far| meter.lock().unwrap_or_else(PoisonError::into_inner).show(verb, so_far))
 }
 

@@ -14,7 +14,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::time::sleep;
 
 use super::local::scratch_failure;
-use crate::{failure::Failure, render::Meter};
+use crate::{failure::Failure, render::ProgressMeter};
 
 const MIN_CHUNK_BYTES: u64 = 16 << 10;
 const MAX_CHUNK_BYTES: u64 = 2 << 20;
@@ -64,7 +64,7 @@ pub(super) async fn send(
 ) -> Result<Sent, SendError> {
     let bytes = parcel.metadata()?.len();
     (request.bytes, request.sha256) = (bytes, sha256(parcel, bytes).await?);
-    let (mut meter, mut answered) = (Meter::begin(), Instant::now());
+    let (mut meter, mut answered) = (ProgressMeter::begin(), Instant::now());
     // The first call has no data. It finds the offset to resume at, and measures the round trip.
     let (mut chunk_bytes, mut round_trip, mut resumed_at) = (0, Duration::MAX, None);
     loop {
@@ -73,7 +73,7 @@ pub(super) async fn send(
         let response = match client.upload(&request).await {
             Ok(response) => response,
             Err(error) => {
-                meter.say("the upload was interrupted; reconnecting");
+                meter.show_message("the upload was interrupted; reconnecting");
                 wait_to_retry(client, error, answered.elapsed()).await?;
                 chunk_bytes = 0;
                 continue;
@@ -89,7 +89,7 @@ pub(super) async fn send(
         if request.offset < bytes {
             meter.show("uploaded", StageProgress { bytes_done: request.offset, bytes, ..Default::default() });
         } else {
-            meter.say(&format!("{} is unpacking the release", request.host));
+            meter.show_message(&format!("{} is unpacking the release", request.host));
         }
     }
 }

@@ -35,46 +35,50 @@ pub(in crate::commands::rollback) fn history(words: &str) -> HistoryResponse {
     HistoryResponse { rollouts, ..HistoryResponse::default() }
 }
 
-fn goes(words: &str, to: Option<&str>) -> Result<(Option<String>, bool), String> {
-    let way = way(&"web".parse().unwrap(), None, &history(words), to);
-    way.map(|way| (way.to.map(|to| to.id), way.plain)).map_err(|failure| failure.text)
+fn target_of(words: &str, to: Option<&str>) -> Result<(Option<String>, bool), String> {
+    let chosen = choose_target(&"web".parse().unwrap(), None, &history(words), to);
+    chosen.map(|chosen| (chosen.to.map(|to| to.id), chosen.is_default)).map_err(|failure| failure.text)
 }
 
 #[test]
 fn a_roll_back_goes_to_what_was_there_before_and_never_to_what_was_rolled_away_from() {
-    let to = |name: &str, plain| Ok((Some(name.to_owned()), plain));
-    assert_eq!(goes("r1 r2 r3", None), to("r2", true));
-    assert_eq!(goes("r1 r2 r3 <r2", None), to("r1", false));
-    assert_eq!(goes("r1 r2 r3 !r2", None), to("r1", false));
-    assert_eq!(goes("r1 r2 r3 <r2 r4", None), to("r2", true));
-    assert_eq!(goes("r1 r2 r3 <r2 r4 <r2", None), to("r1", false));
-    assert_eq!(goes("r1 r2 r1", None), to("r2", true), "an older release that was pushed is the newest word");
+    let to = |name: &str, is_default| Ok((Some(name.to_owned()), is_default));
+    assert_eq!(target_of("r1 r2 r3", None), to("r2", true));
+    assert_eq!(target_of("r1 r2 r3 <r2", None), to("r1", false));
+    assert_eq!(target_of("r1 r2 r3 !r2", None), to("r1", false));
+    assert_eq!(target_of("r1 r2 r3 <r2 r4", None), to("r2", true));
+    assert_eq!(target_of("r1 r2 r3 <r2 r4 <r2", None), to("r1", false));
+    assert_eq!(
+        target_of("r1 r2 r1", None),
+        to("r2", true),
+        "an older release that was pushed is the newest word"
+    );
 }
 
 #[test]
 fn a_push_with_a_reason_like_that_of_a_roll_back_is_a_push() {
-    assert_eq!(goes("r1 r2 r3 ?r4", None), Ok((Some("r3".into()), true)));
+    assert_eq!(target_of("r1 r2 r3 ?r4", None), Ok((Some("r3".into()), true)));
 }
 
 #[test]
 fn back_on_what_was_rolled_away_from_all_that_was_before_it_is_there_again() {
-    assert_eq!(goes("r1 r2 r3 <r2 <r3", None), Ok((Some("r2".into()), true)));
-    assert_eq!(goes("r1 r2 r3 <r2 !r3", None), Ok((Some("r2".into()), true)));
-    assert_eq!(goes("r1 r2 r3 <r2 <r3 <r2", None), Ok((Some("r1".into()), false)));
+    assert_eq!(target_of("r1 r2 r3 <r2 <r3", None), Ok((Some("r2".into()), true)));
+    assert_eq!(target_of("r1 r2 r3 <r2 !r3", None), Ok((Some("r2".into()), true)));
+    assert_eq!(target_of("r1 r2 r3 <r2 <r3 <r2", None), Ok((Some("r1".into()), false)));
 }
 
 #[test]
 fn where_nothing_else_is_left_a_release_has_to_be_named() {
-    let refused = goes("r1 r2 r3 <r2 !r1", None).unwrap_err();
+    let refused = target_of("r1 r2 r3 <r2 !r1", None).unwrap_err();
     assert!(refused.contains("already rolled back: r2, r3"), "{refused}");
-    assert!(goes("r2 <r1", None).is_err(), "what is older is no longer known");
-    assert_eq!(goes("r1 r2 r3 <r2 !r1", Some("r3")), Ok((Some("r3".into()), false)));
-    assert_eq!(goes("r1 r2 r3 <r2 !r1", Some("r2")), Ok((Some("r2".into()), true)));
-    assert!(goes("r1 r2", Some("x")).unwrap_err().contains("no release matches"));
+    assert!(target_of("r2 <r1", None).is_err(), "what is older is no longer known");
+    assert_eq!(target_of("r1 r2 r3 <r2 !r1", Some("r3")), Ok((Some("r3".into()), false)));
+    assert_eq!(target_of("r1 r2 r3 <r2 !r1", Some("r2")), Ok((Some("r2".into()), true)));
+    assert!(target_of("r1 r2", Some("x")).unwrap_err().contains("no release matches"));
 }
 
 #[test]
 fn the_fleet_itself_says_that_there_is_nothing() {
-    assert_eq!(goes("r1", None), Ok((None, true)));
-    assert_eq!(goes("", None), Ok((None, true)));
+    assert_eq!(target_of("r1", None), Ok((None, true)));
+    assert_eq!(target_of("", None), Ok((None, true)));
 }

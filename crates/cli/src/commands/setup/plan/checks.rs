@@ -58,7 +58,8 @@ pub(super) fn platform(host: &Host, programs: &[Program]) -> Result<(), Failure>
 pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failure> {
     let (facts, fleet, name) = (&host.facts, planner.fleet, host.name());
     let is_ours = facts.ca.as_ref().zip(planner.ca).is_some_and(|(trusted, ours)| trusted.contains(ours));
-    if !is_ours && (facts.ca.is_some() || facts.has_state || facts.is_running || !host.is_new()) {
+    let has_agent = facts.ca.is_some() || facts.has_state || facts.is_running || !host.is_new();
+    if has_agent && !is_ours {
         let cause = format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
         let next = format!(
             "select its fleet with `--fleet NAME`; or to reuse the host, stop its services and its agent, and delete \
@@ -146,9 +147,9 @@ pub(super) fn settings(
 ) -> Result<Settings, Failure> {
     let settings = files.settings().map_err(|problems| invalid(host, &problems))?;
     let Settings { agent, cluster, .. } = &settings;
-    if host.is_new()
-        && (agent.host != host.name() || agent.advertise != address || cluster.bootstrap_expect != hosts)
-    {
+    let is_overridden =
+        agent.host != host.name() || agent.advertise != address || cluster.bootstrap_expect != hosts;
+    if host.is_new() && is_overridden {
         let cause = "one of your files would override its name, its address or cluster.bootstrap_expect";
         let next =
             format!("keep the name and address in {HOST_FILE}, and remove your cluster.bootstrap_expect");
