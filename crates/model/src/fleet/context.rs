@@ -1,4 +1,4 @@
-//! What one command looks at: a service, the hosts, and the pen that writes the events.
+//! The working state of one command: a service, the hosts and the event writer.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -21,12 +21,12 @@ impl EventWriter {
         Self { revision, at, events: Vec::new(), incarnation }
     }
 
-    /// The fence of what this entry grants.
+    /// The fence for grants made in this log entry.
     pub(super) fn fence(&self) -> Fence {
         Fence { incarnation: self.incarnation, revision: self.revision }
     }
 
-    pub(super) fn note(
+    pub(super) fn emit(
         &mut self,
         service: Option<&ServiceName>,
         rollout: Option<RolloutId>,
@@ -39,7 +39,7 @@ impl EventWriter {
     }
 }
 
-/// One service with the hosts, for one command.
+/// Mutable access to one service and the rest of the fleet, for the duration of one command.
 pub(super) struct ServiceContext<'a> {
     pub(super) name: &'a ServiceName,
     pub(super) service: &'a mut Service,
@@ -90,12 +90,12 @@ impl ServiceContext<'_> {
     }
 
     /// Writes an event of this service, and marks the service as changed.
-    pub(super) fn note(&mut self, rollout: Option<RolloutId>, host: Option<&HostId>, kind: EventKind) {
+    pub(super) fn emit(&mut self, rollout: Option<RolloutId>, host: Option<&HostId>, kind: EventKind) {
         self.touch();
-        self.writer.note(Some(self.name), rollout, host, kind);
+        self.writer.emit(Some(self.name), rollout, host, kind);
     }
 
-    /// Marks the service as changed, so that plans made before are refused.
+    /// Marks the service as changed, which invalidates earlier plans.
     pub(super) fn touch(&mut self) {
         self.service.changed = self.writer.revision;
     }

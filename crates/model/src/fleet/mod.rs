@@ -1,8 +1,9 @@
-//! The replicated machine: what every voter knows of the fleet, changed only by [`Fleet::apply`].
+//! The replicated state machine. Every voter has a copy, which changes only through [`Fleet::apply`].
 //!
-//! Promise: the same log gives the same state on every replica, and whatever would break P1 (capacity), P2 (migrate once), P3 (migrated first),
-//! P5 (evidence frees a lock) or P6 (a failed release stays failed) is refused here, whoever asks.
-//! Absent on purpose: clocks (durations come in commands, wall time is only carried along), randomness, hash maps, and errors: "no" is a reply.
+//! Guarantees: the same log produces the same state on every replica. Any command that would violate P1 (capacity),
+//! P2 (migrate once), P3 (migrated first), P5 (evidence frees a lock) or P6 (a failed release stays failed) is refused.
+//! Out of scope: clocks, randomness, hash maps and errors. Commands carry durations and timestamps, and a refusal is
+//! an ordinary reply.
 
 mod access;
 pub mod assignment; // TEMP: pub
@@ -96,33 +97,32 @@ use self::{
 pub(crate) use self::{database::View, gates::Advance, slots::grants::HANDS_OFF};
 use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
 
-/// What every voter knows of the fleet.
+/// The replicated state of the fleet.
 ///
-/// It is copied whenever somebody still looks at the state before (see `raft`), so its larger parts are shared between copies: a copy costs
-/// pointers, and a change the one part that it changes.
+/// The `raft` crate clones this whenever a reader still holds the previous state. Large parts are therefore behind
+/// `Arc`s, and are copied only on write.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Fleet {
     /// The last log entry applied.
     pub revision: Revision,
     /// How often the cluster was rebuilt from a minority.
     pub incarnation: Incarnation,
-    /// The behaviour of `apply` that is switched on.
+    /// The fleet level, which selects the behaviour of `apply`.
     pub level: u32,
-    /// Every host that ever enrolled and is remembered.
+    /// All enrolled hosts, and a bounded number of departed ones.
     pub hosts: BTreeMap<HostId, Arc<Host>>,
     /// Every service that a host ever declared.
     pub services: BTreeMap<ServiceName, Service>,
     /// The last events, oldest first.
     pub events: VecDeque<Arc<Event>>,
-    /// The revision of the newest event that was forgotten.
+    /// The revision of the newest evicted event.
     pub forgotten: Revision,
     /// The clusters that this one was rebuilt from, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub predecessors: Vec<Predecessor>,
-    /// The lost cluster that is about to be rebuilt in place of this one, in which nothing was rolled out.
+    /// The lost cluster that is being restored to replace this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gives_way: Option<ClusterId>,
-    /// Whom it trusts.
     #[serde(default, skip_serializing_if = "Keyring::is_empty")]
     pub keyring: Arc<Keyring>,
     /// Set while the fleet is frozen.
@@ -131,67 +131,67 @@ pub struct Fleet {
     /// Undelivered notifications.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub outbox: Arc<Outbox>,
-    /// The signed calls that were answered.
+    /// The tickets of applied signed calls, for replay protection.
     #[serde(default, skip_serializing_if = "Tickets::is_empty")]
     calls: Arc<Tickets>,
-    /// What was answered to whom, so that a duplicate gets the first reply.
+    /// Cached replies, so that a duplicate proposal gets the original one.
     proposals: Proposals,
 }
 
 impl Fleet {
-    /// Applies one log entry. Total: every command has a reply, and a refused one only uses up its ticket.
+    /// Applies one log entry. Every command gets a reply, and a refused one only consumes its ticket.
     pub fn apply(&mut self, revision: Revision, command: &Command) -> Reply {
         self.revision = revision;
-        if let Some(reply) = self.proposals.answered(command) {
+        if let Some(reply) = self.proposals.cached_reply(command) {
             return reply;
         }
         let mut writer = EventWriter::new(revision, self.incarnation, command.at);
-        let reply = self.decide_once(command, &mut writer).unwrap_or_else(Reply::Refused);
-        self.let_rollbacks_pass(&mut writer);
-        self.follow_failures(&mut writer);
-        self.keep(writer);
-        self.proposals.remember(command, revision, &reply);
+        let reply = self.dispatch_once(command, &mut writer).unwrap_or_else(Reply::Refused);
+        self.unblock_queued_rollbacks(&mut writer);
+        self.propagate_joint_failures(&mut writer);
+        self.append_events(writer);
+        self.proposals.cache_reply(command, revision, &reply);
         reply
     }
 
-    /// An agent that has passed a signed call on cannot propose it again, even if it was refused.
-    fn decide_once(&mut self, command: &Command, writer: &mut EventWriter) -> Result<Reply, Refusal> {
+    /// Consumes a signed call's ticket first, so that the forwarding agent cannot replay the call even if it is refused.
+    fn dispatch_once(&mut self, command: &Command, writer: &mut EventWriter) -> Result<Reply, Refusal> {
         let ticket = command.act.by().and_then(|by| by.caller.as_ref()?.ticket.as_ref());
         if let Some(ticket) = ticket.filter(|_| self.knows_keys()) {
             self.calls.check("signed call", ticket)?;
             Arc::make_mut(&mut self.calls).take(ticket.clone());
         }
-        self.decide(&command.proposer, &command.act, writer)
+        self.dispatch(&command.proposer, &command.act, writer)
     }
 
-    fn decide(&mut self, proposer: &str, act: &Act, writer: &mut EventWriter) -> Result<Reply, Refusal> {
+    fn dispatch(&mut self, proposer: &str, act: &Act, writer: &mut EventWriter) -> Result<Reply, Refusal> {
         match act {
             Act::Enrol(enrolment) => self.enrol(enrolment, proposer, writer),
             Act::Depart { host, evidence: Evidence::Removed(by) } => {
                 self.depart(host, &Evidence::Removed(self.recorded(by)), writer)
             }
             Act::Depart { host, evidence } => self.depart(host, evidence, writer),
-            Act::Silent { host } => self.fall_silent(host, writer),
+            Act::Silent { host } => self.mark_silent(host, writer),
             Act::Report { host, service, report } => {
                 self.check_readable(act)?;
-                self.forget_unsigned(host, service, report);
-                self.context(service, writer)?.report(host, report)
+                self.prune_signature_errors(host, service, report);
+                self.context(service, writer)?.apply_report(host, report)
             }
             Act::Plan { service, planned_at, steps } => {
-                self.context(service, writer)?.plan(*planned_at, steps)
+                self.context(service, writer)?.apply_plan(*planned_at, steps)
             }
             Act::Ask { service, by, request } => {
-                self.check_goes_on()?;
+                self.check_not_replaced()?;
                 self.check_readable(act)?;
                 let (basis, rights, by) =
                     (by.basis, by.rights, Operator { basis: None, ..self.recorded(by) });
                 let mut context = self.context(service, writer)?;
                 basis.map_or(Ok(()), |basis| context.check_basis(basis))?;
                 context.check_rights(request, rights)?;
-                context.ask(&by, request, proposer)
+                context.apply_request(&by, request, proposer)
             }
             Act::DrainHost { host, services, by } => {
-                self.check_goes_on()?;
+                self.check_not_replaced()?;
                 self.check_readable(act)?;
                 self.drain_host(host, services, &self.recorded(by), writer)
             }
@@ -199,7 +199,7 @@ impl Fleet {
                 self.check_readable(act)?;
                 self.park_host(host, writer)
             }
-            Act::GiveWay { to, by } => self.give_way(to, by),
+            Act::GiveWay { to, by } => self.mark_for_replacement(to, by),
             Act::Key(change) => self.change_key(change, writer),
             Act::RequireTls { required, by } => self.require_tls(*required, by, writer),
             Act::Ban { ban, by } => self.check_readable(act).and_then(|()| self.ban(ban, by, writer)),
@@ -234,7 +234,7 @@ impl Fleet {
         })
     }
 
-    /// The hosts that are there: enrolled and not departed.
+    /// The hosts that are enrolled and have not departed.
     pub fn present(&self) -> impl Iterator<Item = (&HostId, &Host)> {
         let hosts = self.hosts.iter().map(|(id, host)| (id, &**host));
         hosts.filter(|(_, host)| host.departed.is_none())
@@ -247,7 +247,7 @@ impl Fleet {
         self.services.get(service).map_or(1, |it| it.policy.unavailable_limit(counted))
     }
 
-    /// The hosts that declare `service`, with what they have of it.
+    /// The present hosts that declare `service`, each with its state for that service.
     pub fn declaring<'a>(
         &'a self,
         service: &'a ServiceName,

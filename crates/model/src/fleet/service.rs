@@ -1,4 +1,4 @@
-//! A service as the fleet machine knows it.
+//! The replicated state of a service, and changes to its policy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,50 +17,46 @@ use crate::{
     policy::MigratePer,
 };
 
-/// Rollouts that are remembered for `history`.
+/// The number of rollouts to retain for `history`.
 pub const ROLLOUTS_KEPT: usize = 50;
-/// Completed releases that `rollback` can go through.
+/// The number of completed releases to retain as rollback targets.
 pub const COMPLETED_KEPT: usize = 10;
 
-/// A service as the fleet machine knows it.
+/// The replicated state of one service.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Service {
-    /// The last log entry that changed anything of it.
+    /// The revision of the last change to this service.
     pub changed: Revision,
-    /// How it is rolled.
     pub policy: Policy,
-    /// The last rollouts.
+    /// Recent rollouts, including open ones.
     pub rollouts: BTreeMap<RolloutId, Arc<Rollout>>,
-    /// The one under way.
+    /// The rollout in progress.
     pub active: Option<RolloutId>,
-    /// The queue of one: the newest push that waits or stages behind the active one.
+    /// The newest push that is waiting or staging behind the active rollout.
     pub next: Option<RolloutId>,
-    /// Releases that completed, oldest first, each once.
+    /// Completed releases, oldest first, without duplicates.
     pub completed: Vec<Release>,
-    /// Releases that failed.
     pub quarantine: BTreeMap<ReleaseId, Quarantine>,
-    /// What is known of each release's migrations. Kept for good: a migration is started once, ever.
+    /// Migration records by release. Kept permanently, so that no migration starts twice.
     pub migrations: BTreeMap<ReleaseId, Arc<Migrations>>,
-    /// Who may run `bin/migrate`.
     pub migration_lock: Option<MigrationLock>,
-    /// An operator left the fleet mixed, so hosts are not moved to the last completed release by themselves.
+    /// An operator left hosts on different releases, so they do not converge to the last completed one.
     pub mixed: bool,
-    /// What its channels said last, by their addresses.
+    /// The state of each channel, by address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub channels: BTreeMap<String, Heard>,
     /// Signatures of the releases that are in use or have completed, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<ReleaseId, Arc<Vec<Submitted>>>,
-    /// The second ports with which it has run twice on a host.
+    /// The second ports on which an overlap has succeeded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub overlapped: BTreeSet<u16>,
-    /// The operator who stopped it. No host runs it until it is started.
+    /// The operator who stopped the service. No host runs it while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<Operator>,
-    /// The state of its database.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub database: Database,
-    /// The `bin/contract` that it has yet to run.
+    /// The pending `bin/contract`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub contract: Option<Contract>,
     /// For `@system`: the fleet level that an operator has allowed, although previous systems have older agents.
@@ -69,19 +65,19 @@ pub struct Service {
 }
 
 impl Service {
-    /// The rollout under way.
+    /// The rollout in progress.
     #[must_use]
     pub fn active(&self) -> Option<&Rollout> {
         self.rollouts.get(&self.active?).map(|rollout| &**rollout)
     }
 
-    /// The rollout that waits or stages behind it.
+    /// The rollout that is waiting or staging behind the active one.
     #[must_use]
     pub fn next(&self) -> Option<&Rollout> {
         self.rollouts.get(&self.next?).map(|rollout| &**rollout)
     }
 
-    /// The last completed release: what joiners get (P7), and what a failed rollout goes back to.
+    /// The release that new hosts get (P7), and that a failed rollout rolls back to.
     #[must_use]
     pub fn last_completed(&self) -> Option<&Release> {
         self.completed.last()
@@ -109,12 +105,12 @@ impl Service {
         wanted
     }
 
-    /// Where the migration of `release` runs. Its first grant settles that.
+    /// Whether `release` migrates once per fleet or per host. Fixed by its first grant.
     pub(crate) fn migrates_per(&self, release: &Release) -> MigratePer {
         self.migrations.get(&release.id).map_or(self.policy.migrate, |known| known.per)
     }
 
-    /// What is known of the migration of `release` for `host`.
+    /// The state of the migration of `release` that applies to `host`.
     #[must_use]
     pub fn migration(&self, release: &Release, host: &HostId) -> MigrationState {
         if !release.migrates {
@@ -123,8 +119,8 @@ impl Service {
         self.migrations.get(&release.id).map_or(MigrationState::Never, |known| known.of(host).clone())
     }
 
-    /// The rollout that somebody means who names none: the one under way, or else the last. Where that one takes the fleet back after
-    /// another, the other one is meant: what became of it is the truth (P12), and the way back is a part of it.
+    /// The rollout to use when a caller names none: the active one, or else the latest. If that undoes another rollout,
+    /// returns the original, whose outcome covers both (P12).
     #[must_use]
     pub fn meant(&self) -> Option<RolloutId> {
         let id = self.active.or_else(|| self.rollouts.keys().next_back().copied())?;
@@ -135,12 +131,12 @@ impl Service {
         Some(cause.filter(|cause| self.rollouts.contains_key(cause)).unwrap_or(id))
     }
 
-    /// Whether a newer push may take the place of the active rollout once it is staged: never of a roll back, nor while a
-    /// migration runs or its end is unknown.
+    /// Whether a newer push may replace the active rollout once it is staged. False for a rollback, and while a
+    /// migration is running or its result is unknown.
     #[must_use]
     pub fn may_be_superseded(&self) -> bool {
         let Some(active) = self.active() else { return true };
-        // Superseding one rollout of a joint push takes the others back.
+        // Superseding one rollout of a joint push rolls the others back.
         self.is_replaceable(active)
             && (active.joint.is_empty() || matches!(active.phase, RolloutPhase::Halted { .. }))
     }
@@ -151,7 +147,7 @@ impl Service {
             RolloutPhase::Queued | RolloutPhase::Staging | RolloutPhase::Rolling => true,
             RolloutPhase::Halted { during: Halting::Migrating, why: Halt::MigrationUnknown { .. } } => false,
             RolloutPhase::Halted { .. } => true,
-            // It may wait a day for the contract, which must not block a hotfix.
+            // The rollout may wait a day for the contract, which must not block a hotfix.
             RolloutPhase::Migrating => (self.contract.as_ref().zip(active.target.as_ref()))
                 .is_some_and(|(contract, target)| contract.release.generation() < target.generation()),
             RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. } => false,
@@ -166,8 +162,8 @@ impl ServiceContext<'_> {
             self.adopt_policy(policy)?;
             self.disarm_changed(policy);
             self.service.policy = policy.clone();
-            self.note(None, None, EventKind::Asked { what: "new policy".into(), by: by.clone() });
-            self.recall_unaffordable();
+            self.emit(None, None, EventKind::Asked { what: "new policy".into(), by: by.clone() });
+            self.revoke_over_budget();
         }
         Ok(Reply::Done)
     }

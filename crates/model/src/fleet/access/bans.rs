@@ -1,6 +1,7 @@
 //! The list of banned people, hosts and keys. It can only deny: roles stay in each host's files.
 //!
-//! A ban frees no lock, because the banned host may still be working. The leader checks that a ban leaves a majority; the fleet knows no voters.
+//! A ban releases no locks, because the banned host may still be working. The leader checks that a ban preserves the
+//! quorum, because this state does not include the voters.
 
 use std::{fmt, str::FromStr, sync::Arc};
 
@@ -26,7 +27,6 @@ pub enum Ban {
     Person(String),
     /// Every key of a host.
     Host(HostId),
-    /// One key.
     Key(KeyId),
 }
 
@@ -82,12 +82,9 @@ impl From<Ban> for String {
     }
 }
 
-/// The record of a ban.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Banned {
-    /// The admin, and the reason.
     pub by: Operator,
-    /// When it was added.
     pub at: WallTime,
 }
 
@@ -107,7 +104,7 @@ impl Fleet {
         }
         let by = self.recorded(by);
         Arc::make_mut(&mut self.keyring).bans.insert(ban.clone(), Banned { by: by.clone(), at: writer.at });
-        writer.note(None, None, None, EventKind::Asked { what: format!("{ban} banned"), by });
+        writer.emit(None, None, None, EventKind::Asked { what: format!("{ban} banned"), by });
         Ok(Reply::Done)
     }
 
@@ -115,7 +112,7 @@ impl Fleet {
         if self.keyring.bans.contains_key(ban) {
             Arc::make_mut(&mut self.keyring).bans.remove(ban);
             let what = format!("ban of {ban} lifted");
-            writer.note(None, None, None, EventKind::Asked { what, by: self.recorded(by) });
+            writer.emit(None, None, None, EventKind::Asked { what, by: self.recorded(by) });
         }
         Reply::Done
     }

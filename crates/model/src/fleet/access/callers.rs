@@ -1,30 +1,32 @@
-//! Who says what: a host speaks of itself, the leader plans, and an agent that took a call says who made it.
+//! Checks who may propose a command. A host reports only on itself, only the leader plans, and a forwarded request
+//! must identify its caller.
 //!
-//! The leader checks what other agents propose. Replicas do not: what is in the log was let in.
+//! The leader runs these checks before it appends to the log. Replicas trust committed entries.
 
 use crate::fleet::{Act, Caller, Command, Evidence, Fleet, Operator, Refusal, Report, Rights};
 
-/// The level from which on the fleet remembers who made a call, and no agent passes a call on without saying it.
-const KNOWS_CALLERS: u32 = 2;
+/// The first fleet level that records callers, and requires them on forwarded requests.
+const CALLERS_LEVEL: u32 = 2;
 
 impl Fleet {
-    /// What is remembered of whoever asks.
+    /// Returns `by` without the fields that are not stored in the state.
     pub(in crate::fleet) fn recorded(&self, by: &Operator) -> Operator {
-        let caller = by.caller.clone().filter(|_| KNOWS_CALLERS <= self.level);
+        let caller = by.caller.clone().filter(|_| CALLERS_LEVEL <= self.level);
         let caller = caller.map(|caller| Box::new(Caller { ticket: None, ..*caller }));
         Operator { caller, rights: Rights::default(), ..by.clone() }
     }
 
-    /// Whether an agent that does not lead may propose this.
+    /// Checks that a follower may propose this command.
     ///
     /// # Errors
-    /// Whose it is to say. Agents of the first release pass calls on as if they were their own, so that it is no error while one may be there.
+    /// The command is reserved for the leader or another host, or lacks a caller. Not enforced below fleet level 2,
+    /// because older agents forward requests without a caller.
     pub fn check_proposer(&self, command: &Command) -> Result<(), Refusal> {
         self.check_readable(&command.act)?;
         if let Act::Key(_) | Act::RequireTls { .. } = command.act {
             self.check_knows_keys()?;
         }
-        if self.level < KNOWS_CALLERS {
+        if self.level < CALLERS_LEVEL {
             return Ok(());
         }
         let proposer = command.proposer.split_once('/').map_or("", |(host, _)| host);

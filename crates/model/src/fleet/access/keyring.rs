@@ -1,6 +1,6 @@
-//! The keys that a leader has verified, so that STS is asked once for each key, and a running fleet does not need it.
+//! Caches the keys that a leader has verified, so that STS is called once per key and a running fleet does not need it.
 //!
-//! Promise: an enrolled host's key is replaced only on the word of that key, and ends when the host departs.
+//! Guarantees: only an enrolled host's current key can authorize its replacement. The key is revoked when the host departs.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,21 +18,21 @@ use crate::{
     key::{KeyId, Owner, Verified},
 };
 
-/// The level from which on the fleet has a keyring, and calls through another agent are signed.
-const KNOWS_KEYS: u32 = 2;
-/// Keys of one role, user or issuer. A caller who makes more pushes out no other one's.
-const KEPT_OF_EACH: usize = 128;
-/// Keys of all people and CI jobs.
-const KEPT_OF_ALL: usize = 2048;
+/// The first fleet level with a keyring and signed forwarded calls.
+const KEYRING_LEVEL: u32 = 2;
+/// The key limit per role, user or issuer. A caller that exceeds it evicts only its own keys.
+const MAX_KEYS_PER_ORIGIN: usize = 128;
+/// The key limit for all people and CI jobs together.
+const MAX_CLIENT_KEYS: usize = 2048;
 
-/// Whom the fleet trusts.
+/// The fleet's trusted keys and bans.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Keyring {
-    /// Whose key is whose.
+    /// The verified owner of each key.
     pub keys: BTreeMap<KeyId, Verified>,
-    /// Hosts for which a second key was refused, and shown in the events.
+    /// Hosts for which a refused second key has already been reported in an event.
     pub contested: BTreeSet<HostId>,
-    /// An admin has ended plaintext, whatever `transport.insecure` says.
+    /// An admin has disabled plaintext. Overrides `transport.insecure`.
     pub tls_only: bool,
     /// People, hosts and keys that every agent refuses.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -40,29 +40,21 @@ pub struct Keyring {
     tokens: Tickets,
 }
 
-/// What the leader has found out about a key.
+/// A keyring update, proposed by the leader.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum KeyChange {
-    /// Its owner has proven who it is.
+    /// The key's owner has proven its identity.
     Trust {
-        /// The key.
         key: KeyId,
-        /// Whose it is.
         verified: Verified,
-        /// The token that proved it.
+        /// The ticket of the token used as proof.
         token: Option<Ticket>,
     },
-    /// A host's key has signed its successor. The host has these two from now on; one, if they are the same.
-    Renew {
-        /// The key that signed.
-        old: KeyId,
-        /// The key that was signed.
-        new: KeyId,
-    },
-    /// Another key came with a valid proof for a host that has one.
+    /// A host's key has signed its successor. The host keeps only these two keys, which may be the same.
+    Renew { old: KeyId, new: KeyId },
+    /// A second key presented a valid proof for a host that already has one.
     Contest {
-        /// The host.
         host: HostId,
         /// The key that was refused.
         key: KeyId,
@@ -79,12 +71,12 @@ impl Keyring {
         self.keys.iter().filter(move |(_, known)| known.owner.host() == Some(host)).map(|(key, _)| *key)
     }
 
-    pub(in crate::fleet) fn end(&mut self, host: &HostId) {
+    pub(in crate::fleet) fn revoke_host(&mut self, host: &HostId) {
         self.keys.retain(|_, known| known.owner.host() != Some(host));
         self.contested.remove(host);
     }
 
-    fn make_room(&mut self, limit: usize, among: impl Fn(&Owner) -> bool) {
+    fn evict_if_full(&mut self, limit: usize, among: impl Fn(&Owner) -> bool) {
         let keys = self.keys.iter().filter(|(_, known)| among(&known.owner));
         if limit <= keys.clone().count()
             && let Some((&oldest, _)) = keys.min_by_key(|(_, known)| known.at)
@@ -95,27 +87,27 @@ impl Keyring {
 }
 
 impl Fleet {
-    /// Whether all agents know of the keyring, and of signed calls.
+    /// Whether all agents support the keyring and signed calls.
     #[must_use]
     pub fn knows_keys(&self) -> bool {
-        KNOWS_KEYS <= self.level
+        KEYRING_LEVEL <= self.level
     }
 
-    /// Has every key verified anew: a backup may hold some that were ended since.
+    /// Forces every key to be verified again, because a backup may contain keys that have since been revoked.
     pub fn forget_keys(&mut self) {
         let keyring = Arc::make_mut(&mut self.keyring);
         keyring.keys.clear();
         keyring.contested.clear();
     }
 
-    /// Whether this owner can have this key.
+    /// Checks that the key may be registered for this owner.
     ///
     /// # Errors
-    /// Why not.
+    /// The key has another owner, the token was already used, or the host is terminated or already has a key.
     pub fn check_key(&self, key: KeyId, verified: &Verified, token: Option<&Ticket>) -> Result<(), Refusal> {
         let Verified { owner, at } = verified;
         let known = self.keyring.keys.get(&key).filter(|known| known.counts(*at)).map(|known| &known.owner);
-        // A proof can name any key, and the agent that passes it on may lie about who has shown it.
+        // A proof can name any key, and the forwarding agent may lie about who presented it.
         if known.is_some_and(|known| known.origin() != owner.origin()) {
             return Err(Refusal::NotAllowed(format!("the key {key} has another owner")));
         }
@@ -145,7 +137,7 @@ impl Fleet {
             KeyChange::Renew { old, new } => self.renew(*old, *new)?,
             KeyChange::Contest { host, key } => {
                 if Arc::make_mut(&mut self.keyring).contested.insert(host.clone()) {
-                    writer.note(None, None, Some(host), EventKind::SecondKey { key: *key });
+                    writer.emit(None, None, Some(host), EventKind::SecondKey { key: *key });
                 }
             }
         }
@@ -160,10 +152,10 @@ impl Fleet {
         });
         match verified.owner.host() {
             _ if keyring.keys.contains_key(&key) => (),
-            Some(host) => keyring.end(host),
+            Some(host) => keyring.revoke_host(host),
             None => {
-                keyring.make_room(KEPT_OF_EACH, |owner| owner.origin() == verified.owner.origin());
-                keyring.make_room(KEPT_OF_ALL, |owner| owner.host().is_none());
+                keyring.evict_if_full(MAX_KEYS_PER_ORIGIN, |owner| owner.origin() == verified.owner.origin());
+                keyring.evict_if_full(MAX_CLIENT_KEYS, |owner| owner.host().is_none());
             }
         }
         keyring.keys.insert(key, verified.clone());
@@ -179,7 +171,7 @@ impl Fleet {
         let is_free = self.keyring.keys.get(&new).is_none_or(|other| other.owner == known.owner);
         let host = known.owner.host().filter(|_| is_free).ok_or_else(refused)?;
         let keyring = Arc::make_mut(&mut self.keyring);
-        keyring.end(host);
+        keyring.revoke_host(host);
         keyring.keys.extend([(old, known.clone()), (new, known)]);
         Ok(())
     }
@@ -194,15 +186,15 @@ impl Fleet {
         if self.keyring.tls_only != required {
             Arc::make_mut(&mut self.keyring).tls_only = required;
             let what = if required { "require TLS" } else { "allow plaintext again" }.into();
-            writer.note(None, None, None, EventKind::Asked { what, by: self.recorded(by) });
+            writer.emit(None, None, None, EventKind::Asked { what, by: self.recorded(by) });
         }
         Ok(Reply::Done)
     }
 
-    /// Refuses what an agent of the first release could not read in the log.
+    /// Checks that all agents can read keyring commands.
     ///
     /// # Errors
-    /// One may be in the fleet.
+    /// The fleet level is below 2.
     pub fn check_knows_keys(&self) -> Result<(), Refusal> {
         let why = "not all agents are of a release with TLS; `deployinator cluster show` names their levels";
         if self.knows_keys() { Ok(()) } else { Err(Refusal::NotNow(why.into())) }

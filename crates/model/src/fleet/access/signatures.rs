@@ -1,6 +1,6 @@
-//! Carries signatures to the hosts, which check them.
+//! Distributes release signatures to the hosts, which verify them.
 //!
-//! Promise: their number is bounded, and a caller or an agent that hands in many displaces its own first.
+//! Guarantees: the number of signatures is bounded, and a caller or agent that submits many evicts its own first.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -12,31 +12,29 @@ use crate::{
     signature::{PEOPLE_LIMIT, Signature},
 };
 
-/// The level from which on the log may contain signatures.
-pub(in crate::fleet) const CARRIES_SIGNATURES: u32 = 2;
-/// Signatures that are kept for one release.
+/// The first fleet level at which the log may contain signatures.
+pub(in crate::fleet) const SIGNATURES_LEVEL: u32 = 2;
+/// The maximum number of signatures per release.
 pub const SIGNATURES_KEPT: usize = 3 * PEOPLE_LIMIT;
 
-/// A signature, and how it came into the log.
+/// A signature and its submitter.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Submitted {
-    /// The signature.
     pub signature: Signature,
-    /// Who made the call.
     pub caller: Option<Box<Caller>>,
     /// The host whose agent proposed it.
     pub agent: String,
 }
 
 impl Fleet {
-    /// Pushes that are never signed leave a reason each. Only a few reasons are kept, and the planner needs the present one.
-    pub(in crate::fleet) fn forget_unsigned(
+    /// Drops missing-signature errors of obsolete releases. Few errors are kept, and the planner needs the current one.
+    pub(in crate::fleet) fn prune_signature_errors(
         &mut self,
         host: &HostId,
         service: &ServiceName,
         report: &Report,
     ) {
-        if self.level < CARRIES_SIGNATURES || !matches!(report, Report::NotStaged { .. }) {
+        if self.level < SIGNATURES_LEVEL || !matches!(report, Report::NotStaged { .. }) {
             return;
         }
         if let Some(wanted) = self.services.get(service).map(Service::wanted)
@@ -77,15 +75,15 @@ impl ServiceContext<'_> {
             return Ok(Reply::Done);
         }
         kept.push(new);
-        make_room(kept);
+        evict_if_full(kept);
         let what = format!("signature added to {release}");
-        self.note(self.rollout_with(release), None, EventKind::Asked { what, by: by.clone() });
+        self.emit(self.rollout_with(release), None, EventKind::Asked { what, by: by.clone() });
         Ok(Reply::Done)
     }
 }
 
-/// Drops the oldest signature of the source that has most. The fleet cannot tell a valid one from junk, but it knows where each came from.
-fn make_room(kept: &mut Vec<Submitted>) {
+/// Evicts the oldest signature of the source with the most. The fleet cannot verify signatures, but knows their sources.
+fn evict_if_full(kept: &mut Vec<Submitted>) {
     if kept.len() <= SIGNATURES_KEPT {
         return;
     }

@@ -1,6 +1,7 @@
-//! Numbers that are used once: of signed calls, and of tokens.
+//! Replay protection for signed calls and tokens.
 //!
-//! No clock is needed to forget them. When there are too many, the one that ends first goes, and all that end no later are refused from then on.
+//! Eviction needs no clock. When the set is full, the ticket that expires first is evicted, and any ticket that
+//! expires no later is refused from then on.
 
 use std::collections::BTreeSet;
 
@@ -8,15 +9,15 @@ use serde::{Deserialize, Serialize};
 
 use crate::{fleet::Refusal, time::WallTime};
 
-/// More than are valid at any time.
-const KEPT: usize = 1024;
+/// Must exceed the number of tickets that are valid at any one time.
+const TICKETS_KEPT: usize = 1024;
 
-/// What makes a signed call or a token unique. Both fields are signed.
+/// Uniquely identifies a signed call or a token. Both fields are signed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ticket {
-    /// When it stops being valid.
+    /// The expiry time.
     pub ends: WallTime,
-    /// Drawn by its signer.
+    /// A nonce chosen by the signer.
     pub number: String,
 }
 
@@ -28,16 +29,15 @@ pub struct Tickets {
 }
 
 impl Tickets {
-    /// Whether none was ever used.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.used.is_empty()
     }
 
-    /// Refuses the ticket of this `what` if it was used, or may have been.
+    /// Checks that the ticket is unused. `what` names its kind in the error message.
     ///
     /// # Errors
-    /// It was.
+    /// The ticket was already used, or is too old to tell.
     pub fn check(&self, what: &str, ticket: &Ticket) -> Result<(), Refusal> {
         if ticket.ends <= self.forgotten || self.used.contains(ticket) {
             return Err(Refusal::NotAllowed(format!("this {what} was used before, and counts only once")));
@@ -45,10 +45,10 @@ impl Tickets {
         Ok(())
     }
 
-    /// Uses one up.
+    /// Marks the ticket as used.
     pub fn take(&mut self, ticket: Ticket) {
         self.used.insert(ticket);
-        if KEPT < self.used.len()
+        if TICKETS_KEPT < self.used.len()
             && let Some(first) = self.used.pop_first()
         {
             self.forgotten = first.ends;
@@ -68,7 +68,7 @@ mod tests {
             assert_eq!(tickets.check("call", &ticket(ends)), Ok(()));
             tickets.take(ticket(ends));
         }
-        assert_eq!(tickets.used.len(), KEPT);
+        assert_eq!(tickets.used.len(), TICKETS_KEPT);
         assert!((1..=2000).all(|ends| tickets.check("call", &ticket(ends)).is_err()));
     }
 }

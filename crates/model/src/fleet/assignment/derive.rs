@@ -9,15 +9,15 @@ use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
         Assignment, ChangeGrant, Fleet, HostService, LEVEL_3, MigrationGrant, Purpose, Service,
-        ServiceAssignment, TaskStep, slots::overlap::OVERLAPS,
+        ServiceAssignment, TaskStep, slots::overlap::OVERLAP_LEVEL,
     },
 };
 
-/// The last releases that completed count as in use, whatever failed since: the present one, and the one that `rollback` goes to.
-const LAST_COMPLETED: usize = 2;
+/// The number of completed releases that always count as in use: the current one and the target of `rollback`.
+const COMPLETED_IN_USE: usize = 2;
 
 /// The possible targets of `rollback`, oldest first.
-fn good(service: &Service) -> impl DoubleEndedIterator<Item = &Release> {
+fn rollback_targets(service: &Service) -> impl DoubleEndedIterator<Item = &Release> {
     service.completed.iter().filter(|release| !service.quarantine.contains_key(&release.id))
 }
 
@@ -33,12 +33,13 @@ impl Fleet {
         let Some(record) = self.hosts.get(host).filter(|record| record.departed.is_none()) else {
             return Assignment { revision: self.revision, ..Assignment::default() };
         };
-        let keep = self.kept(&record.services);
+        let keep = self.releases_to_keep(&record.services);
         let services = record
             .services
             .keys()
             .filter_map(|name| Some((name.clone(), self.for_service(host, name, keep.clone())?)));
-        let good = record.services.keys().filter_map(|name| self.services.get(name)).flat_map(good);
+        let rollback_targets =
+            record.services.keys().filter_map(|name| self.services.get(name)).flat_map(rollback_targets);
         let without_backup =
             record.services.iter().filter(|(_, here)| LEVEL_3 <= self.level && !here.declaration.backs_up);
         let floor =
@@ -47,7 +48,7 @@ impl Fleet {
             floors: record.services.keys().filter_map(floor).filter(|(_, floor)| 0 < *floor).collect(),
             without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
             revision: self.revision,
-            completed: good.map(|release| release.id.clone()).collect(),
+            completed: rollback_targets.map(|release| release.id.clone()).collect(),
             spares: self.spares(&record.services),
             level: if LEVEL_3 <= self.level { self.level } else { 0 },
             system: record.system().map(|here| here.system.as_deref().cloned().unwrap_or_default()),
@@ -58,7 +59,8 @@ impl Fleet {
         }
     }
 
-    /// The hosts whose [assignment](Self::assignment) may differ in more than its revision, found without making any. `before` is an earlier copy.
+    /// The hosts whose [assignment](Self::assignment) may have changed since the snapshot `before`, ignoring its
+    /// revision. Does not build any assignments.
     #[must_use]
     pub fn reassigned_since<'a>(&'a self, before: &'a Self) -> BTreeSet<&'a HostId> {
         let services = || self.services.values().zip(before.services.values());
@@ -94,14 +96,15 @@ impl Fleet {
         hosts
     }
 
-    /// Queued uploads, and the releases that `rollback` goes to.
+    /// Queued uploads and rollback targets.
     fn spares(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> Vec<(ServiceName, Release)> {
         let mut spares = Vec::new();
         for (name, here) in services {
             let Some(service) = self.services.get(name).filter(|_| LEVEL_3 <= self.level) else { continue };
             let wanted = service.wanted();
             // A new host first fetches the release that it must serve.
-            let earlier = good(service).rev().take(LAST_COMPLETED).filter(|_| !here.staged.is_empty());
+            let earlier =
+                rollback_targets(service).rev().take(COMPLETED_IN_USE).filter(|_| !here.staged.is_empty());
             let releases = queued_upload(service).into_iter().chain(earlier);
             spares.extend(releases.filter(|it| !wanted.contains(it)).map(|it| (name.clone(), it.clone())));
         }
@@ -109,13 +112,13 @@ impl Fleet {
     }
 
     /// The releases that a host must keep: those that its services run, will run, or may roll back to.
-    fn kept(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> BTreeSet<ReleaseId> {
+    fn releases_to_keep(&self, services: &BTreeMap<ServiceName, Box<HostService>>) -> BTreeSet<ReleaseId> {
         let mut kept = BTreeSet::new();
         for (name, here) in services {
             let Some(service) = self.services.get(name) else { continue };
             let wanted = service.wanted();
             let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
-            let last = good(service).rev().take(LAST_COMPLETED);
+            let last = rollback_targets(service).rev().take(COMPLETED_IN_USE);
             let all =
                 wanted.iter().chain(changing).chain(&here.current).chain(last).chain(queued_upload(service));
             kept.extend(all.map(|release| release.id.clone()).chain(here.overlap.retiring.clone()));
@@ -166,7 +169,7 @@ impl Fleet {
         });
         Some(ServiceAssignment {
             signatures: signatures.collect(),
-            overlap: (OVERLAPS <= self.level).then(|| here.overlap.clone()),
+            overlap: (OVERLAP_LEVEL <= self.level).then(|| here.overlap.clone()),
             keep,
             stage: wanted,
             migrate,

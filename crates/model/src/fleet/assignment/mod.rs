@@ -1,4 +1,4 @@
-//! What one host is to do: its own view of the fleet, and nothing else.
+//! A host's instructions: the only part of the replicated state that the host acts on.
 
 mod derive;
 
@@ -13,31 +13,31 @@ use crate::{
     system::SystemAssignment,
 };
 
-/// What one host is to do.
+/// The instructions for one host.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Assignment {
-    /// The revision it was made from. A host refuses one that is older than the newest it has seen.
+    /// The revision that this was derived from. A host rejects an assignment older than the newest it has seen.
     pub revision: Revision,
-    /// Whether the fleet knows the host; otherwise it enrols (again).
+    /// Whether the host is enrolled. If not, it must enrol again.
     pub enrolled: bool,
-    /// The run of its agent that enrolled it last; empty where who tells this does not know. If it is not the present run, the word of another one came
-    /// late and took its place: the host enrols again.
+    /// The agent process that last enrolled the host; empty if the sender does not know. If this is not the current
+    /// process, a delayed enrolment has overwritten the current one, and the host enrols again.
     #[serde(default)]
     pub introduced_by: String,
-    /// The state directory that it is for: another one under the same name is another host, and not meant.
+    /// The id of the host's state directory. The assignment does not apply to a host with the same name and another id.
     #[serde(default)]
     pub state: Option<String>,
-    /// Releases of its services that have completed and did not fail later: of those that need not be kept they go last. An older agent that
-    /// tells this knows of none.
+    /// Completed releases of the host's services that are not quarantined. Garbage collection removes these last.
+    /// Empty if sent by an older agent.
     #[serde(default)]
     pub completed: BTreeSet<ReleaseId>,
     /// Releases to copy from other hosts in the background, so that they outlive those hosts. No rollout waits for them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub spares: Vec<(ServiceName, Release)>,
-    /// The services for which the fleet has not recorded a `before_migrate` of this host. Empty below fleet level 3, where it cannot.
+    /// The services for which no `before_migrate` is recorded for this host. Always empty below fleet level 3.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub without_backup: BTreeSet<ServiceName>,
-    /// The schema floors of its services, where above 0.
+    /// The non-zero schema floors of the host's services.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub floors: BTreeMap<ServiceName, u32>,
     /// The fleet level, from level 3 on.
@@ -46,16 +46,16 @@ pub struct Assignment {
     /// Present if the fleet has recorded that the host takes system releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<SystemAssignment>,
-    /// One for each service that it declares, including `@system`.
+    /// One entry for each declared service, including `@system`.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }
 
-/// What one host is to do for one service.
+/// The instructions for one service on one host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct ServiceAssignment {
-    /// Releases to have staged.
+    /// Releases to stage.
     pub stage: Vec<Release>,
-    /// Releases that must not be collected, whichever of the host's services needs them: they share one store.
+    /// Releases to protect from garbage collection. Covers all of the host's services, because they share one store.
     pub keep: BTreeSet<ReleaseId>,
     /// The migration to run, if this host has the lock for it.
     pub migrate: Option<MigrationGrant>,
@@ -64,79 +64,72 @@ pub struct ServiceAssignment {
     /// A system change holds the service's slot.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held_by_system: bool,
-    /// The release that the fleet believes in soaked service here.
+    /// The host's current release, as recorded by the fleet.
     pub current: Option<Release>,
-    /// An operator wants it out of service for maintenance, with a slot or while it waits for one.
+    /// An operator has drained the host or stopped the service. The host may still be waiting for its slot.
     #[serde(default)]
     pub parked: bool,
-    /// Who does. An older agent that tells this does not say.
+    /// The operator who drained the host. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub parked_by: Option<Operator>,
-    /// Who has taken the host out of the sum of those that may be out. An older agent does not say.
+    /// The operator who excluded the host. Older agents omit this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub excluded_by: Option<Operator>,
-    /// What the fleet believes of its availability.
+    /// The host's availability, as recorded by the fleet.
     pub availability: Availability,
-    /// Releases that the fleet believes staged here.
+    /// The host's staged releases, as recorded by the fleet.
     pub staged: BTreeSet<ReleaseId>,
-    /// How to wait.
+    /// The policy settings that apply to hosts, such as timeouts.
     pub policy: Policy,
     /// Signatures of the releases that are still to be staged here.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<ReleaseId, Vec<Signature>>,
-    /// What the fleet believes of the host's two sides; none below the level at which it can be told.
+    /// The host's overlap state, as recorded by the fleet. `None` if the fleet level does not support overlaps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Overlap>,
 }
 
-/// The right to run a release's migration.
+/// Permission to run a release's migration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MigrationGrant {
-    /// Number of the grant.
     pub fence: Fence,
-    /// The release.
     pub release: Release,
-    /// Whether this host has reported that it was started.
+    /// Whether the host has reported that the program started.
     pub started: bool,
-    /// The program to run.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub step: TaskStep,
 }
 
-/// A program to run under the migration lock, and its circumstances.
+/// A program to run under the migration lock, with its parameters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TaskStep {
-    /// The program.
     pub task: Task,
-    /// Whether this host's `before_migrate` has just succeeded. A host that has one runs no migration or contract otherwise.
+    /// Whether the host's `before_migrate` has just succeeded. A host with that hook requires this to migrate or contract.
     pub backed_up: bool,
     /// For a backup: whether the program after it will raise the floor.
     pub raises_floor: bool,
 }
 
-/// The right to be out of service, once.
+/// Permission to leave service for one change.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeGrant {
-    /// Number of the grant.
     pub fence: Fence,
-    /// The rollout it is for.
     pub rollout: Option<RolloutId>,
-    /// The release wanted; none takes the service away.
+    /// The target release. `None` stops the service.
     pub to: Option<Release>,
-    /// What to go back to when it fails; none leaves the service down.
+    /// The release to revert to on failure. `None` leaves the service down.
     pub from: Option<Release>,
-    /// Whether `from` may be started again: not when it is quarantined.
+    /// Whether `from` may be restarted. False if it is quarantined or below the schema floor.
     pub fallback: bool,
-    /// Leave service and stay out until told otherwise.
+    /// Leave service, and stay out until this flag is cleared.
     pub park: bool,
-    /// Go back now, if something was changed already.
+    /// Revert any part of the change that has been made.
     pub revert: bool,
-    /// The phase that the fleet was told last.
+    /// The last reported phase.
     pub phase: PhaseKind,
-    /// The order of its steps.
     #[serde(default, skip_serializing_if = "Order::replaces")]
     pub order: Order,
-    /// The service has not yet run twice at this port: the change is done only when the new release has outlived the old process.
+    /// This is the service's first overlap on this port. The change completes only after the old process has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first_overlap: bool,
 }
@@ -148,18 +141,18 @@ impl Assignment {
         self.floors.get(service).is_some_and(|floor| release.generation() < *floor)
     }
 
-    /// Whether the release may run by the floor. `None` for an idle service without a leader, whose floor may have risen.
+    /// Whether the release meets the floor. `None` for an idle service without a leader, whose floor may have risen.
     #[must_use]
     pub fn meets_floor(&self, service: &ServiceName, release: &Release, is_idle: bool) -> Option<bool> {
         (self.enrolled || !is_idle).then(|| !self.is_below_floor(service, release))
     }
 
-    /// Whether the host has to say again who it is, whose agent's run `by` did so in the entry of `since`: the fleet does not know it, or goes by
-    /// what an earlier run said, whose word has come late. What is older than `since` says nothing about it.
+    /// Whether the host must enrol again, after agent process `by` enrolled it at revision `since`. True if the host is
+    /// unknown, or a delayed enrolment from an earlier process has won. Assignments older than `since` are ignored.
     #[must_use]
     pub fn asks_who(&self, by: &str, since: Revision) -> bool {
-        let late = !self.introduced_by.is_empty() && self.introduced_by != by;
-        since <= self.revision && (!self.enrolled || late)
+        let is_overwritten = !self.introduced_by.is_empty() && self.introduced_by != by;
+        since <= self.revision && (!self.enrolled || is_overwritten)
     }
 }
 

@@ -1,34 +1,34 @@
-//! Which behaviour of `apply` is switched on, and who may take part in it.
+//! Fleet levels, which version the behaviour of `apply`.
 //!
-//! Promise: no two replicas apply the same entry under different rules. A new rule applies from the entry on that raised the level, which
-//! is refused while any host present runs an agent that does not know it; whoever comes later without knowing it is refused too, and a
-//! replica that finds itself past what it knows stops.
+//! Guarantees: all replicas apply an entry under the same rules. New rules take effect at the entry that raises the
+//! level, which is refused until every present host supports it. Older agents cannot enrol afterwards, and a replica
+//! stops if it reaches a level that it does not support.
 
 use crate::{
     HostId,
     fleet::{
         Act, ChannelWord, EventKind, Fleet, Found, HANDS_OFF, Refusal, Reply, Report, Request,
-        access::signatures::CARRIES_SIGNATURES, context::EventWriter, slots::overlap::OVERLAPS,
+        access::signatures::SIGNATURES_LEVEL, context::EventWriter, slots::overlap::OVERLAP_LEVEL,
         supported_level,
     },
 };
 
-/// The `fleet_level` that this release supports. Raised by one with every release that brings new behaviour of `apply`.
+/// The highest fleet level that this release supports. Increment it in each release that changes `apply`.
 pub const SUPPORTED_LEVEL: u32 = 3;
-/// The level of release 0.3.0. Its rules: requests with a [basis](crate::fleet::Basis), `stop` and `start`, drains of several services at once,
-/// first overlaps, bans, gates, and the changes that name this constant.
+/// The level of release 0.3.0. Its rules: requests with a [basis](crate::fleet::Basis), `stop` and `start`, drains
+/// of several services at once, first overlaps, bans, gates, and the changes that name this constant.
 pub const LEVEL_3: u32 = 3;
 
-/// The fleet has moved on to rules that this build does not know.
+/// The fleet level is higher than this build supports.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "this agent supports fleet level {knows}, but the cluster is at {at}: install the version of \
      deployinatord that the other hosts run, or a newer one"
 )]
 pub struct Outgrown {
-    /// What this build knows.
+    /// The highest level that this build supports.
     pub knows: u32,
-    /// What is switched on.
+    /// The fleet's current level.
     pub at: u32,
 }
 
@@ -63,7 +63,7 @@ impl Request {
 }
 
 impl Act {
-    /// What in it older agents cannot read, and the level from which on all can.
+    /// The feature in this act that older agents cannot read, and the fleet level that it requires.
     #[must_use]
     pub fn needs(&self) -> Option<(&'static str, u32)> {
         match self {
@@ -76,11 +76,11 @@ impl Act {
                 Some(("system releases", LEVEL_3))
             }
             Self::Ask { request, .. } if let Some(what) = request.level_3_feature() => Some((what, LEVEL_3)),
-            Self::Ask { request: Request::Sign { .. }, .. } => Some(("signatures", CARRIES_SIGNATURES)),
+            Self::Ask { request: Request::Sign { .. }, .. } => Some(("signatures", SIGNATURES_LEVEL)),
             Self::Ask {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
-            } => (!policy.beside).then_some(("policies with beside = false", OVERLAPS)),
+            } => (!policy.beside).then_some(("policies with beside = false", OVERLAP_LEVEL)),
             Self::Ask { request: Request::Stop | Request::Start, .. } => Some(("stop and start", LEVEL_3)),
             Self::Freeze { .. } | Self::Thaw { .. } => Some(("freeze and thaw", LEVEL_3)),
             Self::Outbox(_) => Some(("notifications", LEVEL_3)),
@@ -88,7 +88,7 @@ impl Act {
             Self::DrainHost { .. } | Self::ParkHost { .. } => {
                 Some(("drains of several services at once", LEVEL_3))
             }
-            Self::Report { report: Report::Overlap(_), .. } => Some(("overlapping releases", OVERLAPS)),
+            Self::Report { report: Report::Overlap(_), .. } => Some(("overlapping releases", OVERLAP_LEVEL)),
             Self::Report { report: Report::HandedOff { .. }, .. } => Some(("handoffs", HANDS_OFF)),
             _ => None,
         }
@@ -96,7 +96,7 @@ impl Act {
 }
 
 impl Fleet {
-    /// Whether all agents can read this act. Ask before it is put into the log: an older voter would stop at it.
+    /// Checks that all agents can read this act. Call this before appending it, because it would stop an older voter.
     ///
     /// # Errors
     /// The fleet's level is too low; names the hosts to upgrade.
@@ -111,10 +111,10 @@ impl Fleet {
         Err(Refusal::NotNow(format!("{what} need fleet level {level}: {next}")))
     }
 
-    /// Whether this build knows the rules under which this fleet goes on.
+    /// Checks that this build supports the current fleet level.
     ///
     /// # Errors
-    /// It does not, and must apply nothing more.
+    /// The level is too high. The caller must stop applying entries.
     pub fn is_known(&self) -> Result<(), Outgrown> {
         let knows = supported_level();
         if knows < self.level {
@@ -123,7 +123,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// A host whose agent does not know what is switched on would be the next leader's replica, or hold the next level off for ever.
+    /// Rejects an agent below the current level. It could otherwise become a replica, or block the next level indefinitely.
     pub(in crate::fleet) fn check_level(&self, host: &HostId, knows: u32) -> Result<(), Refusal> {
         if knows < self.level {
             return Err(Refusal::AgentTooOld { host: host.clone(), knows, at: self.level });
@@ -147,7 +147,7 @@ impl Fleet {
             return Err(Refusal::NotNow("a host may have to go back to a system with an older agent".into()));
         }
         self.level = level;
-        writer.note(None, None, None, EventKind::LevelRaised { level });
+        writer.emit(None, None, None, EventKind::LevelRaised { level });
         Ok(Reply::Done)
     }
 }

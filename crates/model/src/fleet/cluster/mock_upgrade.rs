@@ -1,7 +1,7 @@
-//! Stands in for the next behaviour of `apply`, so that the way in which one is switched on can be proven on real agents.
+//! A mock of the next fleet level, for testing upgrades on real agents.
 //!
-//! It is off unless [`support_next_level`] is called, which only debug builds of the agent do, and only where a test asks them to. What it does
-//! at its level: an enrolment is told once more for each service that the host declares.
+//! Disabled unless [`support_next_level`] is called, which only debug builds do at a test's request. At the mock level,
+//! an enrolment emits one extra event for each service that the host declares.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -10,28 +10,28 @@ use crate::{
     fleet::{EventKind, Fleet, SUPPORTED_LEVEL, context::EventWriter},
 };
 
-/// Whether this process stands in for the next release.
-static IS_NEXT: AtomicBool = AtomicBool::new(false);
+/// Whether this process acts as the next release.
+static SUPPORTS_NEXT_LEVEL: AtomicBool = AtomicBool::new(false);
 
-/// Has this process support one level more than its release does. To be called before it reads or applies anything.
+/// Makes this process support one extra fleet level. Call this before reading or applying any state.
 pub fn support_next_level() {
-    IS_NEXT.store(true, Ordering::Relaxed);
+    SUPPORTS_NEXT_LEVEL.store(true, Ordering::Relaxed);
 }
 
-/// The `fleet_level` that this process supports: its release's, except in tests of upgrades.
+/// The highest fleet level that this process supports: [`SUPPORTED_LEVEL`], except in upgrade tests.
 #[must_use]
 pub fn supported_level() -> u32 {
-    SUPPORTED_LEVEL + u32::from(IS_NEXT.load(Ordering::Relaxed))
+    SUPPORTED_LEVEL + u32::from(SUPPORTS_NEXT_LEVEL.load(Ordering::Relaxed))
 }
 
 impl Fleet {
-    /// Tells of an enrolment in each service of the host, where that is switched on.
-    pub(in crate::fleet) fn tell_services_of(&self, host: &HostId, writer: &mut EventWriter) {
+    /// Emits an enrolment event for each of the host's services, at the mock level only.
+    pub(in crate::fleet) fn emit_mock_level_events(&self, host: &HostId, writer: &mut EventWriter) {
         if self.level <= SUPPORTED_LEVEL {
             return;
         }
         for service in self.hosts.get(host).into_iter().flat_map(|record| record.services.keys()) {
-            writer.note(Some(service), None, Some(host), EventKind::Enrolled);
+            writer.emit(Some(service), None, Some(host), EventKind::Enrolled);
         }
     }
 }

@@ -1,8 +1,8 @@
-//! The fleet as one replica knew it, made the beginning of a new cluster after the majority of the old one was lost.
+//! Rebuilds a cluster from one replica's state after the loss of its quorum.
 //!
-//! What the lost majority had committed and this replica had not seen is not known. So whatever may have happened since is taken as if it
-//! had: hosts count as out until they tell otherwise (P1), changes that were granted count as begun (P5), and a migration that may have been
-//! started is unknown (P2). New fences are newer than every one that the old cluster can ever have given.
+//! The replica may have missed committed entries, so recovery assumes the worst. Hosts count as unavailable until they
+//! report (P1), granted changes count as started (P5), and migrations that may have started become unknown (P2).
+//! New fences are higher than any that the old cluster can have issued.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,54 +22,50 @@ use crate::{
     time::WallTime,
 };
 
-/// Revisions between two lives of a cluster start at a multiple of this.
-const REVISIONS_APART: u64 = 1_000_000;
-/// At least so many revisions are left out: the lost majority may have used them.
-const REVISIONS_LOST: u64 = 100_000;
-/// Predecessors that are remembered.
+/// A rebuilt cluster's first revision is a multiple of this.
+const REVISION_ALIGNMENT: u64 = 1_000_000;
+/// The minimum number of revisions to skip, because the lost majority may have used them.
+const MIN_REVISION_GAP: u64 = 100_000;
 const PREDECESSORS_KEPT: usize = 16;
-/// Why a host counts as out.
-const NOT_HEARD: &str = "the cluster was rebuilt, and the host has not told since";
+const AWAITING_REPORT_REASON: &str = "the cluster was rebuilt, and the host has not told since";
 
 /// A cluster that this one was rebuilt from.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Predecessor {
-    /// Which.
     pub cluster: ClusterId,
-    /// The last of its log entries that were known.
+    /// The last recovered log entry.
     pub last: Revision,
-    /// The host whose agent rebuilt it.
+    /// The host that performed the recovery.
     pub host: HostId,
-    /// Who asked for that, and why.
     pub by: Operator,
 }
 
-/// How a cluster is rebuilt.
+/// The parameters of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rebuilding {
-    /// The cluster whose majority was lost, and what is known of it.
+    /// The cluster that lost its quorum.
     pub from: Predecessor,
-    /// The newest incarnation that is known of, here or elsewhere: the one to come is newer.
+    /// The highest incarnation seen on any host. The new one will be higher.
     pub newest: Incarnation,
-    /// Drawn for this recovery: no other one gives fences like this one's.
+    /// A random number that makes this recovery's fences unique.
     pub drawn: u32,
-    /// Hosts whose disks are gone, on the same word: what they knew is in nobody's hands, and their names may be given to others.
+    /// Hosts whose disks the operator has declared lost. They are removed, so their names can be reused.
     pub gone: BTreeSet<HostId>,
-    /// When, for people.
+    /// The time of the recovery, for display.
     pub at: WallTime,
 }
 
 impl Fleet {
-    /// Makes this state the first one of a new cluster.
+    /// Turns this state into the initial state of a new cluster.
     pub fn rebuild(&mut self, how: Rebuilding) {
         let Rebuilding { from, newest, drawn, gone, at } = how;
         let from = Predecessor { by: self.recorded(&from.by), ..from };
         self.incarnation = self.incarnation.max(newest).next(drawn);
-        self.revision = beyond(self.revision.max(from.last));
-        // What is rebuilt goes on: a recovery from a backup that was to take its place has not.
+        self.revision = first_revision_after(self.revision.max(from.last));
+        // This cluster continues, so cancel any pending replacement.
         self.gives_way = None;
         let mut writer = EventWriter::new(self.revision, self.incarnation, at);
-        writer.note(
+        writer.emit(
             None,
             None,
             Some(&from.host),
@@ -82,41 +78,41 @@ impl Fleet {
             }
         }
         for host in &gone {
-            // Whoever is not known cannot be in the way.
+            // An unknown host needs no removal.
             let _ = self.depart(host, &Evidence::Removed(from.by.clone()), &mut writer);
         }
-        self.keep(writer);
+        self.append_events(writer);
         self.predecessors.push(from);
         let surplus = self.predecessors.len().saturating_sub(PREDECESSORS_KEPT);
         self.predecessors.drain(..surplus);
     }
 }
 
-/// The first revision of a cluster whose predecessor was known up to `last`. None that the predecessor can have used is used again: it
-/// names rollouts and orders events.
-fn beyond(last: Revision) -> Revision {
-    let least = last.0.saturating_add(REVISIONS_LOST);
-    Revision(least.div_ceil(REVISIONS_APART).saturating_mul(REVISIONS_APART))
+/// The first revision of a cluster recovered at `last`. Revisions identify rollouts and order events, so any that the
+/// old cluster may have used are skipped.
+fn first_revision_after(last: Revision) -> Revision {
+    let least = last.0.saturating_add(MIN_REVISION_GAP);
+    Revision(least.div_ceil(REVISION_ALIGNMENT).saturating_mul(REVISION_ALIGNMENT))
 }
 
 impl ServiceContext<'_> {
     fn rebuild(&mut self, from: &Predecessor) {
         self.touch();
-        self.doubt_hosts();
-        self.doubt_locks();
+        self.mark_hosts_unknown();
+        self.assume_lock_used();
         for release in self.migrating_releases() {
-            self.doubt_release(&release, from);
+            self.mark_release_migrations_unknown(&release, from);
         }
         for release in
             self.service.wanted().into_iter().chain(self.service.next().and_then(|next| next.target.clone()))
         {
             self.presume_applied(&release);
         }
-        self.pause_for_rebuilding(from);
+        self.pause_after_recovery(from);
     }
 
-    /// A grant that is not begun yet, as far as is known, may have been begun: it is not taken back by itself any more.
-    fn doubt_hosts(&mut self) {
+    /// Marks all hosts as unknown. Their grants may have started, so they can no longer be revoked automatically.
+    fn mark_hosts_unknown(&mut self) {
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in &hosts {
             let Ok(here) = self.host_mut(host) else { continue };
@@ -126,22 +122,22 @@ impl ServiceContext<'_> {
                 change.phase = PhaseKind::Draining;
             }
             here.availability = Availability::Unknown;
-            here.out_reason = Some(NOT_HEARD.into());
+            here.out_reason = Some(AWAITING_REPORT_REASON.into());
             let kind = EventKind::Availability {
                 availability: Availability::Unknown,
-                reason: NOT_HEARD.into(),
+                reason: AWAITING_REPORT_REASON.into(),
                 tail: "".into(),
             };
-            self.note(None, Some(host), kind);
+            self.emit(None, Some(host), kind);
         }
     }
 
-    /// P2: a lock that was given, as far as is known, may have been used, taken back, and given to another host.
-    fn doubt_locks(&mut self) {
+    /// P2: marks the lock's task as started. In the lost log, the lock may have been used or given to another host.
+    fn assume_lock_used(&mut self) {
         let Some(lock) = self.service.migration_lock.clone() else { return };
         let state = MigrationState::Running { host: lock.host.clone(), started: true };
         if lock.task == Task::Contract {
-            self.contract_became(state);
+            self.set_contract_state(state);
         } else if let Some(known) =
             self.service.migrations.get_mut(&lock.release.id).filter(|_| lock.task == Task::Migrate)
         {
@@ -149,7 +145,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Every release that is known here and brings a migration. Also one whose rollout is over: it may have been pushed again since.
+    /// All known releases with a migration. Includes those of ended rollouts, which may have been pushed again.
     fn migrating_releases(&self) -> Vec<Release> {
         let targets = self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
         let known = targets.chain(&self.service.completed).filter(|release| release.migrates);
@@ -157,18 +153,23 @@ impl ServiceContext<'_> {
         known.into_values().cloned().collect()
     }
 
-    /// P2: a migration that was not started, as far as is known, may have been started.
-    fn doubt_release(&mut self, release: &Release, from: &Predecessor) {
+    /// P2: marks the release's unstarted migrations as unknown, because they may have started in the lost log.
+    fn mark_release_migrations_unknown(&mut self, release: &Release, from: &Predecessor) {
         let reason =
             format!("the cluster was rebuilt from what {} knew; it may have been started since", from.host);
         let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
         for host in &hosts {
-            self.doubt_migration(release, host, &reason);
+            self.mark_migration_unknown(release, host, &reason);
         }
     }
 
-    /// P2: a host comes with a note of a migration that was granted in another life of the cluster, and that is not known of here.
-    pub(in crate::fleet) fn doubt_noted(&mut self, host: &HostId, fence: Fence, release: &Release) {
+    /// P2: marks a migration as unknown if a host reports a grant from another incarnation that is not recorded here.
+    pub(in crate::fleet) fn reconcile_migration_grant(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+        release: &Release,
+    ) {
         let known = self.service.migrations.get(&release.id);
         let known =
             known.is_some_and(|known| known.per == MigratePer::Fleet || known.hosts.contains_key(host));
@@ -179,10 +180,10 @@ impl ServiceContext<'_> {
         if self.service.migration(release, host) == MigrationState::Never {
             self.presume_applied(release);
         }
-        self.doubt_migration(release, host, &reason);
+        self.mark_migration_unknown(release, host, &reason);
     }
 
-    fn doubt_migration(&mut self, release: &Release, host: &HostId, reason: &str) {
+    fn mark_migration_unknown(&mut self, release: &Release, host: &HostId, reason: &str) {
         if self.service.migration(release, host) != MigrationState::Never {
             return;
         }
@@ -193,11 +194,11 @@ impl ServiceContext<'_> {
             .or_insert_with(|| Migrations::of_release(release, per).into());
         let (host_named, reason) = (host.clone(), reason.to_owned());
         let state = MigrationState::Unknown { host: host_named, reason, tail: "".into() };
-        self.migration_became(release, host, state);
+        self.set_migration_state(release, host, state);
     }
 
-    /// An operator looks first, and then says resume or abort.
-    fn pause_for_rebuilding(&mut self, from: &Predecessor) {
+    /// Pauses the active rollout, so that an operator can inspect the fleet before resuming or aborting.
+    fn pause_after_recovery(&mut self, from: &Predecessor) {
         let Some(active) = self.service.active() else { return };
         if active.paused.is_some() || matches!(active.phase, RolloutPhase::Halted { .. }) {
             return;
@@ -208,6 +209,6 @@ impl ServiceContext<'_> {
         if let Ok(rollout) = self.rollout_mut(id) {
             rollout.paused = Some(by.clone());
         }
-        self.note(Some(id), None, EventKind::Paused { by });
+        self.emit(Some(id), None, EventKind::Paused { by });
     }
 }

@@ -1,7 +1,7 @@
-//! A cluster that formed on empty disks while the real one was lost gives way to it, as long as nothing was rolled out here.
+//! Lets a restored cluster replace one that formed on empty disks in the meantime and has no rollouts.
 //!
-//! Promise: an acknowledged push is not lost by that (P11). The log says which came first: after a push, the cluster does not give way; once it
-//! gives way, nobody asks anything of it any more.
+//! Guarantees: no acknowledged push is lost (P11). Log order decides: replacement is refused after a push, and
+//! requests are refused once the cluster is marked for replacement.
 
 use crate::{
     ClusterId,
@@ -9,7 +9,11 @@ use crate::{
 };
 
 impl Fleet {
-    pub(in crate::fleet) fn give_way(&mut self, to: &ClusterId, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn mark_for_replacement(
+        &mut self,
+        to: &ClusterId,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
         if by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
         }
@@ -22,8 +26,8 @@ impl Fleet {
         Ok(Reply::Done)
     }
 
-    /// Nothing is promised any more by a cluster that is about to be no more.
-    pub(in crate::fleet) fn check_goes_on(&self) -> Result<(), Refusal> {
+    /// Fails if this cluster is marked for replacement, because anything it accepts would be lost.
+    pub(in crate::fleet) fn check_not_replaced(&self) -> Result<(), Refusal> {
         self.gives_way.as_ref().map_or(Ok(()), |to| Err(Refusal::GivesWay { to: to.clone() }))
     }
 }

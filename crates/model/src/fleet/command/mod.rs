@@ -1,4 +1,4 @@
-//! What may be asked of the fleet machine. A command carries what it assumes.
+//! The commands that the fleet machine accepts, and its replies. Each command carries its own preconditions.
 
 pub(super) mod deduplication;
 pub(super) mod operator;
@@ -22,17 +22,16 @@ use crate::{
 /// One entry of the log.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Command {
-    /// One run of one agent: its host and a word drawn when it started.
+    /// Identifies the agent process: its host name, and a random id generated at startup.
     pub proposer: String,
-    /// Counts this run's proposals. The same number again gets the first reply.
+    /// The proposer's sequence number. A duplicate gets the original reply.
     pub sequence: u64,
-    /// When it was proposed, for people.
+    /// The time of the proposal, for display.
     pub at: WallTime,
-    /// What is asked.
     pub act: Act,
 }
 
-/// What is asked of the fleet machine.
+/// The operation that a command performs.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[expect(
@@ -40,112 +39,86 @@ pub struct Command {
     reason = "few acts are in memory at a time, and a box would prevent nested patterns"
 )]
 pub enum Act {
-    /// A host says who it is and which services it declares. Done at each start of its agent.
+    /// Registers a host and its services. Sent each time the agent starts.
     Enrol(Enrolment),
-    /// A host is no more.
+    /// Removes a host from the fleet.
     Depart {
-        /// The host.
         host: HostId,
-        /// What proves it.
         evidence: Evidence,
     },
-    /// The leader has not heard from a host for too long: its availability is unknown from now on.
+    /// The host's status reports have timed out, so its availability becomes unknown.
     Silent {
-        /// The host.
         host: HostId,
     },
-    /// A host reports what happened on it.
     Report {
-        /// The host.
         host: HostId,
-        /// The service.
         service: ServiceName,
-        /// What happened.
         report: Report,
     },
-    /// The planner's choice, made while looking at one revision.
+    /// Steps that the planner chose for one service.
     Plan {
-        /// The service.
         service: ServiceName,
-        /// The service's revision that was looked at; another one now, and the plan is refused.
+        /// The service's revision when the plan was made. The plan is refused if the service has changed since.
         planned_at: Revision,
-        /// In this order; one that is refused does not stop those after it.
+        /// Applied in order. A refused step does not stop later ones.
         steps: Vec<Step>,
     },
-    /// An operator or CI asks.
+    /// A request from an operator or CI.
     Ask {
-        /// The service.
         service: ServiceName,
-        /// Who asks, and why.
         by: Operator,
-        /// What for.
         request: Request,
     },
     /// An operator drains several services of a host. They take their slots together.
     DrainHost {
-        /// The host.
         host: HostId,
-        /// Its services.
         services: BTreeSet<ServiceName>,
-        /// The operator, and the reason.
         by: Operator,
     },
-    /// The planner gives a host the slots of all services that it is to leave, or none.
+    /// Atomically grants a host the slots of all services that it is waiting to drain.
     ParkHost {
-        /// The host.
         host: HostId,
     },
-    /// New behaviour of `apply` up to this level is switched on, as all voters support it.
+    /// Raises the fleet level once all agents support it.
     RaiseLevel {
-        /// The level.
         level: u32,
     },
-    /// A lost cluster is about to be rebuilt from a backup in place of this one: from here on nothing is asked of this one any more.
+    /// Marks this cluster for replacement by a lost one that is being restored from a backup. Later requests are refused.
     GiveWay {
         /// The lost cluster.
         to: ClusterId,
-        /// Who rebuilds it, and why.
         by: Operator,
     },
     /// The leader has verified a key.
     Key(KeyChange),
     /// The leader queues a notification, or records its delivery.
     Outbox(OutboxChange),
-    /// Agents with TLS take no more plaintext, or take it again where their configuration allows it.
+    /// Makes agents with TLS reject plaintext, or accept it again where their configuration allows.
     RequireTls {
-        /// Which of the two.
         required: bool,
-        /// Who asks, and why.
         by: Operator,
     },
     /// An operator holds all rollouts and contracts.
     Freeze {
-        /// The operator, and the reason.
         by: Operator,
     },
     /// An operator ends the freeze.
     Thaw {
-        /// The operator.
         by: Operator,
     },
     /// An admin bans a person, host or key.
     Ban {
-        /// The subject.
         ban: Ban,
-        /// The admin, and the reason.
         by: Operator,
     },
-    /// A ban is lifted.
     LiftBan {
-        /// The subject.
         ban: Ban,
-        /// The caller, and the reason.
         by: Operator,
     },
 }
 
 impl Act {
-    /// Who asks for it, if it is asked for.
+    /// The operator behind this act, if any.
     #[must_use]
     pub fn by(&self) -> Option<&Operator> {
         match self {
@@ -162,7 +135,7 @@ impl Act {
         }
     }
 
-    /// The same, with who made the call where nobody was said to have made it.
+    /// Sets the caller, unless one is already set.
     #[must_use]
     pub fn asked_by(mut self, caller: impl FnOnce() -> Caller) -> Self {
         if let Self::Ask { by, .. }
@@ -181,12 +154,12 @@ impl Act {
     }
 }
 
-/// What proves that a host is no more.
+/// Evidence that a host is gone.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Evidence {
-    /// The cloud said so.
+    /// The inventory reports the host as terminated.
     Terminated,
-    /// An operator said so, and replaces the evidence by his word.
+    /// An operator has removed the host.
     Removed(Operator),
 }

@@ -1,4 +1,4 @@
-//! Who asks for something.
+//! The identity behind a request.
 
 use std::{fmt, net::IpAddr};
 
@@ -10,26 +10,26 @@ use crate::{
     notice::Taker,
 };
 
-/// Who asked for something, and why.
+/// The person or job that made a request, and the reason given.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Operator {
-    /// A person or a CI job, as it named itself.
+    /// The self-reported name of a person or CI job.
     pub name: String,
-    /// The reason given, where one is owed.
+    /// May be empty, unless the request requires a reason.
     pub reason: String,
-    /// Who made the call. The fleet remembers it from the level on at which all of its agents know of it.
+    /// The authenticated caller. Stored from fleet level 2 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller: Option<Box<Caller>>,
-    /// The state from which they decided, if the request is valid only in it. Only in the log.
+    /// The request's precondition, if any. Present in the log, but not stored in the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub basis: Option<Basis>,
-    /// The caller's rights over gates. Only in the log.
+    /// The caller's rights over gates. Present in the log, but not stored in the state.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub rights: Rights,
 }
 
 impl Operator {
-    /// Whoever calls itself so.
+    /// An operator with an unverified name.
     #[must_use]
     pub fn new(name: impl Into<String>, reason: impl Into<String>) -> Self {
         Self {
@@ -41,13 +41,13 @@ impl Operator {
         }
     }
 
-    /// The verified caller, followed by the typed name if that differs.
+    /// The verified caller, followed by the self-reported name if that differs.
     #[must_use]
     pub fn attribution(&self) -> String {
         let typed = &self.name;
         let Some(Caller { known_by, name, .. }) = self.caller.as_deref() else { return typed.clone() };
         let verified = match known_by.as_str() {
-            // An agent speaks for its cloud and for a channel. Any other name is only its claim.
+            // An agent is trusted to act for its cloud provider or a channel. Any other name is unverified.
             "agent" if Taker::of(self).is_some() || typed.starts_with("channel ") => return typed.clone(),
             "agent" => format!("the agent of {name}"),
             "loopback" => format!("a user on {name}"),
@@ -57,20 +57,19 @@ impl Operator {
     }
 }
 
-/// Who made a call, as far as the agent that took it could find out.
+/// The identity of a caller, as established by the agent that received the call.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {
-    /// How it is known, in one word. One that this release does not know is kept, and shown as it is.
+    /// The authentication method. Unrecognized values are preserved and displayed unchanged.
     pub known_by: String,
-    /// Who it is by that.
+    /// The name under that method.
     pub name: String,
-    /// Of a call that it signed. Only in the log.
+    /// The ticket of a signed call. Present in the log, but not stored in the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ticket: Option<Ticket>,
 }
 
 impl Caller {
-    /// Known in this way, by this name.
     #[must_use]
     pub fn new(known_by: &str, name: impl Into<String>) -> Self {
         Self { known_by: known_by.into(), name: name.into(), ticket: None }
@@ -82,13 +81,13 @@ impl Caller {
         Self::new("loopback", host.to_string())
     }
 
-    /// Somebody at this address, who has shown nothing else.
+    /// An unauthenticated caller, identified only by its address.
     #[must_use]
     pub fn at(address: IpAddr) -> Self {
         Self::new("address", address.to_string())
     }
 
-    /// The agent of this host, which asks by itself.
+    /// The host's agent, acting on its own behalf.
     #[must_use]
     pub fn agent(host: &HostId) -> Self {
         Self::new("agent", host.to_string())

@@ -1,4 +1,4 @@
-//! Requests that are valid only in the state that their caller saw.
+//! Optimistic concurrency: rejects a request if the service's rollouts have changed since the caller read them.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,17 +7,17 @@ use crate::{
     fleet::{LEVEL_3, Refusal, context::ServiceContext},
 };
 
-/// The state of a service's rollouts from which a caller has decided on a request.
+/// A request's precondition: the state of the service's rollouts that the caller saw.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Basis {
     /// The revision of the status that the caller read.
     pub revision: Revision,
-    /// The rollout that was under way in it.
+    /// The active rollout at that revision.
     pub active: Option<RolloutId>,
 }
 
 impl ServiceContext<'_> {
-    /// Refuses if a rollout has begun or ended since. Older voters do not read a basis, so it counts only once there are none.
+    /// Fails if a rollout has started or ended since `basis`. Not enforced below level 3, as older voters ignore it.
     pub(in crate::fleet) fn check_basis(&self, basis: Basis) -> Result<(), Refusal> {
         let newer = self.service.rollouts.keys().next_back().filter(|newest| basis.revision.0 < newest.0);
         let actual = match (newer, basis.active) {

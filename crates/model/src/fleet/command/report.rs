@@ -1,4 +1,4 @@
-//! What hosts tell the fleet machine.
+//! Reports from hosts, and their dispatch.
 
 use std::sync::Arc;
 
@@ -10,122 +10,76 @@ use crate::{
     system::SystemReport,
 };
 
-/// What happened on a host.
+/// A state change that a host reports for one service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Report {
     /// A release is fetched, verified and pinned.
-    Staged {
-        /// Which.
-        release: ReleaseId,
-    },
-    /// A release could not be staged; it is tried again.
-    NotStaged {
-        /// Which.
-        release: ReleaseId,
-        /// Why.
-        reason: String,
-    },
-    /// What the host found itself running when its agent started with an empty memory, or after it was set right.
+    Staged { release: ReleaseId },
+    /// Staging failed, and the host will retry.
+    NotStaged { release: ReleaseId, reason: String },
+    /// Corrects the recorded release, for example after the agent has started without its state.
     Runs {
-        /// The release in soaked service, if any.
+        /// The host's current release, if any.
         release: Option<Release>,
     },
-    /// The change goes from one phase to the next. The first one, from granted, asks for leave to begin.
-    Moved {
-        /// The grant.
-        fence: Fence,
-        /// The phase it was in.
-        from: PhaseKind,
-        /// The phase it is in now.
-        to: PhaseKind,
-        /// Why, where that is worth saying.
-        reason: Option<String>,
-    },
-    /// The new release failed on this host, which now goes back.
-    Failed {
-        /// The grant.
-        fence: Fence,
-        /// How.
-        failure: Failure,
-    },
+    /// The change enters another phase. The first transition, from `Granted`, requests permission to start.
+    Moved { fence: Fence, from: PhaseKind, to: PhaseKind, reason: Option<String> },
+    /// The new release failed, and the host is reverting.
+    Failed { fence: Fence, failure: Failure },
     /// The change is done: in service and soaked. Frees the slot.
-    Changed {
-        /// The grant.
-        fence: Fence,
-    },
-    /// The same, as the leader writes it when hosts wait for the slot: it goes to the first of them that may have it.
+    Changed { fence: Fence },
+    /// The leader's replacement for `Changed` when other hosts are waiting. Passes the slot to the first eligible one.
     HandedOff {
-        /// The grant.
         fence: Fence,
-        /// The rollout that they wait in.
         rollout: RolloutId,
-        /// They, in order.
+        /// The waiting hosts, in order.
         next: Vec<HostId>,
-        /// The next wave, if this ends one that need not soak.
+        /// The hosts of the next wave, if this report ends a wave that needs no soak.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         wave: Vec<HostId>,
     },
-    /// The host is back on what it had before. Frees the slot.
-    Reverted {
-        /// The grant.
-        fence: Fence,
-    },
-    /// The host could not go back: it is out, and keeps the slot.
-    Stuck {
-        /// The grant.
-        fence: Fence,
-        /// How.
-        failure: Failure,
-    },
-    /// The host gave up before it stopped anything, and is in service again on what it had. Frees the slot.
+    /// The host is back on its previous release. Frees the slot.
+    Reverted { fence: Fence },
+    /// The revert failed. The host is out of service, and keeps the slot.
+    Stuck { fence: Fence, failure: Failure },
+    /// The host cancelled the change before stopping anything, and is back in service. Frees the slot.
     Abandoned {
-        /// The grant.
         fence: Fence,
-        /// Why: a fault of the surroundings.
+        /// A description of the infrastructure failure.
         reason: String,
     },
-    /// The host is out of service for maintenance, and stays so.
-    Parked {
-        /// The grant.
-        fence: Fence,
-    },
-    /// The host came into service or fell out of it, outside a change.
+    /// The host has drained and stopped for maintenance.
+    Parked { fence: Fence },
+    /// The host entered or left service outside a change.
     Availability {
-        /// What it is now.
         availability: Availability,
-        /// Why.
         cause: Cause,
-        /// More about it, for people.
+        /// Human-readable details.
         reason: String,
-        /// The end of the process's output, when it exited.
+        /// The tail of the process's output, if it exited.
         tail: Arc<str>,
-        /// The release that it serves: only that one is to blame. A report may come long after the host has gone on to another.
+        /// The release that this report is about. A delayed report must not count against a newer release.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         of: Option<ReleaseId>,
     },
-    /// Its second port has changed, or what drains beside the release in service.
+    /// The host's second port or retiring release has changed.
     Overlap(Overlap),
     /// A report of `@system`.
     System(Box<SystemReport>),
     /// `bin/migrate` was started under this grant.
-    MigrationStarted {
-        /// The grant.
-        fence: Fence,
-    },
-    /// `bin/migrate` has ended, or nobody saw how.
+    MigrationStarted { fence: Fence },
+    /// `bin/migrate` has ended, possibly with an unknown result.
     MigrationEnded {
-        /// The grant.
         fence: Fence,
-        /// How: succeeded, failed or unknown.
         end: MigrationEnd,
-        /// The end of its output.
+        /// The tail of the program's output.
         tail: Arc<str>,
     },
 }
 
 impl Report {
-    /// What it is about, for the log.
+    /// A short description for log messages.
     pub(crate) fn subject(&self) -> String {
         match self {
             Self::Staged { release } | Self::NotStaged { release, .. } => format!("on staging {release}"),
@@ -157,70 +111,66 @@ pub enum MigrationEnd {
         /// Such as "exit code 3".
         reason: String,
     },
-    /// It was started, and its end was not seen, or it was stopped at its deadline.
-    Unknown {
-        /// How that came.
-        reason: String,
-    },
-    /// It was not started, and never will be under this grant (the release is gone from the host, say).
-    NotStarted {
-        /// Why.
-        reason: String,
-    },
+    /// The program started, but its exit was not observed or it timed out.
+    Unknown { reason: String },
+    /// The program did not start, and never will under this grant; for example, the release is missing from the host.
+    NotStarted { reason: String },
 }
 
-/// Whose fault it is.
+/// The source of a failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Cause {
-    /// The release: it exited, or does not answer as it should. Condemns it during its rollout.
+    /// The release exited or failed its probe. During its rollout, this counts toward a quarantine.
     Release,
-    /// The surroundings: cloud, balancer, host, operator. Condemns nothing.
+    /// The cloud, load balancer, host or operator. Never causes a quarantine.
     Surroundings,
 }
 
 /// How a release failed on a host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Failure {
-    /// The phase it happened in.
     pub phase: PhaseKind,
-    /// Whose fault it is.
     pub cause: Cause,
-    /// "exited with code 3", "probe GET /healthz answered 503 until the deadline of 1m".
+    /// For example, "exited with code 3".
     pub reason: String,
-    /// The end of the process's output, at most 16 KiB.
+    /// The tail of the process's output, at most 16 KiB.
     pub tail: Arc<str>,
 }
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn report(&mut self, host: &HostId, report: &Report) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn apply_report(
+        &mut self,
+        host: &HostId,
+        report: &Report,
+    ) -> Result<Reply, Refusal> {
         self.host(host)?;
         match report {
-            Report::Staged { release } => self.staged(host, release)?,
-            Report::NotStaged { release, reason } => self.not_staged(host, release, reason)?,
+            Report::Staged { release } => self.on_staged(host, release)?,
+            Report::NotStaged { release, reason } => self.on_not_staged(host, release, reason)?,
             Report::System(report) => self.system_report(host, report)?,
             _ if self.name.is_system() => {
                 return Err(Refusal::NotNow("this applies only to services".into()));
             }
-            Report::Runs { release } => self.runs(host, release.as_ref())?,
+            Report::Runs { release } => self.on_running_release(host, release.as_ref())?,
             Report::Moved { fence, from, to, reason } => {
-                self.moved(host, *fence, *from, *to, reason.as_ref())?;
+                self.on_moved(host, *fence, *from, *to, reason.as_ref())?;
             }
-            Report::Failed { fence, failure } => self.failed(host, *fence, failure)?,
-            Report::Changed { fence } => self.changed(host, *fence)?,
+            Report::Failed { fence, failure } => self.on_failed(host, *fence, failure)?,
+            Report::Changed { fence } => self.on_changed(host, *fence)?,
             Report::HandedOff { fence, rollout, next, wave } => {
-                self.changed(host, *fence)?;
-                self.roll_on(*rollout, wave);
+                self.on_changed(host, *fence)?;
+                self.advance_wave(*rollout, wave);
                 self.hand_off(*rollout, next);
             }
-            Report::Reverted { fence } => self.reverted(host, *fence)?,
-            Report::Stuck { fence, failure } => self.stuck(host, *fence, failure)?,
-            Report::Abandoned { fence, reason } => self.abandoned(host, *fence, reason)?,
-            Report::Parked { fence } => self.parked(host, *fence)?,
+            Report::Reverted { fence } => self.on_reverted(host, *fence)?,
+            Report::Stuck { fence, failure } => self.on_stuck(host, *fence, failure)?,
+            Report::Abandoned { fence, reason } => self.on_abandoned(host, *fence, reason)?,
+            Report::Parked { fence } => self.on_parked(host, *fence)?,
             Report::Availability { availability, cause, reason, tail, of } => {
-                self.availability(host, *availability, (*cause, of.as_ref()), reason, tail)?;
+                self.on_availability(host, *availability, (*cause, of.as_ref()), reason, tail)?;
             }
-            Report::Overlap(overlap) => self.overlap(host, overlap)?,
+            Report::Overlap(overlap) => self.on_overlap(host, overlap)?,
             Report::MigrationStarted { fence } => self.migration_started(host, *fence)?,
             Report::MigrationEnded { fence, end, tail } => self.migration_ended(host, *fence, end, tail)?,
         }

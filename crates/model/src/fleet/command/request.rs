@@ -11,96 +11,82 @@ use crate::{
     signature::Signature,
 };
 
-/// What an operator or CI may ask of a service.
+/// An operator or CI request for one service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Request {
     /// Move the service to this release.
     Push {
-        /// The release.
         release: Release,
-        /// The service's policy from now on; unchanged when absent.
+        /// The service's new policy. `None` keeps the current one.
         policy: Option<Policy>,
-        /// Where the release comes from.
         #[serde(default, skip_serializing_if = "Provenance::is_empty")]
         provenance: Provenance,
-        /// Further services, and downtime.
         #[serde(default, skip_serializing_if = "crate::is_default")]
         options: PushOptions,
     },
-    /// Move the service to what its channel says now, if that was not answered before.
+    /// Push the release that a channel names, unless that content was already handled.
     Follow(ChannelWord),
-    /// Move the service to the last completed release before the present one.
+    /// Move the service to the previous completed release.
     Rollback,
-    /// Restart the present release on all hosts, under the same slots.
+    /// Restart the current release on all hosts, within the usual slot limit.
     Restart,
-    /// Freeze the rollout and its deadlines; hosts in mid-step finish.
+    /// Pause the rollout and its timers. Changes in progress finish.
     Pause,
     /// End a pause or a halt.
     Resume,
-    /// Give the rollout up.
+    /// Abort the active rollout.
     Abort {
         /// Leave changed hosts on the new release.
         leave: bool,
     },
-    /// Replace the policy.
     SetPolicy {
-        /// The new one.
         policy: Policy,
     },
-    /// Say how a migration whose end nobody saw has ended.
+    /// Record the outcome of a migration whose result is unknown, or allow a retry.
     ResolveMigration {
-        /// The release it belongs to.
         release: ReleaseId,
-        /// What happened in truth.
         verdict: Verdict,
     },
-    /// Let a quarantined release be used again.
+    /// Lift a release's quarantine.
     ReleaseQuarantine {
-        /// The release.
         release: ReleaseId,
     },
-    /// Free the slot of a host. If the host lives, the asker answers for P1.
+    /// Force-release a host's slot. If the host is still alive, the caller is responsible for P1.
     BreakSlot {
-        /// The holder.
         host: HostId,
     },
-    /// Free the migration lock; what became of the migration is then unknown. If the holder lives, the asker answers for P2.
+    /// Force-release the migration lock, making the result unknown. If the holder is still alive, the caller is
+    /// responsible for P2.
     BreakMigrationLock,
-    /// Free a lock for as long as it is under the grant that the asker was shown: one that was granted anew meanwhile is kept.
+    /// Force-release a lock, but only if it is still held with this fence.
     BreakGrant {
-        /// The lock.
         lock: Lock,
-        /// The grant that was shown.
         fence: Fence,
     },
-    /// Take a host out of P1's sum and out of rollouts.
+    /// Exclude a host from rollouts and from the capacity count (P1).
     Exclude {
-        /// The host.
         host: HostId,
     },
     /// End an exclusion.
     Include {
-        /// The host.
         host: HostId,
     },
     /// Take a host out of service under a slot, and keep it out.
     Drain {
-        /// The host.
         host: HostId,
     },
-    /// End a drain: the host starts its release again and joins.
+    /// End a drain: the host restarts its release and returns to service.
     Admit {
-        /// The host.
         host: HostId,
     },
     /// Drain and stop the service on all hosts at once, and keep it stopped.
     Stop,
-    /// End a stop.
+    /// Start a stopped service.
     Start,
     /// Run the waiting `bin/contract` without further delay.
     Contract,
-    /// The database is at this generation, as after a restore.
+    /// Set the database's schema generation, for example after a restore.
     SetSchema {
         /// The new floor.
         generation: u32,
@@ -111,44 +97,37 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "crate::is_default")]
         keep_migrations: bool,
     },
-    /// Reboot the hosts of `@system`, one slot after the other.
+    /// Start a rolling reboot of the hosts of `@system`.
     Reboot(crate::system::Reboot),
-    /// Let the fleet level rise, although hosts can then not go back to systems with older agents.
+    /// Allow the fleet level to rise, even though hosts can then no longer roll back to systems with older agents.
     AllowLevel,
-    /// Approve a rollout.
     Approve {
-        /// The rollout.
         rollout: RolloutId,
-        /// The gate; if absent, those at which the rollout waits, or else the first that need approvals.
+        /// Defaults to the gates that hold the rollout, or else the first ones that need approvals.
         gate: Option<String>,
     },
     /// Override a gate, an alarm or the freeze for one rollout.
     OpenGate {
-        /// The rollout.
         rollout: RolloutId,
-        /// The name.
         gate: String,
     },
     /// Quarantine a release that is not the current one.
     Quarantine {
-        /// The release.
         release: ReleaseId,
     },
     /// Roll back, and quarantine the release that the hosts leave.
     RollbackAndQuarantine,
     /// Pass a signature on to the hosts.
     Sign {
-        /// The release that it is for.
         release: ReleaseId,
-        /// The signature.
         signature: Signature,
     },
 }
 
 impl Request {
-    /// Whether it replaces evidence by somebody's word, so that a reason is owed.
+    /// Whether the request overrides a safety guarantee, and therefore requires a reason.
     #[must_use]
-    pub fn overrides_a_promise(&self) -> bool {
+    pub fn requires_reason(&self) -> bool {
         matches!(
             self,
             Self::ResolveMigration { .. }
@@ -170,23 +149,21 @@ impl Request {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Lock {
-    /// The slot of this host.
     SlotOf(HostId),
-    /// The migration lock.
     Migration,
 }
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn ask(
+    pub(in crate::fleet) fn apply_request(
         &mut self,
         by: &Operator,
         request: &Request,
         proposer: &str,
     ) -> Result<Reply, Refusal> {
-        if request.overrides_a_promise() && by.reason.trim().is_empty() {
+        if request.requires_reason() && by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
         }
-        self.check_fits(request)?;
+        self.check_request_kind(request)?;
         if matches!(request, Request::Follow(_) | Request::Restart) {
             self.check_not_stopped()?;
         }
@@ -194,14 +171,14 @@ impl ServiceContext<'_> {
             Request::Push { release, policy, provenance, options } => {
                 self.push(&Push { release, policy: policy.as_ref(), provenance, options, by })
             }
-            Request::Follow(word) => self.follow(word, by),
+            Request::Follow(reading) => self.follow_channel(reading, by),
             Request::Rollback => self.atomically(|context| {
                 context.start_if_restored(None, by)?;
-                context.go_back(by)
+                context.request_rollback(by)
             }),
             Request::RollbackAndQuarantine => self.atomically(|context| {
                 context.start_if_restored(None, by)?;
-                context.go_back_and_quarantine(by)
+                context.roll_back_and_quarantine(by)
             }),
             Request::Quarantine { release } => self.add_quarantine(release, by),
             Request::Approve { rollout, gate } => self.approve(*rollout, gate.as_deref(), by),
@@ -214,7 +191,7 @@ impl ServiceContext<'_> {
             Request::Abort { leave } => self.abort(*leave, by),
             Request::SetPolicy { policy } => self.set_policy(policy, by),
             Request::ResolveMigration { release, verdict } => self.resolve(release, *verdict, by),
-            Request::ReleaseQuarantine { release } => self.release_quarantine(release, by),
+            Request::ReleaseQuarantine { release } => self.lift_quarantine(release, by),
             Request::BreakSlot { host } => self.break_slot(host, by),
             Request::BreakMigrationLock => self.break_migration_lock(by),
             Request::BreakGrant { lock, fence } => self.break_grant(lock, *fence, by),

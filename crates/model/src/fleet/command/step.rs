@@ -1,4 +1,4 @@
-//! The commands of the planner.
+//! The steps that the planner proposes, and their dispatch.
 
 use std::time::Duration;
 
@@ -9,20 +9,14 @@ use crate::{
     fleet::{Halt, Refusal, Reply, Timer, context::ServiceContext},
 };
 
-/// One choice of the planner. Each is checked again when it is applied.
+/// One decision of the planner. Each step is validated again when it is applied.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// Take a host's service away for a rollout with downtime.
-    StopHost {
-        /// The rollout.
-        rollout: RolloutId,
-        /// The host.
-        host: HostId,
-    },
+    /// Stop the service on a host for a rollout with downtime.
+    StopHost { rollout: RolloutId, host: HostId },
     /// Give a waiting host's place in the current wave to a stopped host.
     SwapIn {
-        /// The rollout.
         rollout: RolloutId,
         /// The stopped host.
         host: HostId,
@@ -30,117 +24,63 @@ pub enum Step {
         replaces: HostId,
     },
     /// Give a host the migration lock for the waiting `bin/contract`.
-    GrantContract {
-        /// The host.
-        host: HostId,
-    },
+    GrantContract { host: HostId },
     /// The start gates are open, but the first wave follows the canary of an earlier push and is held as a later wave.
-    PassStart {
-        /// The rollout.
-        rollout: RolloutId,
-    },
-    /// Staging is over. Hosts that fell silent before are dropped from the rollout, visibly.
+    PassStart { rollout: RolloutId },
+    /// End the staging phase.
     EndStaging {
-        /// The rollout.
         rollout: RolloutId,
-        /// Those that are dropped.
+        /// Silent hosts to drop from the rollout. Each gets an event.
         dropped: Vec<HostId>,
     },
     /// An alarm has fired for as long as its policy requires.
     AlarmFired {
-        /// The rollout.
         rollout: RolloutId,
         /// The alarm's name.
         alarm: String,
     },
-    /// Stop, and let an operator decide.
-    Halt {
-        /// The rollout.
-        rollout: RolloutId,
-        /// Why.
-        why: Halt,
-    },
+    /// Halt the rollout until an operator intervenes.
+    Halt { rollout: RolloutId, why: Halt },
     /// Give a host the migration lock.
-    GrantMigration {
-        /// The host.
-        host: HostId,
-        /// The release whose migration is run.
-        release: ReleaseId,
-    },
-    /// All migrations that are needed are recorded.
-    EndMigrating {
-        /// The rollout.
-        rollout: RolloutId,
-    },
-    /// These hosts are changed next.
-    StartWave {
-        /// The rollout.
-        rollout: RolloutId,
-        /// Its hosts.
-        hosts: Vec<HostId>,
-    },
-    /// The present wave has soaked.
-    EndWave {
-        /// The rollout.
-        rollout: RolloutId,
-    },
+    GrantMigration { host: HostId, release: ReleaseId },
+    /// End the migrating phase, once all required migrations have succeeded.
+    EndMigrating { rollout: RolloutId },
+    /// Start a wave with these hosts.
+    StartWave { rollout: RolloutId, hosts: Vec<HostId> },
+    /// End the current wave after its soak.
+    EndWave { rollout: RolloutId },
     /// Give a host a slot for its part of the rollout.
-    Grant {
-        /// The rollout.
-        rollout: RolloutId,
-        /// The host.
-        host: HostId,
-    },
+    Grant { rollout: RolloutId, host: HostId },
     /// Give a host outside any rollout a slot to reach the last completed release.
-    Converge {
-        /// The host.
-        host: HostId,
-    },
-    /// Give a host a slot to leave service for maintenance, as an operator asked.
-    Park {
-        /// The host.
-        host: HostId,
-    },
-    /// A host that joined late takes part in the rollout.
-    Adopt {
-        /// The rollout.
-        rollout: RolloutId,
-        /// The host.
-        host: HostId,
-    },
-    /// Every host of the rollout has soaked.
-    Complete {
-        /// The rollout.
-        rollout: RolloutId,
-    },
-    /// A roll back cannot go on; or, of any other rollout, no host is left on which it could succeed.
-    GiveUp {
-        /// The rollout.
-        rollout: RolloutId,
-    },
-    /// How long a wait has lasted so far, so that the next leader goes on from there.
-    Elapsed {
-        /// The rollout.
-        rollout: RolloutId,
-        /// Which wait.
-        timer: Timer,
-        /// How long, in milliseconds.
-        elapsed_ms: u64,
-    },
+    Converge { host: HostId },
+    /// Give a host a slot for a requested drain or stop.
+    Park { host: HostId },
+    /// Add a host that joined late to the rollout.
+    Adopt { rollout: RolloutId, host: HostId },
+    /// Complete the rollout, once all its hosts have soaked.
+    Complete { rollout: RolloutId },
+    /// Fail a rollback that cannot continue, or any other rollout that has no host left to succeed on.
+    GiveUp { rollout: RolloutId },
+    /// Checkpoint a timer, so that a new leader can resume it.
+    Elapsed { rollout: RolloutId, timer: Timer, elapsed_ms: u64 },
 }
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn plan(&mut self, planned_at: Revision, steps: &[Step]) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn apply_plan(
+        &mut self,
+        planned_at: Revision,
+        steps: &[Step],
+    ) -> Result<Reply, Refusal> {
         if planned_at != self.service.changed {
             return Err(Refusal::Outdated {
                 assumed: format!("revision {planned_at} of the service"),
                 actual: self.service.changed.to_string(),
             });
         }
-        Ok(Reply::Planned(steps.iter().map(|step| self.step(step)).collect()))
+        Ok(Reply::Planned(steps.iter().map(|step| self.apply_step(step)).collect()))
     }
 
-    fn step(&mut self, step: &Step) -> Result<(), Refusal> {
+    fn apply_step(&mut self, step: &Step) -> Result<(), Refusal> {
         match step {
             Step::EndStaging { rollout, dropped } => self.end_staging(*rollout, dropped),
             Step::AlarmFired { rollout, alarm } => self.alarm_fired(*rollout, alarm),
@@ -160,9 +100,11 @@ impl ServiceContext<'_> {
             Step::Complete { rollout } => self.complete(*rollout),
             Step::GiveUp { rollout } => self.give_up(*rollout),
             Step::Elapsed { timer: Timer::Contract, elapsed_ms, .. } => {
-                self.contract_waited(Duration::from_millis(*elapsed_ms))
+                self.checkpoint_contract_timer(Duration::from_millis(*elapsed_ms))
             }
-            Step::Elapsed { rollout, timer, elapsed_ms } => self.elapsed(*rollout, *timer, *elapsed_ms),
+            Step::Elapsed { rollout, timer, elapsed_ms } => {
+                self.checkpoint_timer(*rollout, *timer, *elapsed_ms)
+            }
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `bin/contract`: runs once for each generation, after its rollout, and ends the way back.
+//! Schedules `bin/contract`. It runs once per generation, after the rollout, and rules out older generations.
 
 use std::time::Duration;
 
@@ -18,16 +18,16 @@ pub struct Contract {
     pub release: Release,
     /// The rollout whose completion started the wait.
     pub rollout: RolloutId,
-    /// `Never` while it waits.
+    /// `Never` until the contract is granted.
     pub state: MigrationState,
-    /// An operator has ended the wait.
+    /// An operator has asked to skip the wait.
     pub requested: bool,
     /// The time waited, as last committed. The leader commits it every minute.
     pub waited: Duration,
 }
 
 impl Contract {
-    /// The rest of the wait after `waited`; `None` if it runs only on request.
+    /// The remaining delay after `waited`, or `None` if the contract runs only on request.
     #[must_use]
     pub fn due_in(&self, policy: &Policy, waited: Duration) -> Option<Duration> {
         match policy.contract_after {
@@ -39,15 +39,15 @@ impl Contract {
 }
 
 impl ServiceContext<'_> {
-    /// Schedules the contract of a release that has just completed. An older generation cancels one, and a release without the
-    /// program withdraws one that waits.
+    /// Schedules the contract of a release that has just completed. An older generation cancels one, and a release
+    /// without the program withdraws one that waits.
     pub(in crate::fleet) fn schedule_contract(&mut self, rollout: RolloutId, release: &Release) {
-        let (generation, is_waiting) =
-            (release.generation(), |it: &Contract| it.state == MigrationState::Never);
+        let generation = release.generation();
+        let is_waiting = |it: &Contract| it.state == MigrationState::Never;
         let contracts = release.schema.unwrap_or_default().contracts;
         self.service
             .contract
-            .take_if(|it| generation < it.release.generation() || !contracts && is_waiting(it));
+            .take_if(|it| generation < it.release.generation() || (!contracts && is_waiting(it)));
         if !contracts || self.service.is_forgotten(release) || generation <= self.service.database.contracted
         {
             return;
@@ -63,11 +63,11 @@ impl ServiceContext<'_> {
         }
         let (backs_up, mut is_taken) = (self.view().has_backup_hosts(self.name), false);
         self.for_partners(|partner| {
-            let gives_way = backs_up && !partner.view().has_backup_hosts(partner.name);
+            let takes_over = backs_up && !partner.view().has_backup_hosts(partner.name);
             partner
                 .service
                 .contract
-                .take_if(|it| gives_way && is_waiting(it) && it.release.generation() == generation);
+                .take_if(|it| takes_over && is_waiting(it) && it.release.generation() == generation);
             is_taken |=
                 partner.service.contract.as_ref().is_some_and(|it| it.release.generation() == generation);
         });
@@ -110,20 +110,25 @@ impl ServiceContext<'_> {
         }
         if self.lock_for(Task::Contract, host, &release, backed_up)? {
             let state = MigrationState::Running { host: host.clone(), started: false };
-            self.contract_became(state.clone());
-            self.note(None, Some(host), EventKind::Task { task: Task::Contract, release: release.id, state });
+            self.set_contract_state(state.clone());
+            self.emit(None, Some(host), EventKind::Task { task: Task::Contract, release: release.id, state });
         }
         Ok(())
     }
 
-    pub(in crate::fleet) fn contract_became(&mut self, state: MigrationState) {
+    pub(in crate::fleet) fn set_contract_state(&mut self, state: MigrationState) {
         let Some(contract) = &mut self.service.contract else { return };
         let release = contract.release.clone();
         if state != MigrationState::Succeeded {
             contract.state = state;
-            // Services that were joined late may each have scheduled it.
-            return self.for_partners(|it| {
-                drop(it.service.contract.take_if(|it| it.release.generation() == release.generation()));
+            // Services that became partners later may each have scheduled this contract.
+            return self.for_partners(|partner| {
+                drop(
+                    partner
+                        .service
+                        .contract
+                        .take_if(|other| other.release.generation() == release.generation()),
+                );
             });
         }
         self.raise_floor(release.generation(), &release, None);
@@ -134,17 +139,17 @@ impl ServiceContext<'_> {
         self.update_database(|database| database.contracted = database.contracted.max(generation));
         self.for_sharing(|context| {
             context.service.contract.take_if(|contract| contract.release.generation() <= generation);
-            context.forget_staged();
+            context.prune_staged();
         });
     }
 
-    pub(in crate::fleet) fn contract_waited(&mut self, waited: Duration) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn checkpoint_contract_timer(&mut self, waited: Duration) -> Result<(), Refusal> {
         self.service.contract.as_mut().ok_or_else(nothing_to_contract)?.waited = waited;
         self.touch();
         Ok(())
     }
 
-    /// Ends the wait of the contract on this service's database.
+    /// Skips the remaining delay of the contract on this service's database.
     pub(in crate::fleet) fn request_contract(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         let mut result = Err(nothing_to_contract());
         self.for_sharing(|context| match &mut context.service.contract {
@@ -163,7 +168,7 @@ impl ServiceContext<'_> {
             }
             Some(contract) => {
                 contract.requested = true;
-                context.note(None, None, EventKind::Asked { what: "contract".into(), by: by.clone() });
+                context.emit(None, None, EventKind::Asked { what: "contract".into(), by: by.clone() });
                 result = Ok(Reply::Done);
             }
             None => (),
@@ -171,7 +176,8 @@ impl ServiceContext<'_> {
         result
     }
 
-    /// Applies an operator's verdict to a contract of `release` that has failed or whose result is unknown. `None` if there is none.
+    /// Applies an operator's verdict to a contract of `release` that has failed or whose result is unknown. `None`
+    /// if there is none.
     pub(in crate::fleet) fn resolve_contract(
         &mut self,
         release: &ReleaseId,
@@ -197,23 +203,23 @@ impl ServiceContext<'_> {
         }
         let state = match verdict {
             Verdict::Succeeded => MigrationState::Succeeded,
-            Verdict::Failed => MigrationState::Failed { reason: self.verdict_of(by), tail: "".into() },
+            Verdict::Failed => MigrationState::Failed { reason: self.verdict_reason(by), tail: "".into() },
             Verdict::Retry => MigrationState::Never,
         };
         self.service.contract.as_mut()?.requested = true;
         let what = format!("resolve the contract as {verdict:?}").to_lowercase();
-        self.note(None, None, EventKind::Asked { what, by: by.clone() });
-        self.note(
+        self.emit(None, None, EventKind::Asked { what, by: by.clone() });
+        self.emit(
             None,
             None,
             EventKind::Task { task: Task::Contract, release: release.clone(), state: state.clone() },
         );
-        self.contract_became(state);
+        self.set_contract_state(state);
         Some(Ok(Reply::Done))
     }
 
-    /// After a recovery, the contract of `release` may have run.
-    pub(super) fn doubt_contract(&mut self, release: &Release) {
+    /// Marks the contract of `release` as unknown after a recovery, because it may have run.
+    pub(super) fn mark_contract_unknown(&mut self, release: &Release) {
         let is_known = |it: &Contract| {
             let is_covered =
                 it.state != MigrationState::Never && release.generation() <= it.release.generation();
@@ -235,7 +241,7 @@ impl ServiceContext<'_> {
             requested: false,
             waited: Duration::ZERO,
         });
-        self.contract_became(state);
+        self.set_contract_state(state);
     }
 }
 

@@ -1,4 +1,5 @@
-//! Stop, migrate, start. Hosts are stopped by grants to run nothing, so a reboot starts nothing either.
+//! Rollouts that stop all hosts before they migrate. A host is stopped by a grant without a target release, so it
+//! stays stopped across a reboot.
 
 use serde::{Deserialize, Serialize};
 
@@ -13,25 +14,25 @@ use crate::{
 /// A rollout's downtime.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Downtime {
-    /// It stops all hosts in the phase *migrating*.
+    /// The rollout stops all hosts during its *migrating* phase.
     pub requested: bool,
-    /// The push asked for it, and not the policy, so it applies without a migration too.
+    /// Requested by the push rather than the policy, so the downtime applies even without a migration.
     pub forced: bool,
     /// Hosts were stopped, by this rollout or by one that it supersedes or rolls back.
     pub stopped: bool,
-    /// A migration without `[schema]` was granted since, so only an operator may bring old code back.
+    /// A migration without `[schema]` was granted during the downtime, so only an operator may roll back.
     pub irreversible: bool,
 }
 
 impl Change {
-    /// Whether it only stops the host, as the grants of a downtime do.
+    /// Whether this change only stops the service, as during a downtime.
     pub(in crate::fleet) fn is_stop(&self) -> bool {
         self.purpose == Purpose::Converge && self.to.is_none()
     }
 }
 
 impl Rollout {
-    /// Whether the host runs nothing, spends the budget, and can start only in a later wave.
+    /// Whether the host is stopped, counts against the budget, and would otherwise have to wait for a later wave.
     pub(crate) fn may_swap_in(&self, host: &HostId, here: &HostService) -> bool {
         let waits = match self.parts.get(host) {
             None | Some(Part { state: PartState::Dropped, .. }) => {
@@ -72,7 +73,8 @@ impl Service {
         })
     }
 
-    /// The slot limit for a host that converges. Hosts that a downtime has stopped return together, even if a drained host has the only slot.
+    /// The slot limit for a host that converges. Hosts that a downtime has stopped return together, even if a
+    /// drained host has the only slot.
     pub(crate) fn converge_slots(&self, here: &HostService, max_unavailable: u32) -> u32 {
         let newest = self.rollouts.values().next_back().map(AsRef::as_ref);
         let had_downtime = self.active().into_iter().chain(newest).any(|it| it.downtime.requested);
@@ -112,10 +114,10 @@ impl ServiceContext<'_> {
         self.check_gates(id, Advance::Start)?;
         self.mark_started(id);
         self.rollout_mut(id)?.downtime.stopped = true;
-        // No mix is left to keep.
+        // All hosts will stop, so the fleet is no longer mixed.
         self.service.mixed = false;
         self.record_slot(host, Purpose::Converge, None)?;
-        self.recall_unaffordable();
+        self.revoke_over_budget();
         Ok(())
     }
 
@@ -141,7 +143,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// A rollout that lost all its hosts before it stopped any has skipped its downtime. That is due when it adopts a host.
+    /// Starts the downtime when a rollout adopts a host, if it was skipped because all hosts had been dropped.
     pub(in crate::fleet) fn resume_downtime(&mut self, id: RolloutId) {
         let is_due = self.rollout(id).is_ok_and(|it| {
             it.downtime.requested
@@ -167,7 +169,7 @@ impl ServiceContext<'_> {
     /// Hosts that had the release already were stopped too, and need a turn.
     pub(in crate::fleet) fn reopen_parts(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        let mut now = self.parts(rollout.target.as_ref(), rollout.kind);
+        let mut now = self.initial_parts(rollout.target.as_ref(), rollout.kind);
         for (host, part) in
             self.rollout_mut(id)?.parts.iter_mut().filter(|(_, it)| it.state == PartState::Changed)
         {
@@ -196,7 +198,7 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// After a veto, the hosts leave the rollout, and so return to the completed release. `resume` takes them in again.
+    /// Drops all hosts after a failed backup, so that they return to the completed release. `resume` adds them again.
     pub(super) fn end_downtime(&mut self, id: RolloutId) {
         let may_return = self
             .rollout(id)
@@ -230,7 +232,7 @@ impl ServiceContext<'_> {
     /// Whether `abort --leave` may end this rollout. Without a floor, only the open rollout keeps old code from returning.
     pub(in crate::fleet) fn check_may_leave(&self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        if rollout.downtime.irreversible && rollout.before.is_some() && self.check_way_back(id).is_ok() {
+        if rollout.downtime.irreversible && rollout.before.is_some() && self.check_may_roll_back(id).is_ok() {
             return Err(Refusal::NotNow(
                 "new hosts would start the old release on the migrated database; push a fix, or roll back"
                     .into(),
@@ -240,7 +242,7 @@ impl ServiceContext<'_> {
     }
 
     /// Whether an operator may roll this rollout back.
-    pub(in crate::fleet) fn check_way_back(&self, id: RolloutId) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_may_roll_back(&self, id: RolloutId) -> Result<(), Refusal> {
         self.check_may_end(id)?;
         let Some(before) = self.rollout(id)?.before.as_ref().filter(|_| self.has_touched(id)) else {
             return Ok(());

@@ -7,7 +7,7 @@ use crate::{
     HostId, Incarnation, Release, ReleaseId, ServiceName,
     fleet::{
         Availability, EventKind, Halt, Halting, HostService, MigrationState, Operator, Outcome, Refusal,
-        Reply, RolloutPhase, context::ServiceContext,
+        Reply, Rollout, RolloutPhase, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -18,7 +18,7 @@ impl ServiceContext<'_> {
             return Ok(());
         }
         let Floor { generation: floor, backup, .. } = self.service.database.floor.clone();
-        // The backup is from the last rise, and so too new for still older code.
+        // The backup dates from the last floor increase, so it only suits the generation just below the floor.
         let backup = backup.filter(|_| release.generation() + 1 == floor);
         Err(Refusal::BelowFloor {
             release: release.id.clone(),
@@ -28,8 +28,9 @@ impl ServiceContext<'_> {
         })
     }
 
-    /// Refuses a push whose migration would break code that is known to run. `stopping` are the services that it stops first. Other old
-    /// code only holds the rollout, as it may go away: that of silent and excluded hosts, and of partners that stop for their own push.
+    /// Refuses a push whose migration would break code that is known to run. `stopping` are the services that it
+    /// stops first. Other old code only holds the rollout, as it may go away: that of silent and excluded hosts,
+    /// and of partners that stop for their own push.
     pub(in crate::fleet) fn check_tolerated(
         &self,
         release: &Release,
@@ -37,8 +38,8 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let (view, tolerates) = (self.view(), release.tolerates());
         let is_old = |here: &HostService, _| {
-            let answers = here.excluded.is_none() && here.availability != Availability::Unknown;
-            answers && here.current.as_ref().is_some_and(|current| current.generation() < tolerates)
+            let is_reachable = here.excluded.is_none() && here.availability != Availability::Unknown;
+            is_reachable && here.current.as_ref().is_some_and(|current| current.generation() < tolerates)
         };
         let mut running = view.sharing().filter(|(name, it)| !stopping.contains(name) && !it.policy.downtime);
         match running.try_for_each(|named| view.check_hosts(named, is_old)) {
@@ -62,15 +63,15 @@ impl ServiceContext<'_> {
                 return;
             }
             context.service.database.floor = floor.clone();
-            context.note(context.service.active, None, EventKind::Floor { generation: floor.generation });
-            // It could never run, and would hold every later push.
+            context.emit(context.service.active, None, EventKind::Floor { generation: floor.generation });
+            // A contract below the floor could never run, and would block every later push.
             context.service.contract.take_if(|it| {
                 it.release.generation() < floor.generation
                     && !matches!(it.state, MigrationState::Running { .. })
             });
-            let is_outgrown = |target: &Release| !context.service.allows(target);
+            let is_too_old = |target: &Release| !context.service.allows(target);
             if let Some(next) =
-                context.service.next().filter(|next| next.target.as_ref().is_some_and(is_outgrown))
+                context.service.next().filter(|next| next.target.as_ref().is_some_and(is_too_old))
             {
                 context.finish(next.id, &Outcome::Failed);
             }
@@ -90,7 +91,7 @@ impl ServiceContext<'_> {
         Some(before)
     }
 
-    /// After a recovery: assumes that everything of `release` has run, because the lost part of the log may say so.
+    /// Assumes after a recovery that the release's migration and contract have run, as the lost log may have recorded.
     pub(in crate::fleet) fn presume_applied(&mut self, release: &Release) {
         let schema = release.schema.unwrap_or_default();
         if release.migrates {
@@ -98,11 +99,11 @@ impl ServiceContext<'_> {
         }
         if schema.contracts && self.service.database.contracted < schema.generation {
             self.raise_floor(schema.generation, release, None);
-            self.doubt_contract(release);
+            self.mark_contract_unknown(release);
         }
     }
 
-    /// A host that runs a release which a rebuilt cluster does not expect shows that the backup was old.
+    /// Detects a stale backup: after a recovery, a host reports a release that the cluster does not expect.
     pub(in crate::fleet) fn learn_from_running(&mut self, host: &HostId, release: &Release) {
         let was_rebuilt = self.writer.fence().incarnation != Incarnation::default();
         // A known release may have been pushed again in the lost part of the log.
@@ -113,7 +114,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// An operator states the database's generation. Later migrations and contracts may then run again.
+    /// Sets the database's generation. Migrations and contracts of later generations may then run again.
     pub(in crate::fleet) fn set_schema(
         &mut self,
         generation: u32,
@@ -130,18 +131,19 @@ impl ServiceContext<'_> {
             )));
         }
         let is_undone = |id: &ReleaseId, of_release: u32| {
-            generation < of_release && !keep_migrations || undo.contains(id)
+            (generation < of_release && !keep_migrations) || undo.contains(id)
         };
+        let is_halted = |it: &Rollout| matches!(it.phase, RolloutPhase::Halted { .. });
+        let is_running = |it: &&Rollout| it.is_rollback() || (it.paused.is_none() && !is_halted(it));
         let view = self.view();
         for named @ (name, service) in view.sharing() {
             if let Some(lock) = &service.migration_lock {
                 return Err(Refusal::NotNow(format!("{} has the migration lock of {name}", lock.host)));
             }
-            // It would migrate the restored database at once.
-            if let Some(active) = service.active().filter(|it| {
-                it.is_rollback() || it.paused.is_none() && !matches!(it.phase, RolloutPhase::Halted { .. })
-            }) && active.target.as_ref().is_some_and(|target| is_undone(&target.id, target.generation()))
-                && view.joint_members(active).all(|it| !matches!(it.phase, RolloutPhase::Halted { .. }))
+            // A running rollout would immediately migrate the restored database.
+            if let Some(active) = service.active().filter(is_running)
+                && active.target.as_ref().is_some_and(|target| is_undone(&target.id, target.generation()))
+                && view.joint_members(active).all(|member| !is_halted(member))
             {
                 return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
             }
@@ -151,19 +153,19 @@ impl ServiceContext<'_> {
         }
         let undone = undo.iter().map(|id| format!("undo the migration of {id}"));
         for what in [format!("set the schema generation to {generation}")].into_iter().chain(undone) {
-            self.note(None, None, EventKind::Asked { what, by: by.clone() });
+            self.emit(None, None, EventKind::Asked { what, by: by.clone() });
         }
         self.set_floor(&Floor { generation, ..Floor::default() });
         self.update_database(|database| database.contracted = database.contracted.min(generation));
         self.for_sharing(|context| {
             context.service.contract.take_if(|contract| generation < contract.release.generation());
-            context.forget_migrations(is_undone);
+            context.reset_migrations(is_undone);
         });
         Ok(Reply::Done)
     }
 
-    /// The records stay, so that a host's own note of an old run does not count after a recovery.
-    fn forget_migrations(&mut self, is_undone: impl Fn(&ReleaseId, u32) -> bool) {
+    /// Resets the records rather than deleting them, so that a host's record of an old run is ignored after a recovery.
+    fn reset_migrations(&mut self, is_undone: impl Fn(&ReleaseId, u32) -> bool) {
         for (_, known) in
             self.service.migrations.iter_mut().filter(|(id, known)| is_undone(id, known.generation))
         {

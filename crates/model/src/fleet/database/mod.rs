@@ -1,7 +1,7 @@
-//! P14: no release runs that its database has outgrown.
+//! P14: no release runs below its database's schema floor.
 //!
-//! Services that share a database are *partners*. Each has a copy of the [`Database`] and of the migration results, and every change
-//! is written to all copies in the same log entry.
+//! Services that share a database are *partners*. Each has a copy of the [`Database`] and of the migration results,
+//! and every change is written to all copies in the same log entry.
 
 mod contract;
 mod downtime;
@@ -20,9 +20,8 @@ use crate::{ReleaseId, ServiceName};
 /// The state of a service's database.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Database {
-    /// The other services that use it.
+    /// The other services that share this database.
     pub partners: Vec<ServiceName>,
-    /// The oldest code that may run.
     pub floor: Floor,
     /// The highest generation whose `bin/contract` has succeeded.
     pub contracted: u32,
@@ -33,10 +32,9 @@ pub struct Database {
 /// The oldest schema generation that may run.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Floor {
-    /// The generation.
     pub generation: u32,
     /// The release whose migration or contract raised it; `None` if an operator set it.
     pub raised_by: Option<ReleaseId>,
-    /// The backup that was made just before that.
+    /// The backup taken just before the floor was raised.
     pub backup: Option<String>,
 }

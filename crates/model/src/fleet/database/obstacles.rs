@@ -1,4 +1,5 @@
-//! The conditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner shows the same one as a hold.
+//! The conditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner shows the same
+//! one as a hold.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -19,30 +20,15 @@ use crate::{
 pub enum Obstacle {
     /// A migration or contract would break a release that a host may run. Silent and excluded hosts count.
     #[error("{host} may still run {release} of {service}, which the schema change would break")]
-    OldRelease {
-        /// The host.
-        host: HostId,
-        /// The service.
-        service: ServiceName,
-        /// The release.
-        release: ReleaseId,
-    },
-    /// The release that a host should get is too old.
+    OldRelease { host: HostId, service: ServiceName, release: ReleaseId },
+    /// The target release is below the schema floor.
     #[error("{release} has schema generation {generation}, but the database needs at least {floor}")]
-    BelowFloor {
-        /// The release.
-        release: ReleaseId,
-        /// Its generation.
-        generation: u32,
-        /// The floor.
-        floor: u32,
-    },
+    BelowFloor { release: ReleaseId, generation: u32, floor: u32 },
     /// An earlier generation must be contracted first.
     #[error("bin/contract of schema generation {generation} has not succeeded yet")]
     ContractPending {
-        /// The service that runs it.
+        /// The service that runs the contract.
         service: ServiceName,
-        /// The generation.
         generation: u32,
     },
     /// Only hosts with `before_migrate` may change the schema.
@@ -55,14 +41,11 @@ pub enum Obstacle {
     },
     /// A service of the same push or database goes first.
     #[error("{service} goes first")]
-    OtherService {
-        /// That service.
-        service: ServiceName,
-    },
+    OtherService { service: ServiceName },
 }
 
 impl Obstacle {
-    /// The name of its hold.
+    /// The name of the corresponding hold.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -83,7 +66,7 @@ impl From<Obstacle> for Refusal {
 
 type Named<'a> = (&'a ServiceName, &'a Service);
 
-/// One service among all others, read-only.
+/// A read-only view of the fleet from one service.
 pub(crate) struct View<'a> {
     name: &'a ServiceName,
     service: &'a Service,
@@ -114,14 +97,14 @@ impl ServiceContext<'_> {
 }
 
 impl HostService {
-    /// Whether it is drained and stopped. It then starts nothing by itself, even after a reboot.
+    /// Whether the service is drained and stopped on this host. It stays stopped across a reboot.
     pub(crate) fn is_parked(&self) -> bool {
         self.change
             .as_ref()
             .is_some_and(|change| change.purpose == Purpose::Park && change.phase == PhaseKind::Parked)
     }
 
-    /// The releases that it runs or may start without a new grant, with their generations.
+    /// The releases that the host runs or may start without a new grant, with their generations.
     fn may_run<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a ReleaseId, u32)> {
         let changing = self.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
         let releases = self.current.iter().chain(changing).filter(|_| !self.is_parked());
@@ -152,7 +135,7 @@ impl<'a> View<'a> {
         present.filter_map(move |(id, host)| Some((id, &**host.services.get(name)?)))
     }
 
-    /// Fails if a host of `service` may run a release for whose generation `is_old` holds.
+    /// Fails if any host of `service` may run a generation that matches `is_old`.
     pub(super) fn check_hosts(
         &self,
         (name, service): Named<'_>,
@@ -223,8 +206,8 @@ impl<'a> View<'a> {
         self.sharing().map(|(name, _)| name).find(|name| self.has_backup_hosts(name))
     }
 
-    /// The open rollouts that stop and migrate together with `rollout`, including itself: those of the same push, and with downtime
-    /// also separate pushes of the same release to partners.
+    /// The open rollouts that stop and migrate together with `rollout`, including itself: those of the same push,
+    /// and with downtime also separate pushes of the same release to partners.
     pub(crate) fn companions(&self, rollout: &Rollout) -> Vec<&'a Rollout> {
         let id_of = |rollout: &Rollout| rollout.target.as_ref().map(|target| target.id.clone());
         // The gates of a partner's rollout are checked through this view too.
@@ -233,17 +216,17 @@ impl<'a> View<'a> {
             let is_same_push = other.id == rollout.id
                 && (other.service == rollout.service || rollout.joint.contains(&other.service));
             let both_stop = rollout.downtime.requested && other.downtime.requested;
-            is_same_push || both_stop && partners.contains(&other.service) && id_of(other) == id_of(rollout)
+            is_same_push || (both_stop && partners.contains(&other.service) && id_of(other) == id_of(rollout))
         };
         self.all.iter().filter_map(|(_, service)| service.active()).filter(goes_together).collect()
     }
 
     /// Fails until all companions have staged the release, and while one is paused or halted.
     fn check_companions(&self, rollout: &Rollout) -> Result<(), Obstacle> {
-        let is_going = |it: &Rollout| {
+        let is_running = |it: &Rollout| {
             matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling) && it.paused.is_none()
         };
-        let waiting = self.companions(rollout).into_iter().find(|it| !is_going(it));
+        let waiting = self.companions(rollout).into_iter().find(|it| !is_running(it));
         waiting.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
     }
 
@@ -287,7 +270,7 @@ impl<'a> View<'a> {
         let stops_for_it = service.active().is_some_and(|it| {
             it.downtime.requested && it.target.as_ref().is_some_and(|target| target.id == release.id)
         });
-        if name != self.name && (service.migration_lock.is_some() || stops_for_it && !has_downtime) {
+        if name != self.name && (service.migration_lock.is_some() || (stops_for_it && !has_downtime)) {
             return Err(Obstacle::OtherService { service: name.clone() });
         }
         if has_downtime && service.policy.downtime {
@@ -356,7 +339,7 @@ impl Service {
         (0 < release.generation() || is_undone) && self.will_migrate(release)
     }
 
-    /// A release that is in the history.
+    /// Looks up a release in the service's history.
     pub(in crate::fleet) fn release(&self, id: &ReleaseId) -> Option<&Release> {
         let targets = self.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
         self.completed.iter().chain(targets).find(|release| release.id == *id)

@@ -1,4 +1,4 @@
-//! Joins services to one database, and keeps their migration records the same.
+//! Links services that share a database, and keeps their migration records in sync.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -31,9 +31,10 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn adopt_policy(&mut self, policy: &Policy) -> Result<(), Refusal> {
         let has_schema = self.service.wanted().iter().any(|release| 0 < release.generation());
         let open = [self.service.active(), self.service.next()].into_iter().flatten();
-        let is_planned = open
-            .into_iter()
-            .any(|it| it.downtime.requested || it.target.as_ref().is_some_and(|it| 0 < it.generation()));
+        let is_planned = open.into_iter().any(|rollout| {
+            rollout.downtime.requested
+                || rollout.target.as_ref().is_some_and(|target| 0 < target.generation())
+        });
         let shares = policy
             .schema_of
             .as_ref()
@@ -55,10 +56,10 @@ impl ServiceContext<'_> {
         locked.map_or(Ok(()), |(name, _)| Err(Refusal::NotNow(format!("a migration of {name} is running"))))
     }
 
-    /// The service keeps its copy of the floor and the records.
+    /// Detaches the service from its partners. It keeps its copy of the floor and the migration records.
     fn separate(&mut self) -> Result<(), Refusal> {
         let (name, partners) = (self.name, &self.service.database.partners);
-        // One policy file for all services names the owner in the owner's policy too.
+        // If all services use one policy file, the owner's `schema_of` names the owner itself. That must not detach it.
         let is_owner = self
             .view()
             .sharing()
@@ -118,12 +119,12 @@ impl ServiceContext<'_> {
         }
         self.set_floor(&floor);
         self.record_contracted(contracted);
-        // A contract that has run for one of them must not start again for another.
+        // A contract that has run for one partner must not run again for another.
         self.for_sharing(|context| {
             if let Some(contract) =
                 context.service.contract.as_ref().filter(|it| it.state != MigrationState::Never)
             {
-                context.contract_became(contract.state.clone());
+                context.set_contract_state(contract.state.clone());
             }
         });
         Ok(())
@@ -148,7 +149,7 @@ impl ServiceContext<'_> {
                 let known = partner.service.migrations.entry(release.id.clone());
                 known.or_insert_with(|| Arc::new(Migrations::of_release(release, MigratePer::Fleet)));
                 partner.record_migration(release, host, state.clone());
-                partner.goes_on_migrating(&release.id);
+                partner.resume_if_resolved(&release.id);
             }
         });
     }

@@ -32,13 +32,12 @@ pub enum Task {
 }
 
 impl Task {
-    /// Whether it is `before_migrate`.
     #[must_use]
     pub fn is_backup(self) -> bool {
         matches!(self, Self::BackupForMigrate | Self::BackupForContract)
     }
 
-    /// The floor that it needs, or that the program after the backup needs.
+    /// The floor that this task requires. For a backup, the floor of the program that follows it.
     #[must_use]
     pub fn floor(self, release: &Release) -> u32 {
         match self {
@@ -78,19 +77,19 @@ impl ServiceContext<'_> {
         let mut lock = MigrationLock { host, fence, release, task, backed_up, floor_before: None };
         if backs_up && !backed_up {
             lock.task = if task == Task::Contract { Task::BackupForContract } else { Task::BackupForMigrate };
-            self.note_task(&lock, MigrationState::Running { host: lock.host.clone(), started: false });
+            self.emit_task(&lock, MigrationState::Running { host: lock.host.clone(), started: false });
         } else {
-            // At the grant, because a run that fails may have done half of its work.
+            // Raise the floor at grant time, because a failed run may be partly applied.
             let backup = self.service.database.last_backup.clone().filter(|_| backed_up);
             lock.floor_before = self.raise_floor(task.floor(&lock.release), &lock.release, backup);
         }
         Ok(self.service.migration_lock.insert(lock).task == task)
     }
 
-    pub(in crate::fleet) fn note_task(&mut self, lock: &MigrationLock, state: MigrationState) {
+    pub(in crate::fleet) fn emit_task(&mut self, lock: &MigrationLock, state: MigrationState) {
         let rollout =
             self.rollout_to(&lock.release.id).filter(|_| lock.task == Task::BackupForMigrate).map(|it| it.id);
-        self.note(
+        self.emit(
             rollout,
             Some(&lock.host),
             EventKind::Task { task: lock.task, release: lock.release.id.clone(), state },
@@ -106,11 +105,11 @@ impl ServiceContext<'_> {
             self.set_floor(floor);
         }
         if lock.task == Task::Migrate {
-            return self.migration_became(&lock.release, &lock.host, state);
+            return self.set_migration_state(&lock.release, &lock.host, state);
         }
-        self.note_task(lock, state.clone());
+        self.emit_task(lock, state.clone());
         match state {
-            _ if lock.task == Task::Contract => self.contract_became(state),
+            _ if lock.task == Task::Contract => self.set_contract_state(state),
             // The contract was cancelled or replaced during its backup.
             _ if lock.task == Task::BackupForContract
                 && self.service.contract.as_ref().is_none_or(|it| {
@@ -121,33 +120,33 @@ impl ServiceContext<'_> {
             }
             _ => self.backup_succeeded(lock, output),
         }
-        self.let_next_stage();
+        self.start_staging_next();
     }
 
     fn backup_succeeded(&mut self, lock: &MigrationLock, output: &str) {
         let last_line = output.lines().map(str::trim).rfind(|line| !line.is_empty());
         let name: Option<String> = last_line.map(|line| line.chars().take(MAX_BACKUP_NAME_CHARS).collect());
         self.update_database(|database| database.last_backup.clone_from(&name));
-        // If something has come in between, the planner starts over later, with a fresh backup.
+        // If the grant is refused now, the planner retries later with a fresh backup.
         let _ = match lock.task {
             Task::BackupForContract => self.grant_contract(&lock.host, true),
             _ => self.grant_migration(&lock.host, &lock.release.id, true),
         };
     }
 
-    /// The veto: nothing was migrated, so nothing is quarantined.
+    /// A failed backup blocks the migration. Nothing was migrated, so the release is not quarantined.
     fn backup_failed(&mut self, lock: &MigrationLock, reason: String, output: &str) {
         let halt = Halt::BackupFailed { host: lock.host.clone(), reason };
         if lock.task == Task::BackupForContract {
-            return self.contract_became(MigrationState::Failed {
+            return self.set_contract_state(MigrationState::Failed {
                 reason: format!("{halt}; bin/contract did not start, so retry it"),
                 tail: output.into(),
             });
         }
-        let is_going =
+        let is_running =
             |phase: &RolloutPhase| matches!(phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
         let Some(rollout) =
-            self.rollout_to(&lock.release.id).filter(|it| is_going(&it.phase) && !it.is_rollback())
+            self.rollout_to(&lock.release.id).filter(|it| is_running(&it.phase) && !it.is_rollback())
         else {
             // A host that migrates outside a rollout retries after a pause.
             if let Ok(here) = self.host_mut(&lock.host) {
@@ -157,7 +156,7 @@ impl ServiceContext<'_> {
             return;
         };
         self.for_companions(rollout.id, |context, id| {
-            if context.rollout(id).is_ok_and(|it| is_going(&it.phase)) {
+            if context.rollout(id).is_ok_and(|it| is_running(&it.phase)) {
                 context.halt(id, Halting::Migrating, halt.clone());
                 context.end_downtime(id);
             }

@@ -1,4 +1,4 @@
-//! What happened, in order: kept for a while, so that a watcher who comes back misses nothing.
+//! The event log. Recent events are retained, so that a watcher can reconnect without missing any.
 
 pub(super) mod outbox;
 pub(super) mod retention;
@@ -18,99 +18,73 @@ use crate::{
     time::WallTime,
 };
 
-/// One thing that happened. One revision can bring several: (`revision`, `index`) orders them all.
+/// An entry in the event log. One revision can produce several events, so they are ordered by (`revision`, `index`).
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Event {
-    /// The log entry it came with.
+    /// The log entry that produced the event.
     pub revision: Revision,
-    /// Its place among the events of that entry.
+    /// The position among that entry's events.
     pub index: u32,
-    /// When the entry was proposed, for people.
+    /// The time of the proposal, for display.
     pub at: WallTime,
-    /// The service it is about.
     pub service: Option<ServiceName>,
-    /// The rollout it belongs to.
     pub rollout: Option<RolloutId>,
-    /// The host it happened on.
     pub host: Option<HostId>,
-    /// What happened.
     pub kind: EventKind,
 }
 
-/// What happened.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", tag = "kind")]
 pub enum EventKind {
-    /// A rollout was asked for.
+    /// A rollout was created.
     RolloutBegan {
-        /// The release wanted.
         release: Option<ReleaseId>,
-        /// Why.
         why: RolloutKind,
-        /// Who asked.
         by: Operator,
     },
-    /// A rollout went on to another phase.
+    /// A rollout entered another phase.
     RolloutMoved {
-        /// Which.
         phase: RolloutPhase,
     },
-    /// A rollout is over.
     RolloutEnded {
-        /// How.
         outcome: Outcome,
     },
-    /// An operator paused the rollout.
     Paused {
-        /// Who.
         by: Operator,
     },
     /// An operator ended a pause or halt.
     Resumed {
-        /// Who.
         by: Operator,
     },
     /// An alarm halts the rollout or rolls it back.
     AlarmFired {
-        /// Its name.
         alarm: String,
     },
-    /// A wave began.
     WaveStarted {
-        /// Its number, from 0, the canary.
+        /// Zero-based. Wave 0 is the canary.
         wave: u32,
-        /// Its hosts.
         hosts: Vec<HostId>,
     },
-    /// A wave has soaked.
     WaveSoaked {
-        /// Its number.
         wave: u32,
     },
-    /// A host has the release.
+    /// A host has staged the release.
     Staged {
-        /// Which.
         release: ReleaseId,
     },
-    /// A host could not fetch the release; it tries again.
+    /// A host failed to stage the release, and will retry.
     NotStaged {
-        /// Which.
         release: ReleaseId,
-        /// Why.
         reason: String,
     },
-    /// A host takes no part in the rollout any more.
+    /// A host was dropped from the rollout.
     Dropped {
-        /// Why.
         reason: String,
     },
-    /// The state of a backup or a contract.
+    /// A backup or contract changed state.
     Task {
-        /// The program.
         task: Task,
-        /// The release.
         release: ReleaseId,
-        /// Its state.
         state: MigrationState,
     },
     /// The schema floor has changed.
@@ -118,121 +92,94 @@ pub enum EventKind {
         /// The new floor.
         generation: u32,
     },
-    /// What is known of a migration.
+    /// A migration changed state.
     Migration {
-        /// The release.
         release: ReleaseId,
-        /// What is known now.
         state: MigrationState,
     },
-    /// A host has a slot.
+    /// A host was granted a slot.
     Granted {
-        /// Number of the grant.
         fence: Fence,
-        /// The release it goes to.
+        /// The target release.
         to: Option<ReleaseId>,
     },
-    /// A host's change went on.
+    /// A host's change entered another phase.
     HostMoved {
-        /// Where it was.
         from: PhaseKind,
-        /// Where it is.
         to: PhaseKind,
-        /// Why, where that is worth saying.
         reason: Option<String>,
     },
-    /// A release leaves the balancer, while another one serves on the host's other port.
+    /// A release is draining while another serves on the host's other port.
     Retiring {
-        /// Which.
         release: ReleaseId,
     },
-    /// It has drained, and is stopped.
+    /// The retiring release has drained and stopped.
     Retired {
-        /// Which.
         release: ReleaseId,
     },
     /// A release failed on a host.
     HostFailed {
-        /// The release.
         release: Option<ReleaseId>,
-        /// How.
         failure: Failure,
     },
-    /// A host's change is over, and its slot is free.
+    /// A host's change has ended, or the host has finished draining.
     HostSettled {
-        /// What it runs now.
+        /// The host's current release.
         release: Option<ReleaseId>,
-        /// How the change ended.
         end: Settled,
     },
-    /// A host came into service, fell out of it, or fell silent.
+    /// A host entered service, left service or went silent.
     Availability {
-        /// What it is now.
         availability: Availability,
-        /// Why.
         reason: String,
-        /// The end of the process's output, when it exited.
+        /// The tail of the process's output, if it exited.
         tail: Arc<str>,
     },
-    /// A release is kept from use.
     Quarantined {
-        /// Which.
         release: ReleaseId,
-        /// Why.
         reason: String,
     },
-    /// A release may be used again.
+    /// An operator lifted a quarantine.
     QuarantineReleased {
-        /// Which.
         release: ReleaseId,
-        /// Who said so.
         by: Operator,
     },
-    /// An operator freed a lock.
+    /// An operator force-released a lock.
     LockBroken {
-        /// Which.
         lock: String,
-        /// Who.
         by: Operator,
     },
-    /// An operator did something else.
+    /// Any other operator action.
     Asked {
-        /// What.
         what: String,
-        /// Who.
         by: Operator,
     },
-    /// A host joined the fleet, or came back with another configuration.
+    /// A host joined the fleet or enrolled again.
     Enrolled,
-    /// A host is no more.
+    /// A host was terminated or removed.
     Departed {
-        /// What proves it.
         evidence: Evidence,
     },
-    /// The cluster lost its majority, and was rebuilt from what one host knew.
+    /// The cluster lost its quorum, and was rebuilt from one host's state.
     Rebuilt {
-        /// The cluster that it was.
+        /// The id of the lost cluster.
         from: ClusterId,
-        /// The last log entry that was known. What was committed after it is lost.
+        /// The last recovered log entry. Later commits are lost.
         last: Revision,
-        /// Who asked for it, and why.
         by: Operator,
     },
-    /// What a channel says is not pushed.
+    /// A channel's content was rejected.
     ChannelRefused {
-        /// Its address.
+        /// The channel's address.
         channel: String,
-        /// Why.
         reason: String,
     },
-    /// Another key came with a valid proof for this host, and was refused.
+    /// A second key presented a valid proof for this host, and was refused.
     SecondKey {
-        /// That key.
         key: KeyId,
     },
-    /// New behaviour was switched on.
+    /// The fleet level was raised.
     LevelRaised {
-        /// The level.
         level: u32,
     },
 }
@@ -241,21 +188,18 @@ pub enum EventKind {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Settled {
-    /// On the release wanted.
+    /// The host runs the target release.
     Changed,
-    /// Back on what it had.
+    /// The host is back on its previous release.
     Reverted,
-    /// Given up before anything was stopped.
-    Abandoned {
-        /// Why.
-        reason: String,
-    },
+    /// The change was cancelled before anything was stopped.
+    Abandoned { reason: String },
     /// Out of service for maintenance.
     Parked,
 }
 
 impl EventKind {
-    /// A short, stable name for machines.
+    /// A stable, machine-readable name.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -294,7 +238,7 @@ impl EventKind {
         }
     }
 
-    /// The end of a process's output that came with it; empty when there is none.
+    /// The tail of process output attached to the event, or an empty string.
     #[must_use]
     pub fn tail(&self) -> &str {
         match self {

@@ -1,6 +1,6 @@
-//! Notifications that have not been delivered yet, and the problems that each target has been told of.
+//! Undelivered notifications, and the problems already reported to each target.
 //!
-//! The leader writes the messages. Every change can be applied twice, so a new leader may repeat the work of the old one.
+//! The leader writes the messages. Every change is idempotent, so a new leader may repeat the work of the old one.
 //! A target is known by its name only: its address and secret stay in the hosts' files.
 
 use std::{
@@ -36,13 +36,13 @@ pub struct Target {
     pub subscription: Subscription,
     /// The reported problems that have not ended.
     pub open: BTreeSet<(ServiceName, Problem)>,
-    /// The total of its messages that were dropped because the outbox was full.
+    /// The number of messages dropped because the outbox was full.
     pub dropped: u64,
-    /// The part of `dropped` that it has been told of.
+    /// How many of those drops have been reported to the target.
     pub dropped_reported: u64,
-    /// The log entry that last dropped one.
+    /// The log entry that last dropped a message.
     pub last_drop: Stamp,
-    /// It is done with all messages up to this revision.
+    /// All messages up to this revision have been handled.
     cursor: Revision,
 }
 
@@ -63,11 +63,10 @@ pub struct Subscription {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Problem {
-    /// No host serves.
+    /// No host is in service.
     Down,
-    /// Holds of one name need a person, on any number of hosts.
+    /// A hold that needs an operator. Holds with the same name on several hosts count as one problem.
     Hold {
-        /// Their name.
         name: String,
         /// The rollout that waits.
         rollout: Option<RolloutId>,
@@ -77,9 +76,7 @@ pub enum Problem {
 /// An ended rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ending {
-    /// Its service.
     pub service: ServiceName,
-    /// Its id.
     pub rollout: RolloutId,
     /// Copied, because the rollout may leave the history before its message is written.
     pub outcome: Outcome,
@@ -88,18 +85,15 @@ pub struct Ending {
 /// Identifies a log entry. The time distinguishes entries of different clusters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Its revision.
     pub revision: Revision,
-    /// When it was proposed.
     pub at: WallTime,
 }
 
 /// A message that some target has not accepted yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Queued {
-    /// The entry that queued it. An entry queues at most one message.
+    /// The log entry that queued the message. An entry queues at most one.
     pub stamp: Stamp,
-    /// Its content.
     pub message: Message,
     to: BTreeSet<String>,
 }
@@ -107,11 +101,10 @@ pub struct Queued {
 /// The content of a notification, independent of its format.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Message {
-    /// Its type for receivers, such as `ended`. It is text, so that a new type needs no fleet level.
+    /// The message type, such as `ended`. A string, so that a new type needs no new fleet level.
     pub kind: String,
-    /// Several for a joint push.
+    /// More than one for a joint push.
     pub services: Vec<ServiceName>,
-    /// The rollout, if it is about one.
     pub rollout: Option<RolloutId>,
     /// The rollout's release, or else the last completed one.
     pub release: Option<ReleaseId>,
@@ -119,9 +112,8 @@ pub struct Message {
     pub outcome: Option<String>,
     /// The names of the holds that need a person.
     pub holds: BTreeSet<String>,
-    /// One line that says what happened. It has no text from users except service names.
+    /// A one-line summary. Contains no user input except service names.
     pub title: String,
-    /// The reasons.
     pub details: Vec<String>,
     /// The next steps, with their commands.
     pub next: Vec<String>,
@@ -138,33 +130,22 @@ pub enum OutboxChange {
     /// Queues the message for the endings of its rollout and services.
     Ended(Box<Message>),
     /// Opens problems, and queues the message for each target to which one of them is new.
-    Open {
-        /// The targets.
-        to: BTreeSet<String>,
-        /// The service.
-        service: ServiceName,
-        /// Its problems.
-        problems: BTreeSet<Problem>,
-        /// Their description.
-        message: Box<Message>,
-    },
+    Open { to: BTreeSet<String>, service: ServiceName, problems: BTreeSet<Problem>, message: Box<Message> },
     /// Closes a problem.
     Close {
-        /// The service.
         service: ServiceName,
-        /// Its problem.
         problem: Problem,
-        /// For the targets that were told of the problem.
+        /// Sent to the targets that were notified of the problem.
         message: Option<Box<Message>>,
     },
     /// Moves a target's cursor to this message.
     Advance(String, Revision),
-    /// A target has been told of this total of dropped messages.
+    /// Records the total number of drops that has been reported to a target.
     DropsReported(String, u64),
 }
 
 impl Subscription {
-    /// Whether the target wants to be told of the problem.
+    /// Whether the subscription includes this problem.
     #[must_use]
     pub fn covers(&self, problem: &Problem) -> bool {
         match problem {

@@ -1,13 +1,14 @@
-//! Keeps a crash loop from pushing all other events out: it changes a host's availability twice at each restart.
+//! Limits the size of the event log. Availability events have their own limit, because a crash loop produces two per
+//! restart and would evict all other events.
 
 use std::sync::Arc;
 
 use crate::fleet::{Event, EventKind, Fleet, LEVEL_3, context::EventWriter};
 
-/// Events that are kept. A watcher who resumes before them gets an explicit gap.
+/// The number of events to retain. A watcher that resumes from an older one is told of the gap.
 pub const EVENTS_KEPT: usize = 2000;
 
-/// Changes of availability outside rollouts that are kept. Older ones go without a gap.
+/// The number of availability events outside rollouts to retain. Evicting them is not reported as a gap.
 pub const FLAPS_KEPT: usize = 200;
 
 impl Event {
@@ -17,12 +18,12 @@ impl Event {
 }
 
 impl Fleet {
-    pub(in crate::fleet) fn keep(&mut self, writer: EventWriter) {
+    pub(in crate::fleet) fn append_events(&mut self, writer: EventWriter) {
         self.record_endings(&writer);
         let may_flood = LEVEL_3 <= self.level && writer.events.iter().any(Event::is_flap);
         self.events.extend(writer.events.into_iter().map(Arc::new));
         if may_flood {
-            self.forget_old_flaps();
+            self.prune_flaps();
         }
         while EVENTS_KEPT < self.events.len() {
             if let Some(forgotten) = self.events.pop_front() {
@@ -31,13 +32,13 @@ impl Fleet {
         }
     }
 
-    fn forget_old_flaps(&mut self) {
+    fn prune_flaps(&mut self) {
         let mut surplus =
             self.events.iter().filter(|event| event.is_flap()).count().saturating_sub(FLAPS_KEPT);
         self.events.retain(|event| {
-            let goes = 0 < surplus && event.is_flap();
-            surplus -= usize::from(goes);
-            !goes
+            let evict = 0 < surplus && event.is_flap();
+            surplus -= usize::from(evict);
+            !evict
         });
     }
 }

@@ -7,7 +7,7 @@ use crate::{
     fleet::{EventKind, Evidence, MigrationState, Operator, Outcome, RolloutKind, RolloutPhase, Settled},
 };
 
-/// One sentence for people, without the host and the service.
+/// A human-readable sentence, without the host and the service.
 impl fmt::Display for EventKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -16,7 +16,6 @@ use crate::{
 pub struct Approval {
     /// The gate's name.
     pub gate: String,
-    /// The approver.
     pub by: Operator,
     /// The approver is authenticated, and has not pushed the release. Other approvals count only with `self_approval`.
     pub is_independent: bool,
@@ -64,7 +63,7 @@ impl ServiceContext<'_> {
             rollout.lacks_approvals(gate) && rollout.approvals(gate).all(|it| it.by.person() != by.person())
         });
         for gate in gates.iter().map(|gate| gate.name.clone()).collect::<Vec<_>>() {
-            self.note(
+            self.emit(
                 Some(id),
                 None,
                 EventKind::Asked { what: format!("approve gate {gate}"), by: by.clone() },
@@ -98,7 +97,7 @@ impl ServiceContext<'_> {
             }));
         }
         self.rollout_mut(id)?.gating.opened.insert(name.to_owned(), by.clone());
-        self.note(Some(id), None, EventKind::Asked { what: format!("open gate {name}"), by: by.clone() });
+        self.emit(Some(id), None, EventKind::Asked { what: format!("open gate {name}"), by: by.clone() });
         Ok(Reply::Done)
     }
 
@@ -154,11 +153,11 @@ impl ServiceContext<'_> {
                 "an approval needs an authenticated caller; set up TLS, or set self_approval = true for the gate".into(),
             ));
         };
-        let pushed = |it: &Rollout| {
-            it.target.as_ref().filter(|_| it.kind == RolloutKind::Push).map(|it| it.id.clone())
+        let pushed = |other: &Rollout| {
+            other.target.as_ref().filter(|_| other.kind == RolloutKind::Push).map(|target| target.id.clone())
         };
         let is_same =
-            |it: &Rollout| it.id == rollout.id || pushed(it).is_some() && pushed(it) == pushed(rollout);
+            |it: &Rollout| it.id == rollout.id || (pushed(it).is_some() && pushed(it) == pushed(rollout));
         match self.service.rollouts.values().rfind(|it| it.by.person() == Some(person) && is_same(it)) {
             Some(own) => Err(Refusal::NotAllowed(format!(
                 "{person} is the pusher of this release ({}), so another deployer must approve it",

@@ -15,7 +15,6 @@ use crate::{
 /// Holds rollouts and contracts until an operator thaws the fleet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Freeze {
-    /// The operator, and the reason.
     pub by: Operator,
     /// When the fleet was frozen, for display.
     pub at: WallTime,
@@ -34,7 +33,7 @@ impl Fleet {
         by: &Operator,
         writer: &mut EventWriter,
     ) -> Result<Reply, Refusal> {
-        self.check_goes_on()?;
+        self.check_not_replaced()?;
         let by = self.recorded(by);
         if by.reason.trim().is_empty() {
             return Err(Refusal::ReasonMissing);
@@ -44,14 +43,14 @@ impl Fleet {
         }
         let at = self.freeze.as_ref().map_or(writer.at, |freeze| freeze.at);
         self.freeze = Some(Freeze { by: by.clone(), at });
-        writer.note(None, None, None, EventKind::Asked { what: "freeze".into(), by });
+        writer.emit(None, None, None, EventKind::Asked { what: "freeze".into(), by });
         for name in self.services.keys().cloned().collect::<Vec<ServiceName>>() {
             let mut context = self.context(&name, writer)?;
             context.touch();
             if let Some(id) =
                 context.service.active.filter(|id| context.check_gates(*id, Advance::Turn).is_err())
             {
-                context.revoke_unbegun(id);
+                context.revoke_unstarted(id);
             }
         }
         Ok(Reply::Done)
@@ -59,7 +58,7 @@ impl Fleet {
 
     pub(in crate::fleet) fn thaw(&mut self, by: &Operator, writer: &mut EventWriter) -> Reply {
         if self.freeze.take().is_some() {
-            writer.note(None, None, None, EventKind::Asked { what: "thaw".into(), by: self.recorded(by) });
+            writer.emit(None, None, None, EventKind::Asked { what: "thaw".into(), by: self.recorded(by) });
             for service in self.services.values_mut() {
                 service.changed = writer.revision;
                 // An override does not cover the next freeze.

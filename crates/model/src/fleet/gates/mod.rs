@@ -1,6 +1,6 @@
-//! P19: which gates apply to a rollout's next step, and the facts of the log that open them.
+//! P19: determines which gates apply to a rollout's next step, and whether approvals or overrides have opened them.
 //!
-//! Absent on purpose: the state of windows and alarms. Only the leader knows it, so the planner checks those.
+//! Out of scope: the state of windows and alarms. Only the leader knows it, so the planner checks those.
 
 mod approvals;
 mod freeze;
@@ -24,17 +24,17 @@ use crate::{
 /// A rollout's record of its gates and alarms.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Gating {
-    /// It has passed its start without a wave of its own: by a migration, a stop, a companion, or an earlier canary.
+    /// The rollout passed its start gates before its first wave: by a migration, a stop, a companion or an earlier canary.
     pub started: bool,
     /// The approvals, oldest first.
     pub approvals: Vec<Approval>,
-    /// The gates and alarms that an operator has opened for it.
+    /// The gates and alarms that an operator has overridden.
     pub opened: BTreeMap<String, Operator>,
-    /// The alarms that were not firing when one of its waves began. Only these can halt it or roll it back.
+    /// The alarms that were not firing when a wave began. Only these can halt the rollout or roll it back.
     pub armed: BTreeSet<String>,
     /// The alarms that let a wave begin while there were changed and unchanged hosts to compare.
     pub compared: BTreeSet<String>,
-    /// The alarm that has halted it or rolled it back.
+    /// The alarm that caused a halt or rollback.
     pub fired: Option<String>,
 }
 
@@ -51,10 +51,10 @@ pub(crate) enum Advance {
     Done,
 }
 
-/// The conditions for one step, without those that an operator has opened.
+/// The conditions for one step, excluding overridden ones.
 #[derive(Default)]
 pub(crate) struct Conditions<'a> {
-    /// The freeze that holds it.
+    /// The freeze that blocks the step.
     pub(crate) freeze: Option<&'a Freeze>,
     /// The gates that lack approvals.
     pub(crate) unapproved: Vec<&'a Gate>,
@@ -66,19 +66,19 @@ pub(crate) struct Conditions<'a> {
 
 impl Rollout {
     pub(crate) fn next_advance(&self) -> Advance {
-        let is_through = self.phase == RolloutPhase::Rolling
+        let is_finished = self.phase == RolloutPhase::Rolling
             && self.is_proven()
             && self.parts.values().all(|part| part.state != PartState::Pending);
         match self.waves {
             _ if !self.wave_soaked => Advance::Turn,
-            _ if is_through => Advance::Done,
+            _ if is_finished => Advance::Done,
             0 if !self.gating.started => Advance::Start,
             0 if !self.is_proven() => Advance::Turn,
             _ => Advance::Wave,
         }
     }
 
-    /// Whether a host of this rollout that runs nothing would stay so while a gate is closed. A reboot installs nothing.
+    /// Whether the host would be left without a release while a gate holds this rollout. A reboot installs no release.
     pub(crate) fn leaves_empty(&self, host: &HostId, here: &HostService) -> bool {
         here.current.is_none()
             && self.parts.get(host).is_some_and(|part| match part.state {
@@ -116,8 +116,8 @@ impl Service {
         here.current.iter().chain(next).any(|release| !self.has_completed(release))
     }
 
-    /// Whether a host that waits for its turn counts as unchanged in an alarm's comparison. A superseded release may have the
-    /// same defect as the new one, and would hide it.
+    /// Whether a host that waits for its turn counts as unchanged in an alarm's comparison. A superseded release
+    /// may have the same defect as the new one, and would hide it.
     pub(crate) fn is_comparable(&self, here: &HostService) -> bool {
         !here.is_out() && !self.is_exposed(here)
     }
@@ -139,7 +139,7 @@ impl<'a> View<'a> {
         // Stopped hosts cannot wait between waves, so those gates move to the start.
         let has_downtime = rollout.downtime.requested || service.is_down();
         let is_due = |gate: &&Gate| match advance {
-            Advance::Start => gate.at == GatePoint::Start || gate.at == GatePoint::Wave && has_downtime,
+            Advance::Start => gate.at == GatePoint::Start || (gate.at == GatePoint::Wave && has_downtime),
             Advance::Turn => false,
             Advance::Wave => gate.at == GatePoint::Wave,
             Advance::Done => gate.at == GatePoint::Done,
@@ -165,7 +165,7 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Whether a downtime keeps hosts stopped until this rollout goes on.
+    /// Whether a downtime keeps hosts stopped until this rollout proceeds.
     fn has_outage(&self, rollout: &Rollout) -> bool {
         self.companions(rollout).into_iter().chain([rollout]).any(|it| {
             let is_stopped = |(host, here): (&HostId, &HostService)| {
@@ -206,8 +206,8 @@ impl<'a> View<'a> {
         others
     }
 
-    /// Classifies a wave of `hosts`. A first wave counts as a later one if it adds hosts to the canary of an earlier push, or
-    /// repeated pushes could cover the fleet with canaries.
+    /// Classifies a wave of `hosts`. A first wave counts as a later one if it adds hosts to the canary of an
+    /// earlier push, or repeated pushes could cover the fleet with canaries.
     pub(crate) fn wave_advance(&self, rollout: &Rollout, hosts: &[HostId]) -> Advance {
         let spreads = |(name, service): (_, &Service)| {
             let included =
@@ -219,7 +219,7 @@ impl<'a> View<'a> {
         };
         if 0 < rollout.waves
             || rollout.is_proven()
-            || rollout.kind == RolloutKind::Push && self.named(&rollout.service).is_some_and(spreads)
+            || (rollout.kind == RolloutKind::Push && self.named(&rollout.service).is_some_and(spreads))
         {
             Advance::Wave
         } else {

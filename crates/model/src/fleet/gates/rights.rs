@@ -1,6 +1,6 @@
-//! Refuses the requests with which a deployer could get round a gate.
+//! Refuses requests that would let a deployer bypass a gate.
 //!
-//! Whether a request does so depends on the state in which it is applied, so the caller's rights travel with it.
+//! That depends on the state when the request is applied, so the log entry carries the caller's rights.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,7 +14,7 @@ use crate::{
 pub struct Rights {
     /// The caller has the role `operator` for all services of the request.
     pub is_operator: bool,
-    /// The client knows gates, so a policy without them is meant that way.
+    /// The client supports gates, so a policy without them is intentional.
     pub knows_gates: bool,
 }
 
@@ -50,7 +50,7 @@ impl Service {
         if let Some((key, text)) = new.problems().first() {
             return Err(Refusal::NotNow(format!("invalid policy: {key}: {text}")));
         }
-        if self.policy == *new || !self.policy.is_gated() && !new.is_gated() {
+        if self.policy == *new || (!self.policy.is_gated() && !new.is_gated()) {
             return Ok(());
         }
         if !new.is_gated() && !rights.knows_gates {
@@ -85,7 +85,7 @@ impl ServiceContext<'_> {
         let view = self.view();
         let is_gated = |name: &ServiceName| view.named(name).is_some_and(|(_, it)| it.policy.is_gated());
         match request {
-            // The call itself needs the role.
+            // The API already requires the operator role for this call.
             Request::SetPolicy { policy } => {
                 self.service.check_policy_change(policy, Rights { is_operator: true, ..rights })
             }

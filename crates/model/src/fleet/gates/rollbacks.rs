@@ -7,7 +7,7 @@ use crate::{
 
 impl Fleet {
     /// Runs after each command, because a freeze, a policy or a `resume` can come later than the rollback.
-    pub(in crate::fleet) fn let_rollbacks_pass(&mut self, writer: &mut EventWriter) {
+    pub(in crate::fleet) fn unblock_queued_rollbacks(&mut self, writer: &mut EventWriter) {
         let blocked = self.services.iter().filter_map(|(name, service)| {
             let rollback = service.next().filter(|next| service.is_exempt(next))?;
             Some((self.gated_blocker(name, service)?, rollback.id, name.clone()))

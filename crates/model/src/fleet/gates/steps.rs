@@ -67,7 +67,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Called when a wave begins. The planner has then seen no alarm firing, unless it did not need to look.
+    /// Arms the alarms when a wave begins. The planner has just seen them quiet, unless the wave is exempt from them.
     pub(in crate::fleet) fn arm_alarms(&mut self, id: RolloutId) -> Result<(), Refusal> {
         if self.view().conditions(self.rollout(id)?, Advance::Turn).needs_quiet {
             let names = self.service.policy.alarms.iter().map(|alarm| alarm.name.clone()).collect();
@@ -95,7 +95,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// P20: halts or rolls back for an armed alarm. An alarm is no proof against the release, so nothing is quarantined.
+    /// P20: halts or rolls back for an armed alarm. An alarm does not prove the release bad, so nothing is quarantined.
     pub(in crate::fleet) fn alarm_fired(&mut self, id: RolloutId, name: &str) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
         let applies = rollout.phase == RolloutPhase::Rolling
@@ -108,7 +108,7 @@ impl ServiceContext<'_> {
         };
         let (then, kind, may_undo) = (alarm.then, rollout.kind, self.service.may_undo(rollout));
         self.rollout_mut(id)?.gating.fired = Some(name.to_owned());
-        self.note(Some(id), None, EventKind::AlarmFired { alarm: name.to_owned() });
+        self.emit(Some(id), None, EventKind::AlarmFired { alarm: name.to_owned() });
         match then {
             AlarmAction::Rollback if kind == RolloutKind::Restart => self.finish(id, &Outcome::Failed),
             AlarmAction::Rollback if !may_undo => {

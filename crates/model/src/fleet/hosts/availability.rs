@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl Fleet {
-    /// Silence is no evidence: locks and slots stay where they are, and the host counts as out.
-    pub(in crate::fleet) fn fall_silent(
+    /// Marks the host's availability as unknown. It keeps its locks and slots, because it may still be running.
+    pub(in crate::fleet) fn mark_silent(
         &mut self,
         host: &HostId,
         writer: &mut EventWriter,
@@ -33,18 +33,22 @@ impl Fleet {
                 reason: "silent".into(),
                 tail: "".into(),
             };
-            writer.note(Some(name), None, Some(host), kind);
+            writer.emit(Some(name), None, Some(host), kind);
         }
         let names: Vec<ServiceName> = record.services.keys().cloned().collect();
         for name in names {
-            self.context(&name, writer)?.recall_unaffordable();
+            self.context(&name, writer)?.revoke_over_budget();
         }
         Ok(Reply::Done)
     }
 }
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn runs(&mut self, host: &HostId, release: Option<&Release>) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_running_release(
+        &mut self,
+        host: &HostId,
+        release: Option<&Release>,
+    ) -> Result<(), Refusal> {
         let has_completed = self.service.last_completed().is_some();
         let here = self.host_mut(host)?;
         if let Some(change) = &here.change {
@@ -52,14 +56,14 @@ impl ServiceContext<'_> {
             return Err(Refusal::Outdated { assumed, actual });
         }
         here.current = release.cloned();
-        // Before anything has completed, nothing is missed where nothing runs.
+        // Until a release has completed, a host that runs nothing does not count as lost capacity.
         here.counted &= release.is_some() || has_completed;
         release.into_iter().for_each(|release| self.learn_from_running(host, release));
         self.review_part(host, release);
         Ok(())
     }
 
-    pub(in crate::fleet) fn availability(
+    pub(in crate::fleet) fn on_availability(
         &mut self,
         host: &HostId,
         availability: Availability,
@@ -68,12 +72,12 @@ impl ServiceContext<'_> {
         tail: &Arc<str>,
     ) -> Result<(), Refusal> {
         let here = self.host(host)?;
-        // In the middle of a change the phases speak; before it has begun the host may still fall out.
+        // Once a change has started, its phase determines the availability.
         if let Some(change) = here.change.as_ref().filter(|change| change.phase != PhaseKind::Granted) {
             let (assumed, actual) = ("no change is under way".into(), change.phase.to_string());
             return Err(Refusal::Outdated { assumed, actual });
         }
-        let (current, known) = (here.current.clone(), here.availability == availability);
+        let (current, is_unchanged) = (here.current.clone(), here.availability == availability);
         let changed_by = self.service.active().filter(|active| {
             let part = active.parts.get(host).map(|part| part.state);
             part == Some(PartState::Changed)
@@ -81,10 +85,10 @@ impl ServiceContext<'_> {
                 && active.phase == RolloutPhase::Rolling
         });
         let changed_by = changed_by.map(|active| active.id);
-        // A host that is out already may find out later that its release is to blame. That counts once.
-        let of_this = of.is_none() || of == current.as_ref().map(|current| &current.id);
-        let condemns = availability == Availability::Out && cause == Cause::Release && of_this;
-        if known && !(condemns && changed_by.is_some()) {
+        // A host that is already out may later attribute the failure to its release. Count that once.
+        let is_about_current = of.is_none() || of == current.as_ref().map(|current| &current.id);
+        let blames_release = availability == Availability::Out && cause == Cause::Release && is_about_current;
+        if is_unchanged && !(blames_release && changed_by.is_some()) {
             return Ok(());
         }
         self.set_availability(host, availability);
@@ -92,16 +96,16 @@ impl ServiceContext<'_> {
             self.host_mut(host)?.out_reason = Some(reason.to_owned());
         }
         let kind = EventKind::Availability { availability, reason: reason.to_owned(), tail: tail.clone() };
-        self.note(changed_by, Some(host), kind);
-        if let Some(rollout) = changed_by.filter(|_| condemns) {
+        self.emit(changed_by, Some(host), kind);
+        if let Some(rollout) = changed_by.filter(|_| blames_release) {
             let reason = format!("left service after its change: {reason}");
             let failure = Failure { phase: PhaseKind::Steady, cause, reason, tail: tail.clone() };
             self.count_failure(rollout, host, &failure);
-        } else if condemns {
+        } else if blames_release {
             self.suspect_system(host, reason);
         }
-        self.already_there(host);
-        self.recall_unaffordable();
+        self.mark_changed_if_on_target(host);
+        self.revoke_over_budget();
         Ok(())
     }
 

@@ -1,4 +1,4 @@
-//! Hosts that are no more. Only evidence brings them here, and it frees what they held (P5).
+//! Removes hosts from the fleet. Removal requires evidence, and releases the host's locks (P5).
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// Departed hosts that are remembered.
+/// The maximum number of departed hosts to keep records of.
 const DEPARTED_KEPT: usize = 256;
 
 impl Fleet {
@@ -27,7 +27,7 @@ impl Fleet {
         }
         // A host can have proven a key without enrolling.
         if self.keyring.of(host).next().is_some() {
-            Arc::make_mut(&mut self.keyring).end(host);
+            Arc::make_mut(&mut self.keyring).revoke_host(host);
             if !self.hosts.contains_key(host) {
                 return Ok(Reply::Done);
             }
@@ -40,46 +40,46 @@ impl Fleet {
         let record = Arc::make_mut(record);
         record.departed = Some(evidence.clone());
         record.services.clear();
-        writer.note(None, None, Some(host), EventKind::Departed { evidence: evidence.clone() });
+        writer.emit(None, None, Some(host), EventKind::Departed { evidence: evidence.clone() });
         let names: Vec<ServiceName> = self.services.keys().cloned().collect();
         for name in names {
             if let Ok(mut context) = self.context(&name, writer) {
-                context.without(host, "the host departed");
+                context.remove_host(host, "the host departed");
             }
         }
         if let Some(rollout) = trial {
             self.context(&ServiceName::system(), writer)?.lost_on_trial(host, rollout);
         }
-        self.forget_departed(writer);
+        self.prune_departed(writer);
         Ok(Reply::Done)
     }
 
-    /// Who is no longer remembered is another machine when the name comes again: nobody could tell any more.
-    fn forget_departed(&mut self, writer: &mut EventWriter) {
+    /// Evicts the oldest departed hosts above the limit. A host that later reuses an evicted name is treated as new.
+    fn prune_departed(&mut self, writer: &mut EventWriter) {
         let mut departed: Vec<_> = self.hosts.iter().filter(|(_, host)| host.departed.is_some()).collect();
         departed.sort_by_key(|(_, host)| host.enrolled);
         let surplus = departed.len().saturating_sub(DEPARTED_KEPT);
         let surplus: Vec<HostId> = departed.into_iter().take(surplus).map(|(id, _)| id.clone()).collect();
         for host in surplus {
             self.hosts.remove(&host);
-            self.forget_migrated(&host, writer);
+            self.clear_host_migrations(&host, writer);
         }
     }
 
-    /// The name is another machine's: what was migrated on the disk of the one that departed was not on its own, and what nobody knows of that one
-    /// matters no more.
-    pub(super) fn forget_migrated(&mut self, host: &HostId, writer: &mut EventWriter) {
+    /// Deletes the host's per-host migration records, including unknown results. They do not apply to a new machine
+    /// with the same name.
+    pub(super) fn clear_host_migrations(&mut self, host: &HostId, writer: &mut EventWriter) {
         let names: Vec<ServiceName> = self.services.keys().cloned().collect();
         for name in names {
             if let Ok(mut context) = self.context(&name, writer) {
-                context.forget_migrated(host);
+                context.clear_host_migrations(host);
             }
         }
     }
 }
 
 impl ServiceContext<'_> {
-    fn forget_migrated(&mut self, host: &HostId) {
+    fn clear_host_migrations(&mut self, host: &HostId) {
         let migrated = |known: &Arc<Migrations>| known.hosts.contains_key(host);
         let known = self.service.migrations.iter().filter(|(_, known)| migrated(known));
         let releases: Vec<ReleaseId> = known.map(|(release, _)| release.clone()).collect();
@@ -87,26 +87,26 @@ impl ServiceContext<'_> {
             let known = self.service.migrations.get_mut(&release).map(Arc::make_mut);
             let before = known.and_then(|known| known.hosts.remove(host));
             if matches!(before, Some(MigrationState::Unknown { .. })) {
-                self.note(
+                self.emit(
                     None,
                     Some(host),
                     EventKind::Migration { release: release.clone(), state: MigrationState::Never },
                 );
-                self.goes_on_migrating(&release);
+                self.resume_if_resolved(&release);
             }
         }
     }
 
-    /// The service goes on without the host. A migration that it may have started is unknown, never "not run".
-    pub(super) fn without(&mut self, host: &HostId, why: &str) {
+    /// Removes the host from the service's rollouts. If it holds the migration lock, the result becomes unknown.
+    pub(super) fn remove_host(&mut self, host: &HostId, why: &str) {
         self.touch();
         for id in [self.service.active, self.service.next].into_iter().flatten() {
             if self.part(id, host).is_some_and(|part| part != PartState::Dropped) {
                 self.set_part(id, host, PartState::Dropped);
-                self.note(Some(id), Some(host), EventKind::Dropped { reason: why.to_owned() });
+                self.emit(Some(id), Some(host), EventKind::Dropped { reason: why.to_owned() });
             }
         }
-        self.recall_after_shrinking();
+        self.revoke_after_shrinking();
         let holds = self.service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
         if let Some(lock) = self.service.migration_lock.take_if(|_| holds) {
             let reason = "its host departed while it had the migration lock".to_owned();

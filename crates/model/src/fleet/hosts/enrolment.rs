@@ -1,4 +1,4 @@
-//! Hosts that join, come back, or fall silent.
+//! Registers new and returning hosts.
 
 use std::{collections::BTreeMap, net::SocketAddr, sync::Arc};
 
@@ -12,31 +12,31 @@ use crate::{
     },
 };
 
-/// A host as it describes itself.
+/// A host's registration request.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Enrolment {
-    /// The host.
     pub host: HostId,
-    /// Identity of its state directory; another one under the same name is another host.
+    /// The id of the host's state directory. The same name with a different id is a different host.
     pub state: String,
-    /// Where its agent listens.
+    /// The agent's listen address.
     pub address: SocketAddr,
-    /// Its failure domain.
+    /// The host's failure domain.
     pub zone: Option<String>,
     /// The services that its configuration declares.
     pub declares: BTreeMap<ServiceName, Declaration>,
-    /// The `fleet_level` that its agent supports.
+    /// The highest fleet level that the agent supports.
     pub level: u32,
-    /// The newest incarnation that it has obeyed. A cluster that is older, as where two were rebuilt from one, becomes newer by it.
+    /// The newest incarnation that the host has accepted. A cluster with an older one advances past it, which can
+    /// happen when two clusters were rebuilt from the same one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obeyed: Option<Incarnation>,
-    /// The last migration that it was granted of each service, as it has noted.
+    /// The host's record of its last migration grant, by service.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub migrated: BTreeMap<ServiceName, (Fence, Release)>,
-    /// Those that it was granted before that one, as far as it remembers, oldest first.
+    /// Earlier migration grants that the host still has records of, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub migrated_before: BTreeMap<ServiceName, Vec<(Fence, Release)>>,
-    /// Its declaration of `@system`. It is not in `declares`, because agents below fleet level 3 cannot read that name.
+    /// The `@system` declaration. Kept out of `declares`, because agents below fleet level 3 cannot read that name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<Declaration>,
 }
@@ -49,7 +49,7 @@ impl Enrolment {
 }
 
 impl Fleet {
-    /// As `by`, a run of the host's agent, says.
+    /// Enrols or updates a host. `by` identifies the agent process.
     pub(in crate::fleet) fn enrol(
         &mut self,
         enrolment: &Enrolment,
@@ -76,9 +76,9 @@ impl Fleet {
         {
             return Err(Refusal::Terminated { host: host.clone() });
         }
-        // A host that departed and is back under its name is a new host: nothing of the old record speaks for it.
+        // A departed host that enrols again starts with a fresh record.
         if self.hosts.get(host).is_some_and(|known| known.departed.is_some() && known.state != *state) {
-            self.forget_migrated(host, writer);
+            self.clear_host_migrations(host, writer);
         }
         self.hosts.retain(|id, known| id != host || known.departed.is_none());
         let enrolled = writer.revision;
@@ -131,20 +131,20 @@ impl Fleet {
         }
         let before = migrated_before.iter().flat_map(|(name, all)| all.iter().map(move |one| (name, one)));
         for (name, (fence, release)) in before.chain(migrated) {
-            self.context(name, writer)?.doubt_noted(host, *fence, release);
+            self.context(name, writer)?.reconcile_migration_grant(host, *fence, release);
         }
         for name in gone {
-            self.context(&name, writer)?.without(host, "the host no longer declares the service");
+            self.context(&name, writer)?.remove_host(host, "the host no longer declares the service");
         }
         if self.level == 0 {
             self.level = 1;
         }
-        // Otherwise this host would refuse every grant as older than what it knows.
+        // Otherwise this host would reject every grant as stale.
         if let Some(newer) = obeyed.filter(|obeyed| self.incarnation < *obeyed) {
             self.incarnation = newer.next(self.incarnation.drawn());
         }
-        writer.note(None, None, Some(host), EventKind::Enrolled);
-        self.tell_services_of(host, writer);
+        writer.emit(None, None, Some(host), EventKind::Enrolled);
+        self.emit_mock_level_events(host, writer);
         Ok(Reply::Done)
     }
 }

@@ -14,16 +14,16 @@ impl ServiceContext<'_> {
                 self.set_part(id, host, PartState::Dropped);
             }
         }
-        self.recall_after_shrinking();
-        self.note(None, Some(host), EventKind::Asked { what: "exclude".into(), by: by.clone() });
+        self.revoke_after_shrinking();
+        self.emit(None, Some(host), EventKind::Asked { what: "exclude".into(), by: by.clone() });
         Ok(Reply::Done)
     }
 
     pub(in crate::fleet) fn include(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
         self.host_mut(host)?.excluded = None;
-        self.goes_back_too(host);
-        self.recall_unaffordable();
-        self.note(None, Some(host), EventKind::Asked { what: "include".into(), by: by.clone() });
+        self.add_to_rollback(host);
+        self.revoke_over_budget();
+        self.emit(None, Some(host), EventKind::Asked { what: "include".into(), by: by.clone() });
         Ok(Reply::Done)
     }
 }

@@ -11,19 +11,19 @@ use crate::{
 };
 
 impl HostService {
-    /// Whether an operator wants it out of service: by a drain of the host, or a stop of the service.
+    /// Whether an operator has drained the host or stopped the service.
     #[must_use]
     pub fn is_wanted_out(&self, service: &Service) -> bool {
         self.parked.is_some() || service.stopped.is_some()
     }
 
-    /// Whether it still needs a slot to leave service for a drain.
+    /// Whether the host is waiting for a slot to drain.
     pub(crate) fn awaits_drain(&self, service: &Service) -> bool {
         let has_slot = self.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park);
         self.parked.is_some() && service.stopped.is_none() && !has_slot
     }
 
-    /// Whether a stop of the service has to give it a grant now. A stuck host still tries to run a release, so it gets a new one.
+    /// Whether stopping the service needs a grant for this host. A stuck host still tries to run a release, so it does.
     pub(crate) fn awaits_stop(&self) -> bool {
         self.change.as_ref().map_or(self.current.is_some(), |change| change.phase == PhaseKind::Stuck)
     }
@@ -54,7 +54,7 @@ impl Fleet {
         Ok(Reply::Done)
     }
 
-    /// All slots or none: two hosts that each held one of two slots would wait for each other for ever.
+    /// Grants all slots or none. Two hosts that each held one of two slots would deadlock.
     pub(in crate::fleet) fn park_host(
         &mut self,
         host: &HostId,
@@ -75,87 +75,87 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn drain(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
         self.host_mut(host)?.parked = Some(by.clone());
         self.revoke(host);
-        // A host in mid-step finishes first; one whose turn has not come gets none.
+        // A change in progress finishes first. A pending host is dropped.
         for id in [self.service.active, self.service.next].into_iter().flatten() {
             if self.part(id, host) == Some(PartState::Pending) {
                 self.set_part(id, host, PartState::Dropped);
             }
         }
-        self.note(None, Some(host), EventKind::Asked { what: "drain".into(), by: by.clone() });
+        self.emit(None, Some(host), EventKind::Asked { what: "drain".into(), by: by.clone() });
         Ok(Reply::Done)
     }
 
     pub(in crate::fleet) fn admit(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
         self.host_mut(host)?.parked = None;
         if self.service.stopped.is_none() {
-            self.bring_back(host)?;
+            self.return_to_service(host)?;
         }
-        self.note(None, Some(host), EventKind::Asked { what: "admit".into(), by: by.clone() });
+        self.emit(None, Some(host), EventKind::Asked { what: "admit".into(), by: by.clone() });
         Ok(Reply::Done)
     }
 
-    /// Turns the slot under which a host is out into one under which it starts again.
-    fn bring_back(&mut self, host: &HostId) -> Result<(), Refusal> {
+    /// Converts a drained host's slot into one that restarts the service.
+    fn return_to_service(&mut self, host: &HostId) -> Result<(), Refusal> {
         if self.host(host)?.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park) {
             self.revoke(host);
         }
         let to = self.host(host)?.change.as_ref().and_then(|change| change.to.as_ref());
-        let condemned = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
+        let is_quarantined = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
         let is_barred = to.is_some_and(|to| {
             self.service.keeps_down(to) || !self.service.allows(to) || self.service.is_forgotten(to)
         });
-        let back = self.service.active().filter(|active| active.is_rollback());
-        let taken_back = back.is_some_and(|back| back.target.as_ref() != to);
+        let rollback = self.service.active().filter(|active| active.is_rollback());
+        let is_rolled_back = rollback.is_some_and(|rollback| rollback.target.as_ref() != to);
         let here = self.host_mut(host)?;
         if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::Park) {
             change.purpose = Purpose::Converge;
-            // A quarantined release is not started again (P6), nor one that is being rolled back (P12) or too old (P14). The host then gets the completed
-            // release under a new slot.
-            change.to.take_if(|_| condemned || taken_back || is_barred);
+            // Do not restart a release that is quarantined (P6), being rolled back (P12) or below the floor (P14).
+            // The host then gets the completed release under a new slot.
+            change.to.take_if(|_| is_quarantined || is_rolled_back || is_barred);
         }
-        self.goes_back_too(host);
+        self.add_to_rollback(host);
         Ok(())
     }
 
-    /// The planner then gives every host a grant to leave, whatever the budget: an exception to P1.
+    /// Marks the service as stopped. The planner then stops every host regardless of the budget, as an exception to P1.
     pub(in crate::fleet) fn stop(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         self.abort_before_gates();
         self.check_idle()?;
         if self.service.stopped.is_none() {
             self.service.stopped = Some(by.clone());
-            self.note(None, None, EventKind::Asked { what: "stop".into(), by: by.clone() });
+            self.emit(None, None, EventKind::Asked { what: "stop".into(), by: by.clone() });
             let hosts: Vec<HostId> = self.members().map(|(host, _)| host.clone()).collect();
             hosts.iter().for_each(|host| self.revoke(host));
         }
         Ok(Reply::Done)
     }
 
-    /// Drained hosts stay out.
+    /// Starts a stopped service, except on drained hosts.
     pub(in crate::fleet) fn start(&mut self, by: &Operator) -> Reply {
         if self.service.stopped.take().is_some() {
-            self.note(None, None, EventKind::Asked { what: "start".into(), by: by.clone() });
+            self.emit(None, None, EventKind::Asked { what: "start".into(), by: by.clone() });
             let hosts = self.members().filter(|(_, here)| here.parked.is_none());
             for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
-                let _ = self.bring_back(&host);
+                let _ = self.return_to_service(&host);
             }
-            self.recall_unaffordable();
+            self.revoke_over_budget();
         }
         Reply::Done
     }
 
-    /// Refuses a rollback or the push of `release` to a stopped service, unless it goes back after `schema set`. That ends the stop,
-    /// because a separate `start` would migrate the restored database again.
+    /// Refuses a rollback or the push of `release` to a stopped service, unless it goes back after `schema set`.
+    /// That ends the stop, because a separate `start` would migrate the restored database again.
     pub(in crate::fleet) fn start_if_restored(
         &mut self,
         release: Option<&Release>,
         by: &Operator,
     ) -> Result<(), Refusal> {
         let undone = self.service.last_completed().filter(|it| self.service.is_forgotten(it));
-        let is_way_back = |it: &Release| {
+        let is_rollback_target = |it: &Release| {
             let is_restored = it.generation() <= self.service.database.floor.generation || it.migrates;
             self.service.release(&it.id).is_some() && !self.service.will_migrate(it) && is_restored
         };
-        if undone.is_some() && release.is_none_or(is_way_back) {
+        if undone.is_some() && release.is_none_or(is_rollback_target) {
             self.start(by);
         }
         self.check_not_stopped()

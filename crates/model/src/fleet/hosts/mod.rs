@@ -1,4 +1,4 @@
-//! A host as the fleet machine knows it.
+//! The replicated record of each host, and the commands that change its membership and availability.
 
 mod availability;
 mod departure;
@@ -20,16 +20,16 @@ use crate::{
     system::SystemAssignment,
 };
 
-/// What a host's configuration says of a service, so that differences between hosts can be named.
+/// A summary of a host's configuration for one service, used to report differences between hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Declaration {
     /// Port of the service; 0 if it has none.
     pub port: u16,
-    /// The probe, in words; none when a process that is up is enough.
+    /// A description of the probe. `None` if a running process counts as healthy.
     pub probe: Option<String>,
-    /// The balancer, in words; none for a headless service.
+    /// A description of the load balancer. `None` for a headless service.
     pub balancer: Option<String>,
-    /// The address of the channel that it follows; none when it is pushed to only. Hosts may differ in it for a while.
+    /// The address of the service's channel, if any. Hosts may temporarily disagree on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub channel: Option<String>,
     /// Whether the host has `before_migrate`. It is recorded from fleet level 3 on.
@@ -37,61 +37,57 @@ pub struct Declaration {
     pub backs_up: bool,
 }
 
-/// A host of the fleet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Host {
-    /// Identity of its state directory.
+    /// The id of the host's state directory.
     pub state: String,
-    /// Where its agent listens.
+    /// The agent's listen address.
     pub address: SocketAddr,
-    /// Its failure domain.
+    /// The host's failure domain.
     pub zone: Option<String>,
-    /// When it enrolled first; lower is older.
+    /// The revision of the host's first enrolment.
     pub enrolled: Revision,
-    /// The run of its agent that said last who it is and what it declares.
+    /// The agent process that last enrolled the host.
     #[serde(default)]
     pub introduced_by: String,
-    /// The `fleet_level` that its agent supports.
+    /// The highest fleet level that the agent supports.
     pub level: u32,
-    /// Why it is no more; kept, so that it stays a fact.
+    /// Set once the host is terminated or removed. The record remains as a tombstone.
     pub departed: Option<Evidence>,
-    /// The services it declares. Boxed, as a map of one has room for eleven.
+    /// The declared services. Boxed, because a `BTreeMap` node allocates room for eleven values.
     pub services: BTreeMap<ServiceName, Box<HostService>>,
 }
 
 /// One service on one host.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct HostService {
-    /// What the host's configuration says of it.
     pub declaration: Declaration,
-    /// The release in soaked service; none before the first.
+    /// The release that last passed its soak here. `None` if the host runs no release.
     pub current: Option<Release>,
-    /// The change under way. Its presence is the slot.
+    /// The change in progress. The host holds a slot while this is set.
     pub change: Option<Change>,
-    /// Whether it is in service, as last reported.
+    /// The last reported availability.
     pub availability: Availability,
-    /// Whether it has ever been in service: only then it is part of P1's sum.
+    /// Whether the host has been in service. Only then does it count toward capacity (P1).
     pub counted: bool,
-    /// Taken out of P1's sum by an operator.
+    /// The operator who excluded the host.
     pub excluded: Option<Operator>,
-    /// Asked out of service for maintenance by an operator.
+    /// The operator who drained the host.
     pub parked: Option<Operator>,
-    /// Releases that are staged here.
     pub staged: BTreeSet<ReleaseId>,
-    /// Why the last attempt to stage a release failed.
+    /// The last staging error, by release.
     pub stage_trouble: BTreeMap<ReleaseId, String>,
-    /// The last release that failed here; it is not tried again by itself.
+    /// The last release that failed here. It is not retried automatically.
     pub failed: Option<(ReleaseId, Failure)>,
-    /// How often a change was given up in a row for reasons outside the release.
+    /// The number of consecutive changes abandoned because of infrastructure failures.
     pub abandoned: u32,
-    /// Why it was given up last.
+    /// The reason for the last abandoned change.
     pub abandoned_reason: Option<String>,
-    /// Why it is not in service.
+    /// The reason why the host is out of service.
     pub out_reason: Option<String>,
-    /// How often in a row it went back for reasons outside the release, its service stopped and started each time.
+    /// The number of consecutive reverts caused by infrastructure failures. Each one restarts the service.
     #[serde(default)]
     pub setbacks: u32,
-    /// Its second port, and what drains beside the release in service.
     #[serde(default, skip_serializing_if = "Overlap::is_none")]
     pub overlap: Overlap,
     /// For `@system`: the host's state, and the terms of its last grant.
@@ -100,7 +96,7 @@ pub struct HostService {
 }
 
 impl HostService {
-    /// A service that was just declared.
+    /// The initial state of a newly declared service.
     #[must_use]
     pub fn new(declaration: Declaration) -> Self {
         Self {
@@ -123,19 +119,18 @@ impl HostService {
         }
     }
 
-    /// The id of the release in soaked service.
     #[must_use]
     pub fn current_id(&self) -> Option<&ReleaseId> {
         self.current.as_ref().map(|release| &release.id)
     }
 
-    /// Whether the host is part of P1's sum.
+    /// Whether P1 counts this host.
     #[must_use]
     pub fn counts_toward_capacity(&self) -> bool {
         self.counted && self.excluded.is_none()
     }
 
-    /// Whether P1 takes it as out: anything but in service, or granted leave to go.
+    /// Whether P1 treats the host as unavailable: it is not in service, or holds a slot.
     #[must_use]
     pub fn is_out(&self) -> bool {
         self.availability != Availability::In || self.change.is_some()
@@ -146,11 +141,9 @@ impl HostService {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Availability {
-    /// In service.
     In,
-    /// Not in service.
     Out,
-    /// Nobody knows: the host is silent.
+    /// The host is silent.
     Unknown,
 }
 

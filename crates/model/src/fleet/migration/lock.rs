@@ -1,4 +1,4 @@
-//! P2 and P3: a release's migration is started once, and its outcome is a fact.
+//! Grants and releases the migration lock. A migration starts at most once (P2), and its outcome is recorded (P3).
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ impl Service {
 }
 
 impl ServiceContext<'_> {
-    /// Gives `host` the migration lock for `release`, if its migration was never started and nobody has the lock.
+    /// Gives `host` the migration lock for `release`, if the lock is free and the migration was never started.
     pub(in crate::fleet) fn grant_migration(
         &mut self,
         host: &HostId,
@@ -51,7 +51,8 @@ impl ServiceContext<'_> {
             known => return Err(refuse(format!("it is {known}"))),
         }
         // A new host's migration for the completed release does not start a restart.
-        let starting = rollout.filter(|_| !self.is_good(&release.id) || self.service.is_forgotten(&release));
+        let starting =
+            rollout.filter(|_| !self.is_last_completed(&release.id) || self.service.is_forgotten(&release));
         starting.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
         let is_granted = self.lock_for(Task::Migrate, host, &release, backed_up)?;
         if let Some(id) = starting {
@@ -66,11 +67,11 @@ impl ServiceContext<'_> {
         let known = known.or_insert_with(|| Arc::new(Migrations::of_release(&release, per)));
         let state = MigrationState::Running { host: host.clone(), started: false };
         Arc::make_mut(known).set(host, state.clone());
-        self.note(rollout, Some(host), EventKind::Migration { release: release.id, state });
+        self.emit(rollout, Some(host), EventKind::Migration { release: release.id, state });
         Ok(())
     }
 
-    /// The release of this id that may be migrated to now: the target of the rollout under way, or what joiners get.
+    /// Looks up a release that may be migrated now: the active rollout's target, or the last completed release.
     fn migratable(&self, id: &ReleaseId) -> Result<(Release, Option<RolloutId>), Refusal> {
         let active = self.service.active().filter(|active| {
             let phase = matches!(active.phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
@@ -88,9 +89,9 @@ impl ServiceContext<'_> {
         let state = MigrationState::Running { host: host.clone(), started: true };
         if lock.task != Task::Migrate {
             if lock.task == Task::Contract {
-                self.contract_became(state.clone());
+                self.set_contract_state(state.clone());
             }
-            self.note_task(&lock, state);
+            self.emit_task(&lock, state);
             return Ok(());
         }
         if let Some(known) = self.service.migrations.get_mut(&release) {
@@ -100,7 +101,7 @@ impl ServiceContext<'_> {
             Arc::make_mut(known).set(host, state.clone());
         }
         let rollout = self.rollout_to(&release).map(|rollout| rollout.id);
-        self.note(rollout, Some(host), EventKind::Migration { release, state });
+        self.emit(rollout, Some(host), EventKind::Migration { release, state });
         Ok(())
     }
 
@@ -116,7 +117,7 @@ impl ServiceContext<'_> {
         self.service.migration_lock = None;
         let tail = output.clone();
         let state = match end {
-            // It cannot be both; the doubt is for the operator.
+            // The host has reported both started and not started, so an operator must resolve it.
             MigrationEnd::NotStarted { reason } if started => {
                 MigrationState::Unknown { host: host.clone(), reason: reason.clone(), tail }
             }
@@ -129,7 +130,7 @@ impl ServiceContext<'_> {
                 MigrationState::Unknown { host: host.clone(), reason: reason.clone(), tail }
             }
             MigrationEnd::NotStarted { reason } => {
-                // Not at once again: a host that cannot start it would be asked without end.
+                // Count this toward the backoff, or a host that cannot start the program would be retried in a tight loop.
                 let here = self.host_mut(host)?;
                 here.abandoned = here.abandoned.saturating_add(1);
                 here.abandoned_reason = Some(reason.clone());

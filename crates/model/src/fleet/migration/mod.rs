@@ -1,4 +1,4 @@
-//! What is known of a release's migration: a replicated fact.
+//! The replicated state of migrations.
 
 mod lock;
 mod outcome;
@@ -15,7 +15,7 @@ use crate::{
     policy::MigratePer,
 };
 
-/// The migrations of one release. Where they are run is settled by the first grant, whatever the policy says later.
+/// The migration records of one release. The first grant fixes `per`, even if the policy changes later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Migrations {
     /// Once in the fleet or once on each host.
@@ -33,7 +33,7 @@ pub struct Migrations {
 }
 
 impl Migrations {
-    /// Nothing was run yet.
+    /// A record in which no migration has run yet.
     #[must_use]
     pub fn of_release(release: &Release, per: MigratePer) -> Self {
         Self {
@@ -45,7 +45,7 @@ impl Migrations {
         }
     }
 
-    /// What counts for this host.
+    /// The state that applies to this host.
     #[must_use]
     pub fn of(&self, host: &HostId) -> &MigrationState {
         match self.per {
@@ -54,7 +54,7 @@ impl Migrations {
         }
     }
 
-    /// Sets what counts for this host.
+    /// Sets the state that applies to this host.
     pub fn set(&mut self, host: &HostId, state: MigrationState) {
         match self.per {
             MigratePer::Fleet => self.fleet = state,
@@ -62,8 +62,8 @@ impl Migrations {
         }
     }
 
-    /// Lets go of what failed migrations wrote. How they ended is kept for good, and an end that nobody saw with all that is known of it.
-    pub fn forget_output(&mut self) {
+    /// Discards the output of failed migrations. Their reasons are kept, as is the output of unknown ones.
+    pub fn discard_output(&mut self) {
         for state in std::iter::once(&mut self.fleet).chain(self.hosts.values_mut()) {
             if let MigrationState::Failed { tail, .. } = state {
                 *tail = "".into();
@@ -78,37 +78,33 @@ impl Migrations {
     }
 }
 
-/// What is known of one migration.
+/// The state of one migration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum MigrationState {
-    /// It was never started.
+    /// Not started.
     Never,
-    /// The release brings none.
+    /// The release has no migration.
     NotNeeded,
-    /// A host has the lock for it.
+    /// A host holds the migration lock.
     Running {
-        /// The holder.
         host: HostId,
-        /// Whether the holder said that it was started.
+        /// Whether the holder has reported the start.
         started: bool,
     },
-    /// It ended with exit code 0, or an operator said so.
+    /// Exited with code 0, or resolved as succeeded by an operator.
     Succeeded,
-    /// It ended otherwise.
+    /// Exited unsuccessfully, or resolved as failed by an operator.
     Failed {
-        /// How.
         reason: String,
-        /// The end of its output.
+        /// The tail of the program's output.
         tail: Arc<str>,
     },
-    /// It was started, and nobody saw its end. Held for an operator.
+    /// The migration may have run, but its result was not observed. An operator must resolve it.
     Unknown {
-        /// The host it was started on.
         host: HostId,
-        /// How that came.
         reason: String,
-        /// The end of its output, as far as it is known.
+        /// The tail of the output, if available.
         tail: Arc<str>,
     },
 }
@@ -120,7 +116,7 @@ impl MigrationState {
         matches!(self, Self::NotNeeded | Self::Succeeded)
     }
 
-    /// The word for it.
+    /// The stable name used in replies and output.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
@@ -140,16 +136,12 @@ impl fmt::Display for MigrationState {
     }
 }
 
-/// The right to run `bin/migrate` of a service.
+/// Permission for one host to run a service's migration, contract or backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MigrationLock {
-    /// The holder.
     pub host: HostId,
-    /// Number of the grant.
     pub fence: Fence,
-    /// The release whose migration is run.
     pub release: Release,
-    /// The program to run.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub task: Task,
     /// Whether the holder's `before_migrate` has just succeeded.
@@ -160,14 +152,14 @@ pub struct MigrationLock {
     pub floor_before: Option<Floor>,
 }
 
-/// An operator's word on a migration whose end nobody saw.
+/// An operator's decision on a migration whose result is unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
-    /// It did all it should.
+    /// The migration was fully applied.
     Succeeded,
-    /// It did not; the release is quarantined.
+    /// The migration failed, and the release is quarantined.
     Failed,
-    /// It may be started again.
+    /// The migration may run again.
     Retry,
 }

@@ -12,7 +12,7 @@ use crate::{
 
 impl ServiceContext<'_> {
     /// Records the result for this service and its partners.
-    pub(in crate::fleet) fn migration_became(
+    pub(in crate::fleet) fn set_migration_state(
         &mut self,
         release: &Release,
         host: &HostId,
@@ -22,7 +22,7 @@ impl ServiceContext<'_> {
         self.record_migration(release, host, state);
     }
 
-    /// Writes down what became of a migration, and what follows from it for the rollout that needs it.
+    /// Records a migration's state for this service, and updates the rollout that depends on it.
     pub(in crate::fleet) fn record_migration(
         &mut self,
         release: &Release,
@@ -33,7 +33,7 @@ impl ServiceContext<'_> {
             Arc::make_mut(known).set(host, state.clone());
         }
         let id = self.rollout_to(&release.id).map(|rollout| rollout.id);
-        self.note(id, Some(host), EventKind::Migration { release: release.id.clone(), state: state.clone() });
+        self.emit(id, Some(host), EventKind::Migration { release: release.id.clone(), state: state.clone() });
         match state {
             MigrationState::Failed { reason, .. } => self.migration_failed(&release.id, host, &reason),
             MigrationState::Unknown { .. } => {
@@ -44,14 +44,14 @@ impl ServiceContext<'_> {
             }
             _ => (),
         }
-        self.let_next_stage();
+        self.start_staging_next();
     }
 
-    /// P6: a release whose migration failed is condemned, also when its rollout was given up meanwhile. One that completed before is
-    /// not: the host that joined late goes without it.
+    /// P6: quarantines a release whose migration failed, even if its rollout has since been aborted. The last completed
+    /// release is exempt; the new host that failed to migrate just does not get it.
     pub(super) fn migration_failed(&mut self, release: &ReleaseId, host: &HostId, reason: &str) {
         let rollout = self.rollout_to(release).map(|rollout| (rollout.id, rollout.phase.clone()));
-        if !self.is_good(release) {
+        if !self.is_last_completed(release) {
             let id = rollout.as_ref().map(|(id, _)| *id);
             self.quarantine(release, id, &format!("its migration failed on {host}: {reason}"));
         }
@@ -65,7 +65,7 @@ impl ServiceContext<'_> {
                 self.set_phase(id, RolloutPhase::Rolling);
             }
         } else if self.has_touched(id) {
-            self.undo(id, host);
+            self.apply_failure_policy(id, host);
         } else {
             self.finish(id, &Outcome::FailedInMigration);
         }

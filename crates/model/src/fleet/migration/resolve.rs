@@ -1,4 +1,4 @@
-//! An operator's decisions about migration results and quarantined releases.
+//! Applies an operator's verdict to a failed or unknown migration.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl ServiceContext<'_> {
         verdict: Verdict,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
-        let verdict_text = self.verdict_of(by);
+        let verdict_text = self.verdict_reason(by);
         let known = self.service.migrations.get_mut(release).map(Arc::make_mut);
         let known =
             known.ok_or_else(|| Refusal::NotNow(format!("no migration of {release} was ever started")))?;
@@ -55,26 +55,26 @@ impl ServiceContext<'_> {
             return Err(Refusal::NotNow(format!("no migration of {release} waits for a word")));
         }
         let id = self.rollout_to(release).map(|rollout| rollout.id);
-        self.note(id, None, EventKind::Migration { release: release.clone(), state: new });
+        self.emit(id, None, EventKind::Migration { release: release.clone(), state: new });
         let what = format!("resolve the migration as {verdict:?}").to_lowercase();
-        self.note(id, None, EventKind::Asked { what, by: by.clone() });
+        self.emit(id, None, EventKind::Asked { what, by: by.clone() });
         if verdict == Verdict::Failed {
             for host in &hosts {
                 self.migration_failed(release, host, &verdict_text);
             }
         }
-        // A migration that a recovery has put in doubt was never granted, so the floor may not have risen.
+        // A migration that a recovery marked as unknown was never granted here, so the floor may not have risen.
         if verdict == Verdict::Succeeded
             && let Some(release) = self.service.release(release).cloned()
         {
             self.raise_floor(release.tolerates(), &release, None);
         }
-        self.goes_on_migrating(release);
+        self.resume_if_resolved(release);
         Ok(Reply::Done)
     }
 
     /// The stored reason of a migration that an operator has declared failed.
-    pub(in crate::fleet) fn verdict_of(&self, by: &Operator) -> String {
+    pub(in crate::fleet) fn verdict_reason(&self, by: &Operator) -> String {
         let name = if LEVEL_3 <= self.level { by.attribution() } else { by.name.clone() };
         format!("{name} said so")
     }

@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// Whether a rollout passes through the phase *migrating*. A roll back or a restart that did would seem to change the schema.
+    /// Whether the rollout needs the *migrating* phase. Entering it needlessly would suggest a schema change.
     pub(in crate::fleet) fn has_to_migrate(&self, id: RolloutId, target: &Release) -> bool {
         let Some(rollout) = self.rollout(id).ok().filter(|_| LEVEL_3 <= self.level) else {
             return target.migrates;
@@ -18,7 +18,7 @@ impl ServiceContext<'_> {
         pending.any(|(host, _)| !self.service.migration(target, host).lets_start())
     }
 
-    /// A migration whose end nobody saw, in an earlier attempt, waits for an operator's word in this one too.
+    /// Halts the rollout if an earlier attempt left its migration's result unknown.
     pub(in crate::fleet) fn halt_on_unknown_migration(&mut self, id: RolloutId) {
         let Ok(rollout) = self.rollout(id) else { return };
         let Some(target) = rollout.target.as_ref().filter(|_| rollout.phase == RolloutPhase::Migrating)
@@ -37,7 +37,7 @@ impl ServiceContext<'_> {
     }
 
     /// Resumes a rollout that waits for a verdict, once all migration results of this release are known.
-    pub(in crate::fleet) fn goes_on_migrating(&mut self, release: &ReleaseId) {
+    pub(in crate::fleet) fn resume_if_resolved(&mut self, release: &ReleaseId) {
         let unknown = |(_, state): (_, &MigrationState)| matches!(state, MigrationState::Unknown { .. });
         if self.service.migrations.get(release).is_some_and(|known| known.states().any(unknown)) {
             return;
@@ -54,7 +54,7 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn end_migrating(&mut self, id: RolloutId) -> Result<(), Refusal> {
-        self.in_phase(id, &RolloutPhase::Migrating)?;
+        self.check_phase(id, &RolloutPhase::Migrating)?;
         let rollout = self.rollout(id)?;
         if rollout.downtime.requested {
             self.view().check_stopped()?;

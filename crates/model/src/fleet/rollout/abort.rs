@@ -12,17 +12,16 @@ impl ServiceContext<'_> {
         if rollout.is_rollback() {
             return Err(Refusal::Busy { rollout: id, phase: "a roll back, which cannot be aborted".into() });
         }
-        self.for_joint(
-            id,
-            |context| if leave { context.check_may_leave(id) } else { context.check_way_back(id) },
-        )?;
+        self.for_joint(id, |context| {
+            if leave { context.check_may_leave(id) } else { context.check_may_roll_back(id) }
+        })?;
         self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
     }
 
     fn abort_one(&mut self, id: RolloutId, leave: bool, by: &Operator) -> Result<(), Refusal> {
         let restarts = self.rollout(id)?.kind == RolloutKind::Restart;
         let touched = self.has_touched(id) && self.rollout(id)?.reboot.is_none();
-        self.note(Some(id), None, EventKind::Asked { what: "abort".into(), by: by.clone() });
+        self.emit(Some(id), None, EventKind::Asked { what: "abort".into(), by: by.clone() });
         if touched && !leave {
             self.roll_back(id, true, by);
         } else {

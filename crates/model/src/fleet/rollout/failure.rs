@@ -12,29 +12,29 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// A host failed on the release of a rollout: the rollout fails with it, once that is more than the policy tolerates, or when it
-    /// can succeed nowhere else.
+    /// Records that the release failed on a host. Fails the rollout if that exceeds `failure_tolerance`, or if no other
+    /// host can still succeed.
     pub(in crate::fleet) fn count_failure(&mut self, id: RolloutId, host: &HostId, failure: &Failure) {
         self.set_part(id, host, PartState::Failed);
         let tolerance = self.service.policy.failure_tolerance as usize;
-        let hope = [PartState::Pending, PartState::Changing, PartState::Changed];
-        let hopeless = !self.peer_states(id, host).iter().any(|state| hope.contains(state));
+        let viable_states = [PartState::Pending, PartState::Changing, PartState::Changed];
+        let cannot_succeed = !self.peer_states(id, host).iter().any(|state| viable_states.contains(state));
         let Some(rollout) = self.service.rollouts.get_mut(&id).map(Arc::make_mut) else { return };
         rollout.failures.push((host.clone(), failure.clone()));
-        if tolerance < rollout.failures.len() || hopeless {
+        if tolerance < rollout.failures.len() || cannot_succeed {
             self.fail(id, host, &failure.reason);
         }
     }
 
-    /// A rollout has failed by its release.
+    /// Fails a rollout because of its release.
     fn fail(&mut self, id: RolloutId, host: &HostId, reason: &str) {
         let Some(rollout) = self.service.rollouts.get(&id) else { return };
         let (kind, target, phase) = (rollout.kind, rollout.target.clone(), rollout.phase.clone());
-        // A superseded push condemns its release all the same; a roll back or a restart runs what was good before.
-        let condemned = target.filter(|target| {
-            matches!(kind, RolloutKind::Push | RolloutKind::Rollback) && !self.is_good(&target.id)
+        // Quarantine even if the push was superseded. Automatic rollbacks and restarts deploy a known good release.
+        let bad_release = target.filter(|target| {
+            matches!(kind, RolloutKind::Push | RolloutKind::Rollback) && !self.is_last_completed(&target.id)
         });
-        let Some(condemned) = condemned else {
+        let Some(bad_release) = bad_release else {
             let open = matches!(
                 phase,
                 RolloutPhase::Rolling | RolloutPhase::Halted { why: Halt::SetBack { .. }, .. }
@@ -44,23 +44,23 @@ impl ServiceContext<'_> {
             }
             return;
         };
-        self.quarantine(&condemned.id, Some(id), &format!("failed on {host}: {reason}"));
-        // When it was superseded by a new push of the same release, that one fails with it.
-        let Some(active) = self.rollout_to(&condemned.id) else { return };
+        self.quarantine(&bad_release.id, Some(id), &format!("failed on {host}: {reason}"));
+        // If a new push of the same release has superseded this one, that push fails too.
+        let Some(active) = self.rollout_to(&bad_release.id) else { return };
         let (id, phase) = (active.id, active.phase.clone());
         match phase {
             RolloutPhase::Halted {
                 during: Halting::Rolling,
                 why: Halt::Failed { .. } | Halt::NoWayBack { .. },
             } => (),
-            RolloutPhase::Rolling => self.undo(id, host),
-            _ if self.has_touched(id) => self.undo(id, host),
+            RolloutPhase::Rolling => self.apply_failure_policy(id, host),
+            _ if self.has_touched(id) => self.apply_failure_policy(id, host),
             _ => self.finish(id, &Outcome::Failed),
         }
     }
 
-    /// What the policy says is done about a mixed fleet.
-    pub(in crate::fleet) fn undo(&mut self, id: RolloutId, host: &HostId) {
+    /// Rolls back or halts a partly applied rollout, according to `on_failure`.
+    pub(in crate::fleet) fn apply_failure_policy(&mut self, id: RolloutId, host: &HostId) {
         match self.service.policy.on_failure {
             _ if self.rollout(id).is_ok_and(|it| !self.service.may_undo(it)) => {
                 self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: format!("failed on {host}") });
@@ -75,12 +75,12 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn give_up(&mut self, id: RolloutId) -> Result<(), Refusal> {
-        self.in_phase(id, &RolloutPhase::Rolling)?;
+        self.check_phase(id, &RolloutPhase::Rolling)?;
         let rollout = self.rollout(id)?;
         let any = |state| rollout.parts.values().any(|part| part.state == state);
         let (failed, changing) = (any(PartState::Failed), any(PartState::Changing));
-        if !failed || changing || (!rollout.is_rollback() && (any(PartState::Pending) || rollout.is_proven()))
-        {
+        let may_succeed = !rollout.is_rollback() && (any(PartState::Pending) || rollout.is_proven());
+        if !failed || changing || may_succeed {
             return Err(Refusal::NotNow("it can go on".into()));
         }
         if rollout.is_rollback() {

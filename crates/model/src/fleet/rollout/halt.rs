@@ -8,11 +8,11 @@ use crate::HostId;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Halting {
-    /// Nothing was touched yet.
+    /// No host has changed yet.
     Staging,
-    /// The migration's end is unknown.
+    /// The migration's result is unknown, or its backup failed.
     Migrating,
-    /// The fleet is mixed.
+    /// Hosts may be running different releases.
     Rolling,
 }
 
@@ -23,65 +23,39 @@ pub enum Halt {
     /// A host's checks reject a system release. No host has changed.
     #[error("{host} refuses this system: {reason}")]
     WrongSystem {
-        /// The host.
         host: HostId,
         /// The failed check.
         reason: String,
     },
     /// A host was lost during its system change, could not go back, or failed for an unknown cause.
     #[error("the system change failed on {host}: {reason}")]
-    Trial {
-        /// The host.
-        host: HostId,
-        /// The failure.
-        reason: String,
-    },
+    Trial { host: HostId, reason: String },
     /// An alarm has fired during the rollout.
     #[error("alarm {alarm} fired")]
-    Alarm {
-        /// Its name.
-        alarm: String,
-    },
-    /// The backup has vetoed the migration.
+    Alarm { alarm: String },
+    /// The backup failed, so the migration did not start.
     #[error("before_migrate failed on {host}: {reason}")]
-    BackupFailed {
-        /// The host.
-        host: HostId,
-        /// How it failed.
-        reason: String,
-    },
-    /// It has failed after a migration that the previous release may not survive.
+    BackupFailed { host: HostId, reason: String },
+    /// The rollout failed after a migration that may have broken the previous release.
     #[error("{cause}; the previous release was not started, because the migration may have broken it")]
-    NoWayBack {
-        /// The failure.
-        cause: String,
-    },
-    /// It could not be staged on these hosts in time.
+    NoWayBack { cause: String },
+    /// Staging timed out.
     #[error("not staged in time on {}", hosts_and_reasons(.hosts))]
     NotStaged {
-        /// Which, and why.
+        /// Each affected host, with its error.
         hosts: Vec<(HostId, String)>,
     },
-    /// The result of the migration is unknown.
     #[error("the result of the migration on {host} is unknown")]
-    MigrationUnknown {
-        /// Where it was started.
-        host: HostId,
-    },
-    /// A host failed, and the policy says pause.
+    MigrationUnknown { host: HostId },
+    /// A host failed, and `on_failure` is `pause`.
     #[error("failed on {host}, and on_failure is pause")]
-    Failed {
-        /// Where.
-        host: HostId,
-    },
-    /// A host went back for reasons outside the release: again and again, or in a trial of its second port.
+    Failed { host: HostId },
+    /// A host reverted repeatedly because of infrastructure failures, or once in a trial of its second port.
     #[error("{host} rolled back{}: {reason}", how_often(*times))]
     SetBack {
-        /// Which.
         host: HostId,
-        /// How often.
         times: u32,
-        /// Why it did so last.
+        /// The reason for the last revert.
         reason: String,
     },
 }

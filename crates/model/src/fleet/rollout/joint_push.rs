@@ -1,5 +1,5 @@
-//! One push to several services. Each gets a rollout with the same id. They roll in order and complete in the same log entry, so the
-//! failure of any of them can still roll all back.
+//! One push to several services. Each gets a rollout with the same id. They roll in order and complete in the same
+//! log entry, so the failure of any of them can still roll all back.
 
 use crate::{
     RolloutId, ServiceName,
@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Rollout {
-    /// Whether all its hosts are through, and at least one runs the release.
+    /// Whether all hosts have finished, and at least one runs the release.
     fn is_rolled_out(&self) -> bool {
         self.is_proven()
             && !self.parts.values().any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
@@ -43,8 +43,9 @@ impl<'a> View<'a> {
 }
 
 impl Fleet {
-    /// Takes back the other rollouts of a push of which one has failed. It runs after each command, because many can cause that.
-    pub(in crate::fleet) fn follow_failures(&mut self, writer: &mut EventWriter) {
+    /// Rolls back the rest of a joint push when one of its rollouts fails. Runs after every command, since many can
+    /// fail one.
+    pub(in crate::fleet) fn propagate_joint_failures(&mut self, writer: &mut EventWriter) {
         let failed = |(name, service): (&ServiceName, &Service)| {
             let active = service.active().filter(|active| !active.joint.is_empty())?;
             let is_over = |it: &&Rollout| {
@@ -55,7 +56,7 @@ impl Fleet {
         };
         for (name, id, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {
             if let Ok(mut context) = self.context(&name, writer) {
-                context.follow_failure(id, cause);
+                context.fail_joint_member(id, cause);
             }
         }
     }
@@ -74,7 +75,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    fn follow_failure(&mut self, id: RolloutId, cause: String) {
+    fn fail_joint_member(&mut self, id: RolloutId, cause: String) {
         if !self.has_touched(id) {
             self.finish(id, &Outcome::Failed);
         } else if self.rollout(id).is_ok_and(|it| self.service.may_undo(it)) {

@@ -1,4 +1,4 @@
-//! How rollouts begin, fail and end.
+//! Creates rollouts, changes their phase, and ends them.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// Writes down a new rollout in `phase`. Hosts that have nothing to do in it are done already.
+    /// Creates a rollout in `phase`. Hosts that need no update start as changed.
     pub(in crate::fleet) fn begin(
         &mut self,
         target: Option<Release>,
@@ -30,7 +30,7 @@ impl ServiceContext<'_> {
             provenance: Provenance::default(),
             phase,
             paused: None,
-            parts: self.parts(target.as_ref(), kind),
+            parts: self.initial_parts(target.as_ref(), kind),
             waves: 0,
             wave_soaked: true,
             failures: Vec::new(),
@@ -46,21 +46,21 @@ impl ServiceContext<'_> {
         };
         let release = rollout.target.as_ref().map(|release| release.id.clone());
         self.service.rollouts.insert(id, Arc::new(rollout));
-        self.note(Some(id), None, EventKind::RolloutBegan { release, why: kind, by: by.clone() });
-        self.forget_old();
+        self.emit(Some(id), None, EventKind::RolloutBegan { release, why: kind, by: by.clone() });
+        self.prune_rollouts();
         id
     }
 
-    fn forget_old(&mut self) {
+    fn prune_rollouts(&mut self) {
         while ROLLOUTS_KEPT < self.service.rollouts.len() {
             let ended = self.service.rollouts.values().find(|rollout| rollout.outcome().is_some());
             let Some(oldest) = ended.map(|rollout| rollout.id) else { return };
             let gone = self.service.rollouts.remove(&oldest).and_then(|rollout| rollout.target.clone());
             let Some(gone) = gone else { continue };
-            // A release has an outcome for good; sixteen KiB of output for each would grow without end.
+            // Migration results are kept permanently, so drop their output (up to 16 KiB each) to limit growth.
             let kept = self.service.rollouts.values().any(|rollout| rollout.target.as_ref() == Some(&gone));
             if let Some(migrations) = self.service.migrations.get_mut(&gone.id).filter(|_| !kept) {
-                Arc::make_mut(migrations).forget_output();
+                Arc::make_mut(migrations).discard_output();
             }
         }
     }
@@ -68,13 +68,13 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn set_phase(&mut self, id: RolloutId, phase: RolloutPhase) {
         if let Ok(rollout) = self.rollout_mut(id) {
             rollout.phase = phase.clone();
-            self.note(Some(id), None, EventKind::RolloutMoved { phase });
+            self.emit(Some(id), None, EventKind::RolloutMoved { phase });
         }
-        self.let_next_stage();
+        self.start_staging_next();
     }
 
     pub(in crate::fleet) fn halt(&mut self, id: RolloutId, during: Halting, why: Halt) {
-        self.revoke_unbegun(id);
+        self.revoke_unstarted(id);
         self.set_phase(id, RolloutPhase::Halted { during, why });
     }
 
@@ -83,7 +83,7 @@ impl ServiceContext<'_> {
             Halt::Trial { .. } => (RolloutPhase::Rolling, Halting::Rolling),
             _ => (RolloutPhase::Staging, Halting::Staging),
         };
-        self.in_phase(id, &phase)?;
+        self.check_phase(id, &phase)?;
         match why {
             Halt::Trial { host, reason } if self.rollout(id)?.is_rollback() => {
                 self.skip_in_rollback(id, host, reason)?;
@@ -93,7 +93,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    pub(in crate::fleet) fn elapsed(
+    pub(in crate::fleet) fn checkpoint_timer(
         &mut self,
         id: RolloutId,
         timer: Timer,
@@ -107,7 +107,7 @@ impl ServiceContext<'_> {
     }
 
     pub(in crate::fleet) fn complete(&mut self, id: RolloutId) -> Result<(), Refusal> {
-        self.in_phase(id, &RolloutPhase::Rolling)?;
+        self.check_phase(id, &RolloutPhase::Rolling)?;
         let rollout = self.rollout(id)?;
         let open = rollout
             .parts
@@ -120,7 +120,7 @@ impl ServiceContext<'_> {
         if failed && rollout.is_rollback() {
             return Err(Refusal::NotNow("not every host came back".into()));
         }
-        // P7: what never ran anywhere must not become what joiners get.
+        // P7: new hosts must not get a release that has never run.
         if !rollout.is_proven() && !rollout.is_rollback() {
             return Err(Refusal::NotNow("no host has changed".into()));
         }
@@ -132,34 +132,34 @@ impl ServiceContext<'_> {
         })
     }
 
-    /// Ends a rollout, and with a roll back also the one that it took back; then the next one has its turn.
+    /// Ends a rollout, and promotes the queued one. Ending a rollback also ends the rollout that it undid.
     pub(in crate::fleet) fn finish(&mut self, id: RolloutId, outcome: &Outcome) {
-        self.revoke_unbegun(id);
+        self.revoke_unstarted(id);
         let at = self.writer.at;
         let Ok(rollout) = self.rollout_mut(id) else { return };
         rollout.phase = RolloutPhase::Ended { outcome: outcome.clone() };
         rollout.ended = Some(at);
         let (kind, target) = (rollout.kind, rollout.target.clone());
-        self.note(Some(id), None, EventKind::RolloutEnded { outcome: outcome.clone() });
+        self.emit(Some(id), None, EventKind::RolloutEnded { outcome: outcome.clone() });
         if *outcome == Outcome::Completed {
-            self.completed(id, kind, target);
+            self.record_completion(id, kind, target);
         }
         if let RolloutKind::RollbackOf { rollout: cause, aborted } = kind {
             let first = self.service.rollouts.get(&cause).is_some_and(|cause| cause.before.is_none());
-            self.finish(cause, &what_became_of_the_cause(outcome, aborted, first));
+            self.finish(cause, &outcome_after_rollback(outcome, aborted, first));
         }
         if self.service.active == Some(id) {
             self.service.active = None;
-            self.forget_setbacks();
+            self.reset_setbacks();
             self.promote_next();
         } else if self.service.next == Some(id) {
             self.service.next = None;
         }
-        self.forget_staged();
+        self.prune_staged();
     }
 
-    /// How often a host was set back counts within one rollout, however often what waits behind it is replaced.
-    pub(super) fn forget_setbacks(&mut self) {
+    /// Resets the setback counters. They belong to the active rollout, so replacing the queued one must not reset them.
+    pub(super) fn reset_setbacks(&mut self) {
         let name = self.name;
         let had = |record: &Arc<Host>| record.services.get(name).is_some_and(|here| here.setbacks != 0);
         for record in self.hosts.values_mut().filter(|record| had(record)) {
@@ -169,7 +169,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    fn completed(&mut self, id: RolloutId, kind: RolloutKind, target: Option<Release>) {
+    fn record_completion(&mut self, id: RolloutId, kind: RolloutKind, target: Option<Release>) {
         let Some(target) = target else { return };
         self.service.mixed = false;
         if matches!(kind, RolloutKind::Push | RolloutKind::Rollback | RolloutKind::Restart) {
@@ -183,7 +183,7 @@ impl ServiceContext<'_> {
     }
 }
 
-fn what_became_of_the_cause(rollback: &Outcome, aborted: bool, first: bool) -> Outcome {
+fn outcome_after_rollback(rollback: &Outcome, aborted: bool, first: bool) -> Outcome {
     match rollback {
         Outcome::Completed if aborted => Outcome::Aborted,
         Outcome::Completed if first => Outcome::Failed,

@@ -20,7 +20,7 @@ impl ServiceContext<'_> {
             .ok_or(Refusal::NoRollout)
     }
 
-    pub(in crate::fleet) fn in_phase(&self, id: RolloutId, phase: &RolloutPhase) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_phase(&self, id: RolloutId, phase: &RolloutPhase) -> Result<(), Refusal> {
         let actual = &self.rollout(id)?.phase;
         if actual == phase {
             return Ok(());
@@ -28,7 +28,7 @@ impl ServiceContext<'_> {
         Err(Refusal::Outdated { assumed: format!("{id} is {phase}"), actual: actual.to_string() })
     }
 
-    /// The rollout under way, if it goes to this release.
+    /// The active rollout, if this release is its target.
     pub(in crate::fleet) fn rollout_to(&self, release: &ReleaseId) -> Option<&Rollout> {
         let active = self.service.active()?;
         active.target.as_ref().is_some_and(|target| target.id == *release).then_some(active)

@@ -1,4 +1,4 @@
-//! One attempt to move a service to a release.
+//! Rollouts: their state, and the commands that drive them.
 
 mod abort;
 pub(super) mod channel;
@@ -32,49 +32,40 @@ use crate::{
 /// One attempt to move a service to a release.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Rollout {
-    /// Its name.
     pub id: RolloutId,
-    /// The service.
     pub service: ServiceName,
-    /// The release wanted; none takes the service away, as the roll back of a first rollout does.
+    /// `None` stops the service, as in the rollback of a first rollout.
     pub target: Option<Release>,
-    /// The last completed release when it began.
+    /// The last completed release when the rollout began.
     pub before: Option<Release>,
-    /// Why it is made.
     pub kind: RolloutKind,
-    /// Who asked for it.
     pub by: Operator,
-    /// Where its release comes from, as the push said.
     #[serde(default, skip_serializing_if = "Provenance::is_empty")]
     pub provenance: Provenance,
-    /// How far it is.
     pub phase: RolloutPhase,
-    /// An operator asked to wait.
+    /// The operator who paused the rollout.
     pub paused: Option<Operator>,
-    /// The part of each host.
     pub parts: BTreeMap<HostId, Part>,
     /// Number of waves started; the first is the canary wave.
     pub waves: u32,
     /// Whether the last wave started has soaked.
     pub wave_soaked: bool,
-    /// What failed, in order.
+    /// Host failures, oldest first.
     pub failures: Vec<(HostId, Failure)>,
-    /// Waits that were committed so far.
+    /// The last checkpoint of each timer, in milliseconds.
     pub elapsed: Vec<(Timer, u64)>,
-    /// When it was asked for, for people.
+    /// The time of the request, for display.
     pub began: WallTime,
-    /// When it ended, for people.
+    /// The end time, for display.
     pub ended: Option<WallTime>,
-    /// All services of its push in their order, if there are several. Their rollouts have the same id.
+    /// The services of a joint push, in order; otherwise empty. Their rollouts share one id.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub joint: Vec<ServiceName>,
-    /// Whether it stops all hosts, and how far that is.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub downtime: Downtime,
     /// Set for a rolling reboot, which is a restart of `@system` without a target.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reboot: Option<Reboot>,
-    /// Its approvals, overrides and alarms.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub gating: Gating,
     /// For a rollback: the reason with which it quarantines `before` when it completes.
@@ -104,7 +95,7 @@ impl Rollout {
         self.parts.get(host).is_some_and(|part| part.state != PartState::Dropped)
     }
 
-    /// Whether it is over.
+    /// The outcome, if the rollout has ended.
     #[must_use]
     pub fn outcome(&self) -> Option<&Outcome> {
         match &self.phase {
@@ -113,19 +104,18 @@ impl Rollout {
         }
     }
 
-    /// Whether it takes the fleet back after another one.
+    /// Whether this rollout undoes a failed or aborted one.
     #[must_use]
     pub fn is_rollback(&self) -> bool {
         matches!(self.kind, RolloutKind::RollbackOf { .. })
     }
 
-    /// Whether it goes through a canary wave.
     #[must_use]
     pub fn has_canary(&self) -> bool {
         matches!(self.kind, RolloutKind::Push | RolloutKind::Restart)
     }
 
-    /// How many of its hosts may have a slot at once. A roll back has its own number; P1's sum is the same for all.
+    /// The maximum number of concurrent slots. Rollbacks have their own limit, but P1's budget applies to all rollouts.
     #[must_use]
     pub fn slots(&self, policy: &Policy, max_unavailable: u32) -> u32 {
         match self.kind {
@@ -143,20 +133,20 @@ impl Rollout {
         policy.wave_size(self.parts.values().filter(|part| part.state != PartState::Dropped).count())
     }
 
-    /// Whether a host has the target in soaked service: until then nobody knows that it works.
+    /// Whether the target has passed its soak on at least one host.
     #[must_use]
     pub fn is_proven(&self) -> bool {
         self.parts.values().any(|part| part.state == PartState::Changed)
     }
 
-    /// Whether nobody who was there at the push is left.
+    /// Whether all hosts have been dropped from the rollout.
     #[must_use]
     pub fn is_deserted(&self) -> bool {
         self.parts.values().all(|part| part.state == PartState::Dropped)
     }
 
-    /// P7: whether a host that joined late may take part. It may once the canary wave has soaked; or when nobody who was there at the
-    /// push is left, as an acknowledged push is not lost (P11).
+    /// P7: whether a new host may join the rollout. It may once the canary wave has soaked, or if all original hosts
+    /// have been dropped, because an acknowledged push must not be lost (P11).
     #[must_use]
     pub fn takes_joiners(&self) -> bool {
         let soaked = self.is_proven() && (1 < self.waves || (self.waves == 1 && self.wave_soaked));
@@ -167,7 +157,7 @@ impl Rollout {
         }
     }
 
-    /// Forgets the cause of a halt. With `parts` it starts over, and meets its start gates again.
+    /// Clears the cause of a halt. If `parts` is given, the rollout starts over and must pass its start gates again.
     fn reset_after_halt(&mut self, parts: Option<BTreeMap<HostId, Part>>) {
         self.elapsed.clear();
         self.failures.clear();
@@ -180,7 +170,7 @@ impl Rollout {
         }
     }
 
-    /// How long this wait had lasted when it was committed last.
+    /// The timer's value at its last checkpoint.
     #[must_use]
     pub fn elapsed(&self, timer: Timer) -> Duration {
         let found = self.elapsed.iter().find(|(other, _)| *other == timer);
@@ -188,7 +178,7 @@ impl Rollout {
     }
 }
 
-/// Why a rollout is made.
+/// The trigger of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RolloutKind {
@@ -196,50 +186,44 @@ pub enum RolloutKind {
     Push,
     /// Another rollout failed or was aborted.
     RollbackOf {
-        /// That one.
         rollout: RolloutId,
-        /// It was aborted, not failed.
+        /// True if that rollout was aborted, false if it failed.
         aborted: bool,
     },
-    /// An operator asked for the release before.
+    /// An operator requested the previous release.
     Rollback,
     /// An operator asked for a restart.
     Restart,
 }
 
-/// How far a rollout is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RolloutPhase {
-    /// Another one must end first.
+    /// Waiting for the active rollout to end.
     Queued,
-    /// Every host fetches the release; nothing is disturbed.
+    /// Hosts fetch the release while they keep serving.
     Staging,
     /// `bin/migrate` is run under the migration lock.
     Migrating,
     /// Hosts are changed, wave by wave.
     Rolling,
-    /// It failed or was aborted; this other rollout takes the fleet back.
+    /// Failed or aborted, and being undone by the rollout `by`.
     RollingBack {
-        /// That one.
         by: RolloutId,
     },
     /// Stopped until an operator decides.
     Halted {
-        /// What it was doing.
+        /// The interrupted phase.
         during: Halting,
-        /// Why.
         why: Halt,
     },
-    /// It is over.
     Ended {
-        /// How.
         outcome: Outcome,
     },
 }
 
 impl RolloutPhase {
-    /// The word for it.
+    /// The stable name used in replies and output.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
@@ -266,25 +250,22 @@ impl fmt::Display for RolloutPhase {
 pub enum Outcome {
     /// All hosts run the release, in service and soaked.
     Completed,
-    /// `bin/migrate` failed; no host was disturbed.
+    /// `bin/migrate` failed before any host was changed.
     FailedInMigration,
-    /// It failed, and there was nothing to go back to: a first rollout, a restart, or a release that others had condemned.
+    /// Failed without a rollback: a first rollout, a restart, or a release that was quarantined elsewhere.
     Failed,
-    /// It failed, and all hosts are back.
+    /// Failed, and all hosts were rolled back.
     RolledBack,
-    /// It failed or was aborted, and not all hosts came back.
+    /// Failed or aborted, and some hosts could not be rolled back.
     RollbackFailed,
-    /// An operator gave it up.
+    /// Aborted by an operator.
     Aborted,
-    /// A newer push took its place.
-    Superseded {
-        /// That one.
-        by: RolloutId,
-    },
+    /// Replaced by the newer rollout `by`.
+    Superseded { by: RolloutId },
 }
 
 impl Outcome {
-    /// The word for it.
+    /// The stable name used in replies and output.
     #[must_use]
     pub fn word(&self) -> &'static str {
         match self {
@@ -316,30 +297,29 @@ pub const EXIT_HALTED: u8 = 3;
 /// The part of one host in a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Part {
-    /// The wave it belongs to, once that is known.
+    /// The host's wave, once assigned.
     pub wave: Option<u32>,
-    /// How far it is.
     pub state: PartState,
 }
 
-/// How far a host's part of a rollout is.
+/// A host's progress in a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PartState {
-    /// Its turn has not come.
+    /// Waiting for a slot.
     Pending,
-    /// It has a slot.
+    /// Holding a slot.
     Changing,
-    /// It is on the target, in service and soaked.
+    /// Running the target, in service and soaked.
     Changed,
-    /// The release failed on it.
+    /// The release failed on this host.
     Failed,
-    /// It is no longer part: silent before staging ended, removed, terminated or excluded.
+    /// No longer in the rollout: silent during staging, removed, terminated, drained or excluded.
     Dropped,
 }
 
 impl PartState {
-    /// The word for it.
+    /// The stable name used in replies and output.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -352,13 +332,13 @@ impl PartState {
     }
 }
 
-/// A wait of the leader that outlives it.
+/// A leader timer that is checkpointed in the log, so that it survives a leader change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Timer {
-    /// Until the release is staged everywhere.
+    /// The staging timeout.
     Staging,
-    /// Until this wave has soaked.
+    /// The soak of this wave.
     WaveSoak(u32),
     /// `contract_after`, from the completion of the rollout.
     Contract,

@@ -10,31 +10,31 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// The part of every host that is there, not excluded and not drained.
-    pub(in crate::fleet) fn parts(
+    /// Computes the initial part of each present host that is neither excluded nor drained.
+    pub(in crate::fleet) fn initial_parts(
         &self,
         target: Option<&Release>,
         kind: RolloutKind,
     ) -> BTreeMap<HostId, Part> {
         let members = self.members().filter(|(_, here)| here.excluded.is_none() && here.parked.is_none());
-        let back = matches!(kind, RolloutKind::RollbackOf { .. });
+        let is_rollback = matches!(kind, RolloutKind::RollbackOf { .. });
         let was_stopped = |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
         let restarts_all = matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
         // After a restore, the hosts of a release that migrates again need a turn too.
         let is_undone = kind == RolloutKind::Push && target.is_some_and(|it| self.service.is_forgotten(it));
         let restarts = kind == RolloutKind::Restart || is_undone;
         let state = |here: &HostService| {
-            let there = here.change.is_none()
+            let is_on_target = here.change.is_none()
                 && here.current.as_ref() == target
                 && !restarts
-                && !here.needs_repair(back);
+                && !here.needs_repair(is_rollback);
             let serves = target.is_none() || here.availability == Availability::In;
             match &here.change {
-                _ if there && serves => Some(PartState::Changed),
-                Some(change) if back && change.phase == PhaseKind::Stuck => Some(PartState::Failed),
-                None if here.needs_repair(back) => Some(PartState::Pending),
-                // A roll back owes nothing to hosts that its cause did not disturb: they stay as sick, or as new, as they were.
-                None if back && (there || here.current.is_none() && !restarts_all) => None,
+                _ if is_on_target && serves => Some(PartState::Changed),
+                Some(change) if is_rollback && change.phase == PhaseKind::Stuck => Some(PartState::Failed),
+                None if here.needs_repair(is_rollback) => Some(PartState::Pending),
+                // A rollback skips hosts that the failed rollout did not change, even if they are unhealthy or new.
+                None if is_rollback && (is_on_target || (here.current.is_none() && !restarts_all)) => None,
                 _ => Some(PartState::Pending),
             }
         };
@@ -43,12 +43,12 @@ impl ServiceContext<'_> {
             .collect()
     }
 
-    /// How far a host's part of an open rollout is.
+    /// The host's state in an open rollout.
     pub(in crate::fleet) fn part(&self, rollout: RolloutId, host: &HostId) -> Option<PartState> {
         Some(self.rollout(rollout).ok()?.parts.get(host)?.state)
     }
 
-    /// Sets how far a host's part is, if it has one. Ended rollouts are history and stay as they were.
+    /// Sets the host's state in an open rollout. Does nothing if the host has no part, or the rollout has ended.
     pub(in crate::fleet) fn set_part(&mut self, rollout: RolloutId, host: &HostId, state: PartState) {
         if let Ok(rollout) = self.rollout_mut(rollout)
             && let Some(part) = rollout.parts.get_mut(host)
@@ -57,8 +57,8 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// A host that had a slot has its turn once more, unless it was taken out of rollouts meanwhile.
-    pub(in crate::fleet) fn turn_again(&mut self, rollout: RolloutId, host: &HostId) {
+    /// Returns a changing host to pending, or drops it if it has since been excluded or drained.
+    pub(in crate::fleet) fn requeue_host(&mut self, rollout: RolloutId, host: &HostId) {
         if self.part(rollout, host) == Some(PartState::Changing) {
             let gone = self.host(host).is_ok_and(|here| here.excluded.is_some() || here.parked.is_some());
             self.set_part(rollout, host, if gone { PartState::Dropped } else { PartState::Pending });
@@ -93,12 +93,12 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// A host that turns out not to run what it was thought to run has its part still to do.
+    /// Updates the host's part in open rollouts after it has reported which release it runs.
     pub(in crate::fleet) fn review_part(&mut self, host: &HostId, release: Option<&Release>) {
         self.touch();
         self.reopen_part(host, release);
-        self.goes_back_too(host);
-        self.already_there(host);
+        self.add_to_rollback(host);
+        self.mark_changed_if_on_target(host);
     }
 
     /// Gives a changed host another turn if `release` is not the active rollout's target.
@@ -110,12 +110,12 @@ impl ServiceContext<'_> {
                 .is_ok_and(|rollout| rollout.target.as_ref() != release && rollout.reboot.is_none())
         {
             self.set_part(active, host, PartState::Changing);
-            self.turn_again(active, host);
+            self.requeue_host(active, host);
         }
     }
 
-    /// A rollout that was begun while this host changed may find that nothing is left to do on it.
-    pub(in crate::fleet) fn already_there(&mut self, host: &HostId) {
+    /// Marks the host as changed in any open rollout whose target it already runs.
+    pub(in crate::fleet) fn mark_changed_if_on_target(&mut self, host: &HostId) {
         let Ok(here) = self.host(host) else { return };
         let (current, serves) = (here.current.clone(), here.availability == Availability::In);
         let changing = here.change.is_some();
@@ -123,13 +123,13 @@ impl ServiceContext<'_> {
             let Ok(rollout) = self.rollout(id) else { continue };
             let open = match self.part(id, host) {
                 Some(PartState::Pending) => true,
-                // What a roll back gave up on has come back by itself.
+                // A host that failed to roll back may have recovered.
                 Some(PartState::Failed) => rollout.is_rollback() && !changing,
                 _ => false,
             };
-            let there = rollout.target == current && (serves || current.is_none());
+            let is_on_target = rollout.target == current && (serves || current.is_none());
             let is_intact = self.host(host).is_ok_and(|here| !here.needs_repair(rollout.is_rollback()));
-            if open && there && is_intact && rollout.kind != RolloutKind::Restart {
+            if open && is_on_target && is_intact && rollout.kind != RolloutKind::Restart {
                 self.set_part(id, host, PartState::Changed);
             }
         }

@@ -11,13 +11,13 @@ use crate::{
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn pause(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         let id = self.active_id()?;
-        self.revoke_unbegun(id);
+        self.revoke_unstarted(id);
         self.rollout_mut(id)?.paused = Some(by.clone());
-        self.note(Some(id), None, EventKind::Paused { by: by.clone() });
+        self.emit(Some(id), None, EventKind::Paused { by: by.clone() });
         Ok(Reply::Done)
     }
 
-    /// What `resume` is about: the rollout under way, or the one behind it when only that one is halted.
+    /// The rollout that `resume` applies to: the active one, or the queued one if only that is halted.
     fn resumable(&self) -> Result<RolloutId, Refusal> {
         let halted = |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::Halted { .. });
         let waits = |rollout: &&Rollout| rollout.paused.is_some() || halted(rollout);
@@ -41,11 +41,11 @@ impl ServiceContext<'_> {
 
     fn resume(&mut self, id: RolloutId, by: &Operator) -> Result<Reply, Refusal> {
         let rollout = self.rollout(id)?;
-        let goes_on = match rollout.phase {
+        let next_phase = match rollout.phase {
             RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
                 Some(if rollout.waves == 0 { RolloutPhase::Staging } else { RolloutPhase::Rolling })
             }
-            // These answers are a part of the replicated state, and stay as they were released.
+            // These messages are part of the replicated state, so they must not change.
             RolloutPhase::Halted { during: Halting::Migrating, .. } => {
                 let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
                 let of = self.name;
@@ -63,7 +63,7 @@ impl ServiceContext<'_> {
                          `deployinator quarantine release {release} --service {of} --reason WHY`"
                     )));
                 }
-                // After a downtime, a failed or forgotten migration must run again with all hosts stopped.
+                // After a downtime, a failed or undone migration must run again with all hosts stopped.
                 let starts_over = rollout.waves == 0
                     || rollout.target.as_ref().is_some_and(|it| self.service.will_migrate(it));
                 Some(if rollout.downtime.stopped && starts_over {
@@ -79,31 +79,31 @@ impl ServiceContext<'_> {
             _ => None,
         };
         let is_ours = |change: &Change| change.purpose.rollout() == Some(id);
-        if goes_on == Some(RolloutPhase::Staging)
+        if next_phase == Some(RolloutPhase::Staging)
             && let Some((host, _)) =
                 self.members().find(|(_, here)| here.change.as_ref().is_some_and(is_ours))
         {
             return Err(Refusal::HostNotFree { host: host.clone(), state: "still changing".into() });
         }
-        // Nothing was touched yet: who is there now takes part.
-        let anew = (goes_on == Some(RolloutPhase::Staging))
-            .then(|| self.parts(rollout.target.as_ref(), rollout.kind));
+        // The rollout starts over, so recompute its hosts.
+        let new_parts = (next_phase == Some(RolloutPhase::Staging))
+            .then(|| self.initial_parts(rollout.target.as_ref(), rollout.kind));
         let rollout = self.rollout_mut(id)?;
         rollout.paused = None;
-        if goes_on.is_some() {
-            rollout.reset_after_halt(anew);
+        if next_phase.is_some() {
+            rollout.reset_after_halt(new_parts);
         }
         let failed = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Failed);
         let failed: Vec<HostId> = failed.map(|(host, _)| host.clone()).collect();
-        for host in failed.iter().filter(|_| goes_on.is_some()) {
+        for host in failed.iter().filter(|_| next_phase.is_some()) {
             self.set_part(id, host, PartState::Changing);
-            // Who still goes back has its turn afterwards.
+            // A host that is still reverting is requeued when it finishes.
             if !self.host(host).is_ok_and(|here| here.change.as_ref().is_some_and(is_ours)) {
-                self.turn_again(id, host);
+                self.requeue_host(id, host);
             }
         }
-        self.note(Some(id), None, EventKind::Resumed { by: by.clone() });
-        if let Some(phase) = goes_on {
+        self.emit(Some(id), None, EventKind::Resumed { by: by.clone() });
+        if let Some(phase) = next_phase {
             self.set_phase(id, phase);
         }
         Ok(Reply::Done)

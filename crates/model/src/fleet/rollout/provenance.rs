@@ -1,32 +1,30 @@
-//! Where a pushed release comes from.
+//! Build metadata of a pushed release.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Where a pushed release comes from, as whoever pushed it said. For people: nothing is decided by it.
+/// The origin of a release, as stated by the pusher. For display only. Fields that were not provided are empty.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Provenance {
-    /// The revision that it was built from; empty when it was not said, as the others.
+    /// The Git revision that the release was built from.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub git_rev: String,
-    /// The run of CI that pushed it, as its address.
+    /// The URL of the CI run that pushed the release.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub ci_run: String,
-    /// Who made the change.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub author: String,
 }
 
 impl Provenance {
-    /// Whether nothing was said.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.git_rev.is_empty() && self.ci_run.is_empty() && self.author.is_empty()
     }
 }
 
-/// `git 1a2b3c4 by ann, https://ci.example.com/12`.
+/// Formats as `git 1a2b3c4 by ann, https://ci.example.com/12`.
 impl fmt::Display for Provenance {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rev = (!self.git_rev.is_empty()).then(|| format!("git {}", self.git_rev));

@@ -20,7 +20,7 @@ pub struct PushOptions {
     pub downtime: bool,
 }
 
-/// The parts of a push.
+/// The arguments of a push.
 pub(in crate::fleet) struct Push<'a> {
     pub(in crate::fleet) release: &'a Release,
     pub(in crate::fleet) policy: Option<&'a Policy>,
@@ -30,7 +30,7 @@ pub(in crate::fleet) struct Push<'a> {
 }
 
 impl ServiceContext<'_> {
-    /// The checks of the database depend on the new policy, so a refusal must undo that.
+    /// Runs atomically, because the new policy is applied before the database checks, and a refusal must undo it.
     pub(in crate::fleet) fn push(&mut self, push: &Push<'_>) -> Result<Reply, Refusal> {
         self.atomically(|context| {
             let names: Vec<ServiceName> =
@@ -47,7 +47,7 @@ impl ServiceContext<'_> {
             {
                 context.share_with(name)?;
             }
-            match context.joins(push, &names)? {
+            match context.find_joinable(push, &names)? {
                 Some(rollout) => Ok(Reply::Joined(rollout)),
                 None => context.accept(push, &names).map(Reply::Accepted),
             }
@@ -76,7 +76,7 @@ impl ServiceContext<'_> {
             self.set_policy(policy, by)?;
         }
         let needs_one_migration =
-            0 < release.generation() || release.migrates && !crate::is_default(*options);
+            0 < release.generation() || (release.migrates && !crate::is_default(*options));
         if needs_one_migration
             && [self.service.policy.migrate, self.service.migrates_per(release)].contains(&MigratePer::Host)
         {
@@ -85,12 +85,16 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// The rollout that does this already.
-    fn joins(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<Option<RolloutId>, Refusal> {
+    /// Finds an existing rollout that this push can join.
+    fn find_joinable(
+        &mut self,
+        push: &Push<'_>,
+        names: &[ServiceName],
+    ) -> Result<Option<RolloutId>, Refusal> {
         let mut found = Vec::new();
         for name in names {
             let moving = |context: &mut Self| {
-                context.check_floor(push.release).map(|()| context.already_moving_to(push.release))
+                context.check_floor(push.release).map(|()| context.existing_rollout_to(push.release))
             };
             found.push(self.switch_to(name, moving)??);
         }
@@ -116,10 +120,10 @@ impl ServiceContext<'_> {
         let (view, release, forced) = (self.view(), push.release, push.options.downtime);
         let will_migrate =
             self.service.will_migrate(release) && self.service.migrates_per(release) == MigratePer::Fleet;
-        // A partner's key counts too, or the first of two separate pushes would migrate while that partner serves.
+        // A partner's policy counts too, or the first of two separate pushes would migrate while that partner serves.
         let by_policy = view.sharing().any(|(_, it)| it.policy.downtime);
         let downtime =
-            Downtime { requested: forced || by_policy && will_migrate, forced, ..Downtime::default() };
+            Downtime { requested: forced || (by_policy && will_migrate), forced, ..Downtime::default() };
         self.check_no_contract_skipped(release)?;
         if will_migrate || !release.migrates {
             self.check_tolerated(release, if downtime.requested { names } else { &[] })?;
@@ -151,8 +155,8 @@ impl ServiceContext<'_> {
             .then_some(active.id)
     }
 
-    /// A joint push does not queue, because its rollouts would get their turns at different times. It replaces a push that is
-    /// halted, or that has not passed its start gates.
+    /// A joint push does not queue, because its rollouts would get their turns at different times. It replaces a
+    /// push that is halted, or that has not passed its start gates.
     fn check_free_for_joint(&self) -> Result<(), Refusal> {
         let Some(active) = self.service.active() else { return Ok(()) };
         let view = self.view();

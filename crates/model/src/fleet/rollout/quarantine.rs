@@ -1,4 +1,4 @@
-//! Quarantines a release that a person has found bad.
+//! P6: quarantines releases, after a failure or on request, and lifts quarantines.
 //!
 //! The last completed release is never quarantined, because new hosts and failed changes depend on it.
 
@@ -14,12 +14,11 @@ use crate::{
     },
 };
 
-/// Why a release is kept from use.
+/// The record of a quarantined release.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Quarantine {
-    /// The rollout in which it failed.
+    /// The rollout in which the release failed.
     pub rollout: Option<RolloutId>,
-    /// How.
     pub reason: String,
 }
 
@@ -39,7 +38,7 @@ impl ServiceContext<'_> {
             return;
         }
         self.service.quarantine.insert(release.clone(), Quarantine { rollout, reason: reason.to_owned() });
-        self.note(
+        self.emit(
             rollout,
             None,
             EventKind::Quarantined { release: release.clone(), reason: reason.to_owned() },
@@ -51,13 +50,13 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Whether the release is what hosts get and go back to: it has completed, so that a failure on one host does not condemn it.
-    pub(in crate::fleet) fn is_good(&self, release: &ReleaseId) -> bool {
+    /// Whether this is the last completed release, which a host failure never quarantines.
+    pub(in crate::fleet) fn is_last_completed(&self, release: &ReleaseId) -> bool {
         self.service.last_completed().is_some_and(|good| good.id == *release)
     }
 
-    /// The release may be used again, which includes another try of a migration that failed.
-    pub(in crate::fleet) fn release_quarantine(
+    /// Lifts a quarantine, and allows the release's failed migrations to run again.
+    pub(in crate::fleet) fn lift_quarantine(
         &mut self,
         release: &ReleaseId,
         by: &Operator,
@@ -76,7 +75,7 @@ impl ServiceContext<'_> {
             let here = self.host_mut(&host)?;
             here.failed.take_if(|(failed, _)| failed == release);
         }
-        self.note(None, None, EventKind::QuarantineReleased { release: release.clone(), by: by.clone() });
+        self.emit(None, None, EventKind::QuarantineReleased { release: release.clone(), by: by.clone() });
         Ok(Reply::Done)
     }
 
@@ -93,34 +92,34 @@ impl ServiceContext<'_> {
         if let Some(active) = active.filter(|it| it.kind != RolloutKind::Push) {
             return Err(Refusal::Busy { rollout: active.id, phase: format!("deploying {release}") });
         }
-        if active.is_some() || self.is_good(release) {
+        if active.is_some() || self.is_last_completed(release) {
             return Err(Refusal::NotNow(format!(
                 "{release} is the current release or is being rolled out; use `deployinator rollback --quarantine --service {} --reason WHY`",
                 self.name
             )));
         }
-        self.note(None, None, EventKind::Asked { what: format!("quarantine {release}"), by: by.clone() });
+        self.emit(None, None, EventKind::Asked { what: format!("quarantine {release}"), by: by.clone() });
         self.quarantine(release, None, &reason(by));
-        self.forget_staged();
+        self.prune_staged();
         Ok(Reply::Done)
     }
 
     /// Rolls back, and quarantines the release that the hosts leave. The caller undoes it all after a refusal.
-    pub(in crate::fleet) fn go_back_and_quarantine(&mut self, by: &Operator) -> Result<Reply, Refusal> {
-        let under_way = self
+    pub(in crate::fleet) fn roll_back_and_quarantine(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        let in_progress = self
             .service
             .active
             .and(self.service.meant())
             .and_then(|id| self.service.rollouts.get(&id))
             .cloned();
         let is_returning = self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);
-        let is_waiting = under_way.as_ref().is_some_and(|it| self.is_gated_and_untried(it));
-        let reply = self.go_back(by)?;
-        if let Some(rollout) = under_way.filter(|_| !is_returning) {
+        let is_waiting = in_progress.as_ref().is_some_and(|it| self.is_gated_and_untried(it));
+        let reply = self.request_rollback(by)?;
+        if let Some(rollout) = in_progress.filter(|_| !is_returning) {
             let Some(target) = rollout
                 .target
                 .as_ref()
-                .filter(|target| !self.is_good(&target.id) && !self.service.is_exempt(&rollout))
+                .filter(|target| !self.is_last_completed(&target.id) && !self.service.is_exempt(&rollout))
             else {
                 return Err(Refusal::NotNow(format!(
                     "{} deploys no new release; abort it, and then roll back",
@@ -141,7 +140,7 @@ impl ServiceContext<'_> {
         Ok(reply)
     }
 
-    /// Such a push can wait for days, so the caller may well mean the release that serves.
+    /// Whether a gated push has reached no host. It can wait for days, so the caller may mean the serving release instead.
     fn is_gated_and_untried(&self, rollout: &Rollout) -> bool {
         let view = self.view();
         let members = || view.joint_members(rollout).chain([rollout]);

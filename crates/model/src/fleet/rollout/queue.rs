@@ -9,27 +9,28 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// The rollout that has this release as its target: under way, waiting, or completed with nothing left to do.
-    pub(super) fn already_moving_to(&self, release: &Release) -> Option<RolloutId> {
+    /// The rollout that already targets this release: queued, active, or completed with no host left to update.
+    pub(super) fn existing_rollout_to(&self, release: &Release) -> Option<RolloutId> {
         let same = |other: Option<&Release>| other.is_some_and(|other| other.id == release.id);
         let waiting = self.service.next().filter(|next| same(next.target.as_ref()));
         if let Some(next) = waiting {
             return Some(next.id);
         }
         let Some(active) = self.service.active() else {
-            let all_there = self.members().all(|(_, here)| {
-                same(here.current.as_ref()) && !here.needs_repair(false) || here.excluded.is_some()
+            let all_on_target = self.members().all(|(_, here)| {
+                (same(here.current.as_ref()) && !here.needs_repair(false)) || here.excluded.is_some()
             });
             let mut completed = self.service.rollouts.values().rev();
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
-            return (all_there && !self.service.is_forgotten(release) && same(last.target.as_ref()))
+            return (all_on_target && !self.service.is_forgotten(release) && same(last.target.as_ref()))
                 .then_some(last.id);
         };
         let moving = !active.is_rollback() && self.service.next.is_none();
         (moving && same(active.target.as_ref())).then_some(active.id)
     }
 
-    /// Begins a rollout: at once, staging behind one that it may supersede, or waiting. The queue has one place, for the newest.
+    /// Creates a rollout, which becomes active or is queued. A queued rollout replaces any older one in the queue, and
+    /// starts staging if it may supersede the active one.
     pub(super) fn enqueue(&mut self, release: Release, kind: RolloutKind, by: &Operator) -> RolloutId {
         let stages = self.service.may_be_superseded();
         let phase = if stages { RolloutPhase::Staging } else { RolloutPhase::Queued };
@@ -42,21 +43,21 @@ impl ServiceContext<'_> {
         id
     }
 
-    /// A push that waits may stage as soon as it may take the active rollout's place.
-    pub(in crate::fleet) fn let_next_stage(&mut self) {
+    /// Lets the queued rollout start staging once it may supersede the active one.
+    pub(in crate::fleet) fn start_staging_next(&mut self) {
         let queued =
             self.service.next().filter(|next| next.phase == RolloutPhase::Queued).map(|next| next.id);
         if let Some(next) = queued.filter(|_| self.service.may_be_superseded())
             && let Ok(rollout) = self.rollout_mut(next)
         {
             rollout.phase = RolloutPhase::Staging;
-            // How long it had tried before it was queued is past: who has to fetch it now has the whole time.
+            // Restart the staging timeout. Time spent before the rollout was queued does not count.
             rollout.elapsed.clear();
-            self.note(Some(next), None, EventKind::RolloutMoved { phase: RolloutPhase::Staging });
+            self.emit(Some(next), None, EventKind::RolloutMoved { phase: RolloutPhase::Staging });
         }
     }
 
-    /// The rollout that waited has its turn. What it found when it was pushed is looked up again.
+    /// Makes the queued rollout active, and recomputes its hosts and its previous release.
     pub(super) fn promote_next(&mut self) {
         let Some(id) = self.service.next.take() else { return };
         self.service.active = Some(id);
@@ -64,7 +65,7 @@ impl ServiceContext<'_> {
         let Ok(rollout) = self.rollout(id) else { return };
         let (target, kind, queued) =
             (rollout.target.clone(), rollout.kind, rollout.phase == RolloutPhase::Queued);
-        let parts = self.parts(target.as_ref(), kind);
+        let parts = self.initial_parts(target.as_ref(), kind);
         if let Ok(rollout) = self.rollout_mut(id) {
             rollout.before = before;
             rollout.parts = parts;
@@ -78,26 +79,26 @@ impl ServiceContext<'_> {
         self.touch();
     }
 
-    /// A newer push, staged everywhere, takes the place of the active rollout. Hosts in mid-step finish; no other starts.
+    /// Replaces the active rollout with a newer, fully staged push. Changes in progress finish, and no others start.
     pub(super) fn take_over(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let active = self.service.active.ok_or(Refusal::NoRollout)?;
         if self.service.next != Some(id) || !self.service.may_be_superseded() {
             let phase = self.rollout(active)?.phase.to_string();
             return Err(Refusal::Busy { rollout: active, phase });
         }
-        // A pause is an operator's word about the service: nobody else's push ends it.
+        // A push must not override an operator's pause.
         if self.rollout(active)?.paused.is_some() {
             return Err(Refusal::Busy { rollout: active, phase: "paused".into() });
         }
-        // No host is added, as staging was checked against those that take part. How far they are is looked up again: the old
-        // rollout has moved them since the push.
+        // Add no hosts, because staging was checked only for the current ones. Recompute their states, since the old
+        // rollout may have changed them after the push.
         self.service.next = None;
         self.service.active = Some(id);
         self.inherit_downtime(active, id);
         self.finish(active, &Outcome::Superseded { by: id });
-        self.forget_setbacks();
+        self.reset_setbacks();
         let rollout = self.rollout(id)?;
-        let mut now = self.parts(rollout.target.as_ref(), rollout.kind);
+        let mut now = self.initial_parts(rollout.target.as_ref(), rollout.kind);
         let drops_absent = LEVEL_3 <= self.level;
         for (host, part) in &mut self.rollout_mut(id)?.parts {
             if let Some(now) = now.remove(host).filter(|_| part.state != PartState::Dropped) {

@@ -11,15 +11,15 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn go_back(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn request_rollback(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         if let Some(active) = self.service.active() {
             let id = active.id;
-            // To abort an operator's roll back would go forward again.
+            // Aborting a manual rollback would roll forward again.
             if active.is_rollback() || (LEVEL_3 <= self.level && active.kind == RolloutKind::Rollback) {
                 return Ok(Reply::Joined(id));
             }
-            self.for_joint(id, |context| context.check_way_back(id))?;
-            // The newest word counts: what was pushed before it and waits is not begun after it.
+            self.for_joint(id, |context| context.check_may_roll_back(id))?;
+            // Abort the queued push too, or it would start after this newer request.
             if let Some(next) = self.service.next {
                 self.finish(next, &Outcome::Aborted);
             }
@@ -36,8 +36,8 @@ impl ServiceContext<'_> {
         Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Rollback, by)))
     }
 
-    /// Whether there is something to take back. Where a release has completed, hosts that an older rollout left elsewhere go to it by
-    /// themselves; where none has, only a roll back takes them away.
+    /// Whether there is anything to roll back. Hosts left behind by an older rollout normally converge to the last
+    /// completed release. If there is none, only a rollback stops them.
     pub(in crate::fleet) fn has_touched(&self, id: RolloutId) -> bool {
         let Ok(rollout) = self.rollout(id) else { return false };
         let left_over = |here: &HostService| {
@@ -50,25 +50,25 @@ impl ServiceContext<'_> {
             || (first && self.members().any(|(_, here)| left_over(here)))
     }
 
-    /// Starts the roll back that a failed or aborted rollout causes. It needs no staging: what it goes back to is pinned.
+    /// Starts the rollback of a failed or aborted rollout. It skips staging, because the previous release is pinned.
     pub(in crate::fleet) fn roll_back(&mut self, id: RolloutId, aborted: bool, by: &Operator) {
-        self.revoke_unbegun(id);
+        self.revoke_unstarted(id);
         let Ok(rollout) = self.rollout(id) else { return };
         let before = rollout.before.clone();
-        self.turn_back(id);
+        self.request_reverts(id);
         let kind = RolloutKind::RollbackOf { rollout: id, aborted };
         let rollback = self.begin(before, kind, by, RolloutPhase::Rolling);
         self.inherit_downtime(id, rollback);
         self.set_phase(id, RolloutPhase::RollingBack { by: rollback });
         self.service.active = Some(rollback);
         if let Some(next) = self.service.next {
-            // A roll back is never superseded; the push waits until it is over.
+            // A rollback is never superseded, so the queued push must wait.
             self.set_phase(next, RolloutPhase::Queued);
         }
     }
 
-    /// Tells the hosts in mid-step of a rollout to go back instead of finishing.
-    fn turn_back(&mut self, id: RolloutId) {
+    /// Tells hosts with a change in progress for this rollout to revert.
+    fn request_reverts(&mut self, id: RolloutId) {
         let name = self.name;
         let busy = |record: &&mut Arc<Host>| {
             let change = record.services.get(name).and_then(|here| here.change.as_ref());
@@ -83,17 +83,17 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Who is let in again during a roll back takes part in it, if it serves what is taken back: else that would be said to be
-    /// rolled back (P12) while it serves. So does who is in mid-step: it may end there. And so does who turns out to serve it, as its slot
-    /// was broken in mid-step.
-    pub(in crate::fleet) fn goes_back_too(&mut self, host: &HostId) {
+    /// Adds a host to the active rollback if it runs the bad release, or has a change in progress. Otherwise the rollback
+    /// would report success while that release still serves (P12). This covers hosts that are admitted or included, and
+    /// hosts that finished a change after their slot was broken.
+    pub(in crate::fleet) fn add_to_rollback(&mut self, host: &HostId) {
         let Some(rollout) = self.service.active() else { return };
         let takes_part = rollout.parts.get(host).is_some_and(|part| part.state != PartState::Dropped);
         if takes_part || !matches!(rollout.kind, RolloutKind::RollbackOf { .. }) {
             return;
         }
         let (id, kind, target) = (rollout.id, rollout.kind, rollout.target.clone());
-        let Some(part) = self.parts(target.as_ref(), kind).remove(host) else { return };
+        let Some(part) = self.initial_parts(target.as_ref(), kind).remove(host) else { return };
         let change = self.host(host).ok().and_then(|here| here.change.as_ref());
         let has_slot = change.is_some_and(|change| change.purpose.rollout() == Some(id));
         if LEVEL_3 <= self.level && has_slot && part.state == PartState::Pending {

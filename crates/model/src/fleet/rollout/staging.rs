@@ -1,4 +1,4 @@
-//! Records which releases the hosts have staged.
+//! Records which releases the hosts have staged, and ends a rollout's *staging* phase.
 
 use std::sync::Arc;
 
@@ -7,18 +7,20 @@ use crate::{
     fleet::{Advance, Availability, EventKind, PartState, Refusal, RolloutPhase, context::ServiceContext},
 };
 
+const STAGING_ERRORS_KEPT: usize = 16;
+
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn staged(&mut self, host: &HostId, release: &ReleaseId) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_staged(&mut self, host: &HostId, release: &ReleaseId) -> Result<(), Refusal> {
         let here = self.host_mut(host)?;
         here.stage_trouble.remove(release);
         if here.staged.insert(release.clone()) {
             let rollout = self.rollout_with(release);
-            self.note(rollout, Some(host), EventKind::Staged { release: release.clone() });
+            self.emit(rollout, Some(host), EventKind::Staged { release: release.clone() });
         }
         Ok(())
     }
 
-    pub(in crate::fleet) fn not_staged(
+    pub(in crate::fleet) fn on_not_staged(
         &mut self,
         host: &HostId,
         release: &ReleaseId,
@@ -27,25 +29,25 @@ impl ServiceContext<'_> {
         let here = self.host_mut(host)?;
         let was_staged = here.staged.remove(release);
         let before = here.stage_trouble.insert(release.clone(), reason.to_owned());
-        // Troubles of releases that nobody wants any more would pile up.
-        while 16 < here.stage_trouble.len() {
+        // Errors of obsolete releases would otherwise accumulate.
+        while STAGING_ERRORS_KEPT < here.stage_trouble.len() {
             here.stage_trouble.pop_first();
         }
         if was_staged || before.as_deref() != Some(reason) {
             let rollout = self.rollout_with(release);
             let kind = EventKind::NotStaged { release: release.clone(), reason: reason.to_owned() };
-            self.note(rollout, Some(host), kind);
+            self.emit(rollout, Some(host), kind);
         }
         Ok(())
     }
 
-    /// P9: every host that takes part has the release; only hosts whose silence is a fact may be left behind.
+    /// P9: ends staging if every participating host has the release. Only hosts recorded as silent may be dropped.
     pub(in crate::fleet) fn end_staging(&mut self, id: RolloutId, dropped: &[HostId]) -> Result<(), Refusal> {
-        self.in_phase(id, &RolloutPhase::Staging)?;
+        self.check_phase(id, &RolloutPhase::Staging)?;
         self.check_gates(id, Advance::Start)?;
         let rollout = self.rollout(id)?;
         let target = rollout.target.clone();
-        let mut left = false;
+        let mut has_hosts = false;
         for (host, part) in &rollout.parts {
             if part.state == PartState::Dropped {
                 continue;
@@ -57,12 +59,12 @@ impl ServiceContext<'_> {
                 }
                 continue;
             }
-            left = true;
+            has_hosts = true;
             if let Some(target) = target.as_ref().filter(|target| !here.staged.contains(&target.id)) {
                 return Err(Refusal::NotStaged { host: host.clone(), release: target.id.clone() });
             }
         }
-        if !left {
+        if !has_hosts {
             return Err(Refusal::NotNow("no host is left in the rollout".into()));
         }
         if self.service.active != Some(id) {
@@ -73,7 +75,7 @@ impl ServiceContext<'_> {
                 continue;
             }
             self.set_part(id, host, PartState::Dropped);
-            self.note(
+            self.emit(
                 Some(id),
                 Some(host),
                 EventKind::Dropped { reason: "silent until the staging deadline".into() },
@@ -89,8 +91,8 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Forgets that releases are staged which hosts no longer have to keep: they may collect them at any time (P9).
-    pub(in crate::fleet) fn forget_staged(&mut self) {
+    /// P9: clears the staged flag of releases that hosts need not keep, as those can be garbage-collected at any time.
+    pub(in crate::fleet) fn prune_staged(&mut self) {
         let wanted: Vec<ReleaseId> = self.service.wanted().into_iter().map(|release| release.id).collect();
         for record in self.hosts.values_mut() {
             let Some(here) = record.services.get(self.name) else { continue };

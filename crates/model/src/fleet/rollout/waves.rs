@@ -7,7 +7,7 @@ use crate::{
 
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn start_wave(&mut self, id: RolloutId, hosts: &[HostId]) -> Result<(), Refusal> {
-        self.in_phase(id, &RolloutPhase::Rolling)?;
+        self.check_phase(id, &RolloutPhase::Rolling)?;
         self.check_wave_gates(id, hosts)?;
         let rollout = self.rollout_mut(id)?;
         let free = |part: Option<&Part>| part == Some(&Part { wave: None, state: PartState::Pending });
@@ -25,13 +25,13 @@ impl ServiceContext<'_> {
                 part.wave = Some(wave);
             }
         }
-        self.note(Some(id), None, EventKind::WaveStarted { wave, hosts: hosts.to_vec() });
+        self.emit(Some(id), None, EventKind::WaveStarted { wave, hosts: hosts.to_vec() });
         self.mark_started(id);
         self.arm_alarms(id)
     }
 
     pub(in crate::fleet) fn end_wave(&mut self, id: RolloutId) -> Result<(), Refusal> {
-        self.in_phase(id, &RolloutPhase::Rolling)?;
+        self.check_phase(id, &RolloutPhase::Rolling)?;
         let rollout = self.rollout_mut(id)?;
         let wave = rollout.waves.checked_sub(1);
         let mut parts = rollout.parts.values().filter(|part| part.wave == wave);
@@ -43,14 +43,14 @@ impl ServiceContext<'_> {
             return Err(Refusal::Outdated { assumed, actual });
         }
         rollout.wave_soaked = true;
-        self.note(Some(id), None, EventKind::WaveSoaked { wave: wave.unwrap_or_default() });
+        self.emit(Some(id), None, EventKind::WaveSoaked { wave: wave.unwrap_or_default() });
         Ok(())
     }
 
-    /// Goes from one wave to the next within a handoff. It was planned earlier, so whatever has changed since leaves it to the planner.
-    pub(in crate::fleet) fn roll_on(&mut self, id: RolloutId, wave: &[HostId]) {
+    /// Starts the next wave as part of a handoff. If conditions have changed since it was planned, the planner decides.
+    pub(in crate::fleet) fn advance_wave(&mut self, id: RolloutId, wave: &[HostId]) {
         let policy = &self.service.policy;
-        let may = !wave.is_empty()
+        let may_advance = !wave.is_empty()
             && wave
                 .iter()
                 .all(|host| self.host(host).is_ok_and(|here| here.availability != Availability::Unknown))
@@ -61,7 +61,7 @@ impl ServiceContext<'_> {
                     && rollout.wave_size(policy).is_none_or(|size| wave.len() <= size as usize)
                     && !self.view().is_gated(rollout)
             });
-        if may {
+        if may_advance {
             let _ = self.end_wave(id).and_then(|()| self.start_wave(id, wave));
         }
     }

@@ -1,4 +1,4 @@
-//! Locks that an operator breaks. Whoever is shown a grant breaks that one and no other.
+//! Force-releases a slot or the migration lock at an operator's request.
 
 use crate::{
     Fence, HostId,
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// P5: the asker's word is about the grant that he saw. Another one, made meanwhile, has a holder that nobody has judged.
+    /// P5: breaks the lock only if it still has the fence that the operator saw. A newer grant may have a live holder.
     pub(in crate::fleet) fn break_grant(
         &mut self,
         lock: &Lock,
@@ -33,7 +33,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Who holds such a lock now, in words.
+    /// Describes the current holders of this kind of lock.
     fn holders_of(&self, lock: &Lock) -> String {
         let held = |host: &HostId, fence: Fence| format!("{host} with fence {fence}");
         let holders: Vec<String> = match lock {
@@ -69,8 +69,8 @@ impl ServiceContext<'_> {
         }
         // Only its slot tells an admitted host not to start its old release.
         let is_stopped = here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked);
-        let is_outgrown = |old| !self.service.allows(old) || self.service.keeps_down(old);
-        if is_stopped && !here.is_parked() && here.current.as_ref().is_some_and(is_outgrown) {
+        let is_too_old = |old| !self.service.allows(old) || self.service.keeps_down(old);
+        if is_stopped && !here.is_parked() && here.current.as_ref().is_some_and(is_too_old) {
             return Err(Refusal::NotNow(format!(
                 "{host} would start a release that the database has outgrown; wait for its agent, or use `deployinator hosts remove {host} --reason WHY`"
             )));
@@ -79,17 +79,17 @@ impl ServiceContext<'_> {
         let change = change.ok_or_else(|| Refusal::NotNow(format!("{host} holds no slot")))?;
         self.free_services(host, &Default::default());
         let rollout = change.purpose.rollout();
-        // The host still has its part to do: it is out, so that it takes none of the budget when it gets another slot.
-        // What failed on it is not tried again, except that a roll back still wants it back.
+        // The host still needs its turn. It is already out of service, so its next slot uses none of the budget.
+        // A failed host is retried only in a rollback.
         for id in [rollout, self.service.active].into_iter().flatten() {
-            let back = self.rollout(id).is_ok_and(|rollout| rollout.is_rollback());
-            if back && self.part(id, host) == Some(PartState::Failed) {
+            let is_rollback = self.rollout(id).is_ok_and(|rollout| rollout.is_rollback());
+            if is_rollback && self.part(id, host) == Some(PartState::Failed) {
                 self.set_part(id, host, PartState::Changing);
             }
-            self.turn_again(id, host);
+            self.requeue_host(id, host);
         }
         let lock = format!("slot of {host} (fence {})", change.fence);
-        self.note(rollout, Some(host), EventKind::LockBroken { lock, by: by.clone() });
+        self.emit(rollout, Some(host), EventKind::LockBroken { lock, by: by.clone() });
         Ok(Reply::Done)
     }
 
@@ -97,7 +97,7 @@ impl ServiceContext<'_> {
         let lock = self.service.migration_lock.take();
         let lock = lock.ok_or_else(|| Refusal::NotNow("nobody has the migration lock".into()))?;
         let name = format!("migration lock of {} (fence {})", lock.host, lock.fence);
-        self.note(None, Some(&lock.host), EventKind::LockBroken { lock: name, by: by.clone() });
+        self.emit(None, Some(&lock.host), EventKind::LockBroken { lock: name, by: by.clone() });
         let reason = "the lock of its host was broken".to_owned();
         let state = MigrationState::Unknown { host: lock.host.clone(), reason, tail: "".into() };
         self.task_ended(&lock, state, "");

@@ -9,8 +9,8 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// P1. A host that is out already takes a slot, but none of the budget, so that a sick fleet can be repaired. One that nobody has
-    /// heard from counts as out, but may well be in service: it is changed only if the others leave room for it.
+    /// P1: checks the slot limit and the budget. A host that is already out needs a slot but no budget, so that an
+    /// unhealthy fleet can be repaired. A silent host may still be serving, so it does need budget.
     pub(in crate::fleet) fn check_budget(&self, host: &HostId, slots: u32) -> Result<(), Refusal> {
         let here = self.host(host)?;
         if !here.counts_toward_capacity() {
@@ -40,34 +40,34 @@ impl ServiceContext<'_> {
         policy.unavailable_limit(self.members().filter(|(_, here)| here.counts_toward_capacity()).count())
     }
 
-    /// Called when a host no longer counts, which can lower a percentage's limit.
-    pub(in crate::fleet) fn recall_after_shrinking(&mut self) {
+    /// Called when a host stops counting toward capacity, which can lower a percentage limit.
+    pub(in crate::fleet) fn revoke_after_shrinking(&mut self) {
         if self.service.policy.max_unavailable_percent.is_some() {
-            self.recall_unaffordable();
+            self.revoke_over_budget();
         }
     }
 
-    /// P1: the hosts of the sum that are out, granted leave to go, silent or unknown.
-    fn out(&self) -> u32 {
+    /// P1: the number of counted hosts that are out of service, silent, or hold a slot.
+    fn unavailable_count(&self) -> u32 {
         count(self.members().filter(|(_, here)| here.counts_toward_capacity() && here.is_out()))
     }
 
-    /// Slots that are taken by hosts of the sum. A host that was never in service takes none from the others.
+    /// The number of slots held by counted hosts. A host that was never in service does not use up a slot.
     fn slots_taken(&self) -> u32 {
         count(self.members().filter(|(_, here)| here.counts_toward_capacity() && here.change.is_some()))
     }
 
-    /// P1 holds at the first effect, not only at the grant: when others fell out meanwhile, grants that nobody has begun are taken
-    /// back, the newest first. A host that is known to be out takes nothing from the budget and keeps its own.
-    pub(in crate::fleet) fn recall_unaffordable(&mut self) {
-        while self.service.stopped.is_none() && self.max_unavailable() < self.out() {
+    /// Revokes unstarted grants, newest first, until the service is within its budget. P1 must still hold when a change
+    /// starts, and other hosts may have failed since the grant. A host that is already out of service keeps its grant.
+    pub(in crate::fleet) fn revoke_over_budget(&mut self) {
+        while self.service.stopped.is_none() && self.max_unavailable() < self.unavailable_count() {
             let granted = self
                 .members()
                 .filter(|(_, here)| here.counts_toward_capacity() && here.availability != Availability::Out);
-            let unbegun = granted.filter_map(|(host, here)| Some((host, here.change.as_ref()?)));
-            let unbegun = unbegun.filter(|(_, change)| change.phase == PhaseKind::Granted);
-            let unbegun = unbegun.filter(|(_, change)| !(change.is_stop() && self.service.is_stopping()));
-            let newest = unbegun.max_by_key(|(host, change)| (change.fence, *host));
+            let unstarted = granted.filter_map(|(host, here)| Some((host, here.change.as_ref()?)));
+            let unstarted = unstarted.filter(|(_, change)| change.phase == PhaseKind::Granted);
+            let unstarted = unstarted.filter(|(_, change)| !(change.is_stop() && self.service.is_stopping()));
+            let newest = unstarted.max_by_key(|(host, change)| (change.fence, *host));
             let Some(host) = newest.map(|(host, _)| host.clone()) else { return };
             self.revoke(&host);
         }

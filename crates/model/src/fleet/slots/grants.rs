@@ -1,4 +1,4 @@
-//! Who may be out of service: every grant is checked against P1, P3, P6 and P9 here, whoever proposes it.
+//! Grants slots. Every grant is checked here against P1, P3, P6 and P9, regardless of its proposer.
 
 use crate::{
     HostId, Release, RolloutId,
@@ -8,11 +8,11 @@ use crate::{
     },
 };
 
-/// The level from which on a slot is granted in the entry that frees it.
+/// The first fleet level at which a slot can be granted in the same log entry that frees it.
 pub(crate) const HANDS_OFF: u32 = 2;
 
 impl ServiceContext<'_> {
-    /// A slot for the host's part of a rollout.
+    /// Grants a slot for the host's part of a rollout.
     pub(in crate::fleet) fn grant(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
         let wave = rollout.waves.checked_sub(1);
@@ -37,7 +37,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// A slot for the first of these hosts that may have one. They were named some entries ago; if none may, the planner looks again.
+    /// Grants a slot to the first eligible host in `next`. The list may be stale; if none is eligible, the planner decides.
     pub(in crate::fleet) fn hand_off(&mut self, id: RolloutId, next: &[HostId]) {
         // Only the planner knows whether the alarms are still quiet.
         if !self.service.policy.alarms.is_empty()
@@ -46,14 +46,14 @@ impl ServiceContext<'_> {
             return;
         }
         for host in next {
-            let heard = self.host(host).is_ok_and(|here| here.availability != Availability::Unknown);
-            if heard && self.grant(id, host).is_ok() {
+            let is_reachable = self.host(host).is_ok_and(|here| here.availability != Availability::Unknown);
+            if is_reachable && self.grant(id, host).is_ok() {
                 return;
             }
         }
     }
 
-    /// A slot for a host outside any rollout to reach the last completed release (P7).
+    /// P7: grants a slot that moves a host to the last completed release, outside any rollout.
     pub(in crate::fleet) fn converge(&mut self, host: &HostId) -> Result<(), Refusal> {
         let to = self.service.last_completed().cloned().ok_or(Refusal::NothingBefore)?;
         if self.service.is_down() {
@@ -62,9 +62,10 @@ impl ServiceContext<'_> {
         let part = self.service.active.and_then(|active| self.part(active, host));
         // A gate can hold the rollout for days, and a new host must serve meanwhile.
         let view = self.view();
-        let is_new_at_gate = self.service.active().is_some_and(|it| {
-            self.host(host).is_ok_and(|here| it.leaves_empty(host, here))
-                && (it.gating.fired.is_some() || view.companions(it).iter().any(|it| view.is_gated(it)))
+        let is_new_at_gate = self.service.active().is_some_and(|active| {
+            self.host(host).is_ok_and(|here| active.leaves_empty(host, here))
+                && (active.gating.fired.is_some()
+                    || view.companions(active).iter().any(|other| view.is_gated(other)))
         });
         if matches!(part, Some(PartState::Pending | PartState::Changing | PartState::Changed))
             && !is_new_at_gate
@@ -83,7 +84,7 @@ impl ServiceContext<'_> {
         )
     }
 
-    /// A slot to leave service for a drain or a stop.
+    /// Grants a slot to leave service for a drain or a stop.
     pub(in crate::fleet) fn park(&mut self, host: &HostId) -> Result<(), Refusal> {
         self.check_park(host)?;
         let to = self.host(host)?.current.clone();
@@ -144,7 +145,7 @@ impl ServiceContext<'_> {
             first_overlap,
             ran_twice: false,
         });
-        self.note(purpose.rollout(), Some(host), EventKind::Granted { fence, to: release });
+        self.emit(purpose.rollout(), Some(host), EventKind::Granted { fence, to: release });
         Ok(())
     }
 

@@ -16,22 +16,18 @@ use crate::{Fence, Release, RolloutId, fleet::Order};
 /// A change of one host under a grant.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Change {
-    /// Number of the grant.
     pub fence: Fence,
-    /// Why it is made.
     pub purpose: Purpose,
-    /// The release wanted; none takes the service away.
+    /// The target release. `None` stops the service.
     pub to: Option<Release>,
-    /// What the host had, and goes back to when it may.
+    /// The previous release, which the host reverts to if allowed.
     pub from: Option<Release>,
-    /// How far it is.
     pub phase: PhaseKind,
-    /// The rollout failed or was given up: go back, if there is something to go back from.
+    /// The rollout has failed or was aborted, so the host must revert any changes.
     pub revert: bool,
-    /// The order of its steps.
     #[serde(default, skip_serializing_if = "Order::replaces")]
     pub order: Order,
-    /// The service has not yet run twice at this port: the change is done only when the new release has outlived the old process.
+    /// This is the service's first overlap on this port. The change completes only after the old process has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first_overlap: bool,
     /// The old release ran until the new one was in service.
@@ -43,18 +39,17 @@ pub struct Change {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Purpose {
-    /// Its part of a rollout.
+    /// The host's part of a rollout.
     Rollout(RolloutId),
     /// To reach the last completed release, outside a rollout.
     Converge,
-    /// Maintenance, asked for by an operator.
+    /// A drain or stop requested by an operator.
     Park,
     /// A change of the host's system holds the slot.
     System,
 }
 
 impl Purpose {
-    /// The rollout, if it is for one.
     #[must_use]
     pub fn rollout(self) -> Option<RolloutId> {
         match self {
@@ -64,7 +59,7 @@ impl Purpose {
     }
 }
 
-/// How far a change is, without the data of the host's own phase.
+/// The phase of a change, without the data that the host machine keeps for it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PhaseKind {
@@ -72,23 +67,23 @@ pub enum PhaseKind {
     Steady,
     /// Granted; the host has not begun.
     Granted,
-    /// Deregistered; in-flight work ends.
+    /// Deregistered, and waiting for in-flight requests.
     Draining,
     /// The old process is being stopped.
     Stopping,
     /// The new process is being started.
     Starting,
-    /// Probed until healthy.
+    /// Waiting for the probe to pass.
     Probing,
-    /// Registered; waits until the balancer says in service.
+    /// Registered, and waiting for the load balancer to report the host in service.
     Joining,
-    /// In service; must stay so for a while.
+    /// In service, and waiting for the soak to end.
     Soaking,
-    /// On the way back to what it had.
+    /// Returning to the previous release.
     Reverting,
-    /// It could not go back.
+    /// The revert has failed.
     Stuck,
-    /// Gave up before anything was stopped; joins again.
+    /// Cancelled before anything was stopped, and rejoining the load balancer.
     Aborting,
     /// Out of service for maintenance.
     Parked,
@@ -111,7 +106,7 @@ impl PhaseKind {
         Self::Parked,
     ];
 
-    /// The word for it.
+    /// The stable name used in replies and output.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -130,7 +125,7 @@ impl PhaseKind {
         }
     }
 
-    /// The name on screens. [`Self::word`] is part of replicated replies, and cannot change.
+    /// The display name. [`Self::word`] is part of replicated replies, and cannot change.
     #[must_use]
     pub fn label(self) -> &'static str {
         match self {

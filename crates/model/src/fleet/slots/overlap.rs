@@ -1,4 +1,4 @@
-//! Changes in which the new release starts beside the old one: who makes them, and what is left to drain afterwards.
+//! Decides when a new release starts beside the old one, and tracks the old one while it drains.
 //!
 //! Such a change takes a slot and counts as out like any other, so P1 holds even if both releases fail.
 
@@ -12,8 +12,8 @@ use crate::{
     },
 };
 
-/// The level from which on releases may overlap on a host.
-pub(in crate::fleet) const OVERLAPS: u32 = 2;
+/// The first fleet level at which releases may overlap on a host.
+pub(in crate::fleet) const OVERLAP_LEVEL: u32 = 2;
 
 /// The order of a change's steps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -24,7 +24,8 @@ pub enum Order {
     Replace,
     /// The new release is in service before the old one leaves.
     Beside,
-    /// The same, where the service may be unable to run twice. A failure before the soak halts the rollout and quarantines nothing.
+    /// Like `Beside`, for a service that may be unable to run twice. A failure before the soak halts the rollout
+    /// without a quarantine.
     Trial,
 }
 
@@ -35,15 +36,15 @@ impl Order {
         *self == Self::Replace
     }
 
-    /// The phase that a host asks to begin with.
+    /// The first phase of a change in this order.
     #[must_use]
     pub fn first(self) -> PhaseKind {
         if self.replaces() { PhaseKind::Draining } else { PhaseKind::Starting }
     }
 
-    /// Whether this order has a step that the usual one lacks. A host with nothing to keep in service asks to drain instead, and a
-    /// rebuilt cluster takes every grant for draining.
-    pub(super) fn also_follows(self, from: PhaseKind, to: PhaseKind) -> bool {
+    /// Whether this order allows a transition in addition to the standard ones. `Draining` is included because a host
+    /// with nothing in service drains instead, and because a recovery marks unstarted grants as draining.
+    pub(super) fn allows_extra_transition(self, from: PhaseKind, to: PhaseKind) -> bool {
         use PhaseKind::{Aborting, Draining, Granted, Starting};
         !self.replaces()
             && matches!(
@@ -53,14 +54,14 @@ impl Order {
     }
 }
 
-/// What a host has reported about its two sides.
+/// The reported state of a host's two ports.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Overlap {
     /// The second port, if the host has one.
     pub port: Option<u16>,
     /// The release that drains beside the one in service.
     pub retiring: Option<ReleaseId>,
-    /// That release has soaked here and still runs, so it could join again without a start.
+    /// The retiring release has soaked here and is still running, so it can rejoin without a restart.
     pub warm: bool,
 }
 
@@ -76,7 +77,7 @@ impl HostService {
         drains && self.overlap.warm && self.current_id() != Some(&release.id)
     }
 
-    /// The release whose drain a change to `to` has to wait for. A host that is out waits for none.
+    /// The release that must finish draining before a change to `to`. A host that is out of service does not wait.
     pub(crate) fn drains_before(&self, service: &Service, to: Option<&Release>) -> Option<&ReleaseId> {
         let rejoins =
             service.policy.beside && self.overlap.port.is_some() && to.is_some_and(|to| self.is_warm(to));
@@ -85,19 +86,19 @@ impl HostService {
 }
 
 impl ServiceContext<'_> {
-    /// The order of a change that is granted now.
+    /// Chooses the order for a new grant.
     pub(super) fn order(&self, here: &HostService, purpose: Purpose, to: Option<&Release>) -> Order {
         let (Some(port), Some(from), Some(to)) = (here.overlap.port, &here.current, to) else {
             return Order::Replace;
         };
-        let gains = here.availability != Availability::Out || here.is_warm(to);
-        if !gains || !self.service.policy.beside || matches!(purpose, Purpose::Park | Purpose::System) {
+        let is_useful = here.availability != Availability::Out || here.is_warm(to);
+        if !is_useful || !self.service.policy.beside || matches!(purpose, Purpose::Park | Purpose::System) {
             return Order::Replace;
         }
-        // A trial that fails goes back and halts. That takes a rollout that somebody asked for, and a release to go back to.
-        let asked =
+        // A failed trial reverts and halts, so it needs a requested rollout and a release to revert to.
+        let is_requested =
             purpose.rollout().and_then(|id| self.rollout(id).ok()).is_some_and(|it| !it.is_rollback());
-        let halts = asked && !self.service.quarantine.contains_key(&from.id);
+        let halts = is_requested && !self.service.quarantine.contains_key(&from.id);
         let proven = self.service.overlapped.contains(&port);
         let doubtful = from == to || !proven;
         match (halts && doubtful, halts || proven) {
@@ -112,14 +113,14 @@ impl ServiceContext<'_> {
         LEVEL_3 <= self.level && order == Order::Trial && is_unproven
     }
 
-    /// A change is done. If it overlapped, the service can run twice at the host's second port.
-    pub(super) fn prove_port(&mut self, host: &HostId, change: &Change) {
+    /// Records that the service can run twice with the host's second port, if the finished change overlapped.
+    pub(super) fn mark_port_proven(&mut self, host: &HostId, change: &Change) {
         let port = self.host(host).ok().and_then(|here| here.overlap.port);
         self.service.overlapped.extend(port.filter(|_| change.ran_twice));
     }
 
     /// A trial that fails before its soak makes the host's second port unproven: the service may be unable to run twice.
-    pub(super) fn doubt_port(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
+    pub(super) fn mark_port_unproven(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
         let here = self.host_mut(host)?;
         let tried = here.change.as_ref().is_some_and(|change| change.order == Order::Trial);
         if let Some(port) = here.overlap.port.filter(|_| tried && phase < PhaseKind::Soaking) {
@@ -128,7 +129,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    pub(in crate::fleet) fn overlap(&mut self, host: &HostId, now: &Overlap) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_overlap(&mut self, host: &HostId, now: &Overlap) -> Result<(), Refusal> {
         let here = self.host_mut(host)?;
         let before = std::mem::replace(&mut here.overlap, now.clone());
         let rollout = here.change.as_ref().and_then(|change| change.purpose.rollout());
@@ -138,24 +139,24 @@ impl ServiceContext<'_> {
         });
         self.touch();
         if self.level < LEVEL_3 {
-            // It ran until the other one was in service.
+            // A warm release kept running until the new one was in service, which proves the port.
             self.service.overlapped.extend(now.port.filter(|_| now.warm));
         } else if let Some(change) = &mut self.host_mut(host)?.change {
             change.ran_twice |= now.warm && !change.order.replaces();
         }
         if before.port != now.port {
-            // Its order was chosen by what the host had said before.
+            // The grant's order was based on the previous port.
             self.revoke(host);
         }
         if before.retiring != now.retiring {
             let kind = match (before.retiring, now.retiring.clone()) {
                 (_, Some(release)) => Some(EventKind::Retiring { release }),
-                // What a change wants may have joined again instead.
+                // If the change wants this release, it may have rejoined rather than stopped.
                 (gone, None) => gone
                     .filter(|gone| wanted.as_ref() != Some(gone))
                     .map(|release| EventKind::Retired { release }),
             };
-            kind.into_iter().for_each(|kind| self.note(rollout, Some(host), kind));
+            kind.into_iter().for_each(|kind| self.emit(rollout, Some(host), kind));
         }
         Ok(())
     }

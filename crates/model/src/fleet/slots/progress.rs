@@ -8,8 +8,8 @@ use crate::{
     },
 };
 
-/// So often in a row a host goes back for reasons outside the release before its rollout halts.
-const SETBACKS: u32 = 5;
+/// A rollout halts after this many consecutive setbacks on one host.
+const MAX_SETBACKS: u32 = 5;
 
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn change_of(
@@ -26,7 +26,7 @@ impl ServiceContext<'_> {
             .ok_or(Refusal::Outdated { assumed: format!("fence {fence}"), actual })
     }
 
-    pub(in crate::fleet) fn moved(
+    pub(in crate::fleet) fn on_moved(
         &mut self,
         host: &HostId,
         fence: Fence,
@@ -35,7 +35,9 @@ impl ServiceContext<'_> {
         reason: Option<&String>,
     ) -> Result<(), Refusal> {
         let change = self.change_of(host, fence)?;
-        if change.phase != from || !(follows(from, to) || change.order.also_follows(from, to)) {
+        if change.phase != from
+            || !(is_valid_transition(from, to) || change.order.allows_extra_transition(from, to))
+        {
             let (assumed, actual) = (format!("{from}, then {to}"), change.phase.to_string());
             return Err(Refusal::Outdated { assumed, actual });
         }
@@ -47,14 +49,14 @@ impl ServiceContext<'_> {
         let here = self.host_mut(host)?;
         here.availability = Availability::Out;
         here.out_reason = Some(format!("{to}"));
-        // Asked again after a slow answer: the fleet knows it already.
+        // A retried report needs no second event.
         if from != to {
-            self.note(rollout, Some(host), EventKind::HostMoved { from, to, reason: reason.cloned() });
+            self.emit(rollout, Some(host), EventKind::HostMoved { from, to, reason: reason.cloned() });
         }
         Ok(())
     }
 
-    pub(in crate::fleet) fn failed(
+    pub(in crate::fleet) fn on_failed(
         &mut self,
         host: &HostId,
         fence: Fence,
@@ -68,7 +70,7 @@ impl ServiceContext<'_> {
         }
         change.phase = PhaseKind::Reverting;
         let (to, purpose) = (change.to.clone(), change.purpose);
-        self.doubt_port(host, failure.phase)?;
+        self.mark_port_unproven(host, failure.phase)?;
         let here = self.host_mut(host)?;
         here.availability = Availability::Out;
         here.out_reason = Some(failure.reason.clone());
@@ -78,7 +80,7 @@ impl ServiceContext<'_> {
             (Cause::Surroundings, _) => here.abandoned_reason = Some(failure.reason.clone()),
         }
         let release = to.as_ref().map(|release| release.id.clone());
-        self.note(purpose.rollout(), Some(host), EventKind::HostFailed { release, failure: failure.clone() });
+        self.emit(purpose.rollout(), Some(host), EventKind::HostFailed { release, failure: failure.clone() });
         if let Purpose::Rollout(rollout) = purpose
             && failure.cause == Cause::Release
         {
@@ -88,23 +90,22 @@ impl ServiceContext<'_> {
     }
 
     /// Ends the change and frees the slot.
-    pub(in crate::fleet) fn settle(&mut self, host: &HostId, fence: Fence) -> Result<Change, Refusal> {
+    pub(in crate::fleet) fn end_change(&mut self, host: &HostId, fence: Fence) -> Result<Change, Refusal> {
         self.change_of(host, fence)?;
         let here = self.host_mut(host)?;
         here.change.take().ok_or(Refusal::NoRollout)
     }
 
-    pub(in crate::fleet) fn changed(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
-        let change = self.settle(host, fence)?;
-        self.prove_port(host, &change);
+    pub(in crate::fleet) fn on_changed(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+        let change = self.end_change(host, fence)?;
+        self.mark_port_proven(host, &change);
         let has_completed = self.service.last_completed().is_some();
         let here = self.host_mut(host)?;
         here.current.clone_from(&change.to);
         (here.abandoned, here.setbacks) = (0, 0);
         here.failed = None;
-        // Where nothing is to run, nothing is out. Otherwise a first rollout that fails could never be taken back everywhere. A host that
-        // has nothing to come back to after its maintenance is out all the same, and so is one that ends when another release has
-        // completed meanwhile.
+        // A host that a rollout leaves empty stops counting, or a failed first rollout could never be rolled back on all
+        // hosts. It still counts if it is empty after maintenance, or if a release has completed in the meantime.
         here.counted &= here.current.is_some() || change.purpose.rollout().is_none() || has_completed;
         if LEVEL_3 <= self.level && change.purpose == Purpose::Converge {
             // A host that is admitted while its release is quarantined comes back without it.
@@ -116,55 +117,55 @@ impl ServiceContext<'_> {
         if let Purpose::Rollout(rollout) = change.purpose {
             self.set_part(rollout, host, PartState::Changed);
         }
-        self.note(
+        self.emit(
             change.purpose.rollout(),
             Some(host),
             EventKind::HostSettled { release, end: Settled::Changed },
         );
-        self.already_there(host);
+        self.mark_changed_if_on_target(host);
         Ok(())
     }
 
-    pub(in crate::fleet) fn reverted(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
-        let change = self.settle(host, fence)?;
+    pub(in crate::fleet) fn on_reverted(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+        let change = self.end_change(host, fence)?;
         let here = self.host_mut(host)?;
         here.current.clone_from(&change.from);
         let release = change.from.map(|release| release.id);
         let availability = if release.is_some() { Availability::In } else { Availability::Out };
         self.set_availability(host, availability);
-        self.note(
+        self.emit(
             change.purpose.rollout(),
             Some(host),
             EventKind::HostSettled { release, end: Settled::Reverted },
         );
-        let again = u32::from(!change.revert);
+        let increment = u32::from(!change.revert);
         match change.purpose {
-            // A host that went back for no fault of the release has its turn again; after a while, unless it was asked to go back.
+            // The release was not at fault, so retry the host. Back off first, unless the revert was requested.
             Purpose::Rollout(rollout) if self.part(rollout, host) == Some(PartState::Changing) => {
-                self.turn_again(rollout, host);
+                self.requeue_host(rollout, host);
                 let here = self.host_mut(host)?;
-                here.abandoned = here.abandoned.saturating_add(again);
-                here.setbacks = here.setbacks.saturating_add(again);
-                let limit = if change.order == Order::Trial { 1 } else { SETBACKS };
+                here.abandoned = here.abandoned.saturating_add(increment);
+                here.setbacks = here.setbacks.saturating_add(increment);
+                let limit = if change.order == Order::Trial { 1 } else { MAX_SETBACKS };
                 self.halt_after_setbacks(rollout, host, limit)?;
             }
             Purpose::Converge => {
                 let here = self.host_mut(host)?;
-                here.abandoned = here.abandoned.saturating_add(again);
+                here.abandoned = here.abandoned.saturating_add(increment);
             }
             Purpose::Rollout(_) | Purpose::Park | Purpose::System => (),
         }
-        self.already_there(host);
+        self.mark_changed_if_on_target(host);
         Ok(())
     }
 
-    /// Each time costs the host its place in service: a person has to look at it. Not in a roll back, which has nothing better to do.
+    /// Halts after `limit` setbacks, because each one takes the host out of service. A rollback keeps retrying instead.
     fn halt_after_setbacks(&mut self, id: RolloutId, host: &HostId, limit: u32) -> Result<(), Refusal> {
-        let rolls = self.service.active == Some(id)
+        let is_rolling = self.service.active == Some(id)
             && self.rollout(id)?.phase == RolloutPhase::Rolling
             && !self.rollout(id)?.is_rollback();
         let here = self.host_mut(host)?;
-        if !rolls || here.setbacks < limit {
+        if !is_rolling || here.setbacks < limit {
             return Ok(());
         }
         let times = std::mem::take(&mut here.setbacks);
@@ -173,7 +174,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    pub(in crate::fleet) fn stuck(
+    pub(in crate::fleet) fn on_stuck(
         &mut self,
         host: &HostId,
         fence: Fence,
@@ -189,13 +190,13 @@ impl ServiceContext<'_> {
         let here = self.host_mut(host)?;
         here.availability = Availability::Out;
         here.out_reason = Some(failure.reason.clone());
-        self.note(
+        self.emit(
             purpose.rollout(),
             Some(host),
             EventKind::HostFailed { release: from, failure: failure.clone() },
         );
-        // A roll back, its own or one that began meanwhile, has to do without it. Any other rollout holds: it may have failed on this host
-        // before, and what went wrong on the way back is no fault of its release.
+        // A rollback continues without the host. Any other rollout is left as it is: a failure of its release has already
+        // been counted, and a failed revert is not that release's fault.
         for id in [purpose.rollout(), self.service.active].into_iter().flatten() {
             if self.rollout(id).is_ok_and(|rollout| rollout.is_rollback()) {
                 self.set_part(id, host, PartState::Failed);
@@ -204,33 +205,33 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    pub(in crate::fleet) fn abandoned(
+    pub(in crate::fleet) fn on_abandoned(
         &mut self,
         host: &HostId,
         fence: Fence,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let change = self.settle(host, fence)?;
+        let change = self.end_change(host, fence)?;
         let here = self.host_mut(host)?;
         here.abandoned = here.abandoned.saturating_add(1);
         here.abandoned_reason = Some(reason.to_owned());
         let release = change.from.map(|release| release.id);
-        // A host that declined before it began is as it was; one that began has joined again. One that had not told since it fell silent, or
-        // since the cluster was rebuilt, may have given up long ago: it tells by itself how it is now.
-        let told = here.availability != Availability::Unknown;
-        if release.is_some() && change.phase != PhaseKind::Granted && told {
+        // A host that started the change has rejoined, and one that declined it is unaffected. After a silence or a
+        // recovery this report may be stale, so wait for the host's next availability report.
+        let is_known = here.availability != Availability::Unknown;
+        if release.is_some() && change.phase != PhaseKind::Granted && is_known {
             self.set_availability(host, Availability::In);
         }
         if let Purpose::Rollout(rollout) = change.purpose {
-            self.turn_again(rollout, host);
+            self.requeue_host(rollout, host);
         }
         let end = Settled::Abandoned { reason: reason.to_owned() };
-        self.note(change.purpose.rollout(), Some(host), EventKind::HostSettled { release, end });
-        self.already_there(host);
+        self.emit(change.purpose.rollout(), Some(host), EventKind::HostSettled { release, end });
+        self.mark_changed_if_on_target(host);
         Ok(())
     }
 
-    pub(in crate::fleet) fn parked(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn on_parked(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
         let change = self.change_of(host, fence)?;
         if change.purpose.rollout().is_some()
             || matches!(change.phase, PhaseKind::Granted | PhaseKind::Parked)
@@ -243,13 +244,13 @@ impl ServiceContext<'_> {
         let here = self.host_mut(host)?;
         here.availability = Availability::Out;
         here.out_reason = Some("out for maintenance".into());
-        self.note(None, Some(host), EventKind::HostSettled { release, end: Settled::Parked });
+        self.emit(None, Some(host), EventKind::HostSettled { release, end: Settled::Parked });
         Ok(())
     }
 }
 
-/// Which phase may be reported after which. A report may skip phases that had nothing to do.
-fn follows(from: PhaseKind, to: PhaseKind) -> bool {
+/// Whether `to` may follow `from`. A host may skip phases that have no work.
+fn is_valid_transition(from: PhaseKind, to: PhaseKind) -> bool {
     use PhaseKind::{
         Aborting, Draining, Granted, Joining, Parked, Probing, Reverting, Soaking, Starting, Stopping, Stuck,
     };

@@ -8,10 +8,10 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// Takes back the grants of a rollout that its hosts have not begun; nothing was touched under them.
-    pub(in crate::fleet) fn revoke_unbegun(&mut self, rollout: RolloutId) {
+    /// Revokes the rollout's grants whose changes have not started.
+    pub(in crate::fleet) fn revoke_unstarted(&mut self, rollout: RolloutId) {
         let stops = self.rollout(rollout).is_ok_and(|it| it.downtime.stopped);
-        let unbegun: Vec<HostId> = self
+        let unstarted: Vec<HostId> = self
             .members()
             .filter(|(_, here)| {
                 here.change.as_ref().is_some_and(|change| {
@@ -22,12 +22,12 @@ impl ServiceContext<'_> {
             })
             .map(|(host, _)| host.clone())
             .collect();
-        for host in unbegun {
+        for host in unstarted {
             self.revoke(&host);
         }
     }
 
-    /// Takes back a grant that its host has not begun.
+    /// Revokes the host's grant, unless its change has started.
     pub(in crate::fleet) fn revoke(&mut self, host: &HostId) {
         let Ok(here) = self.host_mut(host) else { return };
         let Some(change) = here.change.take_if(|change| change.phase == PhaseKind::Granted) else { return };
@@ -37,11 +37,11 @@ impl ServiceContext<'_> {
         self.free_services(host, &BTreeSet::new());
         let rollout = change.purpose.rollout();
         if let Some(rollout) = rollout {
-            self.turn_again(rollout, host);
+            self.requeue_host(rollout, host);
         }
         let release = change.from.map(|release| release.id);
         let reason = "the grant was taken back before the change began".to_owned();
-        self.note(
+        self.emit(
             rollout,
             Some(host),
             EventKind::HostSettled { release, end: Settled::Abandoned { reason } },

@@ -1,4 +1,4 @@
-//! Judges each system of a release by the hosts that get it.
+//! Attributes host failures to the individual systems of a release.
 
 use crate::{
     HostId, RolloutId, ServiceName,
@@ -27,7 +27,7 @@ impl ServiceContext<'_> {
         has_kept.then_some(active.id)
     }
 
-    /// The rollout whose system may be why `host` departs: it is on trial there, or no other host has kept it.
+    /// The rollout that may have caused the loss of `host`: its system is on trial there, or no other host has kept it.
     pub(in crate::fleet) fn suspect_of_loss(&self, host: &HostId) -> Option<RolloutId> {
         if let Some(change) = self.hosts.get(host)?.system_change() {
             return change.purpose.rollout().filter(|_| change.phase != PhaseKind::Granted);
@@ -37,7 +37,7 @@ impl ServiceContext<'_> {
         (kept.count() == 1).then_some(id)
     }
 
-    /// Halts a system push if this service fails on a host that has kept it. The cause is open, so nothing is quarantined.
+    /// Halts a system push if this service fails on an updated host. The cause is unclear, so nothing is quarantined.
     pub(in crate::fleet) fn suspect_system(&mut self, host: &HostId, reason: &str) {
         if self.hosts.get(host).is_none_or(|record| record.system().is_none()) {
             return;

@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl Host {
-    /// Its record of `@system`.
+    /// The host's record for `@system`.
     #[must_use]
     pub fn system(&self) -> Option<&HostService> {
         self.services.get(&ServiceName::system()).map(Box::as_ref)
@@ -40,9 +40,9 @@ impl HostService {
         self.system_state()?.verdicts.get(&release.id)
     }
 
-    /// Whether the host needs its current release again. A rollback leaves changes by hand alone.
+    /// Whether the host must reapply its current release. A rollback ignores manual changes.
     pub(super) fn needs_repair(&self, is_rollback: bool) -> bool {
-        self.system_state().is_some_and(|state| state.damaged || state.drifted && !is_rollback)
+        self.system_state().is_some_and(|state| state.damaged || (state.drifted && !is_rollback))
     }
 
     /// Whether a grant for `to` leaves the host's system as it is.

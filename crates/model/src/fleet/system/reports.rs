@@ -11,7 +11,7 @@ use crate::{
     system::{End, Kind, SystemReport, SystemState},
 };
 
-/// A rollout halts when a host gives up this often in a row. Each attempt may drain the host.
+/// A rollout halts after this many consecutive abandoned changes on a host. Each attempt may drain the host.
 const MAX_ATTEMPTS: u32 = 3;
 
 impl ServiceContext<'_> {
@@ -56,8 +56,8 @@ impl ServiceContext<'_> {
         // New hosts take the completed system without waiting for each other.
         here.counted |= is_first || here.current.is_some();
         state.verdicts.iter().try_for_each(|(release, verdict)| match verdict.problem() {
-            Some(reason) => self.not_staged(host, release, reason),
-            None => self.staged(host, release),
+            Some(reason) => self.on_not_staged(host, release, reason),
+            None => self.on_staged(host, release),
         })
     }
 
@@ -81,10 +81,10 @@ impl ServiceContext<'_> {
         (here.availability, here.out_reason) = (Availability::Out, reason.cloned());
         self.move_services(host, to)?;
         if from != to {
-            self.note(rollout, Some(host), EventKind::HostMoved { from, to, reason: reason.cloned() });
+            self.emit(rollout, Some(host), EventKind::HostMoved { from, to, reason: reason.cloned() });
         }
         if from != to && to == PhaseKind::Stuck {
-            self.stop_for(host, rollout, reason.map_or("", String::as_str));
+            self.halt_for_host(host, rollout, reason.map_or("", String::as_str));
         }
         Ok(())
     }
@@ -97,7 +97,7 @@ impl ServiceContext<'_> {
         state: &SystemState,
         serving: &BTreeSet<ServiceName>,
     ) -> Result<(), Refusal> {
-        let change = self.settle(host, fence)?;
+        let change = self.end_change(host, fence)?;
         self.free_services(host, serving);
         self.record_state(host, state)?;
         let (rollout, here) = (change.purpose.rollout(), self.host_mut(host)?);
@@ -117,13 +117,13 @@ impl ServiceContext<'_> {
             End::Failed(failure) => {
                 let release = change.to.as_ref().map(|release| release.id.clone());
                 here.failed = release.clone().map(|id| (id, failure.clone()));
-                self.note(rollout, Some(host), EventKind::HostFailed { release, failure: failure.clone() });
+                self.emit(rollout, Some(host), EventKind::HostFailed { release, failure: failure.clone() });
                 (!state.damaged).then_some(Settled::Reverted)
             }
         };
         if let Some(end) = settled {
             let release = state.current.as_ref().map(|release| release.id.clone());
-            self.note(rollout, Some(host), EventKind::HostSettled { release, end });
+            self.emit(rollout, Some(host), EventKind::HostSettled { release, end });
         }
         match end {
             End::Failed(failure) => self.trial_failed(host, &change, failure, state.damaged),
@@ -132,8 +132,8 @@ impl ServiceContext<'_> {
             }
             _ => (),
         }
-        rollout.into_iter().for_each(|id| self.turn_again(id, host));
-        self.already_there(host);
+        rollout.into_iter().for_each(|id| self.requeue_host(id, host));
+        self.mark_changed_if_on_target(host);
         Ok(())
     }
 
@@ -146,7 +146,11 @@ impl ServiceContext<'_> {
         };
         let here = self.host_mut(host)?;
         (here.abandoned, here.failed) = (0, change.to.as_ref().map(|release| (release.id.clone(), failure)));
-        self.stop_for(host, change.purpose.rollout(), &format!("gave up {MAX_ATTEMPTS} times: {reason}"));
+        self.halt_for_host(
+            host,
+            change.purpose.rollout(),
+            &format!("gave up {MAX_ATTEMPTS} times: {reason}"),
+        );
         Ok(())
     }
 
@@ -159,15 +163,15 @@ impl ServiceContext<'_> {
             rollout.failures.push((host.clone(), failure.clone()));
         }
         if let Some(release) =
-            change.to.as_ref().filter(|it| failure.cause == Cause::Release && !self.is_good(&it.id))
+            change.to.as_ref().filter(|it| failure.cause == Cause::Release && !self.is_last_completed(&it.id))
         {
             self.quarantine(&release.id, Some(id), &format!("failed on {host}: {}", failure.reason));
         }
-        self.stop_for(host, Some(id), &failure.reason);
+        self.halt_for_host(host, Some(id), &failure.reason);
     }
 
     /// Halts the active rollout for a host that needs an operator. A rollback continues without the host.
-    fn stop_for(&mut self, host: &HostId, granted_by: Option<RolloutId>, reason: &str) {
+    fn halt_for_host(&mut self, host: &HostId, granted_by: Option<RolloutId>, reason: &str) {
         let Some(active) = self.service.active() else { return };
         let (id, is_stuck) = (active.id, self.host(host).is_ok_and(|here| here.change.is_some()));
         let is_open = matches!(
@@ -208,7 +212,7 @@ impl ServiceContext<'_> {
             self.service.mixed = true;
             self.finish(rollout, &Outcome::RollbackFailed);
         } else {
-            self.stop_for(
+            self.halt_for_host(
                 host,
                 Some(rollout),
                 "it was terminated or removed during its trial, or as the only host with this system",

@@ -10,17 +10,17 @@ use crate::{
 
 impl ServiceContext<'_> {
     /// Refuses requests that mix up a service and the system.
-    pub(in crate::fleet) fn check_fits(&self, request: &Request) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_request_kind(&self, request: &Request) -> Result<(), Refusal> {
         let is_system = self.name.is_system();
         let problem = match request {
             Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. }
-                if is_system && policy.has_database_keys()
+                if (is_system && policy.has_database_keys())
                     || policy.schema_of == Some(ServiceName::system()) =>
             {
                 "@system has no database: remove downtime, contract_after and schema_of from the policy"
             }
             Request::Push { options, .. }
-                if is_system && !crate::is_default(options)
+                if (is_system && !crate::is_default(options))
                     || options.also.iter().any(ServiceName::is_system) =>
             {
                 "a system is pushed by itself, and without --downtime"
@@ -59,7 +59,7 @@ impl ServiceContext<'_> {
         let level = self.hosts.values().filter(|host| host.departed.is_none()).map(|host| host.level).min();
         self.service.allowed_level = level.unwrap_or_default();
         let what = format!("allow fleet level {}", self.service.allowed_level);
-        self.note(None, None, EventKind::Asked { what, by: by.clone() });
+        self.emit(None, None, EventKind::Asked { what, by: by.clone() });
         Ok(Reply::Done)
     }
 }

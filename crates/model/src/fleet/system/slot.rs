@@ -20,10 +20,11 @@ impl HostService {
 
     /// Whether the service has work in progress on `host` that a system change would disturb.
     pub(crate) fn is_busy(&self, host: &HostId, service: &Service) -> bool {
-        let rests = |change: &Change| change.purpose == Purpose::Park && change.phase == PhaseKind::Parked;
+        let is_parked =
+            |change: &Change| change.purpose == Purpose::Park && change.phase == PhaseKind::Parked;
         service.migration_lock.as_ref().is_some_and(|lock| lock.host == *host)
             || self.overlap.retiring.is_some()
-            || self.change.as_ref().is_some_and(|change| !rests(change))
+            || self.change.as_ref().is_some_and(|change| !is_parked(change))
     }
 }
 
@@ -90,7 +91,7 @@ impl ServiceContext<'_> {
             service.touch();
             let here = service.host_mut(host)?;
             if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::System) {
-                // The slot of a stuck service can be replaced, which this one must not be.
+                // Never mark this slot as stuck, because a stuck slot can be replaced.
                 change.phase = phase.min(PhaseKind::Reverting);
                 (here.availability, here.out_reason) =
                     (Availability::Out, Some("its system is changing".into()));
@@ -113,7 +114,7 @@ impl ServiceContext<'_> {
                 service.set_availability(host, Availability::In);
             }
             if service.host(host)?.change.is_none() {
-                service.already_there(host);
+                service.mark_changed_if_on_target(host);
             }
             Ok(())
         });

@@ -1,4 +1,4 @@
-//! Hosts that are let in again: after maintenance, or after they were excluded.
+//! Hosts that return after a drain or an exclusion.
 
 use super::*;
 
@@ -75,8 +75,8 @@ fn a_host_is_not_admitted_with_a_release_that_was_condemned_meanwhile() {
     assert!(lab.here(1).counted, "P1: it is out, and counts");
 }
 
-/// `h1` and `h2` have begun with `b`; `h2` fails on it.
-fn both_in_mid_step() -> Lab {
+/// `h1` and `h2` have started changing to `b`, which fails on `h2`.
+fn both_changing() -> Lab {
     let mut lab = Lab::serving_with(3, policy(2));
     lab.staged("b");
     lab.wave(&[1, 2]);
@@ -90,7 +90,7 @@ fn both_in_mid_step() -> Lab {
 #[test]
 fn who_is_let_in_again_in_mid_step_of_what_is_taken_back_goes_back_too() {
     for excluded_during in [false, true] {
-        let mut lab = both_in_mid_step();
+        let mut lab = both_changing();
         if !excluded_during {
             lab.ask(Request::Exclude { host: h(1) });
         }
@@ -102,7 +102,7 @@ fn who_is_let_in_again_in_mid_step_of_what_is_taken_back_goes_back_too() {
         }
         lab.ask(Request::Include { host: h(1) });
         assert_eq!(lab.part(rollback, 1), PartState::Pending, "excluded during: {excluded_during}");
-        // It had come through before it heard that it was to turn back.
+        // The host finished its change before it received the request to revert.
         lab.changes(1);
         assert_no(&lab.step(Step::Complete { rollout: rollback }), "host not free");
         lab.finishes();
@@ -112,7 +112,7 @@ fn who_is_let_in_again_in_mid_step_of_what_is_taken_back_goes_back_too() {
 
 #[test]
 fn who_is_let_in_twice_keeps_its_turn_in_the_roll_back() {
-    let mut lab = both_in_mid_step();
+    let mut lab = both_changing();
     lab.changes(1);
     lab.fails(2);
     let rollback = lab.active();

@@ -1,4 +1,4 @@
-//! Who made a call, and who may say what.
+//! Recording of callers, and checks on proposers.
 
 use super::*;
 
@@ -6,8 +6,8 @@ fn caller() -> Caller {
     Caller::at([10, 0, 0, 9].into())
 }
 
-/// What the fleet remembers of whoever paused a rollout at this level.
-fn remembered(level: u32) -> (Option<Caller>, String) {
+/// Pauses a rollout at this fleet level, and returns the recorded caller.
+fn recorded_caller(level: u32) -> (Option<Caller>, String) {
     let mut lab = Lab::serving(2);
     lab.apply(Act::RaiseLevel { level });
     lab.push("b");
@@ -19,8 +19,8 @@ fn remembered(level: u32) -> (Option<Caller>, String) {
 
 #[test]
 fn who_made_a_call_is_remembered_once_every_agent_knows_of_it() {
-    assert_eq!(remembered(1), (None, "paused, by ann: too fast".into()));
-    assert_eq!(remembered(2), (Some(caller()), "paused, by 10.0.0.9 (as ann): too fast".into()));
+    assert_eq!(recorded_caller(1), (None, "paused, by ann: too fast".into()));
+    assert_eq!(recorded_caller(2), (Some(caller()), "paused, by 10.0.0.9 (as ann): too fast".into()));
 }
 
 #[test]
@@ -48,8 +48,8 @@ fn an_agent_that_does_not_lead_speaks_for_itself_and_for_callers_that_it_names()
         for (act, may) in &table {
             let command =
                 Command { proposer: "h1/run".into(), sequence: 1, at: WallTime(1), act: act.clone() };
-            let let_in = lab.fleet.check_proposer(&command).is_ok();
-            assert_eq!(let_in, *may || level == 1, "{act:?} at level {level}");
+            let is_allowed = lab.fleet.check_proposer(&command).is_ok();
+            assert_eq!(is_allowed, *may || level == 1, "{act:?} at level {level}");
         }
     }
 }

@@ -1,9 +1,9 @@
-//! P1 and the slots, at each grant.
+//! Every grant respects P1 and the slot limit.
 
 use super::*;
 use crate::notice::{Notice, Taker, asks};
 
-/// A fleet of `n` hosts that is about to change `h1`, with room for `limit`.
+/// A fleet that is about to change `h1`, with `max_unavailable` set to `limit`.
 fn rolling(hosts: u32, limit: u32) -> Lab {
     let mut lab = Lab::serving_with(hosts, policy(limit));
     lab.staged("b");
@@ -135,8 +135,8 @@ fn a_slot_that_was_broken_does_not_bring_its_host_back() {
 
 #[test]
 fn a_roll_back_has_its_own_slots_but_the_same_budget() {
-    let roomy = Policy { rollback_parallel: 3.try_into().unwrap(), ..policy(2) };
-    let mut lab = Lab::serving_with(4, roomy);
+    let parallel_policy = Policy { rollback_parallel: 3.try_into().unwrap(), ..policy(2) };
+    let mut lab = Lab::serving_with(4, parallel_policy);
     lab.staged("b");
     lab.wave(&[1, 2, 3, 4]);
     for host in [1, 2, 3] {

@@ -23,11 +23,11 @@ fn phases_follow_each_other_and_nothing_else() {
             lab.moves(1, &way[..=at]);
             let fence = lab.fence(1);
             let reply = lab.report(1, Report::Moved { fence, from, to, reason: None });
-            let goes_on = way.get(at + 1) == Some(&to);
+            let is_next = way.get(at + 1) == Some(&to);
             let skips = matches!((from, to), (Starting | Probing, Soaking));
             let back = to == Reverting || (from, to) == (Draining, Aborting);
             let again = (from, to) == (Draining, Draining);
-            let good = goes_on || skips || back || again;
+            let good = is_next || skips || back || again;
             assert_eq!(reply == Reply::Done, good, "{from} to {to}: {reply:?}");
         }
     }
@@ -140,7 +140,7 @@ fn a_stuck_host_is_out_and_keeps_its_slot_until_it_is_healthy_again() {
 
 #[test]
 fn a_host_that_goes_back_for_its_surroundings_and_is_stuck_holds_the_rollout_and_condemns_nothing() {
-    // The release that it goes back to may be ill itself, which says nothing about the one that it comes from.
+    // The previous release may fail too, which must not count against the new one.
     for back in [Cause::Surroundings, Cause::Release] {
         let mut lab = granted();
         let (rollout, fence) = (lab.active(), lab.fence(1));

@@ -1,4 +1,4 @@
-//! What a channel says is answered once.
+//! Each change of a channel is handled once.
 
 use super::*;
 use crate::fleet::CHANNELS_KEPT;
@@ -10,26 +10,26 @@ impl Lab {
         self.service().channels.get(CHANNEL).map(|heard| heard.mark.clone())
     }
 
-    fn says(&mut self, mark: &str, found: Found) -> Reply {
-        let word = ChannelWord { channel: CHANNEL.into(), before: self.mark(), mark: mark.into(), found };
-        self.ask(Request::Follow(word))
+    fn follow(&mut self, mark: &str, found: Found) -> Reply {
+        let reading = ChannelWord { channel: CHANNEL.into(), before: self.mark(), mark: mark.into(), found };
+        self.ask(Request::Follow(reading))
     }
 
-    fn points(&mut self, name: &str) -> Reply {
+    fn point_to(&mut self, name: &str) -> Reply {
         let provenance = Provenance { git_rev: name.into(), ..Provenance::default() };
-        self.says(name, Found::Release { release: release(name), provenance })
+        self.follow(name, Found::Release { release: release(name), provenance })
     }
 
-    /// What it points to is pushed and staged.
-    fn stages_what_it_points_to(&mut self, name: &str) {
-        let Reply::Accepted(rollout) = self.points(name) else { panic!("{name} is not pushed") };
+    /// Points the channel at a release, and stages the resulting push.
+    fn point_to_and_stage(&mut self, name: &str) {
+        let Reply::Accepted(rollout) = self.point_to(name) else { panic!("{name} is not pushed") };
         self.stages(name);
         self.step(Step::EndStaging { rollout, dropped: Vec::new() }).unwrap();
     }
 
-    fn told(&self) -> usize {
-        let told = |event: &&Arc<Event>| matches!(event.kind, EventKind::ChannelRefused { .. });
-        self.fleet.events.iter().filter(told).count()
+    fn refusals(&self) -> usize {
+        let refusals = |event: &&Arc<Event>| matches!(event.kind, EventKind::ChannelRefused { .. });
+        self.fleet.events.iter().filter(refusals).count()
     }
 }
 
@@ -40,11 +40,11 @@ fn unfit() -> Found {
 #[test]
 fn what_is_new_is_pushed_with_where_it_comes_from_and_the_same_again_is_nothing() {
     let mut lab = Lab::serving(2);
-    let reply = lab.points("b");
+    let reply = lab.point_to("b");
     let rollout = lab.active();
     assert_eq!(reply, Reply::Accepted(rollout));
     assert_eq!(lab.service().rollouts[&rollout].provenance.git_rev, "b");
-    assert_eq!(lab.points("b"), Reply::Done);
+    assert_eq!(lab.point_to("b"), Reply::Done);
     assert_eq!(lab.service().rollouts.len(), 2);
     assert_eq!(lab.service().channels[CHANNEL].release, Some(id("b")));
 }
@@ -52,41 +52,41 @@ fn what_is_new_is_pushed_with_where_it_comes_from_and_the_same_again_is_nothing(
 #[test]
 fn what_was_asked_for_since_is_not_fought() {
     let mut lab = Lab::serving(2);
-    lab.stages_what_it_points_to("b");
+    lab.point_to_and_stage("b");
     lab.finishes();
     lab.completes("c");
-    assert_eq!(lab.points("b"), Reply::Done, "an operator has pushed something else");
+    assert_eq!(lab.point_to("b"), Reply::Done, "an operator has pushed something else");
     assert!(matches!(lab.ask(Request::Rollback), Reply::Accepted(_)));
-    assert_eq!(lab.points("b"), Reply::Done, "an operator takes it back");
+    assert_eq!(lab.point_to("b"), Reply::Done, "an operator takes it back");
     let count = lab.service().rollouts.len();
-    assert!(matches!(lab.points("d"), Reply::Accepted(_)), "another word is a push");
+    assert!(matches!(lab.point_to("d"), Reply::Accepted(_)), "another word is a push");
     assert_eq!(lab.service().rollouts.len(), count + 1);
 }
 
 #[test]
 fn what_is_there_already_is_joined() {
     let mut lab = Lab::serving(2);
-    assert!(matches!(lab.points("a"), Reply::Joined(_)));
+    assert!(matches!(lab.point_to("a"), Reply::Joined(_)));
     let Reply::Accepted(pushed) = lab.push("b") else { panic!("not pushed") };
-    assert_eq!(lab.points("b"), Reply::Joined(pushed));
+    assert_eq!(lab.point_to("b"), Reply::Joined(pushed));
 }
 
 #[test]
 fn a_leader_that_read_before_another_one_did_is_refused() {
     let mut lab = Lab::serving(2);
-    let word = |before: Option<&str>, name: &str| {
+    let reading = |before: Option<&str>, name: &str| {
         let found = Found::Release { release: release(name), provenance: Provenance::default() };
         ChannelWord { channel: CHANNEL.into(), before: before.map(str::to_owned), mark: name.into(), found }
     };
-    assert!(matches!(lab.ask(Request::Follow(word(None, "c"))), Reply::Accepted(_)));
-    assert_refused(&lab.ask(Request::Follow(word(None, "b"))), "outdated");
+    assert!(matches!(lab.ask(Request::Follow(reading(None, "c"))), Reply::Accepted(_)));
+    assert_refused(&lab.ask(Request::Follow(reading(None, "b"))), "outdated");
     assert_eq!(lab.mark().as_deref(), Some("c"));
 }
 
 #[test]
 fn a_quarantined_release_is_told_once_and_never_pushed() {
     let mut lab = Lab::serving(2);
-    lab.stages_what_it_points_to("b");
+    lab.point_to_and_stage("b");
     lab.wave(&[1]);
     lab.grant(1).unwrap();
     lab.begins(1);
@@ -94,35 +94,39 @@ fn a_quarantined_release_is_told_once_and_never_pushed() {
     lab.reverts(1);
     let rollback = lab.active();
     lab.step(Step::Complete { rollout: rollback }).unwrap();
-    assert_eq!((lab.points("b"), lab.told()), (Reply::Done, 0), "it was pushed, and failed: nothing new");
+    assert_eq!(
+        (lab.point_to("b"), lab.refusals()),
+        (Reply::Done, 0),
+        "it was pushed, and failed: nothing new"
+    );
     let again = Found::Release { release: release("b"), provenance: Provenance::default() };
     let rollouts = lab.service().rollouts.len();
     for _ in 0..2 {
-        assert_eq!(lab.says("b, of another run", again.clone()), Reply::Done);
-        assert_eq!((lab.told(), lab.service().rollouts.len()), (1, rollouts));
+        assert_eq!(lab.follow("b, of another run", again.clone()), Reply::Done);
+        assert_eq!((lab.refusals(), lab.service().rollouts.len()), (1, rollouts));
     }
     assert!(lab.service().channels[CHANNEL].refused.as_ref().unwrap().contains("quarantined"));
     lab.ask(Request::ReleaseQuarantine { release: id("b") });
-    assert_eq!(lab.says("b, of another run", again), Reply::Done, "it is pushed by whoever released it");
+    assert_eq!(lab.follow("b, of another run", again), Reply::Done, "it is pushed by whoever released it");
 }
 
 #[test]
 fn what_is_unfit_is_told_once_and_pushed_when_it_becomes_fit() {
     let mut lab = Lab::serving(2);
     for _ in 0..2 {
-        assert_eq!((lab.says("b", unfit()), lab.told()), (Reply::Done, 1));
+        assert_eq!((lab.follow("b", unfit()), lab.refusals()), (Reply::Done, 1));
     }
-    assert!(matches!(lab.points("b"), Reply::Accepted(_)), "it was published");
+    assert!(matches!(lab.point_to("b"), Reply::Accepted(_)), "it was published");
     assert_eq!(lab.service().channels[CHANNEL].refused, None);
-    assert_eq!((lab.says("c", unfit()), lab.told()), (Reply::Done, 2));
+    assert_eq!((lab.follow("c", unfit()), lab.refusals()), (Reply::Done, 2));
 }
 
 #[test]
 fn what_becomes_fit_after_something_else_was_asked_for_is_not_pushed() {
     let mut lab = Lab::serving(2);
-    lab.says("b", unfit());
+    lab.follow("b", unfit());
     lab.completes("c");
-    assert_eq!((lab.points("b"), lab.told()), (Reply::Done, 2), "and that is told");
+    assert_eq!((lab.point_to("b"), lab.refusals()), (Reply::Done, 2), "and that is told");
     assert_eq!(lab.service().last_completed(), Some(&release("c")));
     assert!(!lab.service().channels[CHANNEL].open);
 }
@@ -130,16 +134,16 @@ fn what_becomes_fit_after_something_else_was_asked_for_is_not_pushed() {
 #[test]
 fn what_becomes_fit_after_a_roll_back_that_nobody_asked_for_is_pushed() {
     let mut lab = Lab::serving(2);
-    lab.stages_what_it_points_to("b");
+    lab.point_to_and_stage("b");
     lab.wave(&[1]);
     lab.grant(1).unwrap();
     lab.begins(1);
-    lab.says("c", unfit());
+    lab.follow("c", unfit());
     lab.fails(1);
     lab.reverts(1);
     let rollback = lab.active();
     lab.step(Step::Complete { rollout: rollback }).unwrap();
-    assert!(matches!(lab.points("c"), Reply::Accepted(_)), "CI has mended what failed");
+    assert!(matches!(lab.point_to("c"), Reply::Accepted(_)), "CI has mended what failed");
 }
 
 #[test]
@@ -156,11 +160,11 @@ fn few_channels_are_remembered() {
 #[test]
 fn an_unchanged_pointer_is_not_pushed_again_after_error_pages() {
     let mut lab = Lab::newest(1);
-    lab.stages_what_it_points_to("b");
+    lab.point_to_and_stage("b");
     lab.ask(Request::Abort { leave: false });
-    lab.says("maintenance", unfit());
-    lab.says("login", unfit());
-    assert_eq!(lab.points("b"), Reply::Done);
+    lab.follow("maintenance", unfit());
+    lab.follow("login", unfit());
+    assert_eq!(lab.point_to("b"), Reply::Done);
     assert_eq!(lab.service().channels[CHANNEL].refused, None);
-    assert!(matches!(lab.points("c"), Reply::Accepted(_)));
+    assert!(matches!(lab.point_to("c"), Reply::Accepted(_)));
 }

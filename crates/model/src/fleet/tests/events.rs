@@ -1,4 +1,4 @@
-//! What happened, in order, for a while.
+//! Order and retention of events.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! A release fails, or a host does not come back.
+//! Failed releases and failed reverts.
 
 use super::*;
 
@@ -9,7 +9,7 @@ fn rolling_back(lab: &Lab, rollout: RolloutId) -> RolloutId {
     }
 }
 
-/// `b` has come to `h1`, and fails on `h2` while `h3` changes too.
+/// `b` is deployed on `h1`, and fails on `h2` while `h3` is changing.
 fn failing(policy: Policy) -> (Lab, RolloutId) {
     let mut lab = Lab::serving_with(4, policy);
     let rollout = lab.staged("b");
@@ -242,7 +242,7 @@ fn a_host_that_was_stuck_before_the_roll_back_began_counts_in_it() {
 
 #[test]
 fn a_host_that_may_not_go_back_and_fails_is_a_failure_too() {
-    // `h1` is left on a condemned release, so that it is stuck at once when the next one fails on it.
+    // `h1` is left on a quarantined release, so it cannot revert when the next one fails.
     let mut lab = Lab::serving(2);
     let rollout = lab.staged("b");
     lab.wave(&[1]);
@@ -292,7 +292,7 @@ fn a_broken_slot_lets_a_roll_back_try_again() {
 
 #[test]
 fn who_turns_out_to_serve_what_is_taken_back_goes_back_too() {
-    // The slot of `h2` is broken in mid-step: the fleet takes it for where it was, and it goes on to the end.
+    // The slot of `h2` is broken mid-change. The fleet still records the old release, but the host finishes the change.
     let (mut lab, rollout) = failing(policy(2));
     lab.ask(Request::BreakSlot { host: h(2) });
     lab.grant(3).unwrap();

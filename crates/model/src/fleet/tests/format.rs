@@ -1,4 +1,4 @@
-//! Log entries and snapshots are read by older and newer agents: what was written once is read for ever.
+//! Log entries and snapshots must stay readable across agent versions.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// A fleet with something of everything in it.
+/// A fleet that contains every kind of state.
 pub(super) fn rich() -> Lab {
     let mut lab = Lab::serving_with(4, Policy { failure_tolerance: 1, ..policy(2) });
     lab.ask(Request::Exclude { host: h(4) });

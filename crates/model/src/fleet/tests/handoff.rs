@@ -8,7 +8,7 @@ use crate::{
     policy::{Gate, GatePoint},
 };
 
-/// h1 changes and three wait. Returns its last report, as a leader would write it now.
+/// `h1` is changing while three hosts wait. Returns its final report, as rewritten by the leader.
 fn changing(level: u32, wave: &[u32]) -> (Lab, Act) {
     let mut lab = Lab::serving(4);
     lab.apply(Act::RaiseLevel { level });

@@ -1,8 +1,8 @@
-//! Hosts come and go.
+//! Enrolment, departure and fleet levels.
 
 use super::*;
 
-/// A level that this build does not know.
+/// A fleet level that this build does not support.
 const NEXT: u32 = SUPPORTED_LEVEL + 1;
 
 #[test]
@@ -28,7 +28,7 @@ fn a_restarted_agent_keeps_what_is_known_and_renews_what_it_says() {
 #[test]
 fn a_word_of_an_earlier_run_that_comes_late_is_noticed() {
     let mut lab = Lab::serving(1);
-    let mut says = |run: &str, port| {
+    let mut enrol = |run: &str, port| {
         let mut enrolment = enrolment(1, "state-1");
         enrolment.declares.values_mut().for_each(|declaration| declaration.port = port);
         let revision = Revision(lab.fleet.revision.0 + 1);
@@ -37,12 +37,12 @@ fn a_word_of_an_earlier_run_that_comes_late_is_noticed() {
         assert_eq!(lab.fleet.apply(revision, &command), Reply::Done);
         lab.fleet.assignment(&h(1))
     };
-    let mine = says("h1/second", 80);
+    let mine = enrol("h1/second", 80);
     let since = mine.revision;
     assert!(!mine.asks_who("h1/second", since));
     assert!(!Assignment::default().asks_who("h1/second", since), "what is older says nothing");
-    assert!(says("h1/first", 81).asks_who("h1/second", since), "the fleet goes by the port of old");
-    assert!(!says("h1/third", 80).asks_who("h1/third", since));
+    assert!(enrol("h1/first", 81).asks_who("h1/second", since), "the fleet goes by the port of old");
+    assert!(!enrol("h1/third", 80).asks_who("h1/third", since));
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_terminated_machine_is_not_brought_back_by_what_it_said_before() {
     assert_eq!(lab.fleet.hosts[&h(2)].departed, Some(Evidence::Terminated), "it stays a fact");
     let rollout = lab.pushed("b");
     assert!(!lab.rollout(rollout).parts.contains_key(&h(2)), "no rollout waits for it");
-    // An operator's word may have been wrong: the machine is there, as a new host.
+    // An operator may remove a live host by mistake. It then enrols as a new host.
     lab.apply(Act::Depart { host: h(1), evidence: Evidence::Removed(by("it burns")) });
     assert_eq!(lab.apply(Act::Enrol(enrolment(1, "state-1"))), Reply::Done);
     assert_eq!((lab.here(1).current_id(), lab.here(1).counted), (None, false));
@@ -169,7 +169,7 @@ fn an_agent_that_does_not_know_what_is_switched_on_is_refused_and_changes_nothin
     }
     assert_eq!(lab.fleet.hosts, before.hosts);
     assert_eq!(lab.fleet.events, before.events);
-    // This build does not know that level: it must not go on from here.
+    // This build does not support the new level, so it must stop applying entries.
     assert_eq!(lab.fleet.is_known(), Err(Outgrown { knows: SUPPORTED_LEVEL, at: NEXT }));
     lab.apply(Act::Enrol(Enrolment { level: NEXT, ..enrolment(3, "state-3") }));
     assert!(lab.fleet.hosts.contains_key(&h(3)));
@@ -178,8 +178,8 @@ fn an_agent_that_does_not_know_what_is_switched_on_is_refused_and_changes_nothin
 #[test]
 fn an_assignment_is_the_hosts_own_view() {
     let mut lab = Lab::serving(2);
-    let nobodys = Assignment { revision: lab.fleet.revision, ..Assignment::default() };
-    assert_eq!(lab.fleet.assignment(&h(9)), nobodys, "not enrolled, and as new as the fleet");
+    let unenrolled = Assignment { revision: lab.fleet.revision, ..Assignment::default() };
+    assert_eq!(lab.fleet.assignment(&h(9)), unenrolled, "not enrolled, and as new as the fleet");
     let rollout = lab.staged("m1");
     lab.grant_migration(1, "m1").unwrap();
     let view = lab.fleet.assignment(&h(1)).services.remove(&web()).unwrap();

@@ -1,4 +1,4 @@
-//! P7: what hosts get that were not there at the push.
+//! P7: the release given to hosts that join after a push.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Keys, and numbers that are used once.
+//! The keyring and replay protection.
 
 use super::*;
 use crate::key::{KeyId, Owner, PERSON_MS, Verified};

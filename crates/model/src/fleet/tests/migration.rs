@@ -1,4 +1,4 @@
-//! P2 and P3: started once, and no host starts a release whose migration is not recorded.
+//! P2 and P3: a migration starts once, and must succeed before any host starts its release.
 
 use super::*;
 use crate::policy::MigratePer;
@@ -221,7 +221,7 @@ fn one_that_was_started_cannot_turn_out_not_to_have_been() {
 
 #[test]
 fn no_host_starts_a_release_that_is_not_migrated() {
-    // A joiner of a fleet that migrates on each host.
+    // A new host joins a fleet with per-host migrations.
     let mut lab = Lab::serving_with(1, Policy { migrate: MigratePer::Host, ..policy(1) });
     lab.completes("m1");
     lab.enrol(2);

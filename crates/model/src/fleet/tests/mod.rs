@@ -1,4 +1,4 @@
-//! The fleet machine as tables of command and reply.
+//! Tests of the fleet machine, which apply commands and check the replies.
 
 mod admissions;
 mod bans;
@@ -36,7 +36,7 @@ use super::*;
 use crate::policy::OnFailure;
 use crate::{Fence, Policy, Release, ReleaseId, RolloutId, time::WallTime};
 
-/// A fleet under test, and what a proposer would keep.
+/// A fleet under test, with a proposer's sequence number.
 #[derive(Debug, Clone)]
 pub(super) struct Lab {
     pub(super) fleet: Fleet,
@@ -55,7 +55,7 @@ pub(super) fn id(name: &str) -> ReleaseId {
     name.parse().unwrap()
 }
 
-/// A release; one whose name starts with `m` brings a migration.
+/// A release, which has a migration if its name starts with `m`.
 pub(super) fn release(name: &str) -> Release {
     Release { id: id(name), source: format!("/store/{name}"), migrates: name.starts_with('m'), schema: None }
 }
@@ -98,7 +98,7 @@ pub(super) fn enrolment(host: u32, state: &str) -> Enrolment {
 }
 
 impl Lab {
-    /// Hosts `h1` to `hn`, of which none runs anything.
+    /// Hosts `h1` to `hn`, with nothing deployed.
     pub(super) fn bare(hosts: u32) -> Self {
         let mut lab = Self { fleet: Fleet::default(), sequence: 0 };
         for host in 1..=hosts {
@@ -137,8 +137,10 @@ impl Lab {
         let revision = Revision(self.fleet.revision.0 + 1);
         let before = self.fleet.clone();
         let reply = self.fleet.apply(revision, command);
-        let told = self.fleet.reassigned_since(&before);
-        for host in before.hosts.keys().chain(self.fleet.hosts.keys()).filter(|host| !told.contains(host)) {
+        let reassigned = self.fleet.reassigned_since(&before);
+        for host in
+            before.hosts.keys().chain(self.fleet.hosts.keys()).filter(|host| !reassigned.contains(host))
+        {
             let known = Assignment { revision, ..before.assignment(host) };
             assert_eq!(self.fleet.assignment(host), known, "{host} is not told of {command:?}");
         }
@@ -147,7 +149,7 @@ impl Lab {
         reply
     }
 
-    /// What holds after every command.
+    /// Checks the invariants that must hold after every command.
     fn check(&self) {
         for service in self.fleet.services.values() {
             for rollout in [service.active(), service.next()].into_iter().flatten() {
@@ -174,7 +176,7 @@ impl Lab {
         })
     }
 
-    /// Pushes what is accepted.
+    /// Pushes a release, and panics unless it is accepted.
     pub(super) fn pushed(&mut self, name: &str) -> RolloutId {
         match self.push(name) {
             Reply::Accepted(rollout) => rollout,
@@ -239,7 +241,7 @@ impl Lab {
         self.service().active.expect("no rollout is under way")
     }
 
-    /// Every host has the release.
+    /// Reports the release as staged on every host.
     pub(super) fn stages(&mut self, name: &str) {
         let hosts: Vec<HostId> = self.fleet.present().map(|(host, _)| host.clone()).collect();
         for host in hosts {
@@ -272,7 +274,7 @@ impl Lab {
         self.step(Step::Grant { rollout, host: h(host) })
     }
 
-    /// Takes the host's change from one phase to the next ones, in turn.
+    /// Moves the host's change through these phases.
     pub(super) fn moves(&mut self, host: u32, phases: &[PhaseKind]) {
         for &to in phases {
             let (fence, from) = (self.fence(host), self.here(host).change.as_ref().unwrap().phase);
@@ -281,12 +283,12 @@ impl Lab {
         }
     }
 
-    /// Lets a host that has a slot begin.
+    /// Starts the change of a host that has a slot.
     pub(super) fn begins(&mut self, host: u32) {
         self.moves(host, &[PhaseKind::Draining]);
     }
 
-    /// Takes a host that serves out for maintenance.
+    /// Drains a serving host.
     pub(super) fn parks(&mut self, host: u32) {
         self.ask(Request::Drain { host: h(host) });
         self.step(Step::Park { host: h(host) }).unwrap();
@@ -295,7 +297,7 @@ impl Lab {
         self.report(host, Report::Parked { fence });
     }
 
-    /// Lets a host that has a slot come through.
+    /// Completes the change of a host that has a slot.
     pub(super) fn changes(&mut self, host: u32) {
         if self.here(host).change.as_ref().is_some_and(|change| change.phase == PhaseKind::Granted) {
             self.begins(host);
@@ -342,7 +344,7 @@ impl Lab {
         assert_eq!(self.step(Step::Complete { rollout }), Ok(()), "completion");
     }
 
-    /// A push that goes well, migration included.
+    /// Pushes a release and completes its rollout, including any migration.
     pub(super) fn completes(&mut self, name: &str) -> RolloutId {
         let rollout = self.staged(name);
         if release(name).migrates {

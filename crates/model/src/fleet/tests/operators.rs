@@ -1,4 +1,4 @@
-//! What operators ask.
+//! Operator requests.
 
 use super::*;
 
@@ -183,22 +183,24 @@ fn only_the_grant_that_was_shown_is_broken() {
     let fence = lab.fence(2);
     let breaks = |lock, fence| Request::BreakGrant { lock, fence };
     let slot = |n| Lock::SlotOf(h(n));
-    // Another host's, and one that was never given.
+    // Try another host's fence, and one that was never issued.
     let Reply::Refused(refusal) = lab.ask(breaks(slot(3), fence)) else { panic!("it was broken") };
     let held =
         format!("assumed the slot of h3 with fence {fence}, but it is held by h2 with fence {fence} now");
     assert_eq!(refusal.to_string(), held);
-    // Broken, and granted anew while the operator makes up his mind.
+    // The slot is broken and granted again before the operator confirms.
     assert_eq!(lab.ask(breaks(slot(2), fence)), Reply::Done);
     lab.grant(2).unwrap();
-    let anew = lab.fence(2);
-    assert_ne!(anew, fence);
+    let new_fence = lab.fence(2);
+    assert_ne!(new_fence, fence);
     let Reply::Refused(refusal) = lab.ask(breaks(slot(2), fence)) else { panic!("it was broken") };
-    assert!(refusal.to_string().ends_with(&format!("held by h2 with fence {anew} now")), "{refusal}");
-    assert_eq!(lab.fence(2), anew, "the grant that nobody was shown is gone");
-    assert_eq!(lab.ask(breaks(slot(2), anew)), Reply::Done);
-    let Reply::Refused(refusal) = lab.ask(breaks(Lock::Migration, anew)) else { panic!("it was broken") };
-    let nobody = format!("assumed the migration lock with fence {anew}, but it is held by nobody now");
+    assert!(refusal.to_string().ends_with(&format!("held by h2 with fence {new_fence} now")), "{refusal}");
+    assert_eq!(lab.fence(2), new_fence, "the grant that nobody was shown is gone");
+    assert_eq!(lab.ask(breaks(slot(2), new_fence)), Reply::Done);
+    let Reply::Refused(refusal) = lab.ask(breaks(Lock::Migration, new_fence)) else {
+        panic!("it was broken")
+    };
+    let nobody = format!("assumed the migration lock with fence {new_fence}, but it is held by nobody now");
     assert_eq!(refusal.to_string(), nobody);
 }
 

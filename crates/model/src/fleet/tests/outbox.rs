@@ -53,8 +53,8 @@ fn it_needs_level_3_and_the_leader_and_changes_no_service() {
     for act in every_act() {
         assert_refused(&old.apply(act.clone()), "not now");
         assert_eq!(new.apply(act.clone()), Reply::Done);
-        let passed_on = Command { proposer: "h2/run".into(), sequence: 1, at: WallTime(1), act };
-        assert!(new.fleet.check_proposer(&passed_on).is_err());
+        let forwarded = Command { proposer: "h2/run".into(), sequence: 1, at: WallTime(1), act };
+        assert!(new.fleet.check_proposer(&forwarded).is_err());
     }
     assert_eq!((&new.fleet.services, &new.fleet.events), (&before.services, &before.events));
     new.completes("b");

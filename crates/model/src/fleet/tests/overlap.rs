@@ -1,4 +1,4 @@
-//! Which order a grant has.
+//! The choice between replacing a release and starting beside it.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! A proposal that arrives twice does no harm.
+//! Deduplication of proposals.
 
 use super::*;
 
@@ -70,7 +70,7 @@ fn proposers_are_forgotten_oldest_first() {
     let mut lab = Lab::bare(1);
     let asks = |n: u32| command(&format!("p{n}"), 1, push("b"));
     let Reply::Accepted(rollout) = lab.send(&asks(0)) else { panic!("refused") };
-    // The lab, which enrolled the host, is one of the 512, and the first to be forgotten.
+    // The lab enrolled the host, so it is one of the 512 proposers and the first to be evicted.
     for n in 1..=512 {
         assert_eq!(lab.send(&asks(0)), Reply::Accepted(rollout), "there was room until {n}");
         assert_eq!(lab.send(&asks(n)), Reply::Joined(rollout));

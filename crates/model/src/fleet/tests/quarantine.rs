@@ -3,7 +3,7 @@
 use super::*;
 
 /// `b` has failed on `h1`, and the fleet is back on `a`.
-fn condemned() -> (Lab, RolloutId) {
+fn quarantined() -> (Lab, RolloutId) {
     let mut lab = Lab::serving(2);
     let rollout = lab.staged("b");
     lab.wave(&[1]);
@@ -18,7 +18,7 @@ fn condemned() -> (Lab, RolloutId) {
 
 #[test]
 fn a_failed_release_is_rolled_back_and_condemned() {
-    let (mut lab, rollout) = condemned();
+    let (mut lab, rollout) = quarantined();
     assert_eq!(lab.outcome(rollout), Some(&Outcome::RolledBack));
     assert_eq!(lab.service().quarantine[&id("b")].rollout, Some(rollout));
     assert_refused(&lab.push("b"), "quarantined");
@@ -28,7 +28,7 @@ fn a_failed_release_is_rolled_back_and_condemned() {
 
 #[test]
 fn an_operator_may_release_it_with_a_reason() {
-    let (mut lab, _) = condemned();
+    let (mut lab, _) = quarantined();
     let request = Request::ReleaseQuarantine { release: id("b") };
     let silent = Act::Ask { service: web(), by: by(""), request: request.clone() };
     assert_refused(&lab.apply(silent), "reason missing");
@@ -99,7 +99,7 @@ fn what_completed_last_is_not_condemned_by_one_host() {
 
 #[test]
 fn a_joiner_does_not_get_it() {
-    let (mut lab, _) = condemned();
+    let (mut lab, _) = quarantined();
     lab.enrol(3);
     lab.stages("b");
     lab.stages("a");

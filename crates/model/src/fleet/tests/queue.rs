@@ -1,4 +1,4 @@
-//! One rollout at a time, and one behind it.
+//! The active rollout and the queue behind it.
 
 use super::*;
 
@@ -46,17 +46,17 @@ fn the_same_release_from_another_source_is_the_same() {
 #[test]
 fn where_a_release_comes_from_is_kept_with_the_rollout_that_its_push_began() {
     let mut lab = Lab::serving(1);
-    let said = |rev: &str| Provenance { git_rev: rev.into(), ..Provenance::default() };
+    let provenance_of = |rev: &str| Provenance { git_rev: rev.into(), ..Provenance::default() };
     let push = |rev| Request::Push {
         release: release("b"),
         policy: None,
-        provenance: said(rev),
+        provenance: provenance_of(rev),
         options: Default::default(),
     };
     let Reply::Accepted(active) = lab.ask(push("1a2b")) else { panic!("it was not begun") };
-    assert_eq!(lab.rollout(active).provenance, said("1a2b"));
+    assert_eq!(lab.rollout(active).provenance, provenance_of("1a2b"));
     assert_eq!(lab.ask(push("3c4d")), Reply::Joined(active));
-    assert_eq!(lab.rollout(active).provenance, said("1a2b"), "who joins adds nothing");
+    assert_eq!(lab.rollout(active).provenance, provenance_of("1a2b"), "who joins adds nothing");
 }
 
 #[test]

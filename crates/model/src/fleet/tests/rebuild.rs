@@ -1,10 +1,10 @@
-//! A cluster rebuilt from what one host knew: nothing that may have happened since is taken as not having happened.
+//! Recovery from one host's state, which must allow for anything in the lost part of the log.
 
 use std::collections::BTreeSet;
 
 use super::*;
 
-/// The cluster is rebuilt from what is here; what was committed afterwards is lost.
+/// Rebuilds the cluster from the lab's current state.
 fn rebuilt(lab: &mut Lab) {
     let last = lab.fleet.revision;
     let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("a zone burned") };
@@ -17,7 +17,7 @@ fn rebuilt(lab: &mut Lab) {
     });
 }
 
-/// A fleet of five that rolls `b`; `h1` is granted and `h2` drains.
+/// Five hosts in a rollout of `b`. `h1` has a grant, and `h2` is draining.
 fn mid_rollout() -> Lab {
     let mut lab = Lab::serving_with(5, policy(2));
     lab.staged("b");
@@ -95,20 +95,20 @@ fn two_that_are_rebuilt_from_one_never_give_the_same_fence_and_a_host_of_either_
     assert_eq!(other.revision, old.revision, "both count on from the same revision");
     assert!(old < other, "{old} {other}");
 
-    // Host 2 was in the other half, and refuses whatever is older than what it knows from there.
+    // Host 2 was in the other cluster, and rejects fences older than that cluster's incarnation.
     ours.apply(Act::Enrol(Enrolment { obeyed: Some(other.incarnation), ..enrolment(2, "state-2") }));
     ours.changes(1);
     ours.end_wave();
     ours.wave(&[2]);
     ours.grant(2).unwrap();
     assert!(other < ours.fence(2), "{other} {}", ours.fence(2));
-    // Who has obeyed only what is known here changes nothing.
+    // A host that has seen no newer incarnation changes nothing.
     let now = ours.fleet.incarnation;
     for obeyed in [None, Some(old.incarnation), Some(now)] {
         ours.apply(Act::Enrol(Enrolment { obeyed, ..enrolment(3, "state-3") }));
         assert_eq!(ours.fleet.incarnation, now);
     }
-    // What the two give from here on differs as well.
+    // The two clusters still issue distinct fences afterwards.
     let mut theirs = theirs;
     theirs.apply(Act::Enrol(Enrolment { obeyed: Some(old.incarnation.next(0)), ..enrolment(2, "state-2") }));
     assert!(theirs.fleet.incarnation.drawn() != now.drawn(), "{:?}", theirs.fleet.incarnation);
@@ -121,18 +121,18 @@ fn every_host_is_out_until_it_tells_otherwise_and_slots_stay_held() {
     for host in 1..=5 {
         assert_eq!(lab.here(host).availability, Availability::Unknown, "h{host}");
     }
-    // The grant of h1 may have been begun before the majority was lost: it is not free again.
+    // h1 may have started its change before the quorum was lost, so it keeps its slot.
     assert_eq!(lab.here(1).change.as_ref().unwrap().phase, PhaseKind::Draining);
     lab.ask(Request::Resume);
     for host in [3, 4] {
         lab.availability(host, Availability::In, Cause::Surroundings);
     }
     assert_eq!(lab.here(3).availability, Availability::In);
-    // h1 and h2 hold the two slots, and h5 has not come along: nobody else may go.
+    // h1 and h2 hold both slots, and h5 has not reported, so no other host may leave service.
     lab.ask(Request::Drain { host: h(3) });
     assert_no(&lab.step(Step::Park { host: h(3) }), "no free slot");
 
-    // Whoever had begun goes on where it was, by what it knows itself.
+    // A host that had started its change continues from its local state.
     lab.moves(1, &[PhaseKind::Stopping]);
     lab.changes(1);
     assert_eq!(lab.here(1).availability, Availability::In);
@@ -233,9 +233,9 @@ fn a_state_without_predecessors_is_written_as_it_always_was() {
     rebuilt(&mut lab);
     let text = serde_json::to_string(&lab.fleet).unwrap();
     assert_eq!(serde_json::from_str::<Fleet>(&text).unwrap(), lab.fleet);
-    let told: Vec<_> = lab.fleet.events.iter().filter(|event| event.kind.name() == "rebuilt").collect();
-    assert_eq!(told.len(), 1);
-    assert!(told[0].kind.to_string().contains("c1-x"), "{}", told[0].kind);
+    let reported: Vec<_> = lab.fleet.events.iter().filter(|event| event.kind.name() == "rebuilt").collect();
+    assert_eq!(reported.len(), 1);
+    assert!(reported[0].kind.to_string().contains("c1-x"), "{}", reported[0].kind);
 }
 
 #[test]
@@ -267,7 +267,7 @@ fn a_cluster_gives_way_only_while_nothing_was_rolled_out_in_it_and_nothing_is_as
     };
     let mut first = Lab::bare(3);
     assert_refused(&first.apply(give_way(" ")), "reason missing");
-    // Whichever comes first in the log: the push is kept, or it was never accepted.
+    // Log order decides: the push is either kept or never accepted.
     assert!(matches!(push(&mut first), Reply::Accepted(_)));
     assert_refused(&first.apply(give_way("all disks burned")), "not now");
 
@@ -318,7 +318,7 @@ fn a_migration_lock_counts_as_used_so_that_its_holder_starts_nothing_without_a_r
     lab.staged("m2");
     lab.grant_migration(2, "m2").unwrap();
     assert!(!lab.fleet.assignment(&h(2)).services[&web()].migrate.as_ref().unwrap().started);
-    // The lost majority may have broken the lock, and had another host run it.
+    // The lost majority may have broken the lock and run the migration on another host.
     rebuilt(&mut lab);
     assert!(lab.fleet.assignment(&h(2)).services[&web()].migrate.as_ref().unwrap().started);
 }
@@ -332,7 +332,7 @@ fn a_migration_that_only_its_host_knows_of_is_unknown_once_that_host_enrols_and_
         ..enrolment(2, "state-2")
     };
     let state = |lab: &Lab| lab.service().migration(&release("m7"), &h(1));
-    // In one life of the cluster every grant is known.
+    // Within one incarnation, the cluster has a record of every grant.
     lab.apply(Act::Enrol(noted(old)));
     assert_eq!(state(&lab), MigrationState::Never);
     rebuilt(&mut lab);
@@ -348,12 +348,12 @@ fn of_two_migrations_that_a_host_was_granted_after_what_was_rebuilt_from_the_fir
     let mut lab = Lab::serving(3);
     let granted = |revision| Fence { incarnation: Incarnation(1), revision: Revision(revision) };
     rebuilt(&mut lab);
-    let told = Enrolment {
+    let reported = Enrolment {
         migrated: BTreeMap::from([(web(), (granted(901), release("m8")))]),
         migrated_before: BTreeMap::from([(web(), vec![(granted(900), release("m7"))])]),
         ..enrolment(2, "state-2")
     };
-    let text = serde_json::to_string(&Act::Enrol(told)).unwrap();
+    let text = serde_json::to_string(&Act::Enrol(reported)).unwrap();
     assert_eq!(lab.apply(serde_json::from_str(&text).unwrap()), Reply::Done);
     for id in ["m7", "m8"] {
         let state = lab.service().migration(&release(id), &h(1));

@@ -1,4 +1,4 @@
-//! P1 at the first effect: a grant that was given in better times, and not begun, is taken back.
+//! P1 holds when a change starts: unstarted grants are revoked if capacity drops.
 
 use super::*;
 

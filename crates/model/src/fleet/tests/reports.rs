@@ -1,4 +1,4 @@
-//! What hosts say of themselves outside of a change, and what it costs to go back.
+//! Host reports outside a change, and their effect on rollbacks.
 
 use super::*;
 use crate::policy::MigratePer;
@@ -94,7 +94,7 @@ fn a_release_that_failed_on_a_host_is_no_fault_of_the_host_and_has_failed_there_
     assert_eq!(lab.part(rollout, 1), PartState::Failed, "somebody has started it there by hand");
 }
 
-/// `h3` joined while `m2` was rolled out, and is to go back to `m1`, for which it was never migrated.
+/// `h3` joined during the rollout of `m2`, and must roll back to `m1`, whose migration it never ran.
 fn back_to_what_a_host_never_had() -> (Lab, RolloutId) {
     let mut lab = Lab::serving_with(2, Policy { migrate: MigratePer::Host, ..policy(3) });
     for name in ["m1", "m2"] {
@@ -154,16 +154,16 @@ fn what_comes_late_about_the_release_before_is_not_held_against_the_next_one() {
     lab.wave(&[1]);
     lab.grant(1).unwrap();
     lab.changes(1);
-    let ill = |of: &str| Report::Availability {
+    let unhealthy = |of: &str| Report::Availability {
         availability: Availability::Out,
         cause: Cause::Release,
         reason: "exited with code 1".into(),
         tail: "".into(),
         of: Some(id(of)),
     };
-    assert_eq!(lab.report(1, ill("a")), Reply::Done);
+    assert_eq!(lab.report(1, unhealthy("a")), Reply::Done);
     assert!(lab.service().quarantine.is_empty(), "a had exited, before it was changed to b");
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling);
-    assert_eq!(lab.report(1, ill("b")), Reply::Done);
+    assert_eq!(lab.report(1, unhealthy("b")), Reply::Done);
     assert!(lab.service().quarantine.contains_key(&id("b")));
 }

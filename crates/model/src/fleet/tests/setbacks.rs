@@ -1,9 +1,9 @@
-//! Hosts that go back for reasons outside of the release.
+//! Hosts that revert because of infrastructure failures.
 
 use super::*;
 
-/// The host begins, fails for its own trouble, and goes back.
-fn is_set_back(lab: &mut Lab, host: u32) {
+/// The host starts its change, hits an infrastructure failure, and reverts.
+fn cause_setback(lab: &mut Lab, host: u32) {
     lab.grant(host).unwrap();
     lab.begins(host);
     let fence = lab.fence(host);
@@ -17,20 +17,20 @@ fn a_host_that_goes_back_again_and_again_halts_its_rollout_and_condemns_nothing(
     let rollout = lab.staged("b");
     lab.wave(&[1]);
     for _ in 0..4 {
-        is_set_back(&mut lab, 1);
+        cause_setback(&mut lab, 1);
         assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling);
     }
-    is_set_back(&mut lab, 1);
+    cause_setback(&mut lab, 1);
     let why = Halt::SetBack { host: h(1), times: 5, reason: "probe answered 503".into() };
     let text = "h1 rolled back 5 times in a row because of infrastructure failures, most recently: probe answered 503";
     assert_eq!(why.to_string(), text);
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Halted { during: Halting::Rolling, why });
     assert!(lab.service().quarantine.is_empty());
     assert!(lab.grant(1).is_err(), "nothing begins in a rollout that is halted");
-    // An operator has mended the host.
+    // An operator has fixed the host.
     assert_eq!(lab.ask(Request::Resume), Reply::Done);
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling);
-    is_set_back(&mut lab, 1);
+    cause_setback(&mut lab, 1);
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling, "it has as many tries as before");
     lab.grant(1).unwrap();
     lab.changes(1);
@@ -43,11 +43,11 @@ fn setbacks_count_within_one_rollout() {
     lab.staged("b");
     lab.wave(&[1]);
     for _ in 0..4 {
-        is_set_back(&mut lab, 1);
+        cause_setback(&mut lab, 1);
     }
     let rollout = lab.staged("c");
     lab.wave(&[1]);
-    is_set_back(&mut lab, 1);
+    cause_setback(&mut lab, 1);
     assert_eq!(lab.rollout(rollout).phase, RolloutPhase::Rolling);
 }
 
@@ -57,7 +57,7 @@ fn what_waits_behind_a_rollout_and_is_replaced_forgives_no_setback() {
     let rollout = lab.staged("b");
     lab.wave(&[1]);
     for next in ["c", "d", "e", "f", "c"] {
-        is_set_back(&mut lab, 1);
+        cause_setback(&mut lab, 1);
         lab.pushed(next);
     }
     assert!(matches!(lab.rollout(rollout).phase, RolloutPhase::Halted { why: Halt::SetBack { .. }, .. }));
@@ -73,7 +73,7 @@ fn a_restart_that_is_halted_for_a_host_fails_with_the_release_on_another() {
     lab.grant(2).unwrap();
     lab.begins(2);
     for _ in 0..5 {
-        is_set_back(&mut lab, 1);
+        cause_setback(&mut lab, 1);
     }
     assert!(matches!(lab.rollout(restart).phase, RolloutPhase::Halted { why: Halt::SetBack { .. }, .. }));
     lab.fails(2);
@@ -108,7 +108,7 @@ fn a_release_that_fails_while_its_rollout_is_halted_for_a_host_is_taken_back() {
     lab.grant(3).unwrap();
     lab.begins(3);
     for _ in 0..5 {
-        is_set_back(&mut lab, 2);
+        cause_setback(&mut lab, 2);
     }
     assert!(matches!(lab.rollout(rollout).phase, RolloutPhase::Halted { .. }));
     lab.fails(3);

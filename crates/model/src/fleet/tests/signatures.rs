@@ -1,4 +1,4 @@
-//! Signatures in the log, and the wait for them.
+//! Storing signatures, and waiting for missing ones.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ fn pushed() -> Lab {
     lab
 }
 
-fn by_way_of(agent: u32, caller: u32, text: &str, sequence: u64) -> Command {
+fn sign_via(agent: u32, caller: u32, text: &str, sequence: u64) -> Command {
     let act =
         Act::Ask { service: web(), by: by(""), request: sign("b", text) }.asked_by(|| Caller::on(&h(caller)));
     Command { proposer: format!("h{agent}/run"), sequence, at: WallTime(1), act }
@@ -34,7 +34,7 @@ fn a_signature_enters_neither_log_nor_state_below_its_level() {
     lab.pushed("b");
     for level in [1, 2] {
         lab.apply(Act::RaiseLevel { level });
-        let command = by_way_of(1, 1, "x", level.into());
+        let command = sign_via(1, 1, "x", level.into());
         assert_eq!(lab.fleet.check_proposer(&command).is_ok(), level == 2);
         assert_eq!(lab.send(&command) == Reply::Done, level == 2);
     }
@@ -64,7 +64,7 @@ fn junk_of_one_caller_or_one_agent_displaces_only_itself() {
                 1 | 50 => ((1, n), format!("good {n}")),
                 _ => (from(n), n.to_string()),
             };
-            assert_eq!(lab.send(&by_way_of(agent, caller, &text, n.into())), Reply::Done);
+            assert_eq!(lab.send(&sign_via(agent, caller, &text, n.into())), Reply::Done);
         }
         let kept = &lab.fleet.assignment(&h(1)).services[&web()].signatures[&id("b")];
         assert_eq!(kept.len(), SIGNATURES_KEPT);

@@ -1,4 +1,4 @@
-//! P9: nothing is touched before all is staged.
+//! P9: no host changes until all hosts have staged the release.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Waves: who may begin, and when the next ones may.
+//! The conditions for starting and ending a wave.
 
 use super::*;
 
