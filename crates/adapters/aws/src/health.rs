@@ -18,20 +18,20 @@ pub struct Health<'a> {
 }
 
 /// The override state of a target whose zone is being evacuated by a zonal shift.
-const SHIFTED: &str = "zonal_shift_active";
+const ZONAL_SHIFT_ACTIVE: &str = "zonal_shift_active";
 
 /// The load balancer could not determine the target's health, or returned an unrecognized state.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the balancer says {0}")]
-pub struct Unsaid(pub String);
+pub struct UnknownHealth(pub String);
 
 impl Health<'_> {
     /// The target's health in this group.
     ///
     /// # Errors
     /// The state is unrecognized, or results from an internal load balancer error.
-    pub fn standing(&self) -> Result<TargetHealth, Unsaid> {
-        let unused = || TargetHealth::Unused { reason: self.words() };
+    pub fn target_health(&self) -> Result<TargetHealth, UnknownHealth> {
+        let unused = || TargetHealth::Unused { reason: self.message() };
         Ok(match (self.state, self.reason) {
             // An unregistered target is absent in any state.
             (_, Some("Target.NotRegistered")) => TargetHealth::Absent,
@@ -47,26 +47,28 @@ impl Health<'_> {
             // The group has no listener, the zone is not enabled, or the instance is stopped.
             ("unused", _) => unused(),
             // `Elb.*` reasons are load balancer errors, not target failures.
-            ("unhealthy", Some(reason)) if reason.starts_with("Elb.") => return Err(Unsaid(self.words())),
-            ("unhealthy" | "unhealthy.draining", _) => TargetHealth::Unhealthy { reason: self.words() },
-            _ => return Err(Unsaid(self.words())),
+            ("unhealthy", Some(reason)) if reason.starts_with("Elb.") => {
+                return Err(UnknownHealth(self.message()));
+            }
+            ("unhealthy" | "unhealthy.draining", _) => TargetHealth::Unhealthy { reason: self.message() },
+            _ => return Err(UnknownHealth(self.message())),
         })
     }
 
     fn is_shifted(&self) -> bool {
-        self.administrative_override == Some(SHIFTED)
+        self.administrative_override == Some(ZONAL_SHIFT_ACTIVE)
     }
 
     /// Joins the state, zonal shift, reason and description for display.
     #[must_use]
-    pub fn words(&self) -> String {
-        let mut words = self.state.to_owned();
-        let shift = self.is_shifted().then_some(SHIFTED);
+    pub fn message(&self) -> String {
+        let mut message = self.state.to_owned();
+        let shift = self.is_shifted().then_some(ZONAL_SHIFT_ACTIVE);
         for more in [shift, self.reason, self.description].into_iter().flatten() {
-            words.push_str(": ");
-            words.push_str(more.trim().trim_end_matches('.'));
+            message.push_str(": ");
+            message.push_str(more.trim().trim_end_matches('.'));
         }
-        words
+        message
     }
 }
 
@@ -74,17 +76,17 @@ impl Health<'_> {
 mod tests {
     use super::*;
 
-    fn of(state: &str, reason: &str) -> Result<TargetHealth, Unsaid> {
+    fn of(state: &str, reason: &str) -> Result<TargetHealth, UnknownHealth> {
         let reason = Some(reason).filter(|reason| !reason.is_empty());
-        Health { state, reason, ..Health::default() }.standing()
+        Health { state, reason, ..Health::default() }.target_health()
     }
 
-    fn unused(words: &str) -> Result<TargetHealth, Unsaid> {
-        Ok(TargetHealth::Unused { reason: words.into() })
+    fn unused(message: &str) -> Result<TargetHealth, UnknownHealth> {
+        Ok(TargetHealth::Unused { reason: message.into() })
     }
 
-    fn unhealthy(words: &str) -> Result<TargetHealth, Unsaid> {
-        Ok(TargetHealth::Unhealthy { reason: words.into() })
+    fn unhealthy(message: &str) -> Result<TargetHealth, UnknownHealth> {
+        Ok(TargetHealth::Unhealthy { reason: message.into() })
     }
 
     #[test]
@@ -99,7 +101,7 @@ mod tests {
                 "Target.FailedHealthChecks",
                 unhealthy("unhealthy.draining: Target.FailedHealthChecks"),
             ),
-            ("unhealthy", "Elb.InternalError", Err(Unsaid("unhealthy: Elb.InternalError".into()))),
+            ("unhealthy", "Elb.InternalError", Err(UnknownHealth("unhealthy: Elb.InternalError".into()))),
             ("draining", "Target.DeregistrationInProgress", Ok(TargetHealth::Draining)),
             ("unused", "Target.NotRegistered", Ok(TargetHealth::Absent)),
             ("unused", "Target.NotInUse", unused("unused: Target.NotInUse")),
@@ -107,8 +109,8 @@ mod tests {
             ("unused", "Target.IpUnusable", unused("unused: Target.IpUnusable")),
             ("unavailable", "Target.HealthCheckDisabled", Ok(TargetHealth::InService)),
             ("unavailable", "Target.NotRegistered", Ok(TargetHealth::Absent)),
-            ("unavailable", "Elb.InternalError", Err(Unsaid("unavailable: Elb.InternalError".into()))),
-            ("resting", "", Err(Unsaid("resting".into()))),
+            ("unavailable", "Elb.InternalError", Err(UnknownHealth("unavailable: Elb.InternalError".into()))),
+            ("resting", "", Err(UnknownHealth("resting".into()))),
         ];
         for (state, reason, expected) in table {
             assert_eq!(of(state, reason), expected, "{state} {reason}");
@@ -119,7 +121,7 @@ mod tests {
     fn a_healthy_target_of_an_evacuated_zone_gets_nothing_and_an_unhealthy_one_is_unhealthy() {
         let of = |state, administrative_override| {
             Health { state, administrative_override: Some(administrative_override), ..Health::default() }
-                .standing()
+                .target_health()
         };
         assert_eq!(of("healthy", "zonal_shift_active"), unused("healthy: zonal_shift_active"));
         for other in ["no_override", "zonal_shift_delegated_to_dns", "unknown"] {
@@ -130,7 +132,7 @@ mod tests {
 
     #[test]
     fn an_nlb_that_takes_its_time_says_nothing_of_what_runs_there() {
-        let of = |state| Health { state, is_network: true, ..Health::default() }.standing();
+        let of = |state| Health { state, is_network: true, ..Health::default() }.target_health();
         assert_eq!(of("initial"), unused("initial"));
         assert_eq!(of("healthy"), Ok(TargetHealth::InService));
         assert_eq!(of("unhealthy"), unhealthy("unhealthy"));
@@ -145,7 +147,7 @@ mod tests {
             ..Health::default()
         };
         assert_eq!(
-            health.standing(),
+            health.target_health(),
             unhealthy("unhealthy: Target.ResponseCodeMismatch: Health checks failed with these codes: [503]")
         );
     }

@@ -32,14 +32,14 @@
 //! - **A target that another program deregistered is not registered again.** The two programs would otherwise undo each
 //!   other's changes forever. The host counts as out of service, which `status` reports.
 
+pub mod error;
 pub mod health;
 pub mod lifecycle;
 pub mod listing;
 pub mod object;
-pub mod pace;
 pub mod permissions;
+pub mod rate_limit;
 pub mod scaling;
-pub mod trouble;
 
 #[cfg(feature = "sdk")]
 mod sdk;

@@ -9,7 +9,7 @@ use serde_json::Value;
 /// Returns why an instance in this target lifecycle state must not be registered. Unknown states allow registration,
 /// so that a new AWS state does not block the agent.
 #[must_use]
-pub fn objection(state: &str) -> Option<&'static str> {
+pub fn registration_blocker(state: &str) -> Option<&'static str> {
     match state {
         "Terminated" | "Warmed:Terminated" => Some("is about to terminate it"),
         "Standby" => Some("has put it on standby"),
@@ -26,8 +26,8 @@ pub fn notice(state: Option<&str>, spot: Option<&str>) -> Option<Notice> {
         let reason = "it is about to terminate the instance".to_owned();
         return Some(Notice { taker: Taker::Group, reason });
     }
-    let said: Value = serde_json::from_str(spot?).unwrap_or_default();
-    let reason = match (said["action"].as_str(), said["time"].as_str()) {
+    let json: Value = serde_json::from_str(spot?).unwrap_or_default();
+    let reason = match (json["action"].as_str(), json["time"].as_str()) {
         (Some(action), Some(time)) => format!("EC2 is to {action} the instance at {time}"),
         // The metadata path exists only during an interruption, so an unparsable value still counts.
         _ => "EC2 is to take the instance back".to_owned(),
@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn only_instances_that_are_to_serve_are_registered() {
         for state in ["InService", "Detached", "", "SomethingNew"] {
-            assert_eq!(objection(state), None, "{state:?}");
+            assert_eq!(registration_blocker(state), None, "{state:?}");
         }
         for (state, why) in [
             ("Terminated", "terminate"),
@@ -67,7 +67,7 @@ mod tests {
             ("Warmed:Running", "warm pool"),
             ("Warmed:Hibernated", "warm pool"),
         ] {
-            assert!(objection(state).is_some_and(|words| words.contains(why)), "{state:?}");
+            assert!(registration_blocker(state).is_some_and(|words| words.contains(why)), "{state:?}");
         }
     }
 }

@@ -14,11 +14,11 @@ use ports::{Listed, ListedState};
 use crate::AddressKind;
 
 /// Maximum number of terminated hosts to track. The replicated state holds the durable record of hosts.
-const TERMINATED_LIMIT: usize = 4096;
+const MAX_TERMINATED: usize = 4096;
 
 /// An instance in a `DescribeInstances` response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Described {
+pub struct InstanceInfo {
     pub id: String,
     /// The state name, such as `running`.
     pub state: String,
@@ -56,7 +56,7 @@ pub fn of_first_interface<T>(interfaces: impl IntoIterator<Item = (Option<i32>, 
 
 /// Escapes backslashes in an EC2 filter value.
 #[must_use]
-pub fn literal(value: &str) -> String {
+pub fn escape_filter_value(value: &str) -> String {
     value.replace('\\', r"\\")
 }
 
@@ -74,10 +74,10 @@ pub struct Listing {
 
 /// The result of applying a response.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct News {
+pub struct ListingUpdate {
     pub changed: bool,
     /// New warnings to log.
-    pub words: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 impl Listing {
@@ -117,19 +117,19 @@ impl Listing {
     }
 
     /// Applies a complete response to the tag query.
-    pub fn take(&mut self, answer: Vec<Described>) -> News {
-        let mut news = News::default();
+    pub fn apply(&mut self, response: Vec<InstanceInfo>) -> ListingUpdate {
+        let mut news = ListingUpdate::default();
         let mut hosts = Vec::new();
         let mut unreachable = BTreeSet::new();
-        for described in answer {
+        for described in response {
             let Ok(host) = described.id.parse::<HostId>() else { continue };
             match described.state.as_str() {
-                "terminated" => news.changed |= self.bury(host, &described),
+                "terminated" => news.changed |= self.mark_terminated(host, &described),
                 "pending" | "running" => match described.addresses.of(self.address) {
                     Some(ip) => hosts.push(self.listed(host, ip, described)),
                     None => {
                         if !self.unreachable.contains(&host) {
-                            news.words.push(format!(
+                            news.warnings.push(format!(
                                 "{host} has no {}, so it is not listed: give it one, or set inventory.address",
                                 self.address.words()
                             ));
@@ -152,17 +152,17 @@ impl Listing {
 
     /// Applies a response to a query by instance id, recording only terminations. The tag query can miss these, because
     /// EC2 may drop a terminated instance's tags first.
-    pub fn take_fates(&mut self, answer: &[Described]) -> News {
-        let mut news = News::default();
-        for described in answer.iter().filter(|described| described.state == "terminated") {
+    pub fn apply_terminations(&mut self, response: &[InstanceInfo]) -> ListingUpdate {
+        let mut news = ListingUpdate::default();
+        for described in response.iter().filter(|described| described.state == "terminated") {
             if let Ok(host) = described.id.parse() {
-                news.changed |= self.bury(host, described);
+                news.changed |= self.mark_terminated(host, described);
             }
         }
         news
     }
 
-    fn listed(&self, host: HostId, ip: IpAddr, described: Described) -> Listed {
+    fn listed(&self, host: HostId, ip: IpAddr, described: InstanceInfo) -> Listed {
         Listed {
             host,
             address: SocketAddr::new(ip, self.port),
@@ -173,16 +173,16 @@ impl Listing {
     }
 
     /// Returns whether the termination was newly recorded.
-    fn bury(&mut self, host: HostId, described: &Described) -> bool {
-        if self.terminated.contains_key(&host) || TERMINATED_LIMIT <= self.terminated.len() {
+    fn mark_terminated(&mut self, host: HostId, described: &InstanceInfo) -> bool {
+        if self.terminated.contains_key(&host) || MAX_TERMINATED <= self.terminated.len() {
             return false;
         }
         // A terminated instance has no address, so keep the last known one.
         let last = self.hosts.iter().find(|listed| listed.host == host).map(|listed| listed.address);
-        let nowhere = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.port);
+        let unspecified = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.port);
         let listed = Listed {
             host: host.clone(),
-            address: last.unwrap_or(nowhere),
+            address: last.unwrap_or(unspecified),
             zone: described.zone.clone(),
             launched: described.launched_secs,
             state: ListedState::Terminated,
@@ -197,10 +197,10 @@ impl Listing {
 mod tests {
     use super::*;
 
-    fn instance(id: &str, state: &str, ip: &str, launched_secs: u64) -> Described {
+    fn instance(id: &str, state: &str, ip: &str, launched_secs: u64) -> InstanceInfo {
         let private_ipv4 = ip.parse().ok();
         let addresses = Addresses { private_ipv4, ..Addresses::default() };
-        Described { id: id.into(), state: state.into(), addresses, zone: Some("a".into()), launched_secs }
+        InstanceInfo { id: id.into(), state: state.into(), addresses, zone: Some("a".into()), launched_secs }
     }
 
     fn listing() -> Listing {
@@ -227,12 +227,12 @@ mod tests {
     #[test]
     fn who_is_there_is_listed_oldest_first_with_its_address() {
         let mut listing = listing();
-        let news = listing.take(vec![
+        let news = listing.apply(vec![
             instance("i-b", "running", "10.0.0.2", 20),
             instance("i-a", "pending", "10.0.0.1", 20),
             instance("i-c", "running", "10.0.0.3", 10),
         ]);
-        assert!(news.changed && news.words.is_empty(), "{news:?}");
+        assert!(news.changed && news.warnings.is_empty(), "{news:?}");
         let all = listing.all();
         let order: Vec<&str> = all.iter().map(|listed| listed.host.as_str()).collect();
         assert_eq!(order, ["i-c", "i-a", "i-b"]);
@@ -244,8 +244,8 @@ mod tests {
     fn only_terminated_is_a_fact() {
         let mut listing = listing();
         let states = ["running", "stopping", "stopped", "shutting-down", "terminated", "hibernated"];
-        let answer = states.iter().map(|state| instance(&format!("i-{state}"), state, "10.0.0.1", 1));
-        listing.take(answer.collect());
+        let response = states.iter().map(|state| instance(&format!("i-{state}"), state, "10.0.0.1", 1));
+        listing.apply(response.collect());
         let expected = [
             ("i-running".to_owned(), ListedState::Present),
             ("i-terminated".to_owned(), ListedState::Terminated),
@@ -256,49 +256,53 @@ mod tests {
     #[test]
     fn terminated_stays_when_ec2_has_forgotten_and_when_it_answers_from_the_past() {
         let mut listing = listing();
-        listing.take(vec![instance("i-a", "running", "10.0.0.1", 1)]);
-        assert!(listing.take(vec![instance("i-a", "terminated", "", 1)]).changed);
+        listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]);
+        assert!(listing.apply(vec![instance("i-a", "terminated", "", 1)]).changed);
         let gone = [("i-a".to_owned(), ListedState::Terminated)];
         assert_eq!(names(&listing), gone);
         assert_eq!(listing.all()[0].address, "10.0.0.1:7100".parse().unwrap(), "the last that it had");
-        assert!(!listing.take(vec![]).changed, "forgotten");
+        assert!(!listing.apply(vec![]).changed, "forgotten");
         assert_eq!(names(&listing), gone);
-        assert!(!listing.take(vec![instance("i-a", "running", "10.0.0.1", 1)]).changed, "from the past");
+        assert!(!listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]).changed, "from the past");
         assert_eq!(names(&listing), gone);
     }
 
     #[test]
     fn tags_that_went_before_the_instance_hide_no_termination() {
         let mut listing = listing();
-        listing
-            .take(vec![instance("i-a", "running", "10.0.0.1", 1), instance("i-b", "running", "10.0.0.2", 2)]);
-        listing.take(vec![]);
+        listing.apply(vec![
+            instance("i-a", "running", "10.0.0.1", 1),
+            instance("i-b", "running", "10.0.0.2", 2),
+        ]);
+        listing.apply(vec![]);
         assert_eq!(names(&listing), [], "not listed, and not terminated either");
         let wanted = BTreeSet::from([host("i-a"), host("i-b")]);
         assert_eq!(listing.terminated_of(&wanted), BTreeSet::new());
-        let fates = [instance("i-a", "terminated", "", 1), instance("i-b", "running", "10.0.0.2", 2)];
-        assert!(listing.take_fates(&fates).changed);
-        assert!(!listing.take_fates(&fates).changed, "only once");
+        let states = [instance("i-a", "terminated", "", 1), instance("i-b", "running", "10.0.0.2", 2)];
+        assert!(listing.apply_terminations(&states).changed);
+        assert!(!listing.apply_terminations(&states).changed, "only once");
         assert_eq!(listing.terminated_of(&wanted), BTreeSet::from([host("i-a")]));
     }
 
     #[test]
     fn who_cannot_be_reached_is_not_listed_and_is_said_once() {
         let mut listing = Listing::new(AddressKind::Ipv6, 7100);
-        let answer = || vec![instance("i-a", "running", "10.0.0.1", 1)];
-        let news = listing.take(answer());
-        let said = "i-a has no IPv6 address, so it is not listed: give it one, or set inventory.address";
-        assert_eq!(news.words, [said]);
-        assert_eq!(listing.take(answer()), News::default());
-        listing.take(vec![]);
-        assert_eq!(listing.take(answer()).words, [said], "it was away");
+        let response = || vec![instance("i-a", "running", "10.0.0.1", 1)];
+        let news = listing.apply(response());
+        let warning = "i-a has no IPv6 address, so it is not listed: give it one, or set inventory.address";
+        assert_eq!(news.warnings, [warning]);
+        assert_eq!(listing.apply(response()), ListingUpdate::default());
+        listing.apply(vec![]);
+        assert_eq!(listing.apply(response()).warnings, [warning], "it was away");
     }
 
     #[test]
     fn an_instance_that_comes_twice_is_one_host() {
         let mut listing = listing();
-        listing
-            .take(vec![instance("i-a", "running", "10.0.0.1", 1), instance("i-a", "running", "10.0.0.1", 1)]);
+        listing.apply(vec![
+            instance("i-a", "running", "10.0.0.1", 1),
+            instance("i-a", "running", "10.0.0.1", 1),
+        ]);
         assert_eq!(listing.all().len(), 1);
     }
 }

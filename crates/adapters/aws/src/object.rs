@@ -1,20 +1,20 @@
 //! S3 object URLs and error messages.
 
 #[cfg(feature = "sdk")]
-mod arriving;
+mod body;
 
 use ports::FaultKind;
 
 #[cfg(feature = "sdk")]
-pub use self::arriving::Arriving;
+pub use self::body::ArchiveBody;
 use crate::{
+    error::CallError,
     permissions::{Action, DECRYPT},
-    trouble::Trouble,
 };
 
 /// The location of an S3 object.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Place {
+pub struct Location {
     pub bucket: String,
     pub key: String,
 }
@@ -31,19 +31,19 @@ const DOMAINS: [(&str, &str); 6] = [
 
 /// Selects the S3 endpoint, using the same settings as the AWS SDKs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Variant {
+pub struct EndpointVariant {
     /// Set by `AWS_USE_DUALSTACK_ENDPOINT`.
     pub dual_stack: bool,
     /// Set by `AWS_USE_FIPS_ENDPOINT`.
     pub fips: bool,
 }
 
-impl Place {
+impl Location {
     /// The object's URL in `region`, or under `endpoint` if the S3 endpoint is overridden.
     #[must_use]
-    pub fn url(&self, region: &str, variant: Variant, endpoint: Option<&str>) -> String {
+    pub fn url(&self, region: &str, variant: EndpointVariant, endpoint: Option<&str>) -> String {
         let Self { bucket, key } = self;
-        let key = encoded(key);
+        let key = encode_key(key);
         if let Some(endpoint) = endpoint {
             return format!("{}/{bucket}/{key}", endpoint.trim_end_matches('/'));
         }
@@ -61,7 +61,7 @@ impl Place {
 }
 
 /// Percent-encodes a key for use as a URL path.
-fn encoded(key: &str) -> String {
+fn encode_key(key: &str) -> String {
     let mut path = String::new();
     for byte in key.bytes() {
         if byte.is_ascii_alphanumeric() || b"-._~/".contains(&byte) {
@@ -75,18 +75,18 @@ fn encoded(key: &str) -> String {
 
 /// Whether S3 returned `NoSuchKey`. A role without `s3:ListBucket` gets `AccessDenied` for a missing object instead.
 #[must_use]
-pub fn is_nothing(trouble: &Trouble) -> bool {
-    matches!(trouble, Trouble::Refused { code, .. } if code == "NoSuchKey")
+pub fn is_not_found(error: &CallError) -> bool {
+    matches!(error, CallError::Refused { code, .. } if code == "NoSuchKey")
 }
 
 /// Classifies an archive download error. A missing archive or a wrong region is permanent.
 #[must_use]
-pub fn kind(trouble: &Trouble) -> FaultKind {
-    let is_elsewhere =
+pub fn kind(error: &CallError) -> FaultKind {
+    let is_wrong_address =
         |code: &str| ["NoSuchKey", "NoSuchBucket"].contains(&code) || OTHER_REGION.contains(&code);
-    match trouble {
-        Trouble::Refused { code, .. } if is_elsewhere(code) => FaultKind::Permanent,
-        trouble => trouble.kind(),
+    match error {
+        CallError::Refused { code, .. } if is_wrong_address(code) => FaultKind::Permanent,
+        error => error.kind(),
     }
 }
 
@@ -96,29 +96,31 @@ const OTHER_REGION: [&str; 3] =
 
 /// An error message with a suggested fix. `region` is the bucket's region, if S3 reported it.
 #[must_use]
-pub fn words(trouble: &Trouble, region: Option<&str>) -> String {
-    match (trouble, region) {
-        (Trouble::Refused { code, .. }, Some(region)) if OTHER_REGION.contains(&code.as_str()) => {
+pub fn message(error: &CallError, region: Option<&str>) -> String {
+    match (error, region) {
+        (CallError::Refused { code, .. }, Some(region)) if OTHER_REGION.contains(&code.as_str()) => {
             format!("the bucket is in {region}: add ?region={region} to its address")
         }
-        (Trouble::Refused { code, message, .. }, _) if code == "AccessDenied" && message.contains("kms:") => {
+        (CallError::Refused { code, message, .. }, _)
+            if code == "AccessDenied" && message.contains("kms:") =>
+        {
             format!(
                 "this host's role may not {DECRYPT} with the key that the object is encrypted with: allow it in the \
                  policy of the role, and in that of the key ({code}: {message})"
             )
         }
-        (Trouble::Refused { code, .. }, _) if code == "AccessDenied" => format!(
+        (CallError::Refused { code, .. }, _) if code == "AccessDenied" => format!(
             "{}; or there is no such object, which S3 reports only to a role that may s3:ListBucket; or it is encrypted \
              with a KMS key, for which the role needs {DECRYPT}",
-            trouble.words(Action::GetObject)
+            error.message(Action::GetObject)
         ),
-        (Trouble::Refused { code, .. }, _) if code == "NoSuchBucket" => {
+        (CallError::Refused { code, .. }, _) if code == "NoSuchBucket" => {
             "there is no such bucket: correct the address".to_owned()
         }
-        (trouble, _) if is_nothing(trouble) => {
+        (error, _) if is_not_found(error) => {
             "there is no such object: upload it, or correct the address".to_owned()
         }
-        _ => trouble.words(Action::GetObject),
+        _ => error.message(Action::GetObject),
     }
 }
 
@@ -128,8 +130,8 @@ mod tests {
 
     #[test]
     fn an_object_is_found_in_every_partition_and_below_an_endpoint() {
-        let place = |bucket: &str| Place { bucket: bucket.into(), key: "web/a b+c".into() };
-        let url = |bucket: &str, region: &str| place(bucket).url(region, Variant::default(), None);
+        let location = |bucket: &str| Location { bucket: bucket.into(), key: "web/a b+c".into() };
+        let url = |bucket: &str, region: &str| location(bucket).url(region, EndpointVariant::default(), None);
         assert_eq!(url("releases", "eu-west-1"), "https://releases.s3.eu-west-1.amazonaws.com/web/a%20b%2Bc");
         assert_eq!(url("a.b", "eu-west-1"), "https://s3.eu-west-1.amazonaws.com/a.b/web/a%20b%2Bc");
         assert_eq!(
@@ -140,12 +142,12 @@ mod tests {
             let expected = format!("https://releases.s3.{region}.{domain}/web/a%20b%2Bc");
             assert_eq!(url("releases", region), expected);
         }
-        let both = Variant { dual_stack: true, fips: true };
+        let both = EndpointVariant { dual_stack: true, fips: true };
         assert_eq!(
-            place("releases").url("eu-west-1", both, None),
+            location("releases").url("eu-west-1", both, None),
             "https://releases.s3-fips.dualstack.eu-west-1.amazonaws.com/web/a%20b%2Bc"
         );
-        let below = place("releases").url("eu-west-1", both, Some("http://127.0.0.1:1/"));
+        let below = location("releases").url("eu-west-1", both, Some("http://127.0.0.1:1/"));
         assert_eq!(below, "http://127.0.0.1:1/releases/web/a%20b%2Bc");
     }
 
@@ -153,17 +155,17 @@ mod tests {
     fn a_key_that_the_role_may_not_use_is_named() {
         let body = "<Error><Code>AccessDenied</Code><Message>User: arn:aws:sts::1:assumed-role/host is not \
                     authorized to perform: kms:Decrypt on the resource</Message></Error>";
-        let words = words(&Trouble::read(403, body), None);
+        let words = message(&CallError::read(403, body), None);
         assert!(words.starts_with("this host's role may not kms:Decrypt with the key"), "{words}");
     }
 
     #[test]
     fn what_s3_says_is_told_with_what_to_do() {
-        let says = |code: &str| {
-            Trouble::read(403, &format!("<Error><Code>{code}</Code><Message>It is so.</Message></Error>"))
+        let error_with = |code: &str| {
+            CallError::read(403, &format!("<Error><Code>{code}</Code><Message>It is so.</Message></Error>"))
         };
-        assert!(is_nothing(&says("NoSuchKey")) && !is_nothing(&says("NoSuchBucket")));
-        assert_eq!(Trouble::read(502, "<html>"), Trouble::Unreadable { status: 502 });
+        assert!(is_not_found(&error_with("NoSuchKey")) && !is_not_found(&error_with("NoSuchBucket")));
+        assert_eq!(CallError::read(502, "<html>"), CallError::Unreadable { status: 502 });
         for (code, region, expected) in [
             ("AccessDenied", None, "this host's role may not s3:GetObject: allow it"),
             ("AccessDenied", None, "or there is no such object"),
@@ -175,7 +177,7 @@ mod tests {
             ("PermanentRedirect", Some("eu-west-1"), "add ?region=eu-west-1 to its address"),
             ("InternalError", None, "InternalError: It is so"),
         ] {
-            let words = words(&says(code), region);
+            let words = message(&error_with(code), region);
             assert!(words.contains(expected), "{code}: {words}");
         }
     }

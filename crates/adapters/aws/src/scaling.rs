@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::trouble::Trouble;
+use crate::error::CallError;
 
 /// The instance tag that holds the Auto Scaling group's name.
 pub const TAG: &str = "aws:autoscaling:groupName";
@@ -33,22 +33,22 @@ impl Hook {
 /// Finds the agent's termination hook by name. Completing another program's hook would interrupt that program's work
 /// on the instance.
 #[must_use]
-pub fn ours(hooks: &[Hook]) -> Option<&Hook> {
+pub fn agent_hook(hooks: &[Hook]) -> Option<&Hook> {
     hooks.iter().find(|hook| hook.transition == TERMINATING && hook.name.contains(OURS))
 }
 
 /// Whether the error means that no lifecycle action is active. Either the action has completed or timed out, or it has
 /// not started because the group is still draining its own targets.
 #[must_use]
-pub fn is_no_wait(trouble: &Trouble) -> bool {
-    matches!(trouble, Trouble::Refused { code, message, .. }
+pub fn is_no_active_action(error: &CallError) -> bool {
+    matches!(error, CallError::Refused { code, message, .. }
         if code == "ValidationError" && message.contains("No active Lifecycle Action"))
 }
 
 /// Warns if the group has no termination hook for the agent.
 #[must_use]
-pub fn about_hooks(group: &str, hooks: &[Hook]) -> Option<String> {
-    if ours(hooks).is_some() {
+pub fn hook_warning(group: &str, hooks: &[Hook]) -> Option<String> {
+    if agent_hook(hooks).is_some() {
         return None;
     }
     Some(format!(
@@ -60,7 +60,7 @@ pub fn about_hooks(group: &str, hooks: &[Hook]) -> Option<String> {
 
 /// Warns if the group uses ELB health checks.
 #[must_use]
-pub fn about_health(group: &str, health_check_type: &str) -> Option<String> {
+pub fn health_check_warning(group: &str, health_check_type: &str) -> Option<String> {
     health_check_type.split(',').any(|kind| kind.trim() == "ELB").then(|| {
         format!(
             "Auto Scaling group {group} has the health check type ELB, and may terminate hosts that are out during their \
@@ -71,7 +71,7 @@ pub fn about_health(group: &str, health_check_type: &str) -> Option<String> {
 
 /// Warns if `cluster.bootstrap_expect` is not a majority of the group.
 #[must_use]
-pub fn about_size(group: &str, size: usize, expected: usize) -> Option<String> {
+pub fn bootstrap_size_warning(group: &str, size: usize, expected: usize) -> Option<String> {
     let least = size / 2 + 1;
     (expected < least).then(|| {
         format!(
@@ -95,11 +95,11 @@ mod tests {
         let launch =
             Hook { transition: "autoscaling:EC2_INSTANCE_LAUNCHING".into(), ..hook("deployinator-launch") };
         let hooks = [launch.clone(), hook("logs"), hook("my-deployinator")];
-        assert_eq!(ours(&hooks).map(|hook| hook.name.as_str()), Some("my-deployinator"));
-        assert_eq!(about_hooks("web", &hooks), None);
+        assert_eq!(agent_hook(&hooks).map(|hook| hook.name.as_str()), Some("my-deployinator"));
+        assert_eq!(hook_warning("web", &hooks), None);
         for hooks in [vec![], vec![launch], vec![hook("logs")]] {
-            assert_eq!(ours(&hooks), None, "{hooks:?}");
-            let words = about_hooks("web", &hooks).expect("something is wrong");
+            assert_eq!(agent_hook(&hooks), None, "{hooks:?}");
+            let words = hook_warning("web", &hooks).expect("something is wrong");
             assert!(words.contains("--lifecycle-hook-name deployinator"), "{words}");
         }
     }
@@ -107,7 +107,11 @@ mod tests {
     #[test]
     fn a_wait_that_is_over_or_has_not_begun_is_told_from_what_is_wrong() {
         let says = |code: &str, message: &str| {
-            is_no_wait(&Trouble::Refused { code: code.into(), message: message.into(), status: 400 })
+            is_no_active_action(&CallError::Refused {
+                code: code.into(),
+                message: message.into(),
+                status: 400,
+            })
         };
         assert!(says("ValidationError", "No active Lifecycle Action found with instance ID i-1"));
         assert!(!says("ValidationError", "AutoScalingGroup name not found"));
@@ -119,14 +123,18 @@ mod tests {
         for (size, expected, warns) in
             [(0, 1, false), (1, 1, false), (2, 1, true), (5, 2, true), (5, 3, false)]
         {
-            assert_eq!(about_size("web", size, expected).is_some(), warns, "{expected} of {size}");
+            assert_eq!(
+                bootstrap_size_warning("web", size, expected).is_some(),
+                warns,
+                "{expected} of {size}"
+            );
         }
     }
 
     #[test]
     fn only_health_checks_of_load_balancers_are_warned_of() {
         for (kind, warns) in [("EC2", false), ("ELB", true), ("EC2,ELB", true), ("VPC_LATTICE", false)] {
-            assert_eq!(about_health("web", kind).is_some(), warns, "{kind}");
+            assert_eq!(health_check_warning("web", kind).is_some(), warns, "{kind}");
         }
     }
 }

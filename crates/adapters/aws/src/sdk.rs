@@ -2,29 +2,29 @@
 
 mod alarms;
 mod credentials;
+mod group_state;
+mod health_cache;
 mod identity;
 mod inventory;
-mod member;
 mod object;
 mod preflight;
 pub mod proof;
 mod proxy;
-mod recall;
+mod saved_state;
 mod scaling;
 mod secrets;
 mod signed;
-mod standings;
 mod sweep;
 mod targets;
 mod user;
 
 pub use alarms::Alarms;
+pub use health_cache::Standings;
 pub use identity::{Identity, IdentityError, identity};
 pub use inventory::Ec2Inventory;
 pub use object::Object;
 pub use scaling::ScalingGroup;
 pub use secrets::Secrets;
-pub use standings::Standings;
 pub use sweep::Swept;
 pub use targets::TargetGroups;
 
@@ -43,17 +43,17 @@ use model::notice::Notice;
 use ports::channel::Address;
 use tokio::time::timeout;
 
-use self::{credentials::Kept, identity::Service, proxy::SdkClient, secrets::Queues};
+use self::{credentials::ResettableCache, identity::MetadataClient, proxy::SdkClient, secrets::Queues};
 use crate::{
     Fleet, Group,
-    pace::Bucket,
+    error::{CallError, Renewal},
     permissions::Action,
-    trouble::{Renewal, Trouble},
+    rate_limit::Bucket,
 };
 
 /// Timeout for a whole call. There are no retries.
-const CALL_LIMIT: Duration = Duration::from_secs(6);
-const CONNECT_LIMIT: Duration = Duration::from_secs(2);
+const CALL_TIMEOUT: Duration = Duration::from_secs(6);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The endpoints, credentials and rate limit for an agent's AWS calls. Clones share them.
 #[derive(Debug, Clone)]
@@ -61,7 +61,7 @@ pub struct Session {
     config: SdkConfig,
     api: Arc<Api>,
     /// The local instance's metadata service, when running on EC2.
-    instance: Option<Service>,
+    instance: Option<MetadataClient>,
     /// Shared by the secrets of all services.
     secret_queues: Arc<Queues>,
     user_credentials: Arc<tokio::sync::Mutex<Option<Credentials>>>,
@@ -70,7 +70,8 @@ pub struct Session {
 impl Session {
     /// Loads the region, endpoints and credentials from the standard sources: environment, profile and instance role.
     pub async fn open(region: Option<&str>) -> Self {
-        let limits = TimeoutConfig::builder().connect_timeout(CONNECT_LIMIT).operation_timeout(CALL_LIMIT);
+        let limits =
+            TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).operation_timeout(CALL_TIMEOUT);
         let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12())
             // Callers decide on retries, because they know the cost of waiting.
             .retry_config(RetryConfig::disabled())
@@ -85,15 +86,16 @@ impl Session {
     /// Creates a session from a loaded configuration.
     #[must_use]
     pub fn new(config: SdkConfig) -> Self {
-        let limits = TimeoutConfig::builder().connect_timeout(CONNECT_LIMIT).operation_timeout(CALL_LIMIT);
-        let kept = Kept::new();
+        let limits =
+            TimeoutConfig::builder().connect_timeout(CONNECT_TIMEOUT).operation_timeout(CALL_TIMEOUT);
+        let identity_cache = ResettableCache::new();
         let config = config
             .into_builder()
             .retry_config(RetryConfig::disabled())
             .timeout_config(limits.build())
-            .identity_cache(kept.clone())
+            .identity_cache(identity_cache.clone())
             .build();
-        let api = Api::new(Bucket::default(), kept);
+        let api = Api::new(Bucket::default(), identity_cache);
         Self {
             config,
             api: Arc::new(api),
@@ -106,7 +108,7 @@ impl Session {
     /// Enables the instance metadata service, so that an instance that is about to be terminated is not registered.
     #[must_use]
     pub fn on_instance(self) -> Self {
-        Self { instance: Some(Service::usual()), ..self }
+        Self { instance: Some(MetadataClient::from_env()), ..self }
     }
 
     /// Like [`Self::on_instance`], with a custom metadata endpoint.
@@ -114,14 +116,14 @@ impl Session {
     /// # Errors
     /// The endpoint is not a valid URL.
     pub fn on_instance_of(self, endpoint: &str) -> Result<Self, IdentityError> {
-        Ok(Self { instance: Some(Service::at(endpoint)?), ..self })
+        Ok(Self { instance: Some(MetadataClient::at(endpoint)?), ..self })
     }
 
     /// Replaces the rate limiter, to get a separate budget or to speed up tests.
     #[must_use]
-    pub fn paced_by(self, bucket: Bucket) -> Self {
-        let kept = self.api.kept.clone();
-        Self { api: Arc::new(Api::new(bucket, kept)), ..self }
+    pub fn with_rate_limit(self, bucket: Bucket) -> Self {
+        let identity_cache = self.api.identity_cache.clone();
+        Self { api: Arc::new(Api::new(bucket, identity_cache)), ..self }
     }
 
     #[must_use]
@@ -166,19 +168,24 @@ impl Session {
 #[derive(Debug)]
 struct Api {
     bucket: Mutex<Bucket>,
-    began: Instant,
-    kept: Kept,
+    started: Instant,
+    identity_cache: ResettableCache,
     renewal: Mutex<Renewal>,
 }
 
 impl Api {
-    fn new(bucket: Bucket, kept: Kept) -> Self {
-        Self { bucket: Mutex::new(bucket), began: Instant::now(), kept, renewal: Mutex::default() }
+    fn new(bucket: Bucket, identity_cache: ResettableCache) -> Self {
+        Self {
+            bucket: Mutex::new(bucket),
+            started: Instant::now(),
+            identity_cache,
+            renewal: Mutex::default(),
+        }
     }
 
     /// Whether this error should invalidate the cached credentials.
-    fn is_due(&self, renewal: &Mutex<Renewal>, trouble: &Trouble) -> bool {
-        renewal.lock().unwrap_or_else(PoisonError::into_inner).is_due(trouble, self.began.elapsed())
+    fn is_due(&self, renewal: &Mutex<Renewal>, error: &CallError) -> bool {
+        renewal.lock().unwrap_or_else(PoisonError::into_inner).is_due(error, self.started.elapsed())
     }
 
     /// Makes an SDK call with the rate limit and timeout.
@@ -186,57 +193,61 @@ impl Api {
         &self,
         action: Action,
         call: impl Future<Output = Result<T, SdkError<E, HttpResponse>>>,
-    ) -> Result<T, Trouble>
+    ) -> Result<T, CallError>
     where
         E: ProvideErrorMetadata + Error + 'static,
     {
         // Boxed: the SDK's futures are large, and each layer would copy one on the stack.
         let call = Box::pin(call);
-        let answer = self.within(action, async { call.await.map_err(|error| trouble(&error)) }).await;
-        if answer.as_ref().is_err_and(|trouble| self.is_due(&self.renewal, trouble)) {
-            self.kept.forget();
+        let response =
+            self.rate_limited(action, async { call.await.map_err(|error| convert_error(&error)) }).await;
+        if response.as_ref().is_err_and(|failure| self.is_due(&self.renewal, failure)) {
+            self.identity_cache.clear();
         }
-        answer
+        response
     }
 
     /// Like [`Self::call`], for a future that converts its own errors. Does not refresh credentials.
-    async fn within<T>(
+    async fn rate_limited<T>(
         &self,
         action: Action,
-        call: impl Future<Output = Result<T, Trouble>>,
-    ) -> Result<T, Trouble> {
-        let turn = self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(self.began.elapsed());
-        tokio::time::sleep(turn.ok_or(Trouble::Paced)?).await;
-        timed(action, call).await
+        call: impl Future<Output = Result<T, CallError>>,
+    ) -> Result<T, CallError> {
+        let turn = self.bucket.lock().unwrap_or_else(PoisonError::into_inner).take(self.started.elapsed());
+        tokio::time::sleep(turn.ok_or(CallError::RateLimited)?).await;
+        with_timeout(action, call).await
     }
 }
 
 /// Applies the timeout to a call that has passed the rate limiter.
-async fn timed<T>(action: Action, call: impl Future<Output = Result<T, Trouble>>) -> Result<T, Trouble> {
-    let answer = timeout(CALL_LIMIT, call).await.unwrap_or(Err(Trouble::Late));
-    tracing::debug!(permission = action.permission(), worked = answer.is_ok(), "called AWS");
-    answer
+async fn with_timeout<T>(
+    action: Action,
+    call: impl Future<Output = Result<T, CallError>>,
+) -> Result<T, CallError> {
+    let response = timeout(CALL_TIMEOUT, call).await.unwrap_or(Err(CallError::Timeout));
+    tracing::debug!(permission = action.permission(), worked = response.is_ok(), "called AWS");
+    response
 }
 
-fn trouble<E>(error: &SdkError<E, HttpResponse>) -> Trouble
+fn convert_error<E>(error: &SdkError<E, HttpResponse>) -> CallError
 where
     E: ProvideErrorMetadata + Error + 'static,
 {
     let status = error.raw_response().map(|response| response.status().as_u16());
-    if let Some(words) = missing_credentials(error) {
-        return Trouble::NoCredentials { words };
+    if let Some(message) = missing_credentials(error) {
+        return CallError::NoCredentials { message };
     }
     match (error.code(), status) {
-        (Some(code), Some(status)) => Trouble::Refused {
+        (Some(code), Some(status)) => CallError::Refused {
             code: code.to_owned(),
             message: error.message().unwrap_or_default().to_owned(),
             status,
         },
-        (None, Some(status)) => Trouble::Unreadable { status },
+        (None, Some(status)) => CallError::Unreadable { status },
         (_, None) => match error {
-            SdkError::TimeoutError(_) => Trouble::Late,
-            SdkError::DispatchFailure(failure) if failure.is_timeout() => Trouble::Late,
-            error => Trouble::Cut { words: root(error).to_string() },
+            SdkError::TimeoutError(_) => CallError::Timeout,
+            SdkError::DispatchFailure(failure) if failure.is_timeout() => CallError::Timeout,
+            error => CallError::Transport { message: root_cause(error).to_string() },
         },
     }
 }
@@ -244,10 +255,10 @@ where
 /// Returns the root cause if the error is a failure to load credentials.
 fn missing_credentials(error: &(dyn Error + 'static)) -> Option<String> {
     let found = causes(error).find(|cause| cause.is::<CredentialsError>())?;
-    Some(root(found).to_string())
+    Some(root_cause(found).to_string())
 }
 
-fn root<'e>(error: &'e (dyn Error + 'static)) -> &'e (dyn Error + 'static) {
+fn root_cause<'e>(error: &'e (dyn Error + 'static)) -> &'e (dyn Error + 'static) {
     causes(error).last().unwrap_or(error)
 }
 

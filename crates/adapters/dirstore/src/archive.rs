@@ -3,7 +3,7 @@
 //! The SHA-256 in the file name or URL fragment verifies the download. The release id is a hash of the unpacked content,
 //! as for a directory, so it does not depend on how the release was packed.
 
-mod arriving;
+mod chunk_reader;
 mod download;
 mod fetches;
 mod format;
@@ -29,7 +29,7 @@ type Digest = [u8; 32];
 /// Separates an address from an explicit digest.
 const BESIDE: &str = "#sha256=";
 /// Query parameters that carry credentials.
-const SECRETS: [&str; 5] = ["x-amz-signature", "x-goog-signature", "signature", "sig", "token"];
+const CREDENTIAL_PARAMETERS: [&str; 5] = ["x-amz-signature", "x-goog-signature", "signature", "sig", "token"];
 
 /// An archive's address and expected digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,7 +50,7 @@ impl Archive {
     /// # Errors
     /// The address is invalid or contains credentials, or the digest is missing or invalid.
     pub fn read(source: &str) -> Result<Self, String> {
-        let (address, beside) = match source.split_once(BESIDE) {
+        let (address, explicit) = match source.split_once(BESIDE) {
             Some((address, digest)) => (address, Some(digest)),
             None => (source, None),
         };
@@ -59,10 +59,10 @@ impl Archive {
             return Err(words.to_owned());
         }
         let address: Address = address.parse().map_err(|error| format!("its address {error}"))?;
-        let sha256 = match beside {
-            Some(digest) => digest_of(digest)
+        let sha256 = match explicit {
+            Some(digest) => parse_digest(digest)
                 .ok_or_else(|| format!("{digest:?} is not a SHA-256: expected 64 hexadecimal digits"))?,
-            None => in_name(source).ok_or(
+            None => digest_in_name(source).ok_or(
                 "its SHA-256 is unknown: keep the file name from `deployinator pack`, or pass --sha256",
             )?,
         };
@@ -76,7 +76,7 @@ impl Archive {
     }
 }
 
-fn digest_of(text: &str) -> Option<Digest> {
+fn parse_digest(text: &str) -> Option<Digest> {
     let is_digest = text.len() == 64 && text.bytes().all(|byte| byte.is_ascii_hexdigit());
     let mut digest = Digest::default();
     for (byte, at) in digest.iter_mut().zip((0..64).step_by(2)) {
@@ -89,13 +89,13 @@ fn digest_of(text: &str) -> Option<Digest> {
 fn is_signed(address: &str) -> bool {
     let query = address.split_once('?').map_or("", |(_, query)| query);
     let names = query.split('&').filter_map(|part| part.split('=').next());
-    names.map(str::to_ascii_lowercase).any(|name| SECRETS.contains(&name.as_str()))
+    names.map(str::to_ascii_lowercase).any(|name| CREDENTIAL_PARAMETERS.contains(&name.as_str()))
 }
 
 /// Extracts the digest from the address's file name.
-fn in_name(address: &str) -> Option<Digest> {
+fn digest_in_name(address: &str) -> Option<Digest> {
     let path = address.split('?').next()?;
-    path.rsplit('/').next()?.rsplit(|letter: char| !letter.is_ascii_hexdigit()).find_map(digest_of)
+    path.rsplit('/').next()?.rsplit(|letter: char| !letter.is_ascii_hexdigit()).find_map(parse_digest)
 }
 
 fn hex(digest: &Digest) -> String {

@@ -9,41 +9,41 @@ use rustix::{fs::XattrFlags, io::Errno};
 
 use crate::{
     content::{Entry, Kind},
-    trouble::Trouble,
+    error::StoreError,
 };
 
 const NAME: &str = "security.capability";
 /// Longer than any version of the format.
-const MOST_BYTES: usize = 64;
+const MAX_VALUE_BYTES: usize = 64;
 
-fn of(path: &Path) -> Result<Option<Vec<u8>>, Trouble> {
-    let mut value = [0; MOST_BYTES];
+fn of(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
+    let mut value = [0; MAX_VALUE_BYTES];
     match rustix::fs::lgetxattr(path, NAME, &mut value) {
         Ok(length) => Ok(Some(value[..length].to_vec())),
         Err(Errno::NODATA | Errno::OPNOTSUPP) => Ok(None),
-        Err(error) => Err(Trouble::io("read the capabilities of", path)(error.into())),
+        Err(error) => Err(StoreError::io("read the capabilities of", path)(error.into())),
     }
 }
 
 /// Copies capabilities between files. A later write or chown clears them.
-pub(crate) fn carry(from: &Path, to: &Path) -> Result<(), Trouble> {
+pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StoreError> {
     let Some(value) = of(from)? else { return Ok(()) };
     rustix::fs::lsetxattr(to, NAME, &value, XattrFlags::empty())
-        .map_err(|error| Trouble::io("copy file capabilities to", to)(error.into()))
+        .map_err(|error| StoreError::io("copy file capabilities to", to)(error.into()))
 }
 
 /// Rejects a release with capabilities unless the agent is root, because only root can copy them.
-pub(crate) fn check(root: &Path, entries: &[Entry]) -> Result<(), Trouble> {
+pub(crate) fn check(root: &Path, entries: &[Entry]) -> Result<(), StoreError> {
     if rustix::process::geteuid().is_root() {
         return Ok(());
     }
     let way_out =
         "which only an agent that runs as root can keep; remove them (setcap -r), or run the agent as root";
-    none(root, entries, way_out)
+    reject_any(root, entries, way_out)
 }
 
 /// Fails if any executable has capabilities. `way_out` is the advice appended to the error message.
-pub(crate) fn none(root: &Path, entries: &[Entry], way_out: &str) -> Result<(), Trouble> {
+pub(crate) fn reject_any(root: &Path, entries: &[Entry], way_out: &str) -> Result<(), StoreError> {
     for entry in entries.iter().filter(|entry| matches!(entry.kind, Kind::File { executable: true, .. })) {
         refuse(&root.join(&entry.path), &entry.path, way_out)?;
     }
@@ -51,9 +51,11 @@ pub(crate) fn none(root: &Path, entries: &[Entry], way_out: &str) -> Result<(), 
 }
 
 /// Fails if `file` has capabilities. `name` is its path in the release.
-pub(crate) fn refuse(file: &Path, name: &Path, way_out: &str) -> Result<(), Trouble> {
+pub(crate) fn refuse(file: &Path, name: &Path, way_out: &str) -> Result<(), StoreError> {
     match of(file)? {
-        Some(_) => Err(Trouble::Unfit(format!("{} has file capabilities, {way_out}", name.display()))),
+        Some(_) => {
+            Err(StoreError::InvalidRelease(format!("{} has file capabilities, {way_out}", name.display())))
+        }
         None => Ok(()),
     }
 }

@@ -20,7 +20,7 @@ pub(crate) struct Entry {
 
 impl Entry {
     /// The owner's permission bits after staging. They never include write.
-    pub(crate) fn own(kind: &Kind) -> u8 {
+    pub(crate) fn owner_bits(kind: &Kind) -> u8 {
         match kind {
             Kind::File { executable: false, .. } => 4,
             Kind::File { executable: true, .. } | Kind::Directory | Kind::Link { .. } => 5,

@@ -20,16 +20,16 @@
 mod archive;
 mod capabilities;
 mod content;
+mod error;
 mod limits;
 mod links;
 mod listing;
-mod mend;
 mod order;
 mod originals;
 mod read;
-mod shelf;
+mod release_dir;
+mod repair;
 mod summary;
-mod trouble;
 mod uses;
 mod write;
 
@@ -49,14 +49,14 @@ pub use archive::{Archive, Archives, LocalRelease, Packed, pack};
 pub use limits::Limits;
 pub use listing::digest;
 
-use crate::{shelf::Shelf, trouble::Trouble};
+use crate::{error::StoreError, release_dir::ReleaseDir};
 
 /// A host's staged releases. Only one store may use a directory at a time.
 #[derive(Debug, Clone)]
 pub struct Store {
-    shelf: Arc<Shelf>,
+    release_dir: Arc<ReleaseDir>,
     /// Serializes staging and garbage collection.
-    changing: Arc<Mutex<()>>,
+    write_lock: Arc<Mutex<()>>,
 }
 
 impl Store {
@@ -92,9 +92,9 @@ impl Store {
         target: Target,
     ) -> Result<Self, Fault> {
         let attempted = format!("open the releases in {}", folder.display());
-        let shelf = Shelf::open(folder, keep_releases, limits, target)
-            .map_err(|trouble| trouble.into_fault(&attempted))?;
-        Ok(Self { shelf: Arc::new(shelf), changing: Arc::default() })
+        let release_dir = ReleaseDir::open(folder, keep_releases, limits, target)
+            .map_err(|error| error.into_fault(&attempted))?;
+        Ok(Self { release_dir: Arc::new(release_dir), write_lock: Arc::default() })
     }
 
     /// Gives the uid `user` read access to the release's private files, replacing the previous grant for `service`.
@@ -108,9 +108,9 @@ impl Store {
         service: &ServiceName,
         user: Option<u32>,
     ) -> Result<(), Fault> {
-        let (shelf, id, service) = (Arc::clone(&self.shelf), release.clone(), service.clone());
+        let (release_dir, id, service) = (Arc::clone(&self.release_dir), release.clone(), service.clone());
         let attempted = format!("let the service read the staged {release}");
-        blocking(&attempted, move || shelf.lend(&id, &service, user)).await
+        blocking(&attempted, move || release_dir.lend(&id, &service, user)).await
     }
 
     /// Prepares a verified release for `service`: restores modified files, grants `user` access, and updates modification
@@ -124,9 +124,9 @@ impl Store {
         service: &ServiceName,
         user: Option<u32>,
     ) -> Result<(), Fault> {
-        let (shelf, id, service) = (Arc::clone(&self.shelf), release.clone(), service.clone());
+        let (release_dir, id, service) = (Arc::clone(&self.release_dir), release.clone(), service.clone());
         let attempted = format!("prepare the staged {release}");
-        blocking(&attempted, move || shelf.begin(&id, &service, user)).await
+        blocking(&attempted, move || release_dir.begin(&id, &service, user)).await
     }
 
     /// Checks `release.migrates`, which the agent that received the push supplied, so that no migration is skipped.
@@ -135,8 +135,8 @@ impl Store {
     /// The staged release has an undeclared `bin/migrate`.
     pub fn check_migrates(&self, release: &Release) -> Result<(), Fault> {
         if release.migrates
-            || self.shelf.target == Target::System
-            || !self.shelf.place(&release.id).join("bin/migrate").exists()
+            || self.release_dir.target == Target::System
+            || !self.release_dir.root_of(&release.id).join("bin/migrate").exists()
         {
             return Ok(());
         }
@@ -148,13 +148,13 @@ impl Store {
     async fn change<T: Send + 'static>(
         &self,
         attempted: String,
-        work: impl FnOnce(&Shelf) -> Result<T, Trouble> + Send + 'static,
+        work: impl FnOnce(&ReleaseDir) -> Result<T, StoreError> + Send + 'static,
     ) -> Result<T, Fault> {
-        let (shelf, changing) = (Arc::clone(&self.shelf), Arc::clone(&self.changing));
+        let (release_dir, write_lock) = (Arc::clone(&self.release_dir), Arc::clone(&self.write_lock));
         let exclusive = move || {
             // Poisoning is harmless, because all state is read from disk.
-            let _guard = changing.lock().unwrap_or_else(PoisonError::into_inner);
-            work(&shelf)
+            let _guard = write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+            work(&release_dir)
         };
         blocking(&attempted, exclusive).await
     }
@@ -163,10 +163,10 @@ impl Store {
 /// Runs `work` on a blocking thread. It runs to completion even if the caller is cancelled.
 async fn blocking<T: Send + 'static>(
     attempted: &str,
-    work: impl FnOnce() -> Result<T, Trouble> + Send + 'static,
+    work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
 ) -> Result<T, Fault> {
     match tokio::task::spawn_blocking(work).await {
-        Ok(done) => done.map_err(|trouble| trouble.into_fault(attempted)),
+        Ok(done) => done.map_err(|error| error.into_fault(attempted)),
         Err(ended) => Err(Fault::new(FaultKind::Transient, attempted, ended)),
     }
 }
@@ -174,7 +174,7 @@ async fn blocking<T: Send + 'static>(
 #[ports::async_trait]
 impl ReleaseStore for Store {
     async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
-        let program = content::entry_point(self.shelf.target);
+        let program = content::entry_point(self.release_dir.target);
         let invalid = |problem: String| NotARelease::Invalid {
             source_name: source.to_owned(),
             problem,
@@ -183,13 +183,13 @@ impl ReleaseStore for Store {
         if !Path::new(source).is_absolute() {
             return Err(invalid("must be the absolute path of a directory".into()));
         }
-        let (shelf, path) = (Arc::clone(&self.shelf), PathBuf::from(source));
-        let resolved = tokio::task::spawn_blocking(move || shelf.resolve(&path)).await;
+        let (release_dir, path) = (Arc::clone(&self.release_dir), PathBuf::from(source));
+        let resolved = tokio::task::spawn_blocking(move || release_dir.resolve(&path)).await;
         let attempted = || format!("resolve {source}");
         match resolved {
             Ok(Ok((id, summary))) => summary.release(id, source),
-            Ok(Err(Trouble::Unfit(problem))) => Err(invalid(problem)),
-            Ok(Err(trouble)) => Err(trouble.into_fault(&attempted()).into()),
+            Ok(Err(StoreError::InvalidRelease(problem))) => Err(invalid(problem)),
+            Ok(Err(error)) => Err(error.into_fault(&attempted()).into()),
             Err(ended) => Err(Fault::new(FaultKind::Transient, attempted(), ended).into()),
         }
     }
@@ -197,22 +197,22 @@ impl ReleaseStore for Store {
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
         let attempted = format!("stage {} from {}", release.id, release.source);
         let (release, progress) = (release.clone(), progress.clone());
-        self.change(attempted, move |shelf| shelf.stage(&release, &progress)).await
+        self.change(attempted, move |release_dir| release_dir.stage(&release, &progress)).await
     }
 
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
-        let (shelf, release) = (Arc::clone(&self.shelf), release.clone());
-        blocking(&format!("verify the staged {release}"), move || shelf.verify(&release)).await
+        let (release_dir, release) = (Arc::clone(&self.release_dir), release.clone());
+        blocking(&format!("verify the staged {release}"), move || release_dir.verify(&release)).await
     }
 
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
-        let shelf = Arc::clone(&self.shelf);
-        blocking("list the staged releases", move || shelf.staged()).await
+        let release_dir = Arc::clone(&self.release_dir);
+        blocking("list the staged releases", move || release_dir.staged()).await
     }
 
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
         let keep = keep.clone();
-        self.change("collect old releases".into(), move |shelf| shelf.collect(&keep)).await
+        self.change("collect old releases".into(), move |release_dir| release_dir.collect(&keep)).await
     }
 }
 

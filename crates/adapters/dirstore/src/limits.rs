@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::trouble::Trouble;
+use crate::error::StoreError;
 
 /// Limits on release size and disk usage.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -25,7 +25,7 @@ impl Default for Limits {
 
 impl Limits {
     /// The stricter limits that apply to repair copies on a disk of `total` bytes.
-    pub(crate) fn beside_copies(&self, total: u64) -> Self {
+    pub(crate) fn for_repair_copies(&self, total: u64) -> Self {
         let share = total / 100 * self.copies_leave_percent;
         Self { reserve_bytes: self.reserve_bytes.max(share), ..*self }
     }
@@ -35,7 +35,7 @@ impl Limits {
         if entries > self.entries {
             return Some(format!("contains more than {} files and directories", self.entries));
         }
-        (bytes > self.bytes).then(|| format!("contains more than {}", shown(self.bytes)))
+        (bytes > self.bytes).then(|| format!("contains more than {}", format_bytes(self.bytes)))
     }
 
     /// Returns an error message if a tree of this size does not fit in `free` bytes.
@@ -44,7 +44,8 @@ impl Limits {
         const BLOCK_BYTES: u64 = 4096;
         let blocks = BLOCK_BYTES.saturating_mul(entries as u64);
         let needed = bytes.saturating_add(blocks).saturating_add(self.reserve_bytes);
-        (needed > free).then(|| format!("needs {} of free space, {} is left", shown(needed), shown(free)))
+        (needed > free)
+            .then(|| format!("needs {} of free space, {} is left", format_bytes(needed), format_bytes(free)))
     }
 }
 
@@ -56,16 +57,16 @@ pub(crate) struct Disk {
 }
 
 impl Disk {
-    pub(crate) fn of(folder: &Path) -> Result<Self, Trouble> {
+    pub(crate) fn of(folder: &Path) -> Result<Self, StoreError> {
         let disk = rustix::fs::statvfs(folder)
-            .map_err(|error| Trouble::io("check the free space of", folder)(error.into()))?;
+            .map_err(|error| StoreError::io("check the free space of", folder)(error.into()))?;
         let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
         Ok(Self { free: bytes(disk.f_bavail), total: bytes(disk.f_blocks) })
     }
 }
 
 /// Formats a size with binary units.
-pub(crate) fn shown(bytes: u64) -> String {
+pub(crate) fn format_bytes(bytes: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;
     let mut shown = format!("{bytes} bytes");
@@ -102,13 +103,13 @@ mod tests {
 
     #[test]
     fn copies_leave_a_share_of_a_large_disk_and_the_reserve_of_a_small_one() {
-        assert_eq!(SMALL.beside_copies(1 << 20).reserve_bytes, (1 << 20) / 100 * 10);
-        assert_eq!(SMALL.beside_copies(2048).reserve_bytes, 1024);
+        assert_eq!(SMALL.for_repair_copies(1 << 20).reserve_bytes, (1 << 20) / 100 * 10);
+        assert_eq!(SMALL.for_repair_copies(2048).reserve_bytes, 1024);
     }
 
     #[test]
     fn bytes_are_shown_as_people_read_them() {
-        let all = [0, 1023, 1024, 8 << 30, u64::MAX].map(shown);
+        let all = [0, 1023, 1024, 8 << 30, u64::MAX].map(format_bytes);
         assert_eq!(all, ["0 bytes", "1023 bytes", "1.0 KiB", "8.0 GiB", "16777216.0 TiB"]);
     }
 }

@@ -20,7 +20,7 @@ pub(crate) fn check(root: &Path, entries: &[Entry]) -> Result<(), String> {
 }
 
 /// Like [`check`], but absolute targets need not exist on this machine.
-pub(crate) fn check_for_others(root: &Path, entries: &[Entry]) -> Result<(), String> {
+pub(crate) fn check_for_upload(root: &Path, entries: &[Entry]) -> Result<(), String> {
     check_with(root, entries, |_| None)
 }
 
@@ -34,9 +34,9 @@ fn check_with(
     for entry in entries {
         let Kind::Link { target } = &entry.kind else { continue };
         let problem = if target.is_absolute() {
-            inside(root, &real, target).or_else(|| missing(target))
+            points_into_source(root, &real, target).or_else(|| missing(target))
         } else {
-            within(&entry.path, target)
+            escapes_release(&entry.path, target)
         };
         if let Some(why) = problem {
             return Err(format!("{} is a link to {}, {why}", entry.path.display(), target.display()));
@@ -46,7 +46,7 @@ fn check_with(
 }
 
 /// Rejects an absolute link into the pushed directory.
-fn inside(root: &Path, real: &Path, target: &Path) -> Option<&'static str> {
+fn points_into_source(root: &Path, real: &Path, target: &Path) -> Option<&'static str> {
     let into = |target: &Path| target.starts_with(root) || target.starts_with(real);
     let leads_back = into(target) || fs::canonicalize(target).is_ok_and(|target| into(&target));
     leads_back.then_some("inside the pushed directory; hosts run a copy of it, so make the link relative")
@@ -66,7 +66,7 @@ fn missing(target: &Path) -> Option<&'static str> {
 ///
 /// `..` is allowed only at the start of a target, so counting is enough: the link's parent is a real directory, and any
 /// relative link on the rest of the path follows the same rule.
-fn within(path: &Path, target: &Path) -> Option<&'static str> {
+fn escapes_release(path: &Path, target: &Path) -> Option<&'static str> {
     let depth = path.components().count() - 1;
     let mut up = 0;
     let mut down = false;
@@ -122,8 +122,8 @@ mod tests {
         fs::create_dir_all(root.join("lib")).unwrap();
         std::os::unix::fs::symlink(&root, folder.path().join("current")).unwrap();
         assert_eq!(check(&root, &[of("uploads", folder.path())]), Ok(()));
-        assert_eq!(check_for_others(&root, &[of("uploads", &folder.path().join("gone"))]), Ok(()));
-        assert!(check_for_others(&root, &[of("a", &root.join("lib"))]).is_err());
+        assert_eq!(check_for_upload(&root, &[of("uploads", &folder.path().join("gone"))]), Ok(()));
+        assert!(check_for_upload(&root, &[of("a", &root.join("lib"))]).is_err());
         for (target, why) in [
             (folder.path().join("gone"), "is not on this host"),
             (root.join("lib"), "make the link relative"),

@@ -18,13 +18,13 @@ use crate::content::{Entry, Kind};
 pub(crate) type FileHash = [u8; 32];
 
 // Increment the version whenever the encoding changes, so that ids stay unambiguous.
-const HEAD: &[u8] = b"deployinator directory 1\n";
+const HEADER: &[u8] = b"deployinator directory 1\n";
 
 /// A file, directory or link with its content hash.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Listed {
+pub(crate) struct ListingEntry {
     pub(crate) path: PathBuf,
-    pub(crate) mark: Mark,
+    pub(crate) mark: EntryTag,
     pub(crate) content: FileHash,
     /// The permission bits for other users. Not part of the id.
     pub(crate) others: u8,
@@ -32,14 +32,14 @@ pub(crate) struct Listed {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub(crate) enum Mark {
+pub(crate) enum EntryTag {
     Directory = b'd',
     File = b'f',
     Program = b'x',
     Link = b'l',
 }
 
-impl Mark {
+impl EntryTag {
     const ALL: [Self; 4] = [Self::Directory, Self::File, Self::Program, Self::Link];
 
     fn letter(self) -> u8 {
@@ -47,31 +47,31 @@ impl Mark {
     }
 }
 
-impl Listed {
+impl ListingEntry {
     /// `content` is the file's hash. It is ignored for directories and links.
     pub(crate) fn new(entry: &Entry, content: FileHash) -> Self {
         let (mark, content) = match &entry.kind {
-            Kind::Directory => (Mark::Directory, [0; 32]),
-            Kind::File { executable: false, .. } => (Mark::File, content),
-            Kind::File { executable: true, .. } => (Mark::Program, content),
-            Kind::Link { target } => (Mark::Link, hash_of(target)),
+            Kind::Directory => (EntryTag::Directory, [0; 32]),
+            Kind::File { executable: false, .. } => (EntryTag::File, content),
+            Kind::File { executable: true, .. } => (EntryTag::Program, content),
+            Kind::Link { target } => (EntryTag::Link, hash_of(target)),
         };
         Self { path: entry.path.clone(), mark, content, others: entry.others }
     }
 
     /// The owner's permission bits.
-    pub(crate) fn own(&self) -> u8 {
-        if self.mark == Mark::File { 4 } else { 5 }
+    pub(crate) fn owner_bits(&self) -> u8 {
+        if self.mark == EntryTag::File { 4 } else { 5 }
     }
 
     /// The mode after staging.
     pub(crate) fn mode(&self) -> u32 {
-        u32::from(self.own()) << 6 | u32::from(self.others) << 3 | u32::from(self.others)
+        u32::from(self.owner_bits()) << 6 | u32::from(self.others) << 3 | u32::from(self.others)
     }
 
     /// Whether the entry is not world-readable.
     pub(crate) fn is_private(&self) -> bool {
-        self.mark != Mark::Link && self.others != self.own()
+        self.mark != EntryTag::Link && self.others != self.owner_bits()
     }
 }
 
@@ -82,11 +82,11 @@ pub(crate) fn hash_of(target: &Path) -> FileHash {
 
 /// All entries of a release, sorted by path.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Listing(pub(crate) Vec<Listed>);
+pub(crate) struct Listing(pub(crate) Vec<ListingEntry>);
 
 impl Listing {
     fn text(&self) -> Vec<u8> {
-        let mut text = HEAD.to_vec();
+        let mut text = HEADER.to_vec();
         for entry in &self.0 {
             let path = entry.path.as_os_str().as_bytes();
             text.push(entry.mark.letter());
@@ -98,8 +98,8 @@ impl Listing {
     }
 
     /// The regular files.
-    pub(crate) fn files(&self) -> impl Iterator<Item = &Listed> {
-        self.0.iter().filter(|listed| matches!(listed.mark, Mark::File | Mark::Program))
+    pub(crate) fn files(&self) -> impl Iterator<Item = &ListingEntry> {
+        self.0.iter().filter(|listed| matches!(listed.mark, EntryTag::File | EntryTag::Program))
     }
 
     /// The first 160 bits of the listing's SHA-256.
@@ -124,14 +124,19 @@ impl Listing {
             return None;
         }
         let mut entries = Vec::with_capacity(others.len());
-        let mut left = text.strip_prefix(HEAD)?;
+        let mut left = text.strip_prefix(HEADER)?;
         for others in others.iter().copied().filter(|others| *others <= 7) {
             let (letter, rest) = left.split_first()?;
             let (length, rest) = rest.split_first_chunk()?;
             let (path, rest) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
             let (content, rest) = rest.split_first_chunk()?;
-            let mark = Mark::ALL.into_iter().find(|mark| mark.letter() == *letter)?;
-            entries.push(Listed { path: OsStr::from_bytes(path).into(), mark, content: *content, others });
+            let mark = EntryTag::ALL.into_iter().find(|mark| mark.letter() == *letter)?;
+            entries.push(ListingEntry {
+                path: OsStr::from_bytes(path).into(),
+                mark,
+                content: *content,
+                others,
+            });
             left = rest;
         }
         left.is_empty().then_some(Self(entries))
@@ -165,7 +170,7 @@ mod tests {
     }
 
     fn listing(entries: &[(Entry, FileHash)]) -> Listing {
-        Listing(entries.iter().map(|(entry, content)| Listed::new(entry, *content)).collect())
+        Listing(entries.iter().map(|(entry, content)| ListingEntry::new(entry, *content)).collect())
     }
 
     fn id(entries: &[(Entry, FileHash)]) -> String {
@@ -221,7 +226,7 @@ mod tests {
         for (executable, others, mode) in
             [(false, 4, 0o444), (false, 0, 0o400), (true, 5, 0o555), (true, 0, 0o500)]
         {
-            let listed = Listed::new(&Entry { others, ..file("a", executable) }, [0; 32]);
+            let listed = ListingEntry::new(&Entry { others, ..file("a", executable) }, [0; 32]);
             assert_eq!((listed.mode(), listed.is_private()), (mode, others == 0));
         }
     }

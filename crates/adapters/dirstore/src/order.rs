@@ -4,7 +4,7 @@ use std::{collections::BTreeSet, fs, io::ErrorKind, path::PathBuf};
 
 use model::ReleaseId;
 
-use crate::{trouble::Trouble, write};
+use crate::{error::StoreError, write};
 
 /// The `.order` file in the given directory.
 #[derive(Debug)]
@@ -12,24 +12,24 @@ pub(crate) struct Order(pub(crate) PathBuf);
 
 impl Order {
     /// Release ids, least recently staged first. May include removed releases.
-    pub(crate) fn read(&self) -> Result<Vec<ReleaseId>, Trouble> {
+    pub(crate) fn read(&self) -> Result<Vec<ReleaseId>, StoreError> {
         let path = self.0.join(".order");
         match fs::read(&path) {
             Ok(text) => {
                 Ok(String::from_utf8_lossy(&text).lines().filter_map(|line| line.parse().ok()).collect())
             }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            Err(error) => Err(Trouble::io("read", path)(error)),
+            Err(error) => Err(StoreError::io("read", path)(error)),
         }
     }
 
     /// Marks `id` as the most recently staged, and drops releases that are no longer on disk.
-    pub(crate) fn note(&self, id: &ReleaseId, standing: &BTreeSet<ReleaseId>) -> Result<(), Trouble> {
+    pub(crate) fn record(&self, id: &ReleaseId, on_disk: &BTreeSet<ReleaseId>) -> Result<(), StoreError> {
         let mut order = self.read()?;
         if order.last() == Some(id) {
             return Ok(());
         }
-        order.retain(|known| known != id && standing.contains(known));
+        order.retain(|known| known != id && on_disk.contains(known));
         order.push(id.clone());
         let text: String = order.iter().map(|id| format!("{id}\n")).collect();
         write::replace(&self.0.join(".order"), text.as_bytes())

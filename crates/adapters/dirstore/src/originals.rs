@@ -21,10 +21,9 @@ use model::ReleaseId;
 
 use crate::{
     capabilities,
-    listing::{FileHash, Listed, Listing, Mark},
-    read,
-    trouble::Trouble,
-    write,
+    error::StoreError,
+    listing::{EntryTag, FileHash, Listing, ListingEntry},
+    read, write,
 };
 
 #[derive(Debug)]
@@ -34,7 +33,7 @@ pub(crate) struct Originals {
 
 impl Originals {
     /// The directory's name is not a valid release id. Its mode is 0700, because it holds copies of private files.
-    pub(crate) fn open(releases: &Path) -> Result<Self, Trouble> {
+    pub(crate) fn open(releases: &Path) -> Result<Self, StoreError> {
         let folder = releases.join(".originals");
         for below in ["lists", "files", "changed"] {
             let below = folder.join(below);
@@ -42,9 +41,10 @@ impl Originals {
                 .recursive(true)
                 .mode(0o700)
                 .create(&below)
-                .map_err(Trouble::io("create", below))?;
+                .map_err(StoreError::io("create", below))?;
         }
-        fs::set_permissions(&folder, Permissions::from_mode(0o700)).map_err(Trouble::io("close", &folder))?;
+        fs::set_permissions(&folder, Permissions::from_mode(0o700))
+            .map_err(StoreError::io("close", &folder))?;
         Ok(Self { folder })
     }
 
@@ -59,17 +59,17 @@ impl Originals {
     }
 
     /// The stored listing. `None` if it is corrupt, or if an older agent staged the release.
-    pub(crate) fn listing(&self, release: &ReleaseId) -> Result<Option<Listing>, Trouble> {
+    pub(crate) fn listing(&self, release: &ReleaseId) -> Result<Option<Listing>, StoreError> {
         let path = self.list(release);
         match fs::read(&path) {
             Ok(bytes) => Ok(Listing::read(&bytes, release)),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Trouble::io("read", path)(error)),
+            Err(error) => Err(StoreError::io("read", path)(error)),
         }
     }
 
     /// Stores a release's listing.
-    pub(crate) fn note(&self, release: &ReleaseId, listing: &Listing) -> Result<(), Trouble> {
+    pub(crate) fn record(&self, release: &ReleaseId, listing: &Listing) -> Result<(), StoreError> {
         let path = self.list(release);
         write::replace(&path, &listing.to_bytes())
     }
@@ -82,45 +82,45 @@ impl Originals {
         missing.fold((0, 0), |(bytes, count), found| (bytes + found.len(), count + 1))
     }
 
-    fn without_copy<'a>(&'a self, listing: &'a Listing) -> impl Iterator<Item = &'a Listed> {
+    fn without_copy<'a>(&'a self, listing: &'a Listing) -> impl Iterator<Item = &'a ListingEntry> {
         listing
             .0
             .iter()
-            .filter(|listed| listed.mark != Mark::Directory && !self.file(&listed.content).exists())
+            .filter(|listed| listed.mark != EntryTag::Directory && !self.file(&listed.content).exists())
     }
 
     /// Makes the missing copies. They are not flushed, because each is verified before use.
-    pub(crate) fn copy(&self, root: &Path, listing: &Listing) -> Result<(), Trouble> {
-        let beside = self.folder.join("copy");
+    pub(crate) fn copy(&self, root: &Path, listing: &Listing) -> Result<(), StoreError> {
+        let temp_path = self.folder.join("copy");
         for listed in self.without_copy(listing) {
             let (from, to) = (root.join(&listed.path), self.file(&listed.content));
-            write::remove(&beside)?;
-            if listed.mark == Mark::Link {
-                let target = fs::read_link(&from).map_err(Trouble::io("read the link", from))?;
-                fs::write(&beside, target.into_os_string().into_encoded_bytes())
-                    .map_err(Trouble::io("write", &beside))?;
+            write::remove(&temp_path)?;
+            if listed.mark == EntryTag::Link {
+                let target = fs::read_link(&from).map_err(StoreError::io("read the link", from))?;
+                fs::write(&temp_path, target.into_os_string().into_encoded_bytes())
+                    .map_err(StoreError::io("write", &temp_path))?;
             } else {
-                fs::copy(&from, &beside).map_err(Trouble::io("copy", &from))?;
-                capabilities::carry(&from, &beside)?;
+                fs::copy(&from, &temp_path).map_err(StoreError::io("copy", &from))?;
+                capabilities::copy(&from, &temp_path)?;
             }
             // Discard the copy if the service has already modified the file.
-            if read::content(&beside)? == Some(listed.content) {
-                fs::rename(&beside, &to).map_err(Trouble::io("keep", to))?;
+            if read::content(&temp_path)? == Some(listed.content) {
+                fs::rename(&temp_path, &to).map_err(StoreError::io("keep", to))?;
             }
         }
-        write::remove(&beside)
+        write::remove(&temp_path)
     }
 
     /// Deletes all copies.
-    pub(crate) fn make_room(&self) -> Result<(), Trouble> {
+    pub(crate) fn make_room(&self) -> Result<(), StoreError> {
         let files = self.folder.join("files");
         names(&files)?.into_iter().try_for_each(|name| write::remove(&files.join(name)))
     }
 
     /// Whether an intact copy of the entry exists.
-    pub(crate) fn has(&self, listed: &Listed) -> Result<bool, Trouble> {
+    pub(crate) fn has(&self, listed: &ListingEntry) -> Result<bool, StoreError> {
         let kept = self.file(&listed.content);
-        if listed.mark == Mark::Directory || read::content(&kept)? == Some(listed.content) {
+        if listed.mark == EntryTag::Directory || read::content(&kept)? == Some(listed.content) {
             return Ok(true);
         }
         // Remove a corrupt copy, for example one truncated by a crash, so that it can be made again.
@@ -129,15 +129,15 @@ impl Originals {
     }
 
     /// Recreates the entry at `to`, which must not exist.
-    pub(crate) fn put(&self, listed: &Listed, to: &Path) -> Result<(), Trouble> {
+    pub(crate) fn put(&self, listed: &ListingEntry, to: &Path) -> Result<(), StoreError> {
         let kept = self.file(&listed.content);
         match listed.mark {
-            Mark::Directory => fs::create_dir(to).map_err(Trouble::io("create", to)),
-            Mark::Link => {
-                let target = fs::read(&kept).map_err(Trouble::io("read", kept))?;
-                symlink(OsString::from_vec(target), to).map_err(Trouble::io("create the link", to))
+            EntryTag::Directory => fs::create_dir(to).map_err(StoreError::io("create", to)),
+            EntryTag::Link => {
+                let target = fs::read(&kept).map_err(StoreError::io("read", kept))?;
+                symlink(OsString::from_vec(target), to).map_err(StoreError::io("create the link", to))
             }
-            Mark::File | Mark::Program => write::put_file(&kept, listed, to),
+            EntryTag::File | EntryTag::Program => write::put_file(&kept, listed, to),
         }
     }
 
@@ -152,11 +152,11 @@ impl Originals {
     }
 
     /// Removes data that only deleted releases needed.
-    pub(crate) fn sweep(&self, standing: &BTreeSet<ReleaseId>) -> Result<(), Trouble> {
+    pub(crate) fn sweep(&self, on_disk: &BTreeSet<ReleaseId>) -> Result<(), StoreError> {
         let mut needed = BTreeSet::new();
         for name in names(&self.folder.join("lists"))? {
             let release = name.to_str().and_then(|name| name.parse::<ReleaseId>().ok());
-            match release.filter(|release| standing.contains(release)) {
+            match release.filter(|release| on_disk.contains(release)) {
                 Some(release) => {
                     let listing = self.listing(&release)?.unwrap_or_default();
                     needed.extend(listing.0.iter().map(|listed| self.file(&listed.content)));
@@ -165,7 +165,7 @@ impl Originals {
             }
         }
         for name in names(&self.folder.join("changed"))? {
-            if !name.to_str().is_some_and(|name| standing.iter().any(|release| release.as_str() == name)) {
+            if !name.to_str().is_some_and(|name| on_disk.iter().any(|release| release.as_str() == name)) {
                 write::remove(&self.folder.join("changed").join(name))?;
             }
         }
@@ -179,8 +179,8 @@ impl Originals {
     }
 }
 
-fn names(folder: &Path) -> Result<Vec<OsString>, Trouble> {
-    let entries = fs::read_dir(folder).map_err(Trouble::io("list", folder))?;
+fn names(folder: &Path) -> Result<Vec<OsString>, StoreError> {
+    let entries = fs::read_dir(folder).map_err(StoreError::io("list", folder))?;
     let names = entries.map(|entry| entry.map(|entry| entry.file_name()));
-    names.collect::<io::Result<_>>().map_err(Trouble::io("list", folder))
+    names.collect::<io::Result<_>>().map_err(StoreError::io("list", folder))
 }

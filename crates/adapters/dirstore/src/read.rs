@@ -13,68 +13,75 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     content::{self, Entry, Kind},
+    error::StoreError,
     limits::Limits,
     links,
-    listing::{FileHash, Listed, Listing},
-    trouble::Trouble,
+    listing::{FileHash, Listing, ListingEntry},
 };
 
 const BUFFER_BYTES: usize = 128 * 1024;
 
 /// Scans and validates the release in `root`. Returns its entries, and whether it has a migration.
-pub(crate) fn release(root: &Path, limits: &Limits, target: Target) -> Result<(Vec<Entry>, bool), Trouble> {
+pub(crate) fn release(
+    root: &Path,
+    limits: &Limits,
+    target: Target,
+) -> Result<(Vec<Entry>, bool), StoreError> {
     // Check this first, because a NixOS system's links into the store would give a less useful error.
     if root.join("bin/switch-to-configuration").exists() && !root.join(content::entry_point(target)).exists()
     {
         let problem =
             "is a NixOS system, for `deployinator system push PATH` to hosts with system.kind = \"nixos\"";
-        return Err(Trouble::Unfit(problem.into()));
+        return Err(StoreError::InvalidRelease(problem.into()));
     }
     let entries = scan(root, limits)?;
-    links::check(root, &entries).map_err(Trouble::Unfit)?;
-    let migrates = content::migrates(&entries, target).map_err(Trouble::Unfit)?;
+    links::check(root, &entries).map_err(StoreError::InvalidRelease)?;
+    let migrates = content::migrates(&entries, target).map_err(StoreError::InvalidRelease)?;
     Ok((entries, migrates))
 }
 
 /// Like [`release`], but absolute link targets need not exist on this machine.
-pub(crate) fn release_for_others(
+pub(crate) fn release_for_upload(
     root: &Path,
     limits: &Limits,
     target: Target,
-) -> Result<Vec<Entry>, Trouble> {
+) -> Result<Vec<Entry>, StoreError> {
     let entries = scan(root, limits)?;
-    links::check_for_others(root, &entries).map_err(Trouble::Unfit)?;
-    content::migrates(&entries, target).map_err(Trouble::Unfit)?;
+    links::check_for_upload(root, &entries).map_err(StoreError::InvalidRelease)?;
+    content::migrates(&entries, target).map_err(StoreError::InvalidRelease)?;
     Ok(entries)
 }
 
 /// Returns all entries below `root`, sorted. Symlinks are not followed, except for `root` itself.
-pub(crate) fn scan(root: &Path, limits: &Limits) -> Result<Vec<Entry>, Trouble> {
-    scan_those(root, limits, |_| true)
+pub(crate) fn scan(root: &Path, limits: &Limits) -> Result<Vec<Entry>, StoreError> {
+    scan_filtered(root, limits, |_| true)
 }
 
 /// Like [`scan`], but skips the entries and subtrees that `include` rejects.
-pub(crate) fn scan_those(
+pub(crate) fn scan_filtered(
     root: &Path,
     limits: &Limits,
-    counts: impl Fn(&Metadata) -> bool,
-) -> Result<Vec<Entry>, Trouble> {
+    include: impl Fn(&Metadata) -> bool,
+) -> Result<Vec<Entry>, StoreError> {
     match fs::metadata(root) {
         Ok(found) if found.is_dir() => (),
-        Ok(_) => return Err(Trouble::Unfit(format!("{} is not a directory", root.display()))),
+        Ok(_) => return Err(StoreError::InvalidRelease(format!("{} is not a directory", root.display()))),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            return Err(Trouble::Unfit(format!("there is no directory {} on this host", root.display())));
+            return Err(StoreError::InvalidRelease(format!(
+                "there is no directory {} on this host",
+                root.display()
+            )));
         }
-        Err(error) => return Err(Trouble::io("inspect", root)(error)),
+        Err(error) => return Err(StoreError::io("inspect", root)(error)),
     }
     let mut entries = Vec::new();
     let mut bytes = 0_u64;
     let mut folders = vec![PathBuf::new()];
     while let Some(folder) = folders.pop() {
         let path = root.join(&folder);
-        for found in fs::read_dir(&path).map_err(Trouble::io("list", &path))? {
-            let name = found.map_err(Trouble::io("list", &path))?.file_name();
-            let Some(entry) = look(root, folder.join(name), &counts)? else { continue };
+        for found in fs::read_dir(&path).map_err(StoreError::io("list", &path))? {
+            let name = found.map_err(StoreError::io("list", &path))?.file_name();
+            let Some(entry) = read_entry(root, folder.join(name), &include)? else { continue };
             match entry.kind {
                 Kind::Directory => folders.push(entry.path.clone()),
                 Kind::File { bytes: more, .. } => bytes = bytes.saturating_add(more),
@@ -82,7 +89,7 @@ pub(crate) fn scan_those(
             }
             entries.push(entry);
             if let Some(problem) = limits.problem(entries.len(), bytes) {
-                return Err(Trouble::Unfit(problem));
+                return Err(StoreError::InvalidRelease(problem));
             }
         }
     }
@@ -90,10 +97,14 @@ pub(crate) fn scan_those(
     Ok(entries)
 }
 
-fn look(root: &Path, path: PathBuf, counts: impl Fn(&Metadata) -> bool) -> Result<Option<Entry>, Trouble> {
-    let whole = root.join(&path);
-    let found = fs::symlink_metadata(&whole).map_err(Trouble::io("inspect", &whole))?;
-    if !counts(&found) {
+fn read_entry(
+    root: &Path,
+    path: PathBuf,
+    include: impl Fn(&Metadata) -> bool,
+) -> Result<Option<Entry>, StoreError> {
+    let full_path = root.join(&path);
+    let found = fs::symlink_metadata(&full_path).map_err(StoreError::io("inspect", &full_path))?;
+    if !include(&found) {
         return Ok(None);
     }
     let kind = found.file_type();
@@ -102,7 +113,7 @@ fn look(root: &Path, path: PathBuf, counts: impl Fn(&Metadata) -> bool) -> Resul
     } else if kind.is_file() {
         Kind::File { executable: is_executable(&found), bytes: found.len() }
     } else if kind.is_symlink() {
-        Kind::Link { target: fs::read_link(&whole).map_err(Trouble::io("read the link", &whole))? }
+        Kind::Link { target: fs::read_link(&full_path).map_err(StoreError::io("read the link", &full_path))? }
     } else {
         let what = if kind.is_fifo() {
             "a pipe"
@@ -112,7 +123,7 @@ fn look(root: &Path, path: PathBuf, counts: impl Fn(&Metadata) -> bool) -> Resul
             "a device"
         };
         let path = path.display();
-        return Err(Trouble::Unfit(format!(
+        return Err(StoreError::InvalidRelease(format!(
             "{path} is {what}; only files, directories and links are allowed"
         )));
     };
@@ -127,7 +138,7 @@ pub(crate) fn others(kind: &Kind, mode: u32) -> u8 {
         Kind::Link { .. } => 7,
         Kind::Directory => (mode & 0o5) as u8,
         Kind::File { .. } if mode & 0o4 == 0 => 0,
-        Kind::File { .. } => Entry::own(kind),
+        Kind::File { .. } => Entry::owner_bits(kind),
     }
 }
 
@@ -137,7 +148,7 @@ fn is_executable(found: &Metadata) -> bool {
 }
 
 /// Hashes the scanned `entries` below `root`.
-pub(crate) fn list(root: &Path, entries: &[Entry]) -> Result<Listing, Trouble> {
+pub(crate) fn list(root: &Path, entries: &[Entry]) -> Result<Listing, StoreError> {
     list_counting(root, entries, drop)
 }
 
@@ -146,7 +157,7 @@ pub(crate) fn list_counting(
     root: &Path,
     entries: &[Entry],
     mut count: impl FnMut(u64),
-) -> Result<Listing, Trouble> {
+) -> Result<Listing, StoreError> {
     let listed = entries.iter().map(|entry| {
         let content = match entry.kind {
             Kind::File { .. } => file(root, entry, |chunk| {
@@ -155,15 +166,15 @@ pub(crate) fn list_counting(
             })?,
             Kind::Directory | Kind::Link { .. } => [0; 32],
         };
-        Ok(Listed::new(entry, content))
+        Ok(ListingEntry::new(entry, content))
     });
-    Ok(Listing(listed.collect::<Result<_, Trouble>>()?))
+    Ok(Listing(listed.collect::<Result<_, StoreError>>()?))
 }
 
 /// Hashes the file at `path`. `None` if there is no regular file.
-pub(crate) fn content(path: &Path) -> Result<Option<FileHash>, Trouble> {
+pub(crate) fn content(path: &Path) -> Result<Option<FileHash>, StoreError> {
     let (mut file, found) = match open(path) {
-        Err(Trouble::Changing(_)) => return Ok(None),
+        Err(StoreError::ChangedDuringRead(_)) => return Ok(None),
         opened => opened?,
     };
     if !found.is_file() {
@@ -178,7 +189,7 @@ pub(crate) fn content(path: &Path) -> Result<Option<FileHash>, Trouble> {
             Ok(0) => return Ok(Some(hash.finalize().into())),
             Ok(count) => hash.update(&buffer[..count]),
             Err(error) if error.kind() == ErrorKind::Interrupted => (),
-            Err(error) => return Err(Trouble::io("read", path)(error)),
+            Err(error) => return Err(StoreError::io("read", path)(error)),
         }
     }
 }
@@ -187,13 +198,13 @@ pub(crate) fn content(path: &Path) -> Result<Option<FileHash>, Trouble> {
 pub(crate) fn file(
     root: &Path,
     entry: &Entry,
-    mut sink: impl FnMut(&[u8]) -> Result<(), Trouble>,
-) -> Result<FileHash, Trouble> {
+    mut sink: impl FnMut(&[u8]) -> Result<(), StoreError>,
+) -> Result<FileHash, StoreError> {
     let path = root.join(&entry.path);
     let (mut file, found) = open(&path)?;
     let now = Kind::File { executable: is_executable(&found), bytes: found.len() };
     if !found.is_file() || now != entry.kind {
-        return Err(Trouble::Changing(path));
+        return Err(StoreError::ChangedDuringRead(path));
     }
     let mut hash = Sha256::new();
     let mut buffer = vec![0; BUFFER_BYTES];
@@ -202,14 +213,14 @@ pub(crate) fn file(
         let count = match file.read(&mut buffer) {
             Ok(count) => count,
             Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-            Err(error) => return Err(Trouble::io("read", path)(error)),
+            Err(error) => return Err(StoreError::io("read", path)(error)),
         };
         if count == 0 && left == 0 {
             return Ok(hash.finalize().into());
         }
         match left.checked_sub(count as u64) {
             Some(rest) if count > 0 => left = rest,
-            _ => return Err(Trouble::Changing(path)),
+            _ => return Err(StoreError::ChangedDuringRead(path)),
         }
         hash.update(&buffer[..count]);
         sink(&buffer[..count])?;
@@ -217,16 +228,16 @@ pub(crate) fn file(
 }
 
 /// Opens without following symlinks or blocking on FIFOs, because the file may have been replaced since the scan.
-pub(crate) fn open(path: &Path) -> Result<(File, Metadata), Trouble> {
+pub(crate) fn open(path: &Path) -> Result<(File, Metadata), StoreError> {
     let flags = OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let opened = OpenOptions::new().read(true).custom_flags(flags.bits().cast_signed()).open(path);
     let file = opened.map_err(|error| {
         let gone = [Errno::NOENT, Errno::NOTDIR, Errno::LOOP, Errno::NXIO];
         match error.raw_os_error().map(Errno::from_raw_os_error) {
-            Some(code) if gone.contains(&code) => Trouble::Changing(path.to_owned()),
-            _ => Trouble::io("open", path)(error),
+            Some(code) if gone.contains(&code) => StoreError::ChangedDuringRead(path.to_owned()),
+            _ => StoreError::io("open", path)(error),
         }
     })?;
-    let found = file.metadata().map_err(Trouble::io("inspect", path))?;
+    let found = file.metadata().map_err(StoreError::io("inspect", path))?;
     Ok((file, found))
 }

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 use super::*;
 
 /// A store and its sources in a temporary directory.
-struct Around {
+struct TestStore {
     folder: TempDir,
     store: Store,
     made: AtomicUsize,
@@ -24,7 +24,7 @@ struct Around {
 
 const KEEP: usize = 3;
 
-impl Around {
+impl TestStore {
     async fn new() -> Self {
         Self::with_limits(Limits { reserve_bytes: 0, copies_leave_percent: 0, ..Limits::default() }).await
     }
@@ -56,7 +56,7 @@ impl Around {
     }
 
     /// Deletes the repair copies, as a full disk would.
-    fn lose_copies(&self) {
+    fn delete_copies(&self) {
         let files = self.releases().join(".originals/files");
         fs::remove_dir_all(&files).expect("there is a place for them");
         fs::create_dir(&files).expect("nothing is there");
@@ -119,7 +119,7 @@ fn mode(path: &Path) -> u32 {
     fs::symlink_metadata(path).expect("it is there").permissions().mode() & 0o7777
 }
 
-impl Fixture for Around {
+impl Fixture for TestStore {
     type Store = Store;
     fn store(&self) -> &Store {
         &self.store
@@ -146,19 +146,19 @@ impl Fixture for Around {
         let serve = self.releases().join(release.as_str()).join("bin/serve");
         fs::set_permissions(&serve, Permissions::from_mode(0o755)).expect("it is staged");
         fs::write(&serve, "something else").expect("it is staged");
-        self.lose_copies();
+        self.delete_copies();
     }
 }
 
 #[tokio::test]
 async fn obeys_the_contract() {
-    contract::check(&Around::new().await).await;
+    contract::check(&TestStore::new().await).await;
 }
 
 #[tokio::test]
 async fn the_content_makes_the_id_and_nothing_else() {
-    let around = Around::new().await;
-    let (one, two) = (around.release(), around.release());
+    let fixture = TestStore::new().await;
+    let (one, two) = (fixture.release(), fixture.release());
     for root in [&one, &two] {
         write(root, "bin/serve", "the same", 0o755);
         fs::create_dir(root.join("empty")).unwrap();
@@ -166,58 +166,58 @@ async fn the_content_makes_the_id_and_nothing_else() {
     }
     // Location, timestamps, other permission bits and a symlinked root do not affect the id.
     write(&two, "bin/serve", "the same", 0o700);
-    let link = around.folder.path().join("current");
+    let link = fixture.folder.path().join("current");
     symlink(&two, &link).unwrap();
-    let first = around.resolve(&one).await;
-    assert_eq!(around.resolve(&two).await.id, first.id);
-    assert_eq!(around.resolve(&link).await.id, first.id);
+    let first = fixture.resolve(&one).await;
+    assert_eq!(fixture.resolve(&two).await.id, first.id);
+    assert_eq!(fixture.resolve(&link).await.id, first.id);
     assert_eq!(first.id.as_str().len(), "dir-".len() + 40);
 
     write(&two, "extra", "", 0o644);
-    let with_extra = around.resolve(&two).await.id;
+    let with_extra = fixture.resolve(&two).await.id;
     fs::set_permissions(two.join("extra"), Permissions::from_mode(0o744)).unwrap();
-    let executable = around.resolve(&two).await.id;
+    let executable = fixture.resolve(&two).await.id;
     fs::rename(two.join("extra"), two.join("other")).unwrap();
-    let renamed = around.resolve(&two).await.id;
+    let renamed = fixture.resolve(&two).await.id;
     fs::remove_file(two.join("other")).unwrap();
     fs::remove_file(two.join("run")).unwrap();
     symlink("./bin/serve", two.join("run")).unwrap();
-    let linked_otherwise = around.resolve(&two).await.id;
+    let linked_otherwise = fixture.resolve(&two).await.id;
     fs::remove_dir(two.join("empty")).unwrap();
-    let without_folder = around.resolve(&two).await.id;
+    let without_folder = fixture.resolve(&two).await.id;
     let ids = BTreeSet::from([first.id, with_extra, executable, renamed, linked_otherwise, without_folder]);
     assert_eq!(ids.len(), 6, "two of them share an id");
 }
 
 #[tokio::test]
 async fn what_is_not_a_release_is_refused_in_words() {
-    let around = Around::new().await;
-    let refused = around.refusal(Path::new("relative/path")).await;
+    let fixture = TestStore::new().await;
+    let refused = fixture.refusal(Path::new("relative/path")).await;
     assert_eq!(refused, "must be the absolute path of a directory");
 
-    let root = around.release();
-    let refused = around.refusal(&root.join("gone")).await;
+    let root = fixture.release();
+    let refused = fixture.refusal(&root.join("gone")).await;
     assert_eq!(refused, format!("there is no directory {}/gone on this host", root.display()));
-    let refused = around.refusal(&root.join("bin/serve/below")).await;
+    let refused = fixture.refusal(&root.join("bin/serve/below")).await;
     assert!(refused.starts_with("there is no directory"), "{refused}");
-    let refused = around.refusal(&root.join("bin/serve")).await;
+    let refused = fixture.refusal(&root.join("bin/serve")).await;
     assert_eq!(refused, format!("{}/bin/serve is not a directory", root.display()));
 
     write(&root, "bin/migrate", "", 0o644);
-    assert_eq!(around.refusal(&root).await, "bin/migrate is not executable; chmod +x it");
+    assert_eq!(fixture.refusal(&root).await, "bin/migrate is not executable; chmod +x it");
     fs::remove_file(root.join("bin/migrate")).unwrap();
     write(&root, "bin/serve", "", 0o644);
-    assert_eq!(around.refusal(&root).await, "bin/serve is not executable; chmod +x it");
+    assert_eq!(fixture.refusal(&root).await, "bin/serve is not executable; chmod +x it");
     fs::remove_file(root.join("bin/serve")).unwrap();
-    assert!(around.refusal(&root).await.starts_with("has no bin/serve"));
+    assert!(fixture.refusal(&root).await.starts_with("has no bin/serve"));
 }
 
 #[tokio::test]
 async fn what_cannot_be_copied_is_refused() {
-    let around = Around::new().await;
-    let root = around.release();
+    let fixture = TestStore::new().await;
+    let root = fixture.release();
     symlink("../../other", root.join("bin/other")).unwrap();
-    let refused = around.refusal(&root).await;
+    let refused = fixture.refusal(&root).await;
     assert!(
         refused.starts_with("bin/other is a link to ../../other, which points outside the release"),
         "{refused}"
@@ -225,82 +225,82 @@ async fn what_cannot_be_copied_is_refused() {
     fs::remove_file(root.join("bin/other")).unwrap();
 
     let socket = UnixListener::bind(root.join("socket")).unwrap();
-    let refused = around.refusal(&root).await;
+    let refused = fixture.refusal(&root).await;
     assert_eq!(refused, "socket is a socket; only files, directories and links are allowed");
     drop(socket);
     fs::remove_file(root.join("socket")).unwrap();
 
     let fifo = rustix::fs::FileType::Fifo;
     rustix::fs::mknodat(rustix::fs::CWD, root.join("pipe"), fifo, rustix::fs::Mode::RUSR, 0).unwrap();
-    let refused = around.refusal(&root).await;
+    let refused = fixture.refusal(&root).await;
     assert_eq!(refused, "pipe is a pipe; only files, directories and links are allowed");
 }
 
 #[tokio::test]
 async fn devices_are_refused() {
-    let around = Around::new().await;
+    let fixture = TestStore::new().await;
     // Creating a device needs privileges, so use the existing ones.
-    let refused = around.refusal(Path::new("/dev")).await;
+    let refused = fixture.refusal(Path::new("/dev")).await;
     assert!(refused.contains("only files, directories and links are allowed"), "{refused}");
 }
 
 #[tokio::test]
 async fn a_release_has_limits() {
     let small = Limits { entries: 3, bytes: 100, reserve_bytes: 0, copies_leave_percent: 0 };
-    let around = Around::with_limits(small).await;
-    let root = around.release();
+    let fixture = TestStore::with_limits(small).await;
+    let root = fixture.release();
     write(&root, "third", "", 0o644);
-    around.resolve(&root).await;
+    fixture.resolve(&root).await;
     write(&root, "fourth", "", 0o644);
-    assert_eq!(around.refusal(&root).await, "contains more than 3 files and directories");
+    assert_eq!(fixture.refusal(&root).await, "contains more than 3 files and directories");
     fs::remove_file(root.join("fourth")).unwrap();
     write(&root, "third", &"x".repeat(100), 0o644);
-    assert_eq!(around.refusal(&root).await, "contains more than 100 bytes");
+    assert_eq!(fixture.refusal(&root).await, "contains more than 100 bytes");
 }
 
 #[tokio::test]
 async fn a_full_disk_is_found_before_anything_is_written() {
-    let around = Around::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() }).await;
-    let release = around.resolve(&around.release()).await;
-    let (kind, words) = around.stage_fault(&release).await;
+    let fixture = TestStore::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() }).await;
+    let release = fixture.resolve(&fixture.release()).await;
+    let (kind, words) = fixture.stage_fault(&release).await;
     assert_eq!(kind, FaultKind::Transient);
     assert!(words.contains("needs 16777216.0 TiB of free space, "), "{words}");
-    assert_eq!(around.names(), BTreeSet::new());
+    assert_eq!(fixture.names(), BTreeSet::new());
 }
 
 #[tokio::test]
 async fn a_source_that_is_gone_or_another_one_now_is_not_staged() {
-    let around = Around::new().await;
-    let root = around.release();
-    let release = around.resolve(&root).await;
+    let fixture = TestStore::new().await;
+    let root = fixture.release();
+    let release = fixture.resolve(&root).await;
     write(&root, "bin/serve", "changed", 0o755);
-    let (kind, words) = around.stage_fault(&release).await;
-    let now = around.resolve(&root).await.id;
+    let (kind, words) = fixture.stage_fault(&release).await;
+    let now = fixture.resolve(&root).await.id;
     assert_eq!(kind, FaultKind::Permanent);
     assert!(words.contains(&format!("now contains {now}: it was changed since the push")), "{words}");
 
     write(&root, "bin/serve", "changed", 0o644);
-    let (kind, words) = around.stage_fault(&release).await;
+    let (kind, words) = fixture.stage_fault(&release).await;
     assert_eq!(kind, FaultKind::Permanent);
     assert!(words.ends_with("bin/serve is not executable; chmod +x it"), "{words}");
 
     fs::remove_dir_all(&root).unwrap();
-    let (kind, words) = around.stage_fault(&release).await;
+    let (kind, words) = fixture.stage_fault(&release).await;
     assert_eq!(kind, FaultKind::Permanent);
     assert!(words.ends_with(&format!("there is no directory {} on this host", root.display())), "{words}");
 }
 
 #[tokio::test]
 async fn a_copy_is_whole_and_read_only() {
-    let around = Around::new().await;
-    let root = around.release();
+    let fixture = TestStore::new().await;
+    let root = fixture.release();
     fs::create_dir_all(root.join("share/deep/empty")).unwrap();
     write(&root, "share/deep/data", &"0123456789".repeat(50_000), 0o666);
     symlink("../share/deep/data", root.join("bin/data")).unwrap();
-    let release = around.resolve(&root).await;
-    around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-    let copy = around.store.verify(&release.id).await.expect("it is whole");
-    assert_eq!(copy, around.releases().join(release.id.as_str()));
+    let release = fixture.resolve(&root).await;
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+    let copy = fixture.store.verify(&release.id).await.expect("it is whole");
+    assert_eq!(copy, fixture.releases().join(release.id.as_str()));
     for (path, expected) in [
         ("", 0o555),
         ("bin", 0o555),
@@ -312,60 +312,60 @@ async fn a_copy_is_whole_and_read_only() {
     }
     assert_eq!(fs::read(copy.join("bin/data")).unwrap().len(), 500_000);
     // The staged copy resolves to the same id.
-    assert_eq!(around.resolve(&copy).await.id, release.id);
-    assert_eq!(around.names(), BTreeSet::from([".order".to_owned(), release.id.to_string()]));
+    assert_eq!(fixture.resolve(&copy).await.id, release.id);
+    assert_eq!(fixture.names(), BTreeSet::from([".order".to_owned(), release.id.to_string()]));
 }
 
 #[tokio::test]
 async fn what_an_interrupted_attempt_left_is_removed_at_the_start() {
-    let around = Around::new().await;
-    let release = around.resolve(&around.release()).await;
-    around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-    let left = around.releases().join(".tmp-dir-0123/deep");
+    let fixture = TestStore::new().await;
+    let release = fixture.resolve(&fixture.release()).await;
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+    let left = fixture.releases().join(".tmp-dir-0123/deep");
     fs::create_dir_all(&left).unwrap();
     fs::write(left.join("file"), "half").unwrap();
-    fs::write(around.releases().join(".tmp-order"), "half").unwrap();
+    fs::write(fixture.releases().join(".tmp-order"), "half").unwrap();
     fs::set_permissions(&left, Permissions::from_mode(0o555)).unwrap();
-    let store = Store::open(around.releases(), KEEP).expect("it is opened again");
-    assert_eq!(around.names(), BTreeSet::from([".order".to_owned(), release.id.to_string()]));
+    let store = Store::open(fixture.releases(), KEEP).expect("it is opened again");
+    assert_eq!(fixture.names(), BTreeSet::from([".order".to_owned(), release.id.to_string()]));
     store.verify(&release.id).await.expect("what was staged is still there");
 }
 
 #[tokio::test]
 async fn the_order_of_staging_outlives_the_agent() {
-    let around = Around::new().await;
+    let fixture = TestStore::new().await;
     let mut releases = Vec::new();
     for _ in 0..KEEP {
-        let release = around.resolve(&around.release()).await;
-        around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+        let release = fixture.resolve(&fixture.release()).await;
+        fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
         releases.push(release);
     }
-    around.store.stage(&releases[0], &Progress::ignored()).await.expect("it is staged again");
-    let store = Store::open(around.releases(), 2).expect("it is opened");
+    fixture.store.stage(&releases[0], &Progress::ignored()).await.expect("it is staged again");
+    let store = Store::open(fixture.releases(), 2).expect("it is opened");
     let removed = store.collect(&BTreeSet::new()).await.expect("one is too many");
     assert_eq!(removed, [releases[1].id.clone()]);
-    assert_eq!(around.names().len(), KEEP, "two releases and the order");
+    assert_eq!(fixture.names().len(), KEEP, "two releases and the order");
 }
 
 #[tokio::test]
 async fn what_is_no_release_is_not_listed() {
-    let around = Around::new().await;
-    fs::write(around.releases().join("README"), "not ours").unwrap();
-    fs::create_dir(around.releases().join("has space")).unwrap();
-    assert_eq!(around.store.staged().await.unwrap(), BTreeSet::new());
+    let fixture = TestStore::new().await;
+    fs::write(fixture.releases().join("README"), "not ours").unwrap();
+    fs::create_dir(fixture.releases().join("has space")).unwrap();
+    assert_eq!(fixture.store.staged().await.unwrap(), BTreeSet::new());
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_attempts_at_once_do_not_meet() {
-    let around = Around::new().await;
-    let (one, two) = (around.resolve(&around.release()).await, around.resolve(&around.release()).await);
-    let store = &around.store;
-    let unheard = Progress::ignored();
+    let fixture = TestStore::new().await;
+    let (one, two) = (fixture.resolve(&fixture.release()).await, fixture.resolve(&fixture.release()).await);
+    let store = &fixture.store;
+    let no_progress = Progress::ignored();
     let staged = tokio::join!(
-        store.stage(&one, &unheard),
-        store.stage(&one, &unheard),
-        store.stage(&two, &unheard),
-        store.stage(&one, &unheard)
+        store.stage(&one, &no_progress),
+        store.stage(&one, &no_progress),
+        store.stage(&two, &no_progress),
+        store.stage(&one, &no_progress)
     );
     for result in [staged.0, staged.1, staged.2, staged.3] {
         result.expect("it is staged");

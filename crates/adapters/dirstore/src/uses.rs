@@ -25,8 +25,8 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    listing::{Listed, Listing},
-    trouble::Trouble,
+    error::StoreError,
+    listing::{Listing, ListingEntry},
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -35,11 +35,11 @@ pub(crate) struct Uses {
     #[serde(default)]
     readers: BTreeMap<ReleaseId, BTreeMap<ServiceName, u32>>,
     #[serde(default)]
-    begun: BTreeMap<ServiceName, Begun>,
+    begun: BTreeMap<ServiceName, LastStart>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-struct Begun {
+struct LastStart {
     release: ReleaseId,
     /// The mtime given to the release's files.
     at_secs: i64,
@@ -47,21 +47,21 @@ struct Begun {
 
 impl Uses {
     /// A corrupt file is treated as empty, because each service start rewrites its own entries.
-    pub(crate) fn read(path: &Path) -> Result<Self, Trouble> {
+    pub(crate) fn read(path: &Path) -> Result<Self, StoreError> {
         match fs::read(path) {
             Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
-            Err(error) => Err(Trouble::io("read", path)(error)),
+            Err(error) => Err(StoreError::io("read", path)(error)),
         }
     }
 
     /// Skips fsync to keep starts fast. A journaling file system flushes the file with the keeper's record, which is written
     /// next. On other file systems, a rollback right after a power loss may keep the old mtimes.
-    pub(crate) fn write(&self, path: &Path) -> Result<(), Trouble> {
+    pub(crate) fn write(&self, path: &Path) -> Result<(), StoreError> {
         let text = serde_json::to_vec(self).expect("names and numbers are JSON");
-        let beside = path.with_extension("new");
-        fs::write(&beside, text).map_err(Trouble::io("write", &beside))?;
-        fs::rename(beside, path).map_err(Trouble::io("replace", path))
+        let temp_path = path.with_extension("new");
+        fs::write(&temp_path, text).map_err(StoreError::io("write", &temp_path))?;
+        fs::rename(temp_path, path).map_err(StoreError::io("replace", path))
     }
 
     /// Records that `service` runs the release as `user` (`None` for the agent's user). Returns all uids that may read it.
@@ -86,77 +86,81 @@ impl Uses {
         }
         let last = self.begun.values().map(|begun| begun.at_secs).max();
         let at_secs = last.map_or(now_secs, |last| now_secs.max(last + 1));
-        self.begun.insert(service.clone(), Begun { release: release.clone(), at_secs });
+        self.begun.insert(service.clone(), LastStart { release: release.clone(), at_secs });
         Some(at_secs)
     }
 
     /// Drops the readers of removed releases. Returns whether anything changed.
-    pub(crate) fn forget(&mut self, standing: &BTreeSet<ReleaseId>) -> bool {
+    pub(crate) fn forget(&mut self, on_disk: &BTreeSet<ReleaseId>) -> bool {
         let before = self.readers.len();
-        self.readers.retain(|release, _| standing.contains(release));
+        self.readers.retain(|release, _| on_disk.contains(release));
         self.readers.len() < before
     }
 }
 
 /// Restricts the release's private entries to `users`, root and the agent.
-pub(crate) fn grant(place: &Path, listing: &Listing, users: &BTreeSet<u32>) -> Result<(), Trouble> {
+pub(crate) fn grant(root: &Path, listing: &Listing, users: &BTreeSet<u32>) -> Result<(), StoreError> {
     let own = rustix::process::geteuid().as_raw();
     let users: Vec<u32> = users.iter().copied().filter(|user| *user != 0 && *user != own).collect();
     listing.0.iter().filter(|listed| listed.is_private()).try_for_each(|listed| {
-        let path = place.join(&listed.path);
-        if users.is_empty() { close(&path, listed) } else { open_for(&path, listed, &users) }
+        let path = root.join(&listed.path);
+        if users.is_empty() { clear_acl(&path, listed) } else { set_acl(&path, listed, &users) }
     })
 }
 
-const ACCESS_LIST: &str = "system.posix_acl_access";
+const ACL_XATTR: &str = "system.posix_acl_access";
 
-fn close(path: &Path, listed: &Listed) -> Result<(), Trouble> {
-    match rustix::fs::lremovexattr(path, ACCESS_LIST) {
+fn clear_acl(path: &Path, listed: &ListingEntry) -> Result<(), StoreError> {
+    match rustix::fs::lremovexattr(path, ACL_XATTR) {
         Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => (),
-        Err(error) => return Err(Trouble::io("close", path)(error.into())),
+        Err(error) => return Err(StoreError::io("close", path)(error.into())),
     }
-    fs::set_permissions(path, Permissions::from_mode(listed.mode())).map_err(Trouble::io("close", path))
+    fs::set_permissions(path, Permissions::from_mode(listed.mode())).map_err(StoreError::io("close", path))
 }
 
-fn open_for(path: &Path, listed: &Listed, users: &[u32]) -> Result<(), Trouble> {
-    rustix::fs::lsetxattr(path, ACCESS_LIST, &access_list(listed, users), XattrFlags::empty()).map_err(
-        |error| match error {
-            Errno::OPNOTSUPP => Trouble::NoAccessLists { path: path.to_owned(), user: users[0] },
-            error => Trouble::io("let the service read", path)(error.into()),
-        },
-    )
+fn set_acl(path: &Path, listed: &ListingEntry, users: &[u32]) -> Result<(), StoreError> {
+    rustix::fs::lsetxattr(path, ACL_XATTR, &encode_acl(listed, users), XattrFlags::empty()).map_err(|error| {
+        match error {
+            Errno::OPNOTSUPP => StoreError::AclUnsupported { path: path.to_owned(), user: users[0] },
+            error => StoreError::io("let the service read", path)(error.into()),
+        }
+    })
 }
 
 /// Encodes an ACL in Linux's xattr format: a version, then the tag, permissions and id of each entry.
-fn access_list(listed: &Listed, users: &[u32]) -> Vec<u8> {
+fn encode_acl(listed: &ListingEntry, users: &[u32]) -> Vec<u8> {
     const OWNER: u16 = 1;
     const USER: u16 = 2;
     const GROUP: u16 = 4;
-    const MOST: u16 = 16;
+    const MASK: u16 = 16;
     const OTHERS: u16 = 32;
-    const NOBODY: u32 = u32::MAX;
-    let (own, others) = (listed.own(), listed.others);
-    let mut entries = vec![(OWNER, own, NOBODY)];
+    const UNDEFINED_ID: u32 = u32::MAX;
+    let (own, others) = (listed.owner_bits(), listed.others);
+    let mut entries = vec![(OWNER, own, UNDEFINED_ID)];
     entries.extend(users.iter().map(|user| (USER, own, *user)));
-    entries.extend([(GROUP, others, NOBODY), (MOST, own, NOBODY), (OTHERS, others, NOBODY)]);
+    entries.extend([
+        (GROUP, others, UNDEFINED_ID),
+        (MASK, own, UNDEFINED_ID),
+        (OTHERS, others, UNDEFINED_ID),
+    ]);
     let mut list = 2_u32.to_le_bytes().to_vec();
-    for (kind, allowed, whom) in entries {
+    for (kind, allowed, id) in entries {
         list.extend(kind.to_le_bytes());
         list.extend(u16::from(allowed).to_le_bytes());
-        list.extend(whom.to_le_bytes());
+        list.extend(id.to_le_bytes());
     }
     list
 }
 
 /// Sets the mtime of the release's root and of all listed entries.
-pub(crate) fn date(place: &Path, listing: &Listing, at_secs: i64) -> Result<(), Trouble> {
+pub(crate) fn set_mtimes(root: &Path, listing: &Listing, at_secs: i64) -> Result<(), StoreError> {
     let times = Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec { tv_sec: at_secs, tv_nsec: 0 },
     };
-    let paths = listing.0.iter().map(|listed| place.join(&listed.path));
-    paths.chain([place.to_owned()]).try_for_each(|path: PathBuf| {
+    let paths = listing.0.iter().map(|listed| root.join(&listed.path));
+    paths.chain([root.to_owned()]).try_for_each(|path: PathBuf| {
         rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)
-            .map_err(|error| Trouble::io("set the modification time of", path)(error.into()))
+            .map_err(|error| StoreError::io("set the modification time of", path)(error.into()))
     })
 }

@@ -13,9 +13,9 @@ use ports::store::Progress;
 use crate::{
     capabilities,
     content::{self, Entry, Kind},
-    listing::{Listed, Listing, Mark},
+    error::StoreError,
+    listing::{EntryTag, Listing, ListingEntry},
     read,
-    trouble::Trouble,
 };
 
 /// The mode of a release's root directory.
@@ -28,81 +28,87 @@ pub(crate) fn copy(
     entries: &[Entry],
     to: &Path,
     progress: &Progress,
-) -> Result<Listing, Trouble> {
-    fs::create_dir(to).map_err(Trouble::io("create", to))?;
+) -> Result<Listing, StoreError> {
+    fs::create_dir(to).map_err(StoreError::io("create", to))?;
     let mut listing = Listing::default();
     let mut so_far = StageProgress { bytes: content::bytes(entries), ..StageProgress::default() };
     for entry in entries {
         let target = to.join(&entry.path);
         let content = match &entry.kind {
             Kind::Directory => {
-                fs::create_dir(&target).map_err(Trouble::io("create", target))?;
+                fs::create_dir(&target).map_err(StoreError::io("create", target))?;
                 [0; 32]
             }
             Kind::Link { target: leads_to } => {
-                symlink(leads_to, &target).map_err(Trouble::io("create the link", target))?;
+                symlink(leads_to, &target).map_err(StoreError::io("create the link", target))?;
                 [0; 32]
             }
             Kind::File { .. } => {
                 let mut file = create(&target, 0o600)?;
                 let content = read::file(from, entry, |bytes| {
-                    file.write_all(bytes).map_err(Trouble::io("write", &target))?;
+                    file.write_all(bytes).map_err(StoreError::io("write", &target))?;
                     so_far.bytes_done += bytes.len() as u64;
                     progress.report(so_far);
                     Ok(())
                 })?;
-                let mode = Listed::new(entry, content).mode();
+                let mode = ListingEntry::new(entry, content).mode();
                 file.set_permissions(Permissions::from_mode(mode))
-                    .map_err(Trouble::io("make read-only", &target))?;
-                capabilities::carry(&from.join(&entry.path), &target)?;
-                file.sync_all().map_err(Trouble::io("flush", target))?;
+                    .map_err(StoreError::io("make read-only", &target))?;
+                capabilities::copy(&from.join(&entry.path), &target)?;
+                file.sync_all().map_err(StoreError::io("flush", target))?;
                 content
             }
         };
-        listing.0.push(Listed::new(entry, content));
+        listing.0.push(ListingEntry::new(entry, content));
     }
-    let folders = listing.0.iter().filter(|listed| listed.mark == Mark::Directory);
+    let folders = listing.0.iter().filter(|listed| listed.mark == EntryTag::Directory);
     let folders = folders.map(|listed| (to.join(&listed.path), listed.mode()));
     // Process children before their parents, because a read-only directory cannot be modified.
     for (folder, mode) in
         std::iter::once((to.to_owned(), READ_ONLY)).chain(folders).collect::<Vec<_>>().iter().rev()
     {
         flush_folder(folder)?;
-        close(folder, *mode)?;
+        make_read_only(folder, *mode)?;
     }
     Ok(listing)
 }
 
 /// Sets a directory's final, read-only mode.
-pub(crate) fn close(folder: &Path, mode: u32) -> Result<(), Trouble> {
-    fs::set_permissions(folder, Permissions::from_mode(mode)).map_err(Trouble::io("make read-only", folder))
+pub(crate) fn make_read_only(folder: &Path, mode: u32) -> Result<(), StoreError> {
+    fs::set_permissions(folder, Permissions::from_mode(mode))
+        .map_err(StoreError::io("make read-only", folder))
 }
 
 /// Copies a file with its staged mode and capabilities, and flushes it.
-pub(crate) fn put_file(from: &Path, listed: &Listed, to: &Path) -> Result<(), Trouble> {
+pub(crate) fn put_file(from: &Path, listed: &ListingEntry, to: &Path) -> Result<(), StoreError> {
     fs::copy(from, to)
         .and_then(|_| fs::set_permissions(to, Permissions::from_mode(listed.mode())))
-        .map_err(Trouble::io("copy", from))?;
-    capabilities::carry(from, to)?;
-    File::open(to).and_then(|file| file.sync_all()).map_err(Trouble::io("flush", to))
+        .map_err(StoreError::io("copy", from))?;
+    capabilities::copy(from, to)?;
+    File::open(to).and_then(|file| file.sync_all()).map_err(StoreError::io("flush", to))
 }
 
-pub(crate) fn create(path: &Path, mode: u32) -> Result<File, Trouble> {
-    OpenOptions::new().write(true).create_new(true).mode(mode).open(path).map_err(Trouble::io("create", path))
+pub(crate) fn create(path: &Path, mode: u32) -> Result<File, StoreError> {
+    OpenOptions::new()
+        .write(true)
+        .create_new(true)
+        .mode(mode)
+        .open(path)
+        .map_err(StoreError::io("create", path))
 }
 
 /// Makes changes to the directory's entries durable.
-pub(crate) fn flush_folder(folder: &Path) -> Result<(), Trouble> {
-    File::open(folder).and_then(|folder| folder.sync_all()).map_err(Trouble::io("flush", folder))
+pub(crate) fn flush_folder(folder: &Path) -> Result<(), StoreError> {
+    File::open(folder).and_then(|folder| folder.sync_all()).map_err(StoreError::io("flush", folder))
 }
 
-pub(crate) fn replace(path: &Path, text: &[u8]) -> Result<(), Trouble> {
-    atomicfile::replace(path, text, atomicfile::PUBLIC).map_err(Trouble::io("write", path))
+pub(crate) fn replace(path: &Path, text: &[u8]) -> Result<(), StoreError> {
+    atomicfile::replace(path, text, atomicfile::PUBLIC).map_err(StoreError::io("write", path))
 }
 
 /// Removes `path` recursively, including read-only directories. Succeeds if it does not exist.
-pub(crate) fn remove(path: &Path) -> Result<(), Trouble> {
-    let removing = || Trouble::io("remove", path);
+pub(crate) fn remove(path: &Path) -> Result<(), StoreError> {
+    let removing = || StoreError::io("remove", path);
     match fs::symlink_metadata(path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(removing()(error)),
@@ -114,14 +120,14 @@ pub(crate) fn remove(path: &Path) -> Result<(), Trouble> {
     }
 }
 
-fn make_writable(root: PathBuf) -> Result<(), Trouble> {
+fn make_writable(root: PathBuf) -> Result<(), StoreError> {
     let mut folders = vec![root];
     while let Some(folder) = folders.pop() {
         fs::set_permissions(&folder, Permissions::from_mode(0o700))
-            .map_err(Trouble::io("make writable", &folder))?;
-        for found in fs::read_dir(&folder).map_err(Trouble::io("list", &folder))? {
-            let found = found.map_err(Trouble::io("list", &folder))?;
-            if found.file_type().map_err(Trouble::io("inspect", &folder))?.is_dir() {
+            .map_err(StoreError::io("make writable", &folder))?;
+        for found in fs::read_dir(&folder).map_err(StoreError::io("list", &folder))? {
+            let found = found.map_err(StoreError::io("list", &folder))?;
+            if found.file_type().map_err(StoreError::io("inspect", &folder))?.is_dir() {
                 folders.push(found.path());
             }
         }

@@ -21,8 +21,8 @@ use ports::Target;
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
-    shared::{Shared, Treatment},
-    wire::{Faults, GroupOptions, Refusal, TargetName},
+    shared::{InjectedFault, Shared},
+    wire::{ErrorBody, Faults, GroupOptions, TargetName},
 };
 
 const BODY_LIMIT_BYTES: usize = 64 * 1024;
@@ -30,13 +30,13 @@ const BODY_LIMIT_BYTES: usize = 64 * 1024;
 type Outcome = Result<Bytes, (StatusCode, String)>;
 
 /// Handles one admin request.
-pub(crate) async fn answer(
+pub(crate) async fn handler(
     shared: Arc<Shared>,
     request: Request<Incoming>,
 ) -> Result<Response<Full<Bytes>>, Infallible> {
     let (status, body) = match route(&shared, request).await {
         Ok(body) => (StatusCode::OK, body),
-        Err((status, error)) => (status, json(&Refusal { error }).unwrap_or_default()),
+        Err((status, error)) => (status, json(&ErrorBody { error }).unwrap_or_default()),
     };
     let mut response = Response::new(Full::new(body));
     *response.status_mut() = status;
@@ -71,7 +71,7 @@ async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Outcome {
             json(&())
         }
         (method, ["groups", group, verb]) if is_group_name(group) => {
-            with_faults(shared, || about_targets(shared, method, group, verb, &body)).await
+            with_faults(shared, || handle_target_call(shared, method, group, verb, &body)).await
         }
         (method, _) => Err((StatusCode::NOT_FOUND, format!("no such call: {method} {}", head.uri.path()))),
     }
@@ -79,24 +79,30 @@ async fn route(shared: &Arc<Shared>, request: Request<Incoming>) -> Outcome {
 
 /// Applies the injected faults to a call.
 async fn with_faults(shared: &Shared, call: impl FnOnce() -> Outcome) -> Outcome {
-    let (treatment, wait) = shared.treatment();
+    let (injected, wait) = shared.next_fault();
     if !wait.is_zero() {
         tokio::time::sleep(wait).await;
     }
     let fault = |status, text: &str| Err((status, text.to_owned()));
-    match treatment {
-        Treatment::Normal => call(),
-        Treatment::Throttle => fault(StatusCode::TOO_MANY_REQUESTS, "throttled on demand"),
-        Treatment::Error => fault(StatusCode::INTERNAL_SERVER_ERROR, "failed on demand"),
-        Treatment::Refuse => fault(StatusCode::FORBIDDEN, "refused on demand"),
-        Treatment::LoseAnswer => {
+    match injected {
+        InjectedFault::Normal => call(),
+        InjectedFault::Throttle => fault(StatusCode::TOO_MANY_REQUESTS, "throttled on demand"),
+        InjectedFault::Error => fault(StatusCode::INTERNAL_SERVER_ERROR, "failed on demand"),
+        InjectedFault::Refuse => fault(StatusCode::FORBIDDEN, "refused on demand"),
+        InjectedFault::LoseAnswer => {
             call()?;
             fault(StatusCode::INTERNAL_SERVER_ERROR, "answer lost on demand")
         }
     }
 }
 
-fn about_targets(shared: &Arc<Shared>, method: &Method, group: &str, verb: &str, body: &Bytes) -> Outcome {
+fn handle_target_call(
+    shared: &Arc<Shared>,
+    method: &Method,
+    group: &str,
+    verb: &str,
+    body: &Bytes,
+) -> Outcome {
     let target = || parse::<TargetName>(body).map(|TargetName { host, address }| Target { host, address });
     match (method, verb) {
         (&Method::GET, "targets") => json(&shared.list(group)),

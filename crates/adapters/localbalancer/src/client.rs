@@ -8,7 +8,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{
     admin::is_group_name,
-    wire::{Counters, Faults, GroupOptions, Refusal, TargetName, TargetState, TargetView},
+    wire::{Counters, ErrorBody, Faults, GroupOptions, TargetName, TargetState, TargetView},
 };
 
 /// Timeout for a whole call, including the response body.
@@ -25,7 +25,7 @@ pub struct Client {
 
 /// An invalid argument to [`Client::new`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unusable {
+pub enum InvalidConfig {
     #[error("balancer url {0:?}: must be http://HOST:PORT")]
     Url(String),
     #[error("target group {0:?}: may contain only letters, digits, `-`, `_` and `.`")]
@@ -33,24 +33,24 @@ pub enum Unusable {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Failed {
+enum CallError {
     #[error(transparent)]
     Http(#[from] httpclient::Error),
     #[error("read the answer")]
-    Answer(#[source] Box<dyn Error + Send + Sync>),
+    Response(#[source] Box<dyn Error + Send + Sync>),
     #[error("make the request")]
     Request(#[source] Box<dyn Error + Send + Sync>),
     #[error("answered {}: {text}", status.as_u16())]
     Status { status: StatusCode, text: String },
 }
 
-impl Failed {
+impl CallError {
     fn kind(&self) -> FaultKind {
         match self {
             Self::Status { status: StatusCode::TOO_MANY_REQUESTS, .. } => FaultKind::Throttled,
             Self::Status { status, .. } if status.is_client_error() => FaultKind::Permanent,
             Self::Request(_) | Self::Http(httpclient::Error::Invalid(_)) => FaultKind::Permanent,
-            Self::Http(_) | Self::Answer(_) | Self::Status { .. } => FaultKind::Transient,
+            Self::Http(_) | Self::Response(_) | Self::Status { .. } => FaultKind::Transient,
         }
     }
 }
@@ -61,15 +61,15 @@ impl Client {
     ///
     /// # Errors
     /// The URL or the group name is invalid.
-    pub fn new(url: &str, group: &str) -> Result<Self, Unusable> {
+    pub fn new(url: &str, group: &str) -> Result<Self, InvalidConfig> {
         let authority = url
             .strip_prefix("http://")
             .map(|rest| rest.strip_suffix('/').unwrap_or(rest))
             .filter(|rest| rest.parse::<http::uri::Authority>().is_ok_and(|a| a.port_u16().is_some()))
             .filter(|rest| !rest.contains('@'))
-            .ok_or_else(|| Unusable::Url(url.to_owned()))?;
+            .ok_or_else(|| InvalidConfig::Url(url.to_owned()))?;
         if !is_group_name(group) {
-            return Err(Unusable::Group(group.to_owned()));
+            return Err(InvalidConfig::Group(group.to_owned()));
         }
         // The balancer is on the fleet's own network, and is polled often.
         let http = httpclient::Client::new().direct().reset_on_close();
@@ -81,7 +81,7 @@ impl Client {
     /// # Errors
     /// When the call fails.
     pub async fn configure(&self, options: &GroupOptions) -> Result<(), Fault> {
-        self.call("configure", Method::PUT, &self.of_group(""), options).await
+        self.call("configure", Method::PUT, &self.group_path(""), options).await
     }
 
     /// The group's registered and draining targets.
@@ -89,7 +89,7 @@ impl Client {
     /// # Errors
     /// When the call fails.
     pub async fn targets(&self) -> Result<Vec<TargetView>, Fault> {
-        self.call("list targets of", Method::GET, &self.of_group("/targets"), &()).await
+        self.call("list targets of", Method::GET, &self.group_path("/targets"), &()).await
     }
 
     /// One target's state: [`Balancer::health`] with more detail.
@@ -98,7 +98,7 @@ impl Client {
     /// When the call fails.
     pub async fn describe(&self, target: &Target) -> Result<TargetView, Fault> {
         let verb = format!("describe {} in", target.host);
-        self.call(&verb, Method::POST, &self.of_group("/describe"), &name(target)).await
+        self.call(&verb, Method::POST, &self.group_path("/describe"), &name(target)).await
     }
 
     /// The group's request counters since the last reset.
@@ -106,7 +106,7 @@ impl Client {
     /// # Errors
     /// When the call fails.
     pub async fn counters(&self) -> Result<Counters, Fault> {
-        self.call("read counters of", Method::GET, &self.of_group("/counters"), &()).await
+        self.call("read counters of", Method::GET, &self.group_path("/counters"), &()).await
     }
 
     /// Zeroes the request counters, and resets `in_service_min` to the current count.
@@ -114,7 +114,7 @@ impl Client {
     /// # Errors
     /// When the call fails.
     pub async fn reset_counters(&self) -> Result<(), Fault> {
-        self.call("reset counters of", Method::POST, &self.of_group("/counters/reset"), &()).await
+        self.call("reset counters of", Method::POST, &self.group_path("/counters/reset"), &()).await
     }
 
     /// Replaces the balancer's injected faults.
@@ -125,7 +125,7 @@ impl Client {
         self.call("set faults for", Method::PUT, "/faults", faults).await
     }
 
-    fn of_group(&self, rest: &str) -> String {
+    fn group_path(&self, rest: &str) -> String {
         format!("/groups/{}{rest}", self.group)
     }
 
@@ -145,19 +145,21 @@ impl Client {
         method: Method,
         path: &str,
         body: &impl Serialize,
-    ) -> Result<T, Failed> {
+    ) -> Result<T, CallError> {
         let request = Request::new(method, &format!("http://{}{path}", self.authority))
             .header("content-type", "application/json")
-            .body(serde_json::to_vec(body).map_err(|error| Failed::Request(error.into()))?);
+            .body(serde_json::to_vec(body).map_err(|error| CallError::Request(error.into()))?);
         let limits = Limits { total: Some(CALL_TIMEOUT), ..Limits::default() };
         let mut response = self.http.send(request, limits).await?;
         let (status, body) = (response.status(), response.bytes().await?);
         if status != StatusCode::OK {
-            let text = serde_json::from_slice(&body)
-                .map_or_else(|_| String::from_utf8_lossy(&body).trim().to_owned(), |Refusal { error }| error);
-            return Err(Failed::Status { status, text });
+            let text = serde_json::from_slice(&body).map_or_else(
+                |_| String::from_utf8_lossy(&body).trim().to_owned(),
+                |ErrorBody { error }| error,
+            );
+            return Err(CallError::Status { status, text });
         }
-        serde_json::from_slice(&body).map_err(|error| Failed::Answer(error.into()))
+        serde_json::from_slice(&body).map_err(|error| CallError::Response(error.into()))
     }
 }
 
@@ -169,13 +171,13 @@ fn name(target: &Target) -> TargetName {
 impl Balancer for Client {
     async fn join(&self, target: &Target) -> Result<(), Fault> {
         let verb = format!("register {} in", target.host);
-        self.call(&verb, Method::POST, &self.of_group("/register"), &name(target)).await
+        self.call(&verb, Method::POST, &self.group_path("/register"), &name(target)).await
     }
 
     /// Returns no drain time, because a drain ends with the last request.
     async fn leave(&self, target: &Target) -> Result<Option<Duration>, Fault> {
         let verb = format!("deregister {} from", target.host);
-        self.call::<()>(&verb, Method::POST, &self.of_group("/deregister"), &name(target)).await?;
+        self.call::<()>(&verb, Method::POST, &self.group_path("/deregister"), &name(target)).await?;
         Ok(None)
     }
 
@@ -205,10 +207,10 @@ mod tests {
         assert!(Client::new("http://127.0.0.1:80", "web").is_ok());
         assert!(Client::new("http://[::1]:80/", "web-1.a_b").is_ok());
         for url in ["127.0.0.1:80", "https://h:1", "http://h", "http://h:1/x", "http://a@h:1", "http://"] {
-            assert_eq!(Client::new(url, "web").unwrap_err(), Unusable::Url(url.to_owned()));
+            assert_eq!(Client::new(url, "web").unwrap_err(), InvalidConfig::Url(url.to_owned()));
         }
         for group in ["", "a/b", "a b"] {
-            assert_eq!(Client::new("http://h:1", group).unwrap_err(), Unusable::Group(group.to_owned()));
+            assert_eq!(Client::new("http://h:1", group).unwrap_err(), InvalidConfig::Group(group.to_owned()));
         }
     }
 
@@ -223,9 +225,9 @@ mod tests {
             (StatusCode::FOUND, FaultKind::Transient),
         ];
         for (status, kind) in table {
-            assert_eq!(Failed::Status { status, text: String::new() }.kind(), kind, "{status}");
+            assert_eq!(CallError::Status { status, text: String::new() }.kind(), kind, "{status}");
         }
         let timeout = httpclient::Error::Timeout { awaited: "answer", limit: CALL_TIMEOUT };
-        assert_eq!(Failed::Http(timeout).kind(), FaultKind::Transient);
+        assert_eq!(CallError::Http(timeout).kind(), FaultKind::Transient);
     }
 }

@@ -16,18 +16,18 @@ use crate::{
 };
 
 /// Maximum length of the change history. The oldest entries are dropped first.
-const CHANGES_LIMIT: usize = 10_000;
+const MAX_CHANGES: usize = 10_000;
 
 #[derive(Debug)]
 pub(crate) struct Group {
     pub(crate) options: GroupOptions,
     members: Vec<Member>,
-    numbers: u64,
-    turn: usize,
+    last_id: u64,
+    cursor: usize,
     counters: Counters,
     changes: VecDeque<Change>,
     /// Changes that [`Group::stamp`] has not yet timestamped.
-    fresh: Vec<(HostId, TargetState)>,
+    pending_changes: Vec<(HostId, TargetState)>,
 }
 
 #[derive(Debug)]
@@ -35,7 +35,7 @@ struct Member {
     /// Stable while the target is registered or draining.
     id: MemberId,
     /// Changes on every registration and deregistration, so that stale health checks and timers are ignored.
-    stay: Stay,
+    epoch: Epoch,
     target: Target,
     phase: Phase,
     /// Consecutive passed checks.
@@ -49,7 +49,7 @@ struct Member {
 pub(crate) struct MemberId(u64);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Stay(u64);
+pub(crate) struct Epoch(u64);
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Phase {
@@ -71,18 +71,22 @@ impl Group {
         Self {
             options,
             members: Vec::new(),
-            numbers: 0,
-            turn: 0,
+            last_id: 0,
+            cursor: 0,
             counters: Counters::default(),
             changes: VecDeque::new(),
-            fresh: Vec::new(),
+            pending_changes: Vec::new(),
         }
     }
 
     /// Adds the pending changes to the history with the timestamp `now`.
     pub(crate) fn stamp(&mut self, now: SystemTime) {
-        self.changes.extend(self.fresh.drain(..).map(|(host, state)| Change { at: now, host, state }));
-        let excess = self.changes.len().saturating_sub(CHANGES_LIMIT);
+        self.changes.extend(self.pending_changes.drain(..).map(|(host, state)| Change {
+            at: now,
+            host,
+            state,
+        }));
+        let excess = self.changes.len().saturating_sub(MAX_CHANGES);
         self.changes.drain(..excess);
     }
 
@@ -92,38 +96,38 @@ impl Group {
     }
 
     /// Registers a target. Returns the epoch for which to start health checks, or `None` if it was already registered.
-    pub(crate) fn register(&mut self, target: Target) -> Option<Stay> {
-        let id = self.number();
-        let stay = Stay(id);
+    pub(crate) fn register(&mut self, target: Target) -> Option<Epoch> {
+        let id = self.next_id();
+        let epoch = Epoch(id);
         let host = target.host.clone();
         if let Some(member) = self.members.iter_mut().find(|member| member.target == target) {
             if member.phase != Phase::Draining {
                 return None;
             }
-            (member.stay, member.phase, member.passed, member.failed) = (stay, Phase::Initial, 0, 0);
+            (member.epoch, member.phase, member.passed, member.failed) = (epoch, Phase::Initial, 0, 0);
         } else {
             let (id, phase, cut) = (MemberId(id), Phase::Initial, CancellationToken::new());
-            self.members.push(Member { id, stay, target, phase, passed: 0, failed: 0, in_flight: 0, cut });
+            self.members.push(Member { id, epoch, target, phase, passed: 0, failed: 0, in_flight: 0, cut });
         }
-        self.fresh.push((host, TargetState::Initial));
-        Some(stay)
+        self.pending_changes.push((host, TargetState::Initial));
+        Some(epoch)
     }
 
     /// Deregisters a target. If this starts a drain, returns the epoch for the deregistration timer.
-    pub(crate) fn deregister(&mut self, target: &Target) -> Option<Stay> {
-        let stay = Stay(self.number());
+    pub(crate) fn deregister(&mut self, target: &Target) -> Option<Epoch> {
+        let epoch = Epoch(self.next_id());
         let index = self.members.iter().position(|member| member.target == *target)?;
         let member = &mut self.members[index];
         let draining = if member.phase == Phase::Draining {
             None
         } else if member.in_flight == 0 && !self.options.drains_in_full {
             self.members.remove(index);
-            self.fresh.push((target.host.clone(), TargetState::Absent));
+            self.pending_changes.push((target.host.clone(), TargetState::Absent));
             None
         } else {
-            (member.stay, member.phase) = (stay, Phase::Draining);
-            self.fresh.push((target.host.clone(), TargetState::Draining));
-            Some(stay)
+            (member.epoch, member.phase) = (epoch, Phase::Draining);
+            self.pending_changes.push((target.host.clone(), TargetState::Draining));
+            Some(epoch)
         };
         self.count_in_service();
         draining
@@ -135,29 +139,29 @@ impl Group {
     }
 
     /// Ends a drain whose deregistration delay has elapsed.
-    pub(crate) fn expire(&mut self, stay: Stay) {
-        self.remove_where(|member| member.stay == stay && member.phase == Phase::Draining);
+    pub(crate) fn expire(&mut self, epoch: Epoch) {
+        self.remove_where(|member| member.epoch == epoch && member.phase == Phase::Draining);
     }
 
     /// Whether health checks for `epoch` should continue.
-    pub(crate) fn checks(&self, stay: Stay) -> bool {
-        self.members.iter().any(|member| member.stay == stay && member.phase != Phase::Draining)
+    pub(crate) fn should_check(&self, epoch: Epoch) -> bool {
+        self.members.iter().any(|member| member.epoch == epoch && member.phase != Phase::Draining)
     }
 
     /// Records a health check result. It has no effect for a stale epoch or a draining target.
-    pub(crate) fn checked(&mut self, stay: Stay, outcome: Result<(), String>) {
+    pub(crate) fn record_check(&mut self, epoch: Epoch, outcome: Result<(), String>) {
         let (healthy, unhealthy) = (self.options.healthy_threshold, self.options.unhealthy_threshold);
-        let Some(member) = self.members.iter_mut().find(|member| member.stay == stay) else { return };
+        let Some(member) = self.members.iter_mut().find(|member| member.epoch == epoch) else { return };
         (member.passed, member.failed) =
             if outcome.is_ok() { (member.passed + 1, 0) } else { (0, member.failed + 1) };
         match (&member.phase, outcome) {
             (Phase::Initial | Phase::Unhealthy { .. }, Ok(())) if member.passed >= healthy => {
                 member.phase = Phase::InService;
-                self.fresh.push((member.target.host.clone(), TargetState::InService));
+                self.pending_changes.push((member.target.host.clone(), TargetState::InService));
             }
             (Phase::Initial | Phase::InService, Err(reason)) if member.failed >= unhealthy => {
                 member.phase = Phase::Unhealthy { reason };
-                self.fresh.push((member.target.host.clone(), TargetState::Unhealthy));
+                self.pending_changes.push((member.target.host.clone(), TargetState::Unhealthy));
             }
             (Phase::Unhealthy { .. }, Err(reason)) => member.phase = Phase::Unhealthy { reason },
             (Phase::Initial | Phase::InService | Phase::Unhealthy { .. } | Phase::Draining, _) => (),
@@ -173,14 +177,14 @@ impl Group {
             self.counters.no_target += 1;
             return None;
         }
-        self.turn = (self.turn + 1) % in_service;
-        let member = self.members.iter_mut().filter(|m| m.phase == Phase::InService).nth(self.turn)?;
+        self.cursor = (self.cursor + 1) % in_service;
+        let member = self.members.iter_mut().filter(|m| m.phase == Phase::InService).nth(self.cursor)?;
         member.in_flight += 1;
         Some(Pick { member: member.id, way: Way { address: member.target.address, cut: member.cut.clone() } })
     }
 
     /// Records the outcome of a request from [`Group::pick`].
-    pub(crate) fn ended(&mut self, id: MemberId, end: End) {
+    pub(crate) fn finish_request(&mut self, id: MemberId, end: End) {
         let counter = match end {
             End::Completed => &mut self.counters.completed,
             End::Unreachable => &mut self.counters.unreachable,
@@ -195,7 +199,7 @@ impl Group {
         member.in_flight -= 1;
         if member.in_flight == 0 && !self.options.drains_in_full && member.phase == Phase::Draining {
             let gone = self.members.remove(index);
-            self.fresh.push((gone.target.host, TargetState::Absent));
+            self.pending_changes.push((gone.target.host, TargetState::Absent));
         }
     }
 
@@ -218,15 +222,15 @@ impl Group {
         self.counters = Counters { in_service, in_service_min: in_service, ..Counters::default() };
     }
 
-    fn number(&mut self) -> u64 {
-        self.numbers += 1;
-        self.numbers
+    fn next_id(&mut self) -> u64 {
+        self.last_id += 1;
+        self.last_id
     }
 
     fn remove_where(&mut self, gone: impl Fn(&Member) -> bool) {
         for member in self.members.extract_if(.., |member| gone(member)) {
             member.cut.cancel();
-            self.fresh.push((member.target.host, TargetState::Absent));
+            self.pending_changes.push((member.target.host, TargetState::Absent));
         }
         self.count_in_service();
     }

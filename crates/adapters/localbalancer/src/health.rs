@@ -6,22 +6,22 @@ use bytes::Bytes;
 use http_body_util::Empty;
 use hyper::{Request, StatusCode};
 
-use crate::{group::Stay, http, shared::Shared};
+use crate::{group::Epoch, http, shared::Shared};
 
 /// Checks one target until it is deregistered.
-pub(crate) async fn check(shared: Arc<Shared>, group: String, stay: Stay, address: SocketAddr) {
-    while let Some(options) = shared.check_options(&group, stay) {
+pub(crate) async fn check(shared: Arc<Shared>, group: String, epoch: Epoch, address: SocketAddr) {
+    while let Some(options) = shared.check_options(&group, epoch) {
         let outcome =
-            match tokio::time::timeout(options.health_timeout, ask(address, &options.health_path)).await {
+            match tokio::time::timeout(options.health_timeout, probe(address, &options.health_path)).await {
                 Ok(outcome) => outcome,
                 Err(_) => Err(format!("no answer within {} ms", options.health_timeout.as_millis())),
             };
-        shared.checked(&group, stay, outcome);
+        shared.record_check(&group, epoch, outcome);
         tokio::time::sleep(options.health_interval).await;
     }
 }
 
-async fn ask(address: SocketAddr, path: &str) -> Result<(), String> {
+async fn probe(address: SocketAddr, path: &str) -> Result<(), String> {
     let request = Request::get(path)
         .header("host", address.to_string())
         .header("user-agent", "localbalancer-health")

@@ -27,7 +27,7 @@ pub enum Unanswered {
 
 /// A response, and the connection that streams its body.
 #[derive(Debug)]
-pub struct Answer {
+pub struct TargetResponse {
     pub response: Response<Incoming>,
     /// Dropping this closes the connection.
     pub connection: AbortOnDropHandle<()>,
@@ -37,7 +37,7 @@ pub struct Answer {
 ///
 /// # Errors
 /// No response was received.
-pub async fn send<B>(address: impl ToSocketAddrs, request: Request<B>) -> Result<Answer, Unanswered>
+pub async fn send<B>(address: impl ToSocketAddrs, request: Request<B>) -> Result<TargetResponse, Unanswered>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -52,7 +52,7 @@ where
     // Connection errors reach the caller through the response and its body.
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
     let response = sender.send_request(request).await.map_err(Unanswered::Exchange)?;
-    Ok(Answer { response, connection })
+    Ok(TargetResponse { response, connection })
 }
 
 /// Zero linger avoids `TIME_WAIT`, which would exhaust the ports with one connection per request. No data is lost,

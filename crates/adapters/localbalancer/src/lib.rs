@@ -24,6 +24,6 @@ mod server;
 mod shared;
 mod wire;
 
-pub use client::{Client, Unusable};
+pub use client::{Client, InvalidConfig};
 pub use server::{GROUP_HEADER, Options, Server, Tasks};
 pub use wire::{Change, Counters, Faults, GroupOptions, TargetState, TargetView};

@@ -23,7 +23,7 @@ use tokio_util::{
     task::AbortOnDropHandle,
 };
 
-use crate::http::{self, Answer, Unanswered};
+use crate::http::{self, TargetResponse, Unanswered};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
@@ -103,12 +103,12 @@ where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
-    let asked = tokio::select! {
+    let result = tokio::select! {
         () = way.cut.cancelled() => Err((End::Cut, "the target was removed")),
-        asked = ask(way.address, request, caller) => asked,
+        result = send_to_target(way.address, request, caller) => result,
     };
-    match asked {
-        Ok(answer) => pass_on(answer, flight, way.cut),
+    match result {
+        Ok(answer) => forward_response(answer, flight, way.cut),
         Err((end, why)) => {
             flight.end(end);
             refuse(StatusCode::BAD_GATEWAY, why)
@@ -116,11 +116,11 @@ where
     }
 }
 
-async fn ask<B>(
+async fn send_to_target<B>(
     address: SocketAddr,
     request: Request<B>,
     caller: SocketAddr,
-) -> Result<Answer, (End, &'static str)>
+) -> Result<TargetResponse, (End, &'static str)>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
@@ -129,7 +129,7 @@ where
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
     head.uri = path.parse().unwrap_or_else(|_| Uri::from_static("/"));
     head.version = Version::HTTP_11;
-    strip(&mut head.headers);
+    strip_hop_by_hop(&mut head.headers);
     if let Ok(caller) = HeaderValue::from_str(&caller.ip().to_string()) {
         head.headers.insert("x-forwarded-for", caller);
     }
@@ -142,21 +142,25 @@ where
     })
 }
 
-fn pass_on(answer: Answer, mut flight: Flight, cut: CancellationToken) -> Response<AnswerBody> {
-    let Answer { response, connection } = answer;
+fn forward_response(
+    answer: TargetResponse,
+    mut flight: Flight,
+    cut: CancellationToken,
+) -> Response<AnswerBody> {
+    let TargetResponse { response, connection } = answer;
     let (mut head, inner) = response.into_parts();
     head.version = Version::HTTP_11;
-    strip(&mut head.headers);
+    strip_hop_by_hop(&mut head.headers);
     head.extensions.insert(Answered);
     if inner.is_end_stream() {
         flight.end(End::Completed);
     }
     let cut = Box::pin(cut.cancelled_owned());
-    let body = Passing { inner, flight, cut, _connection: connection };
+    let body = ForwardedBody { inner, flight, cut, _connection: connection };
     Response::from_parts(head, body.boxed_unsync())
 }
 
-fn strip(headers: &mut HeaderMap) {
+fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = headers
         .get_all(CONNECTION)
         .iter()
@@ -180,7 +184,7 @@ pub fn refuse(status: StatusCode, why: &'static str) -> Response<AnswerBody> {
 }
 
 /// A response body that is being forwarded. The request is in flight until the body ends.
-struct Passing {
+struct ForwardedBody {
     inner: Incoming,
     flight: Flight,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -188,7 +192,7 @@ struct Passing {
     _connection: AbortOnDropHandle<()>,
 }
 
-impl Body for Passing {
+impl Body for ForwardedBody {
     type Data = Bytes;
     type Error = BoxError;
 

@@ -27,7 +27,7 @@ pub const GROUP_HEADER: &str = "x-target-group";
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 
 /// Delay after a failed `accept`. The usual cause is running out of file descriptors, so an immediate retry would spin.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Configuration of a [`Server`].
 #[derive(Debug, Clone)]
@@ -69,7 +69,7 @@ impl Server {
         let state = shared.clone();
         shared.tasks.listen(data_listener, move |request, caller| forward(state.clone(), request, caller));
         let state = shared.clone();
-        shared.tasks.listen(admin_listener, move |request, _| admin::answer(state.clone(), request));
+        shared.tasks.listen(admin_listener, move |request, _| admin::handler(state.clone(), request));
         Ok(Self { shared, data, admin })
     }
 
@@ -165,7 +165,7 @@ impl Tasks {
 
     /// Accepts connections until the server stops, and serves each with `handler`. If `handler` fails, the connection is
     /// closed without a response.
-    pub fn listen<H, F, B, E>(&self, listener: TcpListener, answer: H)
+    pub fn listen<H, F, B, E>(&self, listener: TcpListener, handler: H)
     where
         H: Fn(Request<Incoming>, SocketAddr) -> F + Clone + Send + Sync + 'static,
         F: Future<Output = Result<Response<B>, E>> + Send + 'static,
@@ -178,14 +178,14 @@ impl Tasks {
             loop {
                 match listener.accept().await {
                     Ok((stream, caller)) => {
-                        let (stop, answer) = (stop.clone(), answer.clone());
+                        let (stop, handler) = (stop.clone(), handler.clone());
                         running.spawn(async move {
-                            serve(stop, stream, move |request| answer(request, caller)).await;
+                            serve(stop, stream, move |request| handler(request, caller)).await;
                         });
                     }
                     Err(error) => {
                         tracing::warn!(%error, "accept a connection");
-                        tokio::time::sleep(ACCEPT_PAUSE).await;
+                        tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                     }
                 }
             }
@@ -205,7 +205,7 @@ impl Tasks {
     }
 }
 
-async fn serve<H, F, B, E>(stop: CancellationToken, stream: TcpStream, answer: H)
+async fn serve<H, F, B, E>(stop: CancellationToken, stream: TcpStream, handler: H)
 where
     H: Fn(Request<Incoming>) -> F,
     F: Future<Output = Result<Response<B>, E>>,
@@ -219,7 +219,7 @@ where
     let mut connection = pin!(
         http1::Builder::new()
             .timer(TokioTimer::new())
-            .serve_connection(TokioIo::new(stream), service_fn(answer))
+            .serve_connection(TokioIo::new(stream), service_fn(handler))
     );
     let ended = tokio::select! {
         ended = connection.as_mut() => ended,

@@ -9,7 +9,7 @@ use std::{
 use ports::Target;
 
 use crate::{
-    group::{self, Group, Pick, Stay},
+    group::{self, Epoch, Group, Pick},
     health,
     proxy::{Flight, Way},
     server::Tasks,
@@ -33,7 +33,7 @@ struct State {
 
 /// The fault to inject into an admin call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Treatment {
+pub(crate) enum InjectedFault {
     Normal,
     Throttle,
     Error,
@@ -53,9 +53,9 @@ impl Shared {
 
     pub(crate) fn register(self: &Arc<Self>, group: &str, target: Target) {
         let address = target.address;
-        let stay = self.lock().group(group).changed(|members| members.register(target));
-        if let Some(stay) = stay {
-            self.tasks.spawn(health::check(self.clone(), group.to_owned(), stay, address));
+        let epoch = self.lock().group(group).update(|members| members.register(target));
+        if let Some(epoch) = epoch {
+            self.tasks.spawn(health::check(self.clone(), group.to_owned(), epoch, address));
         }
     }
 
@@ -64,15 +64,15 @@ impl Shared {
         let drain_off = state.faults.drain_off;
         let Some(members) = state.groups.get_mut(group) else { return };
         if drain_off {
-            return members.changed(|members| members.remove(target));
+            return members.update(|members| members.remove(target));
         }
-        if let Some(stay) = members.changed(|members| members.deregister(target)) {
+        if let Some(epoch) = members.update(|members| members.deregister(target)) {
             let (shared, group) = (self.clone(), group.to_owned());
             let delay = members.options.deregistration_delay;
             self.tasks.spawn(async move {
                 tokio::time::sleep(delay).await;
                 if let Some(members) = shared.lock().groups.get_mut(&group) {
-                    members.changed(|members| members.expire(stay));
+                    members.update(|members| members.expire(epoch));
                 }
             });
         }
@@ -116,34 +116,34 @@ impl Shared {
     }
 
     /// Consumes one injected fault. Also returns the delay to apply before the call.
-    pub(crate) fn treatment(&self) -> (Treatment, Duration) {
+    pub(crate) fn next_fault(&self) -> (InjectedFault, Duration) {
         let faults = &mut self.lock().faults;
         let counted = [
-            (&mut faults.throttle_calls, Treatment::Throttle),
-            (&mut faults.error_calls, Treatment::Error),
-            (&mut faults.refuse_calls, Treatment::Refuse),
-            (&mut faults.lose_answers, Treatment::LoseAnswer),
+            (&mut faults.throttle_calls, InjectedFault::Throttle),
+            (&mut faults.error_calls, InjectedFault::Error),
+            (&mut faults.refuse_calls, InjectedFault::Refuse),
+            (&mut faults.lose_answers, InjectedFault::LoseAnswer),
         ];
-        let treatment = counted.into_iter().find(|(left, _)| **left > 0).map_or(
-            Treatment::Normal,
-            |(left, treatment)| {
+        let injected = counted.into_iter().find(|(left, _)| **left > 0).map_or(
+            InjectedFault::Normal,
+            |(left, injected)| {
                 *left -= 1;
-                treatment
+                injected
             },
         );
-        (treatment, Duration::from_millis(faults.slow_ms))
+        (injected, Duration::from_millis(faults.slow_ms))
     }
 
     /// The health check options, or `None` if checks for `epoch` should stop.
-    pub(crate) fn check_options(&self, group: &str, stay: Stay) -> Option<GroupOptions> {
+    pub(crate) fn check_options(&self, group: &str, epoch: Epoch) -> Option<GroupOptions> {
         let state = self.lock();
         let members = state.groups.get(group)?;
-        members.checks(stay).then(|| members.options.clone())
+        members.should_check(epoch).then(|| members.options.clone())
     }
 
-    pub(crate) fn checked(&self, group: &str, stay: Stay, outcome: Result<(), String>) {
+    pub(crate) fn record_check(&self, group: &str, epoch: Epoch, outcome: Result<(), String>) {
         if let Some(members) = self.lock().groups.get_mut(group) {
-            members.changed(|members| members.checked(stay, outcome));
+            members.update(|members| members.record_check(epoch, outcome));
         }
     }
 
@@ -155,7 +155,7 @@ impl Shared {
         let shared = self.clone();
         let flight = Flight::new(move |end| {
             if let Some(members) = shared.lock().groups.get_mut(&group) {
-                members.changed(|members| members.ended(member, end));
+                members.update(|members| members.finish_request(member, end));
             }
         });
         Some((way, flight))
@@ -168,7 +168,7 @@ impl Shared {
 
 impl Group {
     /// Runs `act` and timestamps the resulting state changes.
-    fn changed<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
+    fn update<T>(&mut self, act: impl FnOnce(&mut Self) -> T) -> T {
         let done = act(self);
         self.stamp(SystemTime::now());
         done

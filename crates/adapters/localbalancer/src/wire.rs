@@ -141,7 +141,7 @@ pub struct Faults {
 
 /// The body of an error response.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Refusal {
+pub(crate) struct ErrorBody {
     pub(crate) error: String,
 }
 

@@ -5,31 +5,31 @@ use std::time::Duration;
 
 use crate::{
     Inner,
-    command::{Ask, Failed},
+    command::{CommandError, Invocation},
+    error::{CacheFailure, StoreError},
     info::{self, Info, Settings},
     path::StorePath,
-    trouble::{Silent, Trouble},
 };
 
 /// Timeout for one query to one cache.
-pub(crate) const QUESTION: Duration = Duration::from_secs(20);
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A cache that has the requested path.
 #[derive(Debug)]
-pub(crate) struct Found {
+pub(crate) struct CacheHit {
     pub(crate) cache: String,
 }
 
 impl Inner {
     /// Nix's effective substituters and trusted keys, including the agent's overrides.
-    pub(crate) async fn settings(&self) -> Result<Settings, Trouble> {
-        let old = self.with_caches(Ask::nix(QUESTION).args(["show-config", "--json"]));
-        let json = match self.nix.answer(old).await {
-            Err(Trouble::Nix { .. }) => {
-                let new = self.with_caches(Ask::nix(QUESTION).args(["config", "show", "--json"]));
-                self.nix.answer(new).await?
+    pub(crate) async fn settings(&self) -> Result<Settings, StoreError> {
+        let old = self.with_caches(Invocation::nix(QUERY_TIMEOUT).args(["show-config", "--json"]));
+        let json = match self.nix.output(old).await {
+            Err(StoreError::Nix { .. }) => {
+                let new = self.with_caches(Invocation::nix(QUERY_TIMEOUT).args(["config", "show", "--json"]));
+                self.nix.output(new).await?
             }
-            answered => answered?,
+            result => result?,
         };
         Settings::read(&json).map_err(|why| unreadable("read Nix's settings", why))
     }
@@ -38,50 +38,55 @@ impl Inner {
     ///
     /// # Errors
     /// Returns the most specific cause: an untrusted signature, an unreachable cache, or a missing path.
-    pub(crate) async fn find(&self, path: &StorePath, settings: &Settings) -> Result<Found, Trouble> {
+    pub(crate) async fn find(&self, path: &StorePath, settings: &Settings) -> Result<CacheHit, StoreError> {
         let path_text = path.as_str().to_owned();
         if settings.caches.is_empty() {
-            return Err(Trouble::NoCaches { path: path_text });
+            return Err(StoreError::NoCaches { path: path_text });
         }
-        let (mut silent, mut signatures, mut unsigned) = (Vec::new(), Vec::new(), false);
+        let (mut unreachable, mut signatures, mut unsigned) = (Vec::new(), Vec::new(), false);
         for cache in &settings.caches {
-            match self.ask(cache, path).await {
-                Ok(Some(info)) if settings.trusts(cache, &info) => return Ok(Found { cache: cache.clone() }),
+            match self.query(cache, path).await {
+                Ok(Some(info)) if settings.trusts(cache, &info) => {
+                    return Ok(CacheHit { cache: cache.clone() });
+                }
                 Ok(Some(info)) => {
                     unsigned = true;
                     signatures.extend(info.signed_by);
                 }
                 Ok(None) => (),
-                Err(Trouble::Nix { source, .. }) => {
-                    silent.push(Silent { cache: cache.clone(), why: source.to_string() });
+                Err(StoreError::Nix { source, .. }) => {
+                    unreachable.push(CacheFailure { cache: cache.clone(), why: source.to_string() });
                 }
-                Err(trouble) => return Err(trouble),
+                Err(error) => return Err(error),
             }
         }
         signatures.sort();
         signatures.dedup();
         Err(if unsigned {
-            Trouble::NotSigned { path: path_text, signatures, keys: settings.key_names() }
-        } else if silent.is_empty() {
-            Trouble::NotInCache { path: path_text, asked: settings.caches.clone() }
+            StoreError::NotSigned { path: path_text, signatures, keys: settings.key_names() }
+        } else if unreachable.is_empty() {
+            StoreError::NotInCache { path: path_text, asked: settings.caches.clone() }
         } else {
-            Trouble::Unreachable { path: path_text, silent }
+            StoreError::Unreachable { path: path_text, unreachable }
         })
     }
 
     /// Queries one cache, bypassing Nix's narinfo cache.
-    async fn ask(&self, cache: &str, path: &StorePath) -> Result<Option<Info>, Trouble> {
-        let answer = self.nix.path_info(QUESTION, |ask| {
-            let ask = ask.args(["--store", cache, path.as_str()]);
-            let ask = ask.option("narinfo-cache-positive-ttl", "0").option("narinfo-cache-negative-ttl", "0");
-            let ask = ask.option("connect-timeout", "5").option("stalled-download-timeout", "10");
-            ask.option("download-attempts", "1")
+    async fn query(&self, cache: &str, path: &StorePath) -> Result<Option<Info>, StoreError> {
+        let answer = self.nix.path_info(QUERY_TIMEOUT, |invocation| {
+            let invocation = invocation.args(["--store", cache, path.as_str()]);
+            let invocation = invocation
+                .option("narinfo-cache-positive-ttl", "0")
+                .option("narinfo-cache-negative-ttl", "0");
+            let invocation =
+                invocation.option("connect-timeout", "5").option("stalled-download-timeout", "10");
+            invocation.option("download-attempts", "1")
         });
         let answer = answer.await;
         let json = match answer {
             // Newer Nix versions exit with an error if the only requested path is missing.
-            Err(Trouble::Nix { source, .. }) if is_not_there(&source, path) => return Ok(None),
-            answered => answered?,
+            Err(StoreError::Nix { source, .. }) if is_path_missing(&source, path) => return Ok(None),
+            result => result?,
         };
         let infos = info::path_infos(&json);
         let mut infos = infos.map_err(|why| unreadable("query a cache", why))?;
@@ -89,12 +94,12 @@ impl Inner {
     }
 }
 
-pub(crate) fn unreadable(doing: &str, why: String) -> Trouble {
-    Trouble::nix(doing)(Failed::Unreadable(why))
+pub(crate) fn unreadable(doing: &str, why: String) -> StoreError {
+    StoreError::nix(doing)(CommandError::Unreadable(why))
 }
 
-fn is_not_there(failed: &Failed, path: &StorePath) -> bool {
-    failed.said().iter().any(|line| line.contains(path.as_str()) && line.contains("is not valid"))
+fn is_path_missing(failed: &CommandError, path: &StorePath) -> bool {
+    failed.stderr().iter().any(|line| line.contains(path.as_str()) && line.contains("is not valid"))
 }
 
 #[cfg(test)]

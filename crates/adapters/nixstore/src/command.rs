@@ -14,60 +14,60 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{Options, trouble::Trouble};
+use crate::{Options, error::StoreError};
 
 /// The oldest supported Nix version.
-const OLDEST: (u32, u32) = (2, 8);
+const MIN_VERSION: (u32, u32) = (2, 8);
 /// Directories searched for Nix after `PATH`.
-const USUAL_PLACES: [&str; 4] =
+const FALLBACK_DIRS: [&str; 4] =
     ["/run/current-system/sw/bin", "/nix/var/nix/profiles/default/bin", "/usr/local/bin", "/usr/bin"];
 /// The number of trailing stderr lines to keep.
-const LINES: usize = 40;
+const MAX_STDERR_LINES: usize = 40;
 /// Longer stderr lines are truncated.
-const LINE_BYTES: usize = 4096;
+const MAX_LINE_BYTES: usize = 4096;
 
 /// A failed Nix command.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failed {
+pub(crate) enum CommandError {
     /// The process could not be started, or I/O with it failed.
     #[error("run {}", program.display())]
     Run { program: PathBuf, source: std::io::Error },
     /// The process timed out and was killed.
     #[error("timed out after {} s", .0.as_secs())]
-    TooLong(Duration),
+    Timeout(Duration),
     /// The process exited unsuccessfully.
-    #[error("{}", self.complaint())]
-    Ended {
+    #[error("{}", self.summary())]
+    Exited {
         /// The formatted exit status.
-        how: String,
+        status: String,
         /// The last lines of stderr.
-        said: Vec<String>,
+        stderr: Vec<String>,
     },
     #[error("its output cannot be parsed: {0}")]
     Unreadable(String),
 }
 
-impl Failed {
+impl CommandError {
     /// The captured stderr lines.
-    pub(crate) fn said(&self) -> &[String] {
+    pub(crate) fn stderr(&self) -> &[String] {
         match self {
-            Self::Ended { said, .. } => said,
+            Self::Exited { stderr, .. } => stderr,
             _ => &[],
         }
     }
 
-    pub(crate) fn says(&self, words: &str) -> bool {
-        self.said().iter().any(|line| line.contains(words))
+    pub(crate) fn stderr_contains(&self, words: &str) -> bool {
+        self.stderr().iter().any(|line| line.contains(words))
     }
 
     /// The most informative line: the last error, preferably not a generic "build of" one, or else the last line.
-    fn complaint(&self) -> String {
-        let Self::Ended { how, said } = self else { return String::new() };
-        let mut errors = said.iter().rev().filter_map(|line| line.strip_prefix("error: "));
+    fn summary(&self) -> String {
+        let Self::Exited { status, stderr } = self else { return String::new() };
+        let mut errors = stderr.iter().rev().filter_map(|line| line.strip_prefix("error: "));
         let error = errors.clone().find(|error| !error.starts_with("build of "));
-        match error.or(errors.next()).or(said.last().map(String::as_str)) {
+        match error.or(errors.next()).or(stderr.last().map(String::as_str)) {
             Some(line) => line.to_owned(),
-            None => how.clone(),
+            None => status.clone(),
         }
     }
 }
@@ -76,18 +76,18 @@ impl Failed {
 #[derive(Debug)]
 pub(crate) struct Nix {
     options: Options,
-    known: OnceCell<PathBuf>,
+    bin_dir: OnceCell<PathBuf>,
 }
 
 /// A Nix command line and its timeout.
 #[derive(Debug)]
-pub(crate) struct Ask {
+pub(crate) struct Invocation {
     program: &'static str,
     args: Vec<OsString>,
     limit: Duration,
 }
 
-impl Ask {
+impl Invocation {
     /// A `nix-store` command. Its interface has been stable for years.
     pub(crate) fn store(limit: Duration) -> Self {
         Self { program: "nix-store", args: Vec::new(), limit }
@@ -111,32 +111,32 @@ impl Ask {
 
 impl Nix {
     pub(crate) fn new(options: Options) -> Self {
-        Self { options, known: OnceCell::new() }
+        Self { options, bin_dir: OnceCell::new() }
     }
 
     /// Runs the command and returns its stdout. `on_stderr` receives each stderr line, and returns the text to keep for
     /// error messages.
     pub(crate) async fn run(
         &self,
-        ask: Ask,
-        mut heard: impl FnMut(&str) -> Option<String> + Send,
-    ) -> Result<String, Trouble> {
-        let dir = self.known.get_or_try_init(|| self.find()).await?;
-        let doing = format!("run {}", describe(&ask));
-        self.run_in(dir, ask, &mut heard).await.map_err(Trouble::nix(doing))
+        invocation: Invocation,
+        mut on_stderr: impl FnMut(&str) -> Option<String> + Send,
+    ) -> Result<String, StoreError> {
+        let dir = self.bin_dir.get_or_try_init(|| self.find()).await?;
+        let doing = format!("run {}", describe(&invocation));
+        self.run_in(dir, invocation, &mut on_stderr).await.map_err(StoreError::nix(doing))
     }
 
     /// Like [`Self::run`], keeping stderr unfiltered.
-    pub(crate) async fn answer(&self, ask: Ask) -> Result<String, Trouble> {
-        self.run(ask, |line| Some(line.to_owned())).await
+    pub(crate) async fn output(&self, invocation: Invocation) -> Result<String, StoreError> {
+        self.run(invocation, |line| Some(line.to_owned())).await
     }
 
     /// Returns a blocking command that prints the NAR of the store path that is passed to it.
-    pub(crate) async fn dumper(&self) -> Result<impl Fn(&str) -> std::process::Command + use<>, Trouble> {
-        let program = self.known.get_or_try_init(|| self.find()).await?.join("nix-store");
+    pub(crate) async fn dumper(&self) -> Result<impl Fn(&str) -> std::process::Command + use<>, StoreError> {
+        let program = self.bin_dir.get_or_try_init(|| self.find()).await?.join("nix-store");
         let nix = Self::new(self.options.clone());
         Ok(move |path: &str| {
-            nix.command(&program, &Ask::store(Duration::MAX).args(["--dump", path])).into_std()
+            nix.command(&program, &Invocation::store(Duration::MAX).args(["--dump", path])).into_std()
         })
     }
 
@@ -144,94 +144,97 @@ impl Nix {
     pub(crate) async fn path_info(
         &self,
         limit: Duration,
-        with: impl Fn(Ask) -> Ask,
-    ) -> Result<String, Trouble> {
-        let ask = || Ask::nix(limit).args(["path-info", "--json"]);
+        with: impl Fn(Invocation) -> Invocation,
+    ) -> Result<String, StoreError> {
+        let invocation = || Invocation::nix(limit).args(["path-info", "--json"]);
         // Newer versions require `--json-format`. Older ones reject it and always use format 1.
-        match self.answer(with(ask().args(["--json-format", "1"]))).await {
-            Err(Trouble::Nix { source, .. }) if source.says("unrecognised flag") => {
-                self.answer(with(ask())).await
+        match self.output(with(invocation().args(["--json-format", "1"]))).await {
+            Err(StoreError::Nix { source, .. }) if source.stderr_contains("unrecognised flag") => {
+                self.output(with(invocation())).await
             }
-            answered => answered,
+            result => result,
         }
     }
 
     async fn run_in(
         &self,
         dir: &Path,
-        ask: Ask,
-        heard: &mut (impl FnMut(&str) -> Option<String> + Send),
-    ) -> Result<String, Failed> {
-        let program = dir.join(ask.program);
-        let limit = ask.limit;
-        timeout(limit, self.run_for_ever(program, ask, heard)).await.unwrap_or(Err(Failed::TooLong(limit)))
+        invocation: Invocation,
+        on_stderr: &mut (impl FnMut(&str) -> Option<String> + Send),
+    ) -> Result<String, CommandError> {
+        let program = dir.join(invocation.program);
+        let limit = invocation.limit;
+        timeout(limit, self.run_to_exit(program, invocation, on_stderr))
+            .await
+            .unwrap_or(Err(CommandError::Timeout(limit)))
     }
 
-    async fn run_for_ever(
+    async fn run_to_exit(
         &self,
         program: PathBuf,
-        ask: Ask,
-        heard: &mut (impl FnMut(&str) -> Option<String> + Send),
-    ) -> Result<String, Failed> {
-        let not_run = |source| Failed::Run { program: program.clone(), source };
-        let mut child = self.command(&program, &ask).spawn().map_err(not_run)?;
+        invocation: Invocation,
+        on_stderr: &mut (impl FnMut(&str) -> Option<String> + Send),
+    ) -> Result<String, CommandError> {
+        let not_run = |source| CommandError::Run { program: program.clone(), source };
+        let mut child = self.command(&program, &invocation).spawn().map_err(not_run)?;
         let (mut out, err) = (child.stdout.take().expect("piped"), child.stderr.take().expect("piped"));
-        let mut printed = Vec::new();
-        let (read, said) = tokio::join!(out.read_to_end(&mut printed), listen(BufReader::new(err), heard));
+        let mut stdout = Vec::new();
+        let (read, stderr) =
+            tokio::join!(out.read_to_end(&mut stdout), read_stderr(BufReader::new(err), on_stderr));
         read.map_err(not_run)?;
         let status = child.wait().await.map_err(not_run)?;
         if !status.success() {
-            return Err(Failed::Ended { how: status.to_string(), said });
+            return Err(CommandError::Exited { status: status.to_string(), stderr });
         }
-        String::from_utf8(printed).map_err(|error| Failed::Unreadable(error.to_string()))
+        String::from_utf8(stdout).map_err(|error| CommandError::Unreadable(error.to_string()))
     }
 
-    fn command(&self, program: &Path, ask: &Ask) -> Command {
+    fn command(&self, program: &Path, invocation: &Invocation) -> Command {
         let mut command = Command::new(program);
-        command.args(&ask.args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.args(&invocation.args).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command.kill_on_drop(true).env("NO_COLOR", "1").env("XDG_CACHE_HOME", &self.options.cache_dir);
         // This variable would take precedence over `XDG_CACHE_HOME`.
         command.env_remove("NIX_CACHE_HOME");
-        if let Some(around) = around(&self.options.store_dir) {
+        if let Some(prefix) = custom_prefix(&self.options.store_dir) {
             command.env("NIX_STORE_DIR", &self.options.store_dir);
-            command.env("NIX_STATE_DIR", around.join("var/nix"));
-            command.env("NIX_LOG_DIR", around.join("var/log/nix"));
+            command.env("NIX_STATE_DIR", prefix.join("var/nix"));
+            command.env("NIX_LOG_DIR", prefix.join("var/log/nix"));
         }
         command
     }
 
     /// Locates Nix and checks its version.
-    async fn find(&self) -> Result<PathBuf, Trouble> {
-        let dir = place(self.options.nix_bin.as_deref())?;
-        let ask = Ask::store(Duration::from_secs(20)).args(["--version"]);
-        let said = self.run_in(&dir, ask, &mut |line| Some(line.to_owned())).await;
-        judge(&dir, &said.map_err(Trouble::nix("ask Nix for its version"))?)?;
+    async fn find(&self) -> Result<PathBuf, StoreError> {
+        let dir = find_bin_dir(self.options.nix_bin.as_deref())?;
+        let invocation = Invocation::store(Duration::from_secs(20)).args(["--version"]);
+        let output = self.run_in(&dir, invocation, &mut |line| Some(line.to_owned())).await;
+        check_version(&dir, &output.map_err(StoreError::nix("ask Nix for its version"))?)?;
         Ok(dir)
     }
 }
 
 /// Finds the directory that contains `nix-store`.
-fn place(nix_bin: Option<&Path>) -> Result<PathBuf, Trouble> {
-    let places: Vec<PathBuf> = match nix_bin {
+fn find_bin_dir(nix_bin: Option<&Path>) -> Result<PathBuf, StoreError> {
+    let candidates: Vec<PathBuf> = match nix_bin {
         Some(dir) => vec![dir.to_owned()],
         None => {
             let path = std::env::var_os("PATH").unwrap_or_default();
-            std::env::split_paths(&path).chain(USUAL_PLACES.map(PathBuf::from)).collect()
+            std::env::split_paths(&path).chain(FALLBACK_DIRS.map(PathBuf::from)).collect()
         }
     };
-    let found = places.iter().find(|dir| dir.join("nix-store").is_file()).cloned();
+    let found = candidates.iter().find(|dir| dir.join("nix-store").is_file()).cloned();
     found.ok_or_else(|| {
-        let looked = places.iter().map(|dir| dir.display().to_string()).collect();
-        Trouble::NixMissing { looked }
+        let looked = candidates.iter().map(|dir| dir.display().to_string()).collect();
+        StoreError::NixMissing { looked }
     })
 }
 
 /// Checks the output of `nix-store --version`.
-fn judge(dir: &Path, said: &str) -> Result<(), Trouble> {
-    match version(said) {
-        Some(found) if found < OLDEST => {
-            let found = said.split_whitespace().last().unwrap_or_default().to_owned();
-            Err(Trouble::NixTooOld { program: dir.join("nix-store"), found })
+fn check_version(dir: &Path, output: &str) -> Result<(), StoreError> {
+    match version(output) {
+        Some(found) if found < MIN_VERSION => {
+            let found = output.split_whitespace().last().unwrap_or_default().to_owned();
+            Err(StoreError::NixTooOld { program: dir.join("nix-store"), found })
         }
         // Assume that an unrecognized format comes from a newer version.
         _ => Ok(()),
@@ -242,60 +245,60 @@ fn judge(dir: &Path, said: &str) -> Result<(), Trouble> {
 /// `nix-store --version`.
 #[must_use]
 pub fn obstacle(nix_bin: Option<&Path>) -> Option<String> {
-    let checked = place(nix_bin).and_then(|dir| {
+    let checked = find_bin_dir(nix_bin).and_then(|dir| {
         let program = dir.join("nix-store");
-        let said = std::process::Command::new(&program).arg("--version").stdin(Stdio::null()).output();
-        let said = said.map_err(|source| Failed::Run { program, source });
-        let said = said.map_err(Trouble::nix("ask Nix for its version"))?;
-        judge(&dir, &String::from_utf8_lossy(&said.stdout))
+        let output = std::process::Command::new(&program).arg("--version").stdin(Stdio::null()).output();
+        let output = output.map_err(|source| CommandError::Run { program, source });
+        let output = output.map_err(StoreError::nix("ask Nix for its version"))?;
+        check_version(&dir, &String::from_utf8_lossy(&output.stdout))
     });
-    checked.err().map(|trouble| ports::fault::Chain(&trouble).to_string())
+    checked.err().map(|error| ports::fault::Chain(&error).to_string())
 }
 
 /// The parent directory of a non-default store.
-fn around(store_dir: &Path) -> Option<&Path> {
+fn custom_prefix(store_dir: &Path) -> Option<&Path> {
     (store_dir != Path::new(crate::USUAL_STORE)).then(|| store_dir.parent()).flatten()
 }
 
-fn describe(ask: &Ask) -> String {
-    let words = ask.args.iter().filter_map(|arg| arg.to_str());
+fn describe(invocation: &Invocation) -> String {
+    let words = invocation.args.iter().filter_map(|arg| arg.to_str());
     let verb = words.clone().find(|word| word.starts_with("--") && !word.starts_with("--extra"));
-    let verb = match ask.program {
+    let verb = match invocation.program {
         "nix" => words.skip(2).find(|word| !word.starts_with("--")),
         _ => verb,
     };
-    format!("{} {}", ask.program, verb.unwrap_or_default())
+    format!("{} {}", invocation.program, verb.unwrap_or_default())
 }
 
 /// Parses the major and minor version from output such as `nix-store (Nix) 2.8.0`.
-fn version(said: &str) -> Option<(u32, u32)> {
-    let mut numbers = said.split_whitespace().last()?.split('.');
+fn version(output: &str) -> Option<(u32, u32)> {
+    let mut numbers = output.split_whitespace().last()?.split('.');
     let number = |text: &str| text.chars().take_while(char::is_ascii_digit).collect::<String>().parse().ok();
     Some((number(numbers.next()?)?, number(numbers.next()?)?))
 }
 
 /// Reads stderr to EOF, and returns the last lines that `on_stderr` kept.
-async fn listen(
+async fn read_stderr(
     mut err: impl AsyncBufRead + Unpin,
-    heard: &mut (impl FnMut(&str) -> Option<String> + Send),
+    on_stderr: &mut (impl FnMut(&str) -> Option<String> + Send),
 ) -> Vec<String> {
-    let mut said = Vec::new();
+    let mut stderr = Vec::new();
     let mut line = Vec::new();
     loop {
         line.clear();
         match err.read_until(b'\n', &mut line).await {
-            Ok(0) | Err(_) => return said,
+            Ok(0) | Err(_) => return stderr,
             Ok(_) => (),
         }
         let text = String::from_utf8_lossy(&line);
         let text = text.trim_end();
         if !text.is_empty()
-            && let Some(text) = heard(text)
+            && let Some(text) = on_stderr(text)
         {
-            let end = text.floor_char_boundary(LINE_BYTES);
-            said.push(text[..end].to_owned());
-            if said.len() > LINES {
-                said.remove(0);
+            let end = text.floor_char_boundary(MAX_LINE_BYTES);
+            stderr.push(text[..end].to_owned());
+            if stderr.len() > MAX_STDERR_LINES {
+                stderr.remove(0);
             }
         }
     }
@@ -322,9 +325,9 @@ mod tests {
 
     #[test]
     fn a_failure_is_told_by_its_last_error() {
-        let ended = |said: &[&str]| Failed::Ended {
-            how: "exit status: 1".into(),
-            said: said.iter().map(|line| (*line).to_owned()).collect(),
+        let ended = |stderr: &[&str]| CommandError::Exited {
+            status: "exit status: 1".into(),
+            stderr: stderr.iter().map(|line| (*line).to_owned()).collect(),
         };
         assert_eq!(ended(&[]).to_string(), "exit status: 1");
         assert_eq!(ended(&["error: why", "error: build of 'x' failed"]).to_string(), "why");
@@ -339,7 +342,7 @@ mod tests {
     #[test]
     fn what_caches_said_is_remembered_by_this_agent_alone() {
         let nix = Nix::new(Options::of(Path::new("/state")));
-        let command = nix.command(Path::new("nix"), &Ask::nix(Duration::ZERO));
+        let command = nix.command(Path::new("nix"), &Invocation::nix(Duration::ZERO));
         let set = |name: &str| command.as_std().get_envs().find(|(key, _)| *key == name);
         assert_eq!(set("XDG_CACHE_HOME").and_then(|(_, value)| value), Some("/state/cache".as_ref()));
         assert_eq!(set("NIX_CACHE_HOME"), Some(("NIX_CACHE_HOME".as_ref(), None)));
@@ -347,7 +350,7 @@ mod tests {
 
     #[test]
     fn only_another_store_than_the_usual_is_told_where_it_is() {
-        assert_eq!(around(Path::new("/nix/store")), None);
-        assert_eq!(around(Path::new("/tmp/x/nix/store")), Some(Path::new("/tmp/x/nix")));
+        assert_eq!(custom_prefix(Path::new("/nix/store")), None);
+        assert_eq!(custom_prefix(Path::new("/tmp/x/nix/store")), Some(Path::new("/tmp/x/nix")));
     }
 }

@@ -5,18 +5,18 @@ use std::{fs, io::ErrorKind, os::unix::fs::PermissionsExt as _, path::Path};
 use model::Release;
 use ports::store::Target;
 
-use crate::{Index, path::StorePath, trouble::Trouble};
+use crate::{Index, error::StoreError, path::StorePath};
 
 /// The program in `bin` that every NixOS system has.
 pub(crate) const SWITCH: &str = "switch-to-configuration";
 
 /// Reads a release from the local store.
-pub(crate) fn release(path: &StorePath, target: Target) -> Result<Release, Trouble> {
+pub(crate) fn release(path: &StorePath, target: Target) -> Result<Release, StoreError> {
     let (migrates, root) = (migrates(path, target)?, path.to_path());
     if target == Target::System {
         return Ok(system(path));
     }
-    let schema = manifest::schema_of(&root, root.parent()).map_err(Trouble::Manifest)?;
+    let schema = manifest::schema_of(&root, root.parent()).map_err(StoreError::Manifest)?;
     Ok(Release { id: path.release(), source: path.to_string(), migrates, schema })
 }
 
@@ -28,8 +28,8 @@ pub(crate) fn system(path: &StorePath) -> Release {
 ///
 /// # Errors
 /// The path is not a release for `target`, or cannot be read.
-pub(crate) fn migrates(path: &StorePath, target: Target) -> Result<bool, Trouble> {
-    let has = |program: &str| can_start(&path.to_path().join("bin").join(program));
+pub(crate) fn migrates(path: &StorePath, target: Target) -> Result<bool, StoreError> {
+    let has = |program: &str| is_executable(&path.to_path().join("bin").join(program));
     let is_system = Index::read(path)?.is_some() || has(SWITCH)?;
     let problem = |program: &str| format!("it has no executable bin/{program}");
     check_target(path, target, has("serve")?, is_system, problem)?;
@@ -43,22 +43,22 @@ pub(crate) fn check_target(
     is_service: bool,
     is_system: bool,
     problem: impl Fn(&str) -> String,
-) -> Result<(), Trouble> {
+) -> Result<(), StoreError> {
     let path = path.to_string();
     match target {
         Target::Service if is_service => Ok(()),
         Target::System if is_system => Ok(()),
-        _ if is_service => Err(Trouble::OtherTarget { path, actual: Target::Service }),
-        _ if is_system => Err(Trouble::OtherTarget { path, actual: Target::System }),
-        Target::Service => Err(Trouble::Unfit { path, problem: problem("serve") }),
-        Target::System => Err(Trouble::NotASystem { path, problem: problem(SWITCH) }),
+        _ if is_service => Err(StoreError::WrongTarget { path, actual: Target::Service }),
+        _ if is_system => Err(StoreError::WrongTarget { path, actual: Target::System }),
+        Target::Service => Err(StoreError::InvalidRelease { path, problem: problem("serve") }),
+        Target::System => Err(StoreError::NotASystem { path, problem: problem(SWITCH) }),
     }
 }
 
-fn can_start(program: &Path) -> Result<bool, Trouble> {
+fn is_executable(program: &Path) -> Result<bool, StoreError> {
     match fs::metadata(program) {
         Ok(found) => Ok(found.is_file() && found.permissions().mode() & 0o111 != 0),
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(false),
-        Err(error) => Err(Trouble::io("inspect", program)(error)),
+        Err(error) => Err(StoreError::io("inspect", program)(error)),
     }
 }

@@ -3,10 +3,10 @@
 use std::{fs, io::ErrorKind};
 
 use crate::{
-    Inner, READ_ALL,
-    command::{Ask, Failed},
-    staging::FETCH,
-    trouble::Trouble,
+    Inner, READ_CLOSURE_TIMEOUT,
+    command::{CommandError, Invocation},
+    error::StoreError,
+    staging::FETCH_TIMEOUT,
 };
 
 impl Inner {
@@ -14,48 +14,53 @@ impl Inner {
     ///
     /// # Errors
     /// Verification did not finish, for example because the Nix daemon is down. This does not imply damage.
-    pub(crate) async fn damaged(&self, paths: &[String]) -> Result<Vec<String>, Trouble> {
+    pub(crate) async fn damaged(&self, paths: &[String]) -> Result<Vec<String>, StoreError> {
         // Nix reports every modified path, but aborts at the first missing one.
         let is_gone = |path: &&String| {
             fs::symlink_metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound)
         };
-        let (mut damaged, here): (Vec<String>, Vec<String>) =
+        let (mut damaged, present): (Vec<String>, Vec<String>) =
             paths.iter().cloned().partition(|path| is_gone(&path));
-        if here.is_empty() {
+        if present.is_empty() {
             return Ok(damaged);
         }
         let mut changed = Vec::new();
-        let ran = self.nix.run(Ask::store(READ_ALL).args(["--verify-path"]).args(here), |line| {
-            changed.extend(changed_path(line));
-            Some(line.to_owned())
-        });
-        match ran.await {
-            Err(Trouble::Nix { source, .. }) if !changed.is_empty() && has_read_all(&source) => (),
-            ran => drop(ran?),
+        let result = self.nix.run(
+            Invocation::store(READ_CLOSURE_TIMEOUT).args(["--verify-path"]).args(present),
+            |line| {
+                changed.extend(changed_path(line));
+                Some(line.to_owned())
+            },
+        );
+        match result.await {
+            Err(StoreError::Nix { source, .. }) if !changed.is_empty() && verified_all(&source) => (),
+            result => drop(result?),
         }
         damaged.append(&mut changed);
         Ok(damaged)
     }
 
     /// Refetches the damaged paths, from `caches` if given.
-    pub(crate) async fn mend(&self, paths: &[String], caches: Option<&[String]>) -> Result<(), Trouble> {
+    pub(crate) async fn repair(&self, paths: &[String], caches: Option<&[String]>) -> Result<(), StoreError> {
         let damaged = self.damaged(paths).await?;
         for path in &damaged {
             tracing::warn!(%path, "a store path was modified outside Nix; fetching it again");
-            let ask = Ask::store(FETCH).args(["--realise", "--repair", path.as_str()]);
-            if let Err(Trouble::Nix { source, .. }) = self.nix.answer(self.fetching_from(ask, caches)).await {
-                if source.said().iter().any(|line| line.contains("repairing is not allowed")) {
-                    return Err(Trouble::MayNotRepair { path: path.clone() });
+            let invocation = Invocation::store(FETCH_TIMEOUT).args(["--realise", "--repair", path.as_str()]);
+            if let Err(StoreError::Nix { source, .. }) =
+                self.nix.output(self.with_fetch_options_from(invocation, caches)).await
+            {
+                if source.stderr().iter().any(|line| line.contains("repairing is not allowed")) {
+                    return Err(StoreError::MayNotRepair { path: path.clone() });
                 }
                 let why = format!("it was modified outside Nix and cannot be fetched again: {source}");
-                return Err(Trouble::Damaged { path: path.clone(), why });
+                return Err(StoreError::Damaged { path: path.clone(), why });
             }
         }
         match self.damaged(&damaged).await?.first() {
             None => Ok(()),
             Some(path) => {
                 let why = "it was modified outside Nix, and fetching it again did not repair it".into();
-                Err(Trouble::Damaged { path: path.clone(), why })
+                Err(StoreError::Damaged { path: path.clone(), why })
             }
         }
     }
@@ -68,7 +73,7 @@ fn changed_path(line: &str) -> Option<String> {
 }
 
 /// Whether Nix verified all paths. It exits with 1 for modified paths too, but prints `error:` only if it aborted.
-fn has_read_all(failed: &Failed) -> bool {
-    let Failed::Ended { how, said } = failed else { return false };
-    how == "exit status: 1" && !said.iter().any(|line| line.starts_with("error:"))
+fn verified_all(failed: &CommandError) -> bool {
+    let CommandError::Exited { status, stderr } = failed else { return false };
+    status == "exit status: 1" && !stderr.iter().any(|line| line.starts_with("error:"))
 }

@@ -3,7 +3,7 @@
 use model::ReleaseId;
 use ports::Fault;
 
-use crate::{LOCAL, Store, command::Ask, path::StorePath, trouble::Trouble};
+use crate::{LOCAL_TIMEOUT, Store, command::Invocation, error::StoreError, path::StorePath};
 
 impl Store {
     /// One line `PATH HASH` for each path of the closure, sorted. These are the hashes that the files are verified against before each start.
@@ -12,14 +12,14 @@ impl Store {
     /// The release is not on this host, or the Nix query failed.
     pub async fn hashes(&self, release: &ReleaseId) -> Result<String, Fault> {
         let attempted = format!("read the hashes of {release}");
-        let fault = |trouble: Trouble| trouble.into_fault(&attempted);
+        let fault = |error: StoreError| error.into_fault(&attempted);
         let path = StorePath::of(&self.inner.options.store_dir, release)
-            .map_err(Trouble::NotAPath)
+            .map_err(StoreError::NotAPath)
             .map_err(fault)?;
         let mut paths = self.inner.closure(&[path]).await.map_err(fault)?;
         paths.sort();
-        let ask = Ask::store(LOCAL).args(["--query", "--hash"]).args(&paths);
-        let hashes = self.inner.nix.answer(ask).await.map_err(fault)?;
+        let invocation = Invocation::store(LOCAL_TIMEOUT).args(["--query", "--hash"]).args(&paths);
+        let hashes = self.inner.nix.output(invocation).await.map_err(fault)?;
         if paths.is_empty() || hashes.lines().count() != paths.len() {
             return Err(Fault::new(
                 ports::FaultKind::Transient,
@@ -33,15 +33,15 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use crate::standin;
+    use crate::fake_nix;
 
     #[tokio::test]
     async fn every_path_of_the_closure_has_its_hash_in_one_order() {
         for (said, wanted) in [("echo h1; echo h2", Some("/s/a h1\n/s/b h2\n")), ("echo h1", None)] {
             let folder = tempfile::tempdir().unwrap();
             let arms = format!("*--requisites*) echo /s/b; echo /s/a ;;\n*'--hash /s/a /s/b'*) {said} ;;");
-            let store = standin::open(standin::options(folder.path(), &arms, ""));
-            assert_eq!(store.hashes(&standin::NAME.parse().unwrap()).await.ok().as_deref(), wanted);
+            let store = fake_nix::open(fake_nix::options(folder.path(), &arms, ""));
+            assert_eq!(store.hashes(&fake_nix::NAME.parse().unwrap()).await.ok().as_deref(), wanted);
         }
     }
 }

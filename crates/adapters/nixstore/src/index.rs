@@ -9,7 +9,7 @@ use model::ReleaseId;
 use ports::Fault;
 use serde::{Deserialize, Serialize};
 
-use crate::{LOCAL, Store, command::Ask, path::StorePath, trouble::Trouble};
+use crate::{LOCAL_TIMEOUT, Store, command::Invocation, error::StoreError, path::StorePath};
 
 /// The name of every index's store path.
 const NAME: &str = "deployinator-index.json";
@@ -39,22 +39,22 @@ impl Index {
     }
 
     /// Returns `None` if the path is not an index.
-    pub(crate) fn read(path: &StorePath) -> Result<Option<Self>, Trouble> {
+    pub(crate) fn read(path: &StorePath) -> Result<Option<Self>, StoreError> {
         if !Self::is_named(&path.release()) {
             return Ok(None);
         }
         let file = path.to_path();
         // A signature would not cover the target of a link.
-        if !fs::symlink_metadata(&file).map_err(Trouble::io("inspect", &file))?.is_file() {
+        if !fs::symlink_metadata(&file).map_err(StoreError::io("inspect", &file))?.is_file() {
             return Err(invalid(path, "it is not a regular file"));
         }
         let mut json = Vec::new();
         let read = fs::File::open(&file).and_then(|file| file.take(MAX_BYTES).read_to_end(&mut json));
-        read.map_err(Trouble::io("read", file))?;
+        read.map_err(StoreError::io("read", file))?;
         Self::parse(path, &json).map(Some)
     }
 
-    pub(crate) fn parse(path: &StorePath, json: &[u8]) -> Result<Self, Trouble> {
+    pub(crate) fn parse(path: &StorePath, json: &[u8]) -> Result<Self, StoreError> {
         let index: Self = serde_json::from_slice(json).map_err(|error| invalid(path, &error.to_string()))?;
         let file = path.to_path();
         for (name, member) in &index.systems {
@@ -68,8 +68,8 @@ impl Index {
     }
 }
 
-fn invalid(path: &StorePath, why: &str) -> Trouble {
-    Trouble::NotASystem { path: path.to_string(), problem: format!("the index is invalid: {why}") }
+fn invalid(path: &StorePath, why: &str) -> StoreError {
+    StoreError::NotASystem { path: path.to_string(), problem: format!("the index is invalid: {why}") }
 }
 
 impl Store {
@@ -79,7 +79,7 @@ impl Store {
     /// The index is missing or invalid.
     pub fn index(&self, release: &ReleaseId) -> Result<Option<Index>, Fault> {
         let index = self.inner.path_of(release).and_then(|path| Index::read(&path));
-        index.map_err(|trouble| trouble.into_fault(&format!("read {release}")))
+        index.map_err(|error| error.into_fault(&format!("read {release}")))
     }
 
     /// Adds an index to the local store, and returns its path.
@@ -87,11 +87,14 @@ impl Store {
     /// # Errors
     /// The file cannot be written or added to the store.
     pub async fn add_index(&self, index: &Index) -> Result<String, Fault> {
-        let fault = |trouble: Trouble| trouble.into_fault("add the index to the Nix store");
+        let fault = |error: StoreError| error.into_fault("add the index to the Nix store");
         let file = self.inner.options.cache_dir.join(NAME);
         let json = serde_json::to_vec_pretty(index).map_err(std::io::Error::from);
-        json.and_then(|json| fs::write(&file, json)).map_err(Trouble::io("write", &file)).map_err(fault)?;
-        let added = self.inner.nix.answer(Ask::store(LOCAL).args(["--add"]).args([file])).await;
+        json.and_then(|json| fs::write(&file, json))
+            .map_err(StoreError::io("write", &file))
+            .map_err(fault)?;
+        let added =
+            self.inner.nix.output(Invocation::store(LOCAL_TIMEOUT).args(["--add"]).args([file])).await;
         Ok(added.map_err(fault)?.trim().to_owned())
     }
 }

@@ -75,7 +75,7 @@ pub(crate) struct Settings {
     /// The `trusted-public-keys`.
     pub(crate) keys: Vec<String>,
     /// Whether `require-sigs` is off.
-    pub(crate) takes_unsigned: bool,
+    pub(crate) accepts_unsigned: bool,
 }
 
 impl Settings {
@@ -95,19 +95,18 @@ impl Settings {
         Ok(Self {
             caches: texts("substituters"),
             keys: texts("trusted-public-keys"),
-            takes_unsigned: setting("require-sigs") == Some(&Value::Bool(false)),
+            accepts_unsigned: setting("require-sigs") == Some(&Value::Bool(false)),
         })
     }
 
     /// Predicts whether Nix will accept the path from `cache`. Compares only key names, without verifying signatures.
     pub(crate) fn trusts(&self, cache: &str, info: &Info) -> bool {
         let names: Vec<&str> = self.keys.iter().map(|key| name_of(key)).collect();
-        self.takes_unsigned
-            || info.content_addressed
-            || cache.split_once('?').is_some_and(|(_, query)| {
-                query.split('&').any(|pair| matches!(pair, "trusted=1" | "trusted=true" | "trusted=yes"))
-            })
-            || info.signed_by.iter().any(|signer| names.contains(&signer.as_str()))
+        let is_trusted_cache = cache.split_once('?').is_some_and(|(_, query)| {
+            query.split('&').any(|pair| matches!(pair, "trusted=1" | "trusted=true" | "trusted=yes"))
+        });
+        let has_trusted_signer = info.signed_by.iter().any(|signer| names.contains(&signer.as_str()));
+        self.accepts_unsigned || info.content_addressed || is_trusted_cache || has_trusted_signer
     }
 
     pub(crate) fn key_names(&self) -> Vec<String> {
@@ -130,18 +129,19 @@ pub(crate) struct Plan {
     /// The unpacked size of `fetched`.
     pub(crate) unpacked_bytes: u64,
     /// URLs that failed to download during the dry run.
-    pub(crate) silent: Vec<String>,
+    pub(crate) unreachable: Vec<String>,
 }
 
 impl Plan {
     /// The subset of `caches` without failed downloads.
-    pub(crate) fn answering(&self, caches: &[String]) -> Vec<String> {
-        let answers = |cache: &&String| !self.silent.iter().any(|silent| is_of(cache, silent));
-        caches.iter().filter(answers).cloned().collect()
+    pub(crate) fn reachable_caches(&self, caches: &[String]) -> Vec<String> {
+        let is_reachable =
+            |cache: &&String| !self.unreachable.iter().any(|unreachable| belongs_to(cache, unreachable));
+        caches.iter().filter(is_reachable).cloned().collect()
     }
 
     /// Parses the dry run's stderr.
-    pub(crate) fn read(said: &[String]) -> Self {
+    pub(crate) fn read(stderr: &[String]) -> Self {
         #[derive(Clone, Copy)]
         enum List {
             None,
@@ -150,7 +150,7 @@ impl Plan {
         }
         let mut plan = Self::default();
         let mut list = List::None;
-        for line in said {
+        for line in stderr {
             if let Some(path) = line.strip_prefix("  ") {
                 match list {
                     List::Fetched => plan.fetched.push(path.trim().to_owned()),
@@ -162,8 +162,8 @@ impl Plan {
                 plan.unpacked_bytes = unpacked(line).unwrap_or(0);
             } else if line.contains("don't know how to build") {
                 list = List::Unknown;
-            } else if let Some(address) = not_downloaded(line) {
-                plan.silent.push(address.to_owned());
+            } else if let Some(address) = failed_url(line) {
+                plan.unreachable.push(address.to_owned());
             } else {
                 list = List::None;
             }
@@ -173,28 +173,28 @@ impl Plan {
 }
 
 /// Whether the URL `address` belongs to `cache`.
-fn is_of(cache: &str, address: &str) -> bool {
+fn belongs_to(cache: &str, address: &str) -> bool {
     let cache = cache.split_once('?').map_or(cache, |(cache, _)| cache).trim_end_matches('/');
-    let (asked, address) = (without_login(cache), without_login(address));
+    let (base, address) = (host_and_path(cache), host_and_path(address));
     match cache.strip_prefix("s3://") {
         // Nix may report the resolved https:// URL, with the bucket in the host name or the first path segment.
         Some(bucket) => {
             address.starts_with(&format!("{bucket}."))
                 || address.split('/').take(2).any(|part| part == bucket)
         }
-        None => address.strip_prefix(asked).is_some_and(|rest| rest.starts_with('/')),
+        None => address.strip_prefix(base).is_some_and(|rest| rest.starts_with('/')),
     }
 }
 
 /// The host and path of a URL. Newer Nix versions omit the user and password from their messages.
-fn without_login(address: &str) -> &str {
+fn host_and_path(address: &str) -> &str {
     let rest = address.split_once("://").map_or(address, |(_, rest)| rest);
     let host = rest.find('/').unwrap_or(rest.len());
     rest[..host].rfind('@').map_or(rest, |at| &rest[at + 1..])
 }
 
 /// Extracts the URL from a download error that Nix will not retry.
-fn not_downloaded(line: &str) -> Option<&str> {
+fn failed_url(line: &str) -> Option<&str> {
     let (_, address) = line.split_once("unable to download '")?;
     let (address, rest) = address.split_once('\'')?;
     (!rest.contains("retrying")).then_some(address)

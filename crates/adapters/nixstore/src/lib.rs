@@ -29,6 +29,10 @@ mod caches;
 mod command;
 mod content;
 mod damage;
+mod display;
+mod error;
+#[cfg(test)]
+mod fake_nix;
 mod hashes;
 mod index;
 mod info;
@@ -38,11 +42,7 @@ mod path;
 mod progress;
 mod roots;
 mod staging;
-#[cfg(test)]
-mod standin;
 mod system;
-mod trouble;
-mod words;
 
 use std::{
     collections::BTreeSet,
@@ -64,20 +64,20 @@ pub use parcel::LocalClosure;
 pub use system::system_release;
 
 use crate::{
-    command::{Ask, Nix},
+    command::{Invocation, Nix},
+    error::StoreError,
     path::StorePath,
     roots::Roots,
-    trouble::Trouble,
 };
 
 /// The default store directory.
 pub const USUAL_STORE: &str = "/nix/store";
 /// Timeout for resolving a pushed path, while the client waits.
-const RESOLVE_LIMIT: Duration = Duration::from_secs(90);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for a query to the local store.
-const LOCAL: Duration = Duration::from_secs(60);
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(60);
 /// Timeout for commands that read a whole closure.
-const READ_ALL: Duration = Duration::from_secs(1200);
+const READ_CLOSURE_TIMEOUT: Duration = Duration::from_secs(1200);
 
 /// Configuration of a [`Store`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,11 +133,11 @@ struct Inner {
     nix: Nix,
     roots: Roots,
     /// Serializes staging, collection and cache queries. Concurrent Nix processes race to create a new narinfo cache.
-    turn: Mutex<()>,
+    nix_lock: Mutex<()>,
     /// Counts fetched listings, to give each a unique directory.
     listings: AtomicU64,
     /// Separate from `nix_lock`, so that a trial does not wait for the download of a later release.
-    pinning: Mutex<()>,
+    pin_lock: Mutex<()>,
     imports: system::Imports,
 }
 
@@ -148,51 +148,55 @@ impl Store {
     /// The directories cannot be created.
     pub fn open(options: Options) -> Result<Self, Fault> {
         let attempted = format!("open the roots in {}", options.roots_dir.display());
-        let open = || -> Result<Roots, Trouble> {
+        let open = || -> Result<Roots, StoreError> {
             let cache = &options.cache_dir;
-            std::fs::create_dir_all(cache).map_err(Trouble::io("create", cache))?;
+            std::fs::create_dir_all(cache).map_err(StoreError::io("create", cache))?;
             Roots::open(options.roots_dir.clone())
         };
-        let roots = open().map_err(|trouble| trouble.into_fault(&attempted))?;
+        let roots = open().map_err(|error| error.into_fault(&attempted))?;
         let nix = Nix::new(options.clone());
-        let (turn, listings, pinning, imports) = Default::default();
-        Ok(Self { inner: Arc::new(Inner { options, nix, roots, turn, listings, pinning, imports }) })
+        let (nix_lock, listings, pin_lock, imports) = Default::default();
+        Ok(Self { inner: Arc::new(Inner { options, nix, roots, nix_lock, listings, pin_lock, imports }) })
     }
 }
 
 impl Inner {
     /// Reads a release from the local store, or else from a cache.
-    async fn release(&self, path: &StorePath) -> Result<Release, Trouble> {
+    async fn release(&self, path: &StorePath) -> Result<Release, StoreError> {
         if self.is_valid(path).await? {
             return content::release(path, self.options.target);
         }
-        let _turn = self.turn.lock().await;
+        let _guard = self.nix_lock.lock().await;
         let settings = self.settings().await?;
         let found = self.find(path, &settings).await?;
         self.cached_release(&found.cache, path).await
     }
 
-    async fn is_valid(&self, path: &StorePath) -> Result<bool, Trouble> {
-        match self.nix.answer(Ask::store(LOCAL).args(["--check-validity", path.as_str()])).await {
+    async fn is_valid(&self, path: &StorePath) -> Result<bool, StoreError> {
+        match self
+            .nix
+            .output(Invocation::store(LOCAL_TIMEOUT).args(["--check-validity", path.as_str()]))
+            .await
+        {
             Ok(_) => Ok(true),
-            Err(Trouble::Nix { source, .. })
-                if source.said().iter().any(|line| line.contains("is not valid")) =>
+            Err(StoreError::Nix { source, .. })
+                if source.stderr().iter().any(|line| line.contains("is not valid")) =>
             {
                 Ok(false)
             }
-            Err(trouble) => Err(trouble),
+            Err(error) => Err(error),
         }
     }
 
     /// Adds the agent's overrides for substituters and trusted keys.
-    fn with_caches(&self, ask: Ask) -> Ask {
-        let ask = match &self.options.substituters {
-            Some(caches) => ask.option("substituters", caches.join(" ")),
-            None => ask,
+    fn with_caches(&self, invocation: Invocation) -> Invocation {
+        let invocation = match &self.options.substituters {
+            Some(caches) => invocation.option("substituters", caches.join(" ")),
+            None => invocation,
         };
         match &self.options.trusted_public_keys {
-            Some(keys) => ask.option("trusted-public-keys", keys.join(" ")),
-            None => ask,
+            Some(keys) => invocation.option("trusted-public-keys", keys.join(" ")),
+            None => invocation,
         }
     }
 }
@@ -201,20 +205,20 @@ impl Inner {
 impl ReleaseStore for Store {
     async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
         let attempted = || format!("resolve {source}");
-        let refused = |trouble: Trouble| match trouble.next_of_push() {
+        let refused = |error: StoreError| match error.push_advice() {
             Some(next) => {
-                let text = trouble.to_string();
+                let text = error.to_string();
                 let problem = text.strip_prefix(source).map_or(text.as_str(), str::trim_start).to_owned();
                 NotARelease::Invalid { source_name: source.to_owned(), problem, next: next.to_owned() }
             }
-            None => trouble.into_fault(&attempted()).into(),
+            None => error.into_fault(&attempted()).into(),
         };
         let path = StorePath::parse(&self.inner.options.store_dir, source);
-        let path = path.map_err(|problem| refused(Trouble::NotAPath(problem)))?;
-        let release = match timeout(RESOLVE_LIMIT, self.inner.release(&path)).await {
+        let path = path.map_err(|problem| refused(StoreError::NotAPath(problem)))?;
+        let release = match timeout(RESOLVE_TIMEOUT, self.inner.release(&path)).await {
             Ok(answer) => answer.map_err(refused)?,
             Err(_) => {
-                let text = format!("no answer within {} s", RESOLVE_LIMIT.as_secs());
+                let text = format!("no answer within {} s", RESOLVE_TIMEOUT.as_secs());
                 return Err(Fault::new(FaultKind::Transient, attempted(), text).into());
             }
         };
@@ -223,22 +227,22 @@ impl ReleaseStore for Store {
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
         let attempted = format!("stage {}", release.source);
-        self.inner.stage(release, progress).await.map_err(|trouble| trouble.into_fault(&attempted))
+        self.inner.stage(release, progress).await.map_err(|error| error.into_fault(&attempted))
     }
 
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
         let verified = self.inner.verify(release).await;
-        verified.map_err(|trouble| trouble.into_fault(&format!("verify the staged {release}")))
+        verified.map_err(|error| error.into_fault(&format!("verify the staged {release}")))
     }
 
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
         let staged = self.inner.roots.staged();
-        let staged = staged.map_err(|trouble| trouble.into_fault("list the staged releases"))?;
+        let staged = staged.map_err(|error| error.into_fault("list the staged releases"))?;
         Ok(staged.into_iter().collect())
     }
 
     async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
         let collected = self.inner.collect(keep).await;
-        collected.map_err(|trouble| trouble.into_fault("collect old releases"))
+        collected.map_err(|error| error.into_fault("collect old releases"))
     }
 }

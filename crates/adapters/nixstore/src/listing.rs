@@ -15,9 +15,9 @@ use crate::path::StorePath;
 
 /// One entry of a listing, usually `bin`.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Programs {
+pub(crate) enum Node {
     /// A directory. Each flag is set if the program of that name is an executable file or a symlink.
-    Here {
+    Directory {
         serve: bool,
         migrate: bool,
         contract: bool,
@@ -25,51 +25,51 @@ pub(crate) enum Programs {
         switch: bool,
     },
     /// A symlink and its target.
-    Elsewhere(String),
+    Symlink(String),
     /// Neither a directory nor a symlink.
-    Nowhere,
+    File,
     Missing,
 }
 
 /// Reads one entry of a listing.
-fn programs(bin: &Value) -> Result<Programs, String> {
+fn parse_node(bin: &Value) -> Result<Node, String> {
     let kind = |value: &Value| value.get("type").and_then(Value::as_str).unwrap_or_default().to_owned();
     match kind(bin).as_str() {
         "directory" => {
-            let can_start = |name: &str| {
+            let is_executable = |name: &str| {
                 let entry = bin.get("entries").and_then(|entries| entries.get(name));
                 entry.is_some_and(|entry| {
                     kind(entry) == "symlink" || entry.get("executable") == Some(&Value::Bool(true))
                 })
             };
-            Ok(Programs::Here {
-                serve: can_start("serve"),
-                migrate: can_start("migrate"),
-                contract: can_start("contract"),
-                switch: can_start(crate::content::SWITCH),
+            Ok(Node::Directory {
+                serve: is_executable("serve"),
+                migrate: is_executable("migrate"),
+                contract: is_executable("contract"),
+                switch: is_executable(crate::content::SWITCH),
             })
         }
         "symlink" => match bin.get("target").and_then(Value::as_str) {
-            Some(target) => Ok(Programs::Elsewhere(target.to_owned())),
+            Some(target) => Ok(Node::Symlink(target.to_owned())),
             None => Err("a link without a target".into()),
         },
-        _ => Ok(Programs::Nowhere),
+        _ => Ok(Node::File),
     }
 }
 
 /// Looks up one entry in a store path's listing, in the `write-nar-listing` format.
-pub(crate) fn programs_at(place: &Place, listing: &str) -> Result<Programs, String> {
+pub(crate) fn node_at(place: &Location, listing: &str) -> Result<Node, String> {
     let mut keys = vec!["root"];
     keys.extend(place.inside.iter().flat_map(|name| ["entries", name.as_str()]));
     let mut json = serde_json::Deserializer::from_str(listing);
-    let found = Inside(&keys).deserialize(&mut json).map_err(|error| error.to_string())?;
-    found.map_or(Ok(Programs::Missing), |bin| programs(&bin))
+    let found = KeyPath(&keys).deserialize(&mut json).map_err(|error| error.to_string())?;
+    found.map_or(Ok(Node::Missing), |bin| parse_node(&bin))
 }
 
 /// Deserializes only the value at this key path, because a listing may have 100,000 files.
-struct Inside<'k>(&'k [&'k str]);
+struct KeyPath<'k>(&'k [&'k str]);
 
-impl<'de> DeserializeSeed<'de> for Inside<'_> {
+impl<'de> DeserializeSeed<'de> for KeyPath<'_> {
     type Value = Option<Value>;
 
     fn deserialize<D: Deserializer<'de>>(self, json: D) -> Result<Self::Value, D::Error> {
@@ -77,7 +77,7 @@ impl<'de> DeserializeSeed<'de> for Inside<'_> {
     }
 }
 
-impl<'de> Visitor<'de> for Inside<'_> {
+impl<'de> Visitor<'de> for KeyPath<'_> {
     type Value = Option<Value>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -89,7 +89,7 @@ impl<'de> Visitor<'de> for Inside<'_> {
         let mut found = None;
         while let Some(key) = map.next_key::<String>()? {
             if key == *wanted {
-                found = Some(map.next_value_seed(Inside(rest))?);
+                found = Some(map.next_value_seed(KeyPath(rest))?);
             } else {
                 map.next_value::<IgnoredAny>()?;
             }
@@ -104,13 +104,13 @@ impl<'de> Visitor<'de> for Inside<'_> {
 
 /// A location inside a store path.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     path: StorePath,
     /// The path components below `path`.
     inside: Vec<String>,
 }
 
-impl Place {
+impl Location {
     /// An entry in the root of a store path.
     pub(crate) fn new(path: &StorePath, name: &str) -> Self {
         Self { path: path.clone(), inside: vec![name.to_owned()] }
@@ -150,7 +150,7 @@ impl Place {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Location {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}", self.path)?;
         self.inside.iter().try_for_each(|name| write!(f, "/{name}"))

@@ -84,10 +84,10 @@ fn check_base(base: &str) -> Result<(), String> {
     {
         return Err(format!("is not a store path: {other:?} is not valid in a hash"));
     }
-    let fits = (1..=NAME_LETTERS).contains(&name.len())
+    let is_valid_name = (1..=NAME_LETTERS).contains(&name.len())
         && !name.starts_with('.')
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-._?=".contains(&byte));
-    if !fits {
+    if !is_valid_name {
         return Err(format!(
             "is not a store path: its name must be 1 to {NAME_LETTERS} letters, digits or +-._?=, no leading dot"
         ));

@@ -14,16 +14,16 @@ const EXPECTED: u64 = 106;
 
 /// A parsed log line.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum Heard {
+pub(crate) enum LogLine {
     /// A plain-text message.
     Text(String),
-    Further(StageProgress),
-    Nothing,
+    Progress(StageProgress),
+    Ignored,
 }
 
 /// Aggregates the progress of Nix's activities.
 #[derive(Debug, Default)]
-pub(crate) struct Meter {
+pub(crate) struct ProgressTracker {
     now: StageProgress,
     /// Bytes copied so far, by activity id.
     copied: BTreeMap<u64, u64>,
@@ -31,7 +31,7 @@ pub(crate) struct Meter {
     counters: Vec<u64>,
 }
 
-impl Meter {
+impl ProgressTracker {
     /// Starts with the totals from the dry run.
     pub(crate) fn new(paths: u64, bytes: u64) -> Self {
         Self { now: StageProgress { paths, bytes, ..StageProgress::default() }, ..Self::default() }
@@ -42,20 +42,20 @@ impl Meter {
     }
 
     /// Parses one stderr line and updates the progress.
-    pub(crate) fn hear(&mut self, line: &str) -> Heard {
-        let Some(json) = line.strip_prefix("@nix ") else { return Heard::Text(line.to_owned()) };
-        let Ok(value) = serde_json::from_str::<Value>(json) else { return Heard::Text(line.to_owned()) };
+    pub(crate) fn parse_line(&mut self, line: &str) -> LogLine {
+        let Some(json) = line.strip_prefix("@nix ") else { return LogLine::Text(line.to_owned()) };
+        let Ok(value) = serde_json::from_str::<Value>(json) else { return LogLine::Text(line.to_owned()) };
         let number = |name: &str| value.get(name).and_then(Value::as_u64).unwrap_or(u64::MAX);
         let fields = value.get("fields").and_then(Value::as_array).map(Vec::as_slice).unwrap_or_default();
         let before = self.now;
         match value.get("action").and_then(Value::as_str) {
-            Some("msg") => return text(&value).map_or(Heard::Nothing, Heard::Text),
+            Some("msg") => return text(&value).map_or(LogLine::Ignored, LogLine::Text),
             Some("start") if number("type") == COPY_PATH => drop(self.copied.insert(number("id"), 0)),
             Some("start") if number("type") == COPY_PATHS => self.counters.push(number("id")),
             Some("result") => self.result(number("id"), number("type"), fields),
             _ => (),
         }
-        if self.now == before { Heard::Nothing } else { Heard::Further(self.now) }
+        if self.now == before { LogLine::Ignored } else { LogLine::Progress(self.now) }
     }
 
     fn result(&mut self, id: u64, kind: u64, fields: &[Value]) {
@@ -99,59 +99,68 @@ fn without_colours(text: &str) -> String {
 mod tests {
     use super::*;
 
-    fn progress(paths_done: u64, paths: u64, bytes_done: u64, bytes: u64) -> Heard {
-        Heard::Further(StageProgress { paths_done, paths, bytes_done, bytes })
+    fn progress(paths_done: u64, paths: u64, bytes_done: u64, bytes: u64) -> LogLine {
+        LogLine::Progress(StageProgress { paths_done, paths, bytes_done, bytes })
     }
 
     #[test]
     fn paths_and_bytes_are_counted_from_what_nix_says() {
-        let mut meter = Meter::new(2, 900);
-        let mut hear = |line: &str| meter.hear(&format!("@nix {line}"));
+        let mut tracker = ProgressTracker::new(2, 900);
+        let mut parse_line = |line: &str| tracker.parse_line(&format!("@nix {line}"));
         let copy = r#""text":"copying path","type":100}"#;
-        assert_eq!(hear(r#"{"action":"start","id":7,"level":0,"text":"","type":103}"#), Heard::Nothing);
-        assert_eq!(hear(r#"{"action":"result","fields":[0,1,0,0],"id":7,"type":105}"#), Heard::Nothing);
         assert_eq!(
-            hear(r#"{"action":"result","fields":[100,1000],"id":6,"type":106}"#),
+            parse_line(r#"{"action":"start","id":7,"level":0,"text":"","type":103}"#),
+            LogLine::Ignored
+        );
+        assert_eq!(
+            parse_line(r#"{"action":"result","fields":[0,1,0,0],"id":7,"type":105}"#),
+            LogLine::Ignored
+        );
+        assert_eq!(
+            parse_line(r#"{"action":"result","fields":[100,1000],"id":6,"type":106}"#),
             progress(0, 2, 0, 1000)
         );
-        assert_eq!(hear(r#"{"action":"result","fields":[101,4000],"id":6,"type":106}"#), Heard::Nothing);
         assert_eq!(
-            hear(&format!(r#"{{"action":"start","fields":["/s/a","c"],"id":8,{copy}"#)),
-            Heard::Nothing
+            parse_line(r#"{"action":"result","fields":[101,4000],"id":6,"type":106}"#),
+            LogLine::Ignored
         );
         assert_eq!(
-            hear(r#"{"action":"result","fields":[300,600,0,0],"id":8,"type":105}"#),
+            parse_line(&format!(r#"{{"action":"start","fields":["/s/a","c"],"id":8,{copy}"#)),
+            LogLine::Ignored
+        );
+        assert_eq!(
+            parse_line(r#"{"action":"result","fields":[300,600,0,0],"id":8,"type":105}"#),
             progress(0, 2, 300, 1000)
         );
         assert_eq!(
-            hear(&format!(r#"{{"action":"start","fields":["/s/b","c"],"id":9,{copy}"#)),
-            Heard::Nothing
+            parse_line(&format!(r#"{{"action":"start","fields":["/s/b","c"],"id":9,{copy}"#)),
+            LogLine::Ignored
         );
         assert_eq!(
-            hear(r#"{"action":"result","fields":[400,400,0,0],"id":9,"type":105}"#),
+            parse_line(r#"{"action":"result","fields":[400,400,0,0],"id":9,"type":105}"#),
             progress(0, 2, 700, 1000)
         );
-        assert_eq!(hear(r#"{"action":"stop","id":9}"#), Heard::Nothing);
+        assert_eq!(parse_line(r#"{"action":"stop","id":9}"#), LogLine::Ignored);
         assert_eq!(
-            hear(r#"{"action":"result","fields":[1,2,1,0],"id":7,"type":105}"#),
+            parse_line(r#"{"action":"result","fields":[1,2,1,0],"id":7,"type":105}"#),
             progress(1, 2, 700, 1000)
         );
         assert_eq!(
-            hear(r#"{"action":"result","fields":[5,5,0,0],"id":5,"type":105}"#),
-            Heard::Nothing,
+            parse_line(r#"{"action":"result","fields":[5,5,0,0],"id":5,"type":105}"#),
+            LogLine::Ignored,
             "of a build"
         );
     }
 
     #[test]
     fn what_is_for_people_is_kept_as_they_read_it_elsewhere() {
-        let mut meter = Meter::default();
+        let mut tracker = ProgressTracker::default();
         let error = r#"@nix {"action":"msg","level":0,"msg":"\u001b[31;1merror:\u001b[0m it broke","raw_msg":"it \u001b[1mbroke\u001b[0m"}"#;
-        assert_eq!(meter.hear(error), Heard::Text("error: it broke".into()));
+        assert_eq!(tracker.parse_line(error), LogLine::Text("error: it broke".into()));
         let warning = r#"@nix {"action":"msg","level":1,"msg":"\u001b[35;1mwarning:\u001b[0m not signed"}"#;
-        assert_eq!(meter.hear(warning), Heard::Text("warning: not signed".into()));
-        assert_eq!(meter.hear("plain"), Heard::Text("plain".into()));
-        assert_eq!(meter.hear("@nix {cut"), Heard::Text("@nix {cut".into()));
-        assert_eq!(meter.hear(r#"@nix {"action":"new thing","id":-3}"#), Heard::Nothing);
+        assert_eq!(tracker.parse_line(warning), LogLine::Text("warning: not signed".into()));
+        assert_eq!(tracker.parse_line("plain"), LogLine::Text("plain".into()));
+        assert_eq!(tracker.parse_line("@nix {cut"), LogLine::Text("@nix {cut".into()));
+        assert_eq!(tracker.parse_line(r#"@nix {"action":"new thing","id":-3}"#), LogLine::Ignored);
     }
 }

@@ -11,19 +11,19 @@ use std::{
 
 use model::ReleaseId;
 
-use crate::trouble::Trouble;
+use crate::error::StoreError;
 
 #[derive(Debug)]
 pub(crate) struct Roots {
     folder: PathBuf,
     /// Releases that failed verification. They count as missing until they are staged again.
-    changed: Mutex<BTreeSet<ReleaseId>>,
+    damaged: Mutex<BTreeSet<ReleaseId>>,
 }
 
 impl Roots {
-    pub(crate) fn open(folder: PathBuf) -> Result<Self, Trouble> {
-        fs::create_dir_all(&folder).map_err(Trouble::io("create", &folder))?;
-        Ok(Self { folder, changed: Mutex::default() })
+    pub(crate) fn open(folder: PathBuf) -> Result<Self, StoreError> {
+        fs::create_dir_all(&folder).map_err(StoreError::io("create", &folder))?;
+        Ok(Self { folder, damaged: Mutex::default() })
     }
 
     /// The path of a release's GC root.
@@ -32,76 +32,77 @@ impl Roots {
     }
 
     /// Whether staging of this release completed.
-    pub(crate) fn has(&self, id: &ReleaseId) -> Result<bool, Trouble> {
+    pub(crate) fn has(&self, id: &ReleaseId) -> Result<bool, StoreError> {
         Ok(self.order()?.contains(id) && fs::symlink_metadata(self.link(id)).is_ok())
     }
 
     /// Staged releases that are not known to be damaged, least recent first.
-    pub(crate) fn staged(&self) -> Result<Vec<ReleaseId>, Trouble> {
+    pub(crate) fn staged(&self) -> Result<Vec<ReleaseId>, StoreError> {
         let mut staged = self.order()?;
-        let changed = self.changed();
+        let damaged = self.damaged();
         // `exists` follows the link, so it also detects a force-deleted store path.
-        staged.retain(|id| !changed.contains(id) && self.link(id).exists());
+        staged.retain(|id| !damaged.contains(id) && self.link(id).exists());
         Ok(staged)
     }
 
     /// Marks a release as intact and most recently staged.
-    pub(crate) fn note_staged(&self, id: &ReleaseId) -> Result<(), Trouble> {
+    pub(crate) fn mark_staged(&self, id: &ReleaseId) -> Result<(), StoreError> {
         let mut order = self.order()?;
         if order.last() != Some(id) {
             order.retain(|known| known != id);
             order.push(id.clone());
             self.write_order(&order)?;
         }
-        self.changed().remove(id);
+        self.damaged().remove(id);
         Ok(())
     }
 
-    pub(crate) fn note_changed(&self, id: &ReleaseId) {
-        self.changed().insert(id.clone());
+    pub(crate) fn mark_damaged(&self, id: &ReleaseId) {
+        self.damaged().insert(id.clone());
     }
 
-    pub(crate) fn note_whole(&self, id: &ReleaseId) {
-        self.changed().remove(id);
+    pub(crate) fn mark_intact(&self, id: &ReleaseId) {
+        self.damaged().remove(id);
     }
 
     /// Removes a release's record and GC root.
-    pub(crate) fn remove(&self, id: &ReleaseId) -> Result<(), Trouble> {
+    pub(crate) fn remove(&self, id: &ReleaseId) -> Result<(), StoreError> {
         let mut order = self.order()?;
         if order.contains(id) {
             order.retain(|known| known != id);
             self.write_order(&order)?;
         }
-        self.changed().remove(id);
+        self.damaged().remove(id);
         match fs::remove_file(self.link(id)) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
-                Err(Trouble::io("remove", self.link(id))(error))
+                Err(StoreError::io("remove", self.link(id))(error))
             }
             _ => Ok(()),
         }
     }
 
     /// All completely staged releases, least recent first.
-    pub(crate) fn order(&self) -> Result<Vec<ReleaseId>, Trouble> {
+    pub(crate) fn order(&self) -> Result<Vec<ReleaseId>, StoreError> {
         let path = self.folder.join(".order");
         match fs::read(&path) {
             Ok(text) => {
                 Ok(String::from_utf8_lossy(&text).lines().filter_map(|line| line.parse().ok()).collect())
             }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-            Err(error) => Err(Trouble::io("read", path)(error)),
+            Err(error) => Err(StoreError::io("read", path)(error)),
         }
     }
 
-    fn write_order(&self, order: &[ReleaseId]) -> Result<(), Trouble> {
+    fn write_order(&self, order: &[ReleaseId]) -> Result<(), StoreError> {
         let text: String = order.iter().map(|id| format!("{id}\n")).collect();
         let path = self.folder.join(".order");
-        atomicfile::replace(&path, text.as_bytes(), atomicfile::PUBLIC).map_err(Trouble::io("write", &path))
+        atomicfile::replace(&path, text.as_bytes(), atomicfile::PUBLIC)
+            .map_err(StoreError::io("write", &path))
     }
 
     /// Ignores poisoning, because a panic cannot leave the set inconsistent.
-    fn changed(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
-        self.changed.lock().unwrap_or_else(PoisonError::into_inner)
+    fn damaged(&self) -> MutexGuard<'_, BTreeSet<ReleaseId>> {
+        self.damaged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -125,15 +126,15 @@ mod tests {
         }
         assert_eq!(roots.staged().unwrap(), [], "a root alone is a half-done attempt");
         for name in ["a", "b", "c", "a"] {
-            roots.note_staged(&id(name)).unwrap();
+            roots.mark_staged(&id(name)).unwrap();
         }
         assert_eq!(roots.staged().unwrap(), [id("b"), id("c"), id("a")]);
         fs::remove_file(roots.link(&id("c"))).unwrap();
         symlink("/nowhere/at/all", roots.link(&id("c"))).unwrap();
-        roots.note_changed(&id("b"));
+        roots.mark_damaged(&id("b"));
         assert_eq!(roots.staged().unwrap(), [id("a")]);
         assert!(roots.has(&id("b")).unwrap() && !roots.has(&id("d")).unwrap());
-        roots.note_staged(&id("b")).unwrap();
+        roots.mark_staged(&id("b")).unwrap();
         assert_eq!(roots.staged().unwrap(), [id("a"), id("b")], "staged again, it is whole");
         roots.remove(&id("a")).unwrap();
         roots.remove(&id("a")).unwrap();

@@ -10,91 +10,93 @@ use model::{Release, ReleaseId, StageProgress};
 use ports::store::Progress;
 
 use crate::{
-    Inner, LOCAL, Options,
-    command::{Ask, Failed},
-    content,
+    Inner, LOCAL_TIMEOUT, Options,
+    command::{CommandError, Invocation},
+    content, display,
+    error::StoreError,
     info::Plan,
     path::StorePath,
-    progress::{Heard, Meter},
-    trouble::Trouble,
-    words,
+    progress::{LogLine, ProgressTracker},
 };
 
 /// A backstop for fetching a closure. The caller's timeout and Nix's stall detection normally apply first.
-pub(crate) const FETCH: Duration = Duration::from_secs(6 * 3600);
+pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 /// Timeout for querying all caches about a closure.
-const SURVEY: Duration = Duration::from_secs(300);
+const DRY_RUN_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for finding or deleting dead paths.
-const SWEEP: Duration = Duration::from_secs(900);
+const GC_TIMEOUT: Duration = Duration::from_secs(900);
 
 impl Inner {
-    pub(crate) async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Trouble> {
-        let path = StorePath::of(&self.options.store_dir, &release.id).map_err(Trouble::NotAPath)?;
+    pub(crate) async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), StoreError> {
+        let path = StorePath::of(&self.options.store_dir, &release.id).map_err(StoreError::NotAPath)?;
         // The user signed the source, but an agent supplied the id, so check that they match.
         if release.source.rsplit('/').next() != Some(release.id.as_str()) {
-            return Err(Trouble::NotAPath(format!("is not the path of {}", release.id)));
+            return Err(StoreError::NotAPath(format!("is not the path of {}", release.id)));
         }
-        let _turn = self.turn.lock().await;
+        let _guard = self.nix_lock.lock().await;
         let plan = self.plan(&path).await?;
         if !plan.fetched.is_empty() {
             self.check_space(&self.options.store_dir, plan.unpacked_bytes)?;
         }
-        if let Err(trouble) = self.fetch(&release.id, &path, &plan, progress).await {
-            return Err(self.explain(&path, &plan, trouble).await);
+        if let Err(error) = self.fetch(&release.id, &path, &plan, progress).await {
+            return Err(self.diagnose(&path, &plan, error).await);
         }
         // Nix verified the paths that it just fetched. Paths that were already present may have been damaged.
         let fetched: BTreeSet<&str> = plan.fetched.iter().map(String::as_str).collect();
         let closure = self.closure(std::slice::from_ref(&path)).await?;
         let old: Vec<String> = closure.into_iter().filter(|path| !fetched.contains(path.as_str())).collect();
-        self.mend(&old, None).await?;
+        self.repair(&old, None).await?;
         let migrates = content::migrates(&path, self.options.target)?;
         if migrates != release.migrates {
-            return Err(Trouble::OtherStory { path: path.as_str().to_owned(), migrates });
+            return Err(StoreError::MigrationMismatch { path: path.as_str().to_owned(), migrates });
         }
-        self.roots.note_staged(&release.id)
+        self.roots.mark_staged(&release.id)
     }
 
     /// Runs `nix-store --realise --dry-run` with these arguments. It may print a plan even if it fails.
-    pub(crate) async fn dry_run(&self, args: &[&str]) -> (Plan, Result<String, Trouble>) {
-        let ask = Ask::store(SURVEY).args(["--realise", "--dry-run"]).args(args);
-        let mut said = Vec::new();
-        let ran = self.nix.run(self.fetching(ask).option("stalled-download-timeout", "10"), |line| {
-            said.push(line.to_owned());
-            Some(line.to_owned())
-        });
-        let ran = ran.await;
-        (Plan::read(&said), ran)
+    pub(crate) async fn dry_run(&self, args: &[&str]) -> (Plan, Result<String, StoreError>) {
+        let invocation = Invocation::store(DRY_RUN_TIMEOUT).args(["--realise", "--dry-run"]).args(args);
+        let mut stderr = Vec::new();
+        let result = self.nix.run(
+            self.with_fetch_options(invocation).option("stalled-download-timeout", "10"),
+            |line| {
+                stderr.push(line.to_owned());
+                Some(line.to_owned())
+            },
+        );
+        let result = result.await;
+        (Plan::read(&stderr), result)
     }
 
     /// Lists the paths to fetch.
-    async fn plan(&self, path: &StorePath) -> Result<Plan, Trouble> {
-        let (plan, ran) = self.dry_run(&[path.as_str()]).await;
-        match (plan.unknown.first(), ran) {
+    async fn plan(&self, path: &StorePath) -> Result<Plan, StoreError> {
+        let (plan, result) = self.dry_run(&[path.as_str()]).await;
+        match (plan.unknown.first(), result) {
             (Some(missing), _) => {
                 let missing = StorePath::parse(&self.options.store_dir, missing).unwrap_or(path.clone());
                 let settings = self.settings().await?;
                 match self.find(&missing, &settings).await {
                     // The path may have been published since the dry run. The fetch will report any remaining problem.
                     Ok(_) => Ok(plan),
-                    Err(trouble) => Err(trouble),
+                    Err(error) => Err(error),
                 }
             }
-            (None, Err(trouble)) => Err(self.explain(path, &plan, trouble).await),
+            (None, Err(error)) => Err(self.diagnose(path, &plan, error).await),
             (None, Ok(_)) => Ok(plan),
         }
     }
 
-    pub(crate) fn check_space(&self, dir: &Path, bytes: u64) -> Result<(), Trouble> {
+    pub(crate) fn check_space(&self, dir: &Path, bytes: u64) -> Result<(), StoreError> {
         let store = dir.ancestors().find(|dir| dir.exists()).unwrap_or(dir);
         let disk = rustix::fs::statvfs(store)
-            .map_err(|error| Trouble::io("check the free space of", store)(error.into()))?;
+            .map_err(|error| StoreError::io("check the free space of", store)(error.into()))?;
         let free = disk.f_bavail.saturating_mul(disk.f_frsize);
         let needed = bytes.saturating_add(self.options.reserve_bytes);
         if needed <= free {
             return Ok(());
         }
-        let (needed, free) = (words::bytes(needed), words::bytes(free));
-        Err(Trouble::no_space(dir, format!("needs {needed} of free space, {free} is left")))
+        let (needed, free) = (display::bytes(needed), display::bytes(free));
+        Err(StoreError::no_space(dir, format!("needs {needed} of free space, {free} is left")))
     }
 
     /// Fetches the closure and adds its GC root in one command, so that no garbage collection can run in between. Retries
@@ -105,30 +107,34 @@ impl Inner {
         path: &StorePath,
         plan: &Plan,
         progress: &Progress,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), StoreError> {
         let link = self.roots.link(id);
-        let caches = self.answering(plan).await?;
+        let caches = self.reachable_caches(plan).await?;
         for last in [false, true] {
-            let mut meter = Meter::new(plan.fetched.len() as u64, plan.unpacked_bytes);
-            progress.report(meter.now());
-            let ask = Ask::store(FETCH).args(["--realise", path.as_str(), "--add-root"]).args([&link]);
-            let ask = self.fetching_from(ask, caches.as_deref()).args(["--log-format", "internal-json"]);
-            let ran = self.nix.run(ask, |line| match meter.hear(line) {
-                Heard::Text(text) => Some(text),
-                Heard::Further(so_far) => {
+            let mut tracker = ProgressTracker::new(plan.fetched.len() as u64, plan.unpacked_bytes);
+            progress.report(tracker.now());
+            let invocation = Invocation::store(FETCH_TIMEOUT)
+                .args(["--realise", path.as_str(), "--add-root"])
+                .args([&link]);
+            let invocation = self
+                .with_fetch_options_from(invocation, caches.as_deref())
+                .args(["--log-format", "internal-json"]);
+            let result = self.nix.run(invocation, |line| match tracker.parse_line(line) {
+                LogLine::Text(text) => Some(text),
+                LogLine::Progress(so_far) => {
                     progress.report(so_far);
                     None
                 }
-                Heard::Nothing => None,
+                LogLine::Ignored => None,
             });
-            match ran.await {
-                Err(Trouble::Nix { source, .. }) if !last && tripped(&source) => {
+            match result.await {
+                Err(StoreError::Nix { source, .. }) if !last && is_crash_or_database_error(&source) => {
                     tracing::warn!(%path, why = %source, "Nix crashed or had a database error; retrying");
                 }
-                Err(trouble) => return Err(trouble),
+                Err(error) => return Err(error),
                 Ok(_) => {
                     // Report completion explicitly, because another process may have fetched some of the paths.
-                    let StageProgress { paths, bytes, .. } = meter.now();
+                    let StageProgress { paths, bytes, .. } = tracker.now();
                     progress.report(StageProgress { paths_done: paths, paths, bytes_done: bytes, bytes });
                     return Ok(());
                 }
@@ -138,93 +144,100 @@ impl Inner {
     }
 
     /// The caches that responded in the dry run, so that the fetch does not wait for the others again. `None` means all.
-    async fn answering(&self, plan: &Plan) -> Result<Option<Vec<String>>, Trouble> {
-        if plan.silent.is_empty() || plan.fetched.is_empty() {
+    async fn reachable_caches(&self, plan: &Plan) -> Result<Option<Vec<String>>, StoreError> {
+        if plan.unreachable.is_empty() || plan.fetched.is_empty() {
             return Ok(None);
         }
-        let caches = plan.answering(&self.settings().await?.caches);
+        let caches = plan.reachable_caches(&self.settings().await?.caches);
         Ok(Some(caches).filter(|caches| !caches.is_empty()))
     }
 
     /// Adds the options for commands that may contact a cache.
-    pub(crate) fn fetching(&self, ask: Ask) -> Ask {
+    pub(crate) fn with_fetch_options(&self, invocation: Invocation) -> Invocation {
         // Do not cache misses, because a push often follows right after publishing.
-        let ask = self.with_caches(ask).option("narinfo-cache-negative-ttl", "0");
-        let ask = ask.option("connect-timeout", "5").option("stalled-download-timeout", "20");
+        let invocation = self.with_caches(invocation).option("narinfo-cache-negative-ttl", "0");
+        let invocation = invocation.option("connect-timeout", "5").option("stalled-download-timeout", "20");
         // Without `fallback`, one unreachable cache aborts the search. It also allows local builds, which `max-jobs = 0`
         // prevents.
-        ask.option("download-attempts", "2").option("fallback", "true").option("max-jobs", "0")
+        invocation.option("download-attempts", "2").option("fallback", "true").option("max-jobs", "0")
     }
 
-    /// Like [`Self::fetching`], with `caches` instead of the configured ones if they are given.
-    pub(crate) fn fetching_from(&self, ask: Ask, caches: Option<&[String]>) -> Ask {
+    /// Like [`Self::with_fetch_options`], with `caches` instead of the configured ones if they are given.
+    pub(crate) fn with_fetch_options_from(
+        &self,
+        invocation: Invocation,
+        caches: Option<&[String]>,
+    ) -> Invocation {
         match caches {
-            Some(caches) => self.fetching(ask).option("substituters", caches.join(" ")),
-            None => self.fetching(ask),
+            Some(caches) => self.with_fetch_options(invocation).option("substituters", caches.join(" ")),
+            None => self.with_fetch_options(invocation),
         }
     }
 
     /// Diagnoses a failed fetch by querying the caches. Falls back to Nix's own error.
-    async fn explain(&self, path: &StorePath, plan: &Plan, trouble: Trouble) -> Trouble {
-        let Trouble::Nix { source, .. } = &trouble else { return trouble };
-        if source.said().iter().any(|line| line.contains("No space left on device")) {
-            return Trouble::no_space(&self.options.store_dir, "ran out of space during the fetch".into());
+    async fn diagnose(&self, path: &StorePath, plan: &Plan, error: StoreError) -> StoreError {
+        let StoreError::Nix { source, .. } = &error else { return error };
+        if source.stderr().iter().any(|line| line.contains("No space left on device")) {
+            return StoreError::no_space(&self.options.store_dir, "ran out of space during the fetch".into());
         }
-        if let Some(said) = source.said().iter().find(|line| self.is_refused(line)) {
-            return Trouble::NotATrustedUser { said: said.clone() };
+        if let Some(stderr) = source.stderr().iter().find(|line| self.is_override_ignored(line)) {
+            return StoreError::NotATrustedUser { said: stderr.clone() };
         }
-        let Ok(settings) = self.settings().await else { return trouble };
+        let Ok(settings) = self.settings().await else { return error };
         // Query the path that Nix complained about, or else the release's own path.
-        let said = source.said();
+        let stderr = source.stderr();
         let named =
-            plan.fetched.iter().find(|fetched| said.iter().any(|line| line.contains(fetched.as_str())));
+            plan.fetched.iter().find(|fetched| stderr.iter().any(|line| line.contains(fetched.as_str())));
         let suspect = plan.unknown.first().or(named);
         let suspect = suspect.and_then(|text| StorePath::parse(&self.options.store_dir, text).ok());
         match self.find(suspect.as_ref().unwrap_or(path), &settings).await {
             // The key's name is trusted, but the signature was made with a different key.
-            Ok(_) if said.iter().any(|line| line.contains("not signed by any of the keys")) => {
+            Ok(_) if stderr.iter().any(|line| line.contains("not signed by any of the keys")) => {
                 let path = suspect.as_ref().unwrap_or(path).as_str().to_owned();
                 let signatures = vec!["a different key with the same name as a trusted key".to_owned()];
-                Trouble::NotSigned { path, signatures, keys: settings.key_names() }
+                StoreError::NotSigned { path, signatures, keys: settings.key_names() }
             }
             // Prefer the download error, because newer Nix versions finish with a less specific one.
-            Ok(_) if let Some(why) = said.iter().rev().find_map(|line| not_fetched(line)) => {
-                Trouble::CutShort { path: path.as_str().to_owned(), why: why.to_owned() }
+            Ok(_) if let Some(why) = stderr.iter().rev().find_map(|line| download_error(line)) => {
+                StoreError::DownloadInterrupted { path: path.as_str().to_owned(), why: why.to_owned() }
             }
             Ok(_) if !plan.unknown.is_empty() => {
-                Trouble::Remembered { path: suspect.as_ref().unwrap_or(path).as_str().to_owned() }
+                StoreError::CachedMiss { path: suspect.as_ref().unwrap_or(path).as_str().to_owned() }
             }
-            Ok(_) => trouble,
+            Ok(_) => error,
             Err(class) => class,
         }
     }
 
     /// Whether `line` says that the daemon ignored the agent's caches or keys. The same warning for other settings is
     /// harmless.
-    fn is_refused(&self, line: &str) -> bool {
+    fn is_override_ignored(&self, line: &str) -> bool {
         let restricted = |setting: &str| line.contains("not a trusted user") && line.contains(setting);
         let Options { substituters, trusted_public_keys, .. } = &self.options;
-        (substituters.is_some()
-            && (restricted("'substituters'") || line.contains("ignoring untrusted substituter")))
-            || (trusted_public_keys.is_some() && restricted("'trusted-public-keys'"))
+        let ignores_caches = restricted("'substituters'") || line.contains("ignoring untrusted substituter");
+        let ignores_keys = restricted("'trusted-public-keys'");
+        (substituters.is_some() && ignores_caches) || (trusted_public_keys.is_some() && ignores_keys)
     }
 
     /// The given paths and their transitive dependencies.
-    pub(crate) async fn closure(&self, paths: &[StorePath]) -> Result<Vec<String>, Trouble> {
+    pub(crate) async fn closure(&self, paths: &[StorePath]) -> Result<Vec<String>, StoreError> {
         if paths.is_empty() {
             return Ok(Vec::new());
         }
         let paths = paths.iter().map(StorePath::as_str);
-        let said = self.nix.answer(Ask::store(LOCAL).args(["--query", "--requisites"]).args(paths)).await?;
-        Ok(said.lines().map(str::to_owned).collect())
+        let stdout = self
+            .nix
+            .output(Invocation::store(LOCAL_TIMEOUT).args(["--query", "--requisites"]).args(paths))
+            .await?;
+        Ok(stdout.lines().map(str::to_owned).collect())
     }
 
-    pub(crate) async fn verify(&self, id: &ReleaseId) -> Result<PathBuf, Trouble> {
-        let path = StorePath::of(&self.options.store_dir, id).map_err(Trouble::NotAPath)?;
+    pub(crate) async fn verify(&self, id: &ReleaseId) -> Result<PathBuf, StoreError> {
+        let path = StorePath::of(&self.options.store_dir, id).map_err(StoreError::NotAPath)?;
         if !self.roots.has(id)? {
-            return Err(Trouble::NotStaged(path.as_str().to_owned()));
+            return Err(StoreError::NotStaged(path.as_str().to_owned()));
         }
-        let gone = |why: String| Trouble::Damaged { path: path.as_str().to_owned(), why };
+        let gone = |why: String| StoreError::Damaged { path: path.as_str().to_owned(), why };
         let verified = match self.closure(std::slice::from_ref(&path)).await {
             Ok(closure) => match self.damaged(&closure).await?.first() {
                 None => Ok(path.to_path()),
@@ -233,43 +246,43 @@ impl Inner {
                 }
                 Some(damaged) => Err(gone(format!("its dependency {damaged} was changed"))),
             },
-            Err(Trouble::Nix { source: Failed::Ended { said, .. }, .. })
-                if said.iter().any(|line| line.contains("is not valid")) =>
+            Err(StoreError::Nix { source: CommandError::Exited { stderr, .. }, .. })
+                if stderr.iter().any(|line| line.contains("is not valid")) =>
             {
                 Err(gone("it is missing from the Nix store".into()))
             }
-            Err(trouble) => Err(trouble),
+            Err(error) => Err(error),
         };
         match &verified {
-            Ok(_) => self.roots.note_whole(id),
-            Err(Trouble::Damaged { .. }) => self.roots.note_changed(id),
+            Ok(_) => self.roots.mark_intact(id),
+            Err(StoreError::Damaged { .. }) => self.roots.mark_damaged(id),
             Err(_) => (),
         }
         verified
     }
 
-    pub(crate) async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Trouble> {
-        let _turn = self.turn.lock().await;
+    pub(crate) async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, StoreError> {
+        let _guard = self.nix_lock.lock().await;
         let order = self.roots.order()?;
         let removed = self.surplus(&order, keep);
         if removed.is_empty() {
             return Ok(removed);
         }
         let left: Vec<ReleaseId> = order.into_iter().filter(|id| !removed.contains(id)).collect();
-        let freed = self.only_of(&removed, &left).await;
+        let freed = self.exclusive_paths(&removed, &left).await;
         for id in &removed {
             self.roots.remove(id)?;
         }
         // Deletion is best-effort. The roots are gone, so Nix's next garbage collection frees any leftovers.
         match freed {
             Ok(paths) => {
-                if let Err(trouble) = self.delete(&paths).await {
-                    let error = ports::fault::Chain(&trouble).to_string();
+                if let Err(failure) = self.delete(&paths).await {
+                    let error = ports::fault::Chain(&failure).to_string();
                     tracing::warn!(%error, "failed to delete old store paths; leaving them to nix-collect-garbage");
                 }
             }
-            Err(trouble) => {
-                let error = ports::fault::Chain(&trouble).to_string();
+            Err(failure) => {
+                let error = ports::fault::Chain(&failure).to_string();
                 tracing::warn!(%error, "failed to delete old store paths; leaving them to nix-collect-garbage");
             }
         }
@@ -295,7 +308,11 @@ impl Inner {
     }
 
     /// The paths in the closure of `removed` but not in that of `left`.
-    async fn only_of(&self, removed: &[ReleaseId], left: &[ReleaseId]) -> Result<BTreeSet<String>, Trouble> {
+    async fn exclusive_paths(
+        &self,
+        removed: &[ReleaseId],
+        left: &[ReleaseId],
+    ) -> Result<BTreeSet<String>, StoreError> {
         let mut only = self.closure_of(removed).await?;
         for needed in self.closure_of(left).await? {
             only.remove(&needed);
@@ -303,7 +320,7 @@ impl Inner {
         Ok(only)
     }
 
-    pub(crate) async fn closure_of(&self, ids: &[ReleaseId]) -> Result<BTreeSet<String>, Trouble> {
+    pub(crate) async fn closure_of(&self, ids: &[ReleaseId]) -> Result<BTreeSet<String>, StoreError> {
         let paths = ids.iter().filter(|id| self.roots.link(id).exists());
         let paths: Vec<StorePath> =
             paths.filter_map(|id| StorePath::of(&self.options.store_dir, id).ok()).collect();
@@ -311,26 +328,26 @@ impl Inner {
     }
 
     /// Deletes only the dead `paths`. A profile, another service or a running process may still use the others.
-    async fn delete(&self, paths: &BTreeSet<String>) -> Result<(), Trouble> {
-        let dead = self.nix.answer(Ask::store(SWEEP).args(["--gc", "--print-dead"])).await?;
+    async fn delete(&self, paths: &BTreeSet<String>) -> Result<(), StoreError> {
+        let dead = self.nix.output(Invocation::store(GC_TIMEOUT).args(["--gc", "--print-dead"])).await?;
         let dead: Vec<&str> = dead.lines().filter(|path| paths.contains(*path)).collect();
         if dead.is_empty() {
             return Ok(());
         }
         tracing::info!(paths = dead.len(), "deleting store paths that only old releases needed");
-        self.nix.answer(Ask::store(SWEEP).args(["--delete"]).args(dead)).await.map(drop)
+        self.nix.output(Invocation::store(GC_TIMEOUT).args(["--delete"]).args(dead)).await.map(drop)
     }
 }
 
 /// Whether Nix aborted or hit a database error, as happens when two processes initialize the database at once.
-fn tripped(failed: &Failed) -> bool {
-    let Failed::Ended { how, said } = failed else { return false };
-    how.contains("signal: 6")
-        || said.iter().any(|line| line.contains("SQLite") || line.contains("database is busy"))
+fn is_crash_or_database_error(failed: &CommandError) -> bool {
+    let CommandError::Exited { status, stderr } = failed else { return false };
+    status.contains("signal: 6")
+        || stderr.iter().any(|line| line.contains("SQLite") || line.contains("database is busy"))
 }
 
 /// Extracts the download error from a line of stderr.
-fn not_fetched(line: &str) -> Option<&str> {
+fn download_error(line: &str) -> Option<&str> {
     line.find("unable to download").map(|at| &line[at..])
 }
 

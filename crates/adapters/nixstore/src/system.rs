@@ -12,8 +12,8 @@ use model::{Release, ReleaseId};
 use ports::Fault;
 
 use crate::{
-    Index, Inner, LOCAL, Store, command::Ask, content, parcel::blocking, path::StorePath, roots::Roots,
-    trouble::Trouble,
+    Index, Inner, LOCAL_TIMEOUT, Store, command::Invocation, content, error::StoreError, parcel::blocking,
+    path::StorePath, roots::Roots,
 };
 
 /// How long an imported system waits for the index that names it.
@@ -51,14 +51,14 @@ impl Inner {
     }
 
     /// Stages an imported system at once. It may be for other hosts, so nothing else would protect it here.
-    pub(crate) async fn keep_import(&self, path: &StorePath) -> Result<(), Trouble> {
+    pub(crate) async fn keep_import(&self, path: &StorePath) -> Result<(), StoreError> {
         self.add_root(&self.roots, path).await?;
         self.imports.add(path.release());
-        self.roots.note_staged(&path.release())
+        self.roots.mark_staged(&path.release())
     }
 
     /// The paths that a host with `base` probably has. For an index, these are the ones that its members here have in common.
-    pub(crate) async fn paths_of_base(&self, base: &ReleaseId) -> Result<BTreeSet<String>, Trouble> {
+    pub(crate) async fn paths_of_base(&self, base: &ReleaseId) -> Result<BTreeSet<String>, StoreError> {
         let releases = if Index::is_named(base) { self.members(base) } else { vec![base.clone()] };
         let mut closures = Vec::new();
         for release in releases {
@@ -68,18 +68,18 @@ impl Inner {
         Ok(known.reduce(|common, closure| &common & &closure).unwrap_or_default())
     }
 
-    async fn add_root(&self, roots: &Roots, path: &StorePath) -> Result<(), Trouble> {
-        let ask = Ask::store(LOCAL).args(["--realise", path.as_str(), "--add-root"]);
-        self.nix.answer(ask.args([roots.link(&path.release())])).await.map(drop)
+    async fn add_root(&self, roots: &Roots, path: &StorePath) -> Result<(), StoreError> {
+        let invocation = Invocation::store(LOCAL_TIMEOUT).args(["--realise", path.as_str(), "--add-root"]);
+        self.nix.output(invocation.args([roots.link(&path.release())])).await.map(drop)
     }
 
-    async fn pin(&self, systems: &BTreeSet<String>) -> Result<(), Trouble> {
-        let _turn = self.pinning.lock().await;
+    async fn pin(&self, systems: &BTreeSet<String>) -> Result<(), StoreError> {
+        let _guard = self.pin_lock.lock().await;
         let pins = Roots::open(self.options.roots_dir.with_file_name("pins"))?;
         let (mut wanted, mut added) = (BTreeSet::new(), Vec::new());
         for system in systems {
             let path = StorePath::parse(&self.options.store_dir, system);
-            let path = path.map_err(|problem| Trouble::NotAPath(format!("{system} {problem}")))?;
+            let path = path.map_err(|problem| StoreError::NotAPath(format!("{system} {problem}")))?;
             wanted.insert(path.release());
             if pins.has(&path.release())? {
                 continue;
@@ -94,17 +94,17 @@ impl Inner {
         if !added.is_empty() {
             self.flush_store().await?;
         }
-        added.iter().try_for_each(|id| pins.note_staged(id))?;
+        added.iter().try_for_each(|id| pins.mark_staged(id))?;
         pins.order()?.iter().filter(|id| !wanted.contains(id)).try_for_each(|id| pins.remove(id))
     }
 
     /// Nix flushes neither fetched files nor roots, and a system must survive a power cut.
-    async fn flush_store(&self) -> Result<(), Trouble> {
+    async fn flush_store(&self) -> Result<(), StoreError> {
         // On NixOS the store is a read-only mount, but `syncfs` acts on the whole file system.
         let dir = self.options.store_dir.clone();
         blocking(move || {
             let flushed = File::open(&dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
-            flushed.map_err(Trouble::io("flush", dir))
+            flushed.map_err(StoreError::io("flush", dir))
         })
         .await
     }
@@ -122,6 +122,6 @@ impl Store {
     /// # Errors
     /// An entry is not a store path, or a root cannot be written.
     pub async fn pin(&self, systems: &BTreeSet<String>) -> Result<(), Fault> {
-        self.inner.pin(systems).await.map_err(|trouble| trouble.into_fault("pin the host's systems"))
+        self.inner.pin(systems).await.map_err(|error| error.into_fault("pin the host's systems"))
     }
 }

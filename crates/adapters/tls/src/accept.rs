@@ -19,7 +19,7 @@ use crate::{
     credentials::{Credentials, Loaded},
     expiry::Expiry,
     handshake::{BY_CA, BY_KEY},
-    introduction::{Meeting, Side},
+    introduction::{Introduction, Side},
     key::key_of,
     name::Name,
     trust::Distrust,
@@ -27,14 +27,14 @@ use crate::{
 };
 
 /// The first byte of a TLS handshake record. No HTTP request starts with it.
-const HANDSHAKE: u8 = 0x16;
+const HANDSHAKE_RECORD: u8 = 0x16;
 
 /// Applies separately to the first byte and to the handshake.
-const HANDSHAKE_LIMIT: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a certificate check is cached. A connection can last weeks, during which the certificate may expire or its CA
 /// may be removed.
-const LOOKED_AT: Duration = Duration::from_secs(60);
+const VERIFICATION_TTL: Duration = Duration::from_secs(60);
 
 /// An authenticated caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -62,10 +62,10 @@ pub struct Shown {
     key: Option<KeyId>,
     at: IpAddr,
     credentials: Credentials,
-    verdict: Mutex<Option<Verdict>>,
+    cached: Mutex<Option<CachedVerification>>,
 }
 
-struct Verdict {
+struct CachedVerification {
     at: Instant,
     by: Arc<Loaded>,
     found: Result<Name, Distrust>,
@@ -106,22 +106,29 @@ impl Shown {
     /// The certificate's host and expiry, if it has expired but is otherwise valid.
     #[must_use]
     pub fn expired_host(&self) -> Option<(HostId, Expiry)> {
-        let Err(Distrust::Ended(last_valid)) = self.certified() else { return None };
-        let name = self.credentials.now().certified.as_ref()?.1.caller(&self.chain, last_valid.0).ok()?;
+        let Err(Distrust::Expired(last_valid)) = self.certified() else { return None };
+        let name = self
+            .credentials
+            .snapshot()
+            .certified
+            .as_ref()?
+            .1
+            .verify_client(&self.chain, last_valid.0)
+            .ok()?;
         Some((name.host()?, self.chain.iter().filter_map(Expiry::of).min()?))
     }
 
     fn certified(&self) -> Result<Name, Distrust> {
-        let now = self.credentials.now();
-        let mut verdict = self.verdict.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(verdict) = &*verdict
-            && verdict.at.elapsed() < LOOKED_AT
-            && Arc::ptr_eq(&verdict.by, &now)
+        let loaded = self.credentials.snapshot();
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(cached) = &*cached
+            && cached.at.elapsed() < VERIFICATION_TTL
+            && Arc::ptr_eq(&cached.by, &loaded)
         {
-            return verdict.found.clone();
+            return cached.found.clone();
         }
-        let found = now.caller(&self.chain);
-        *verdict = Some(Verdict { at: Instant::now(), by: now, found: found.clone() });
+        let found = loaded.verify_client(&self.chain);
+        *cached = Some(CachedVerification { at: Instant::now(), by: loaded, found: found.clone() });
         found
     }
 }
@@ -132,17 +139,17 @@ impl Shown {
 /// The connection failed or timed out, or the handshake or introduction failed.
 pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<(Wire, Option<Shown>)> {
     let mut first = [0];
-    let looked = timeout(HANDSHAKE_LIMIT, stream.peek(&mut first)).await;
-    if looked.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?? == 0 {
+    let peeked = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await;
+    if peeked.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    if first != [HANDSHAKE] {
+    if first != [HANDSHAKE_RECORD] {
         return Ok((Wire::Plain(stream), None));
     }
     let at = stream.peer_addr()?.ip().to_canonical();
-    let now = credentials.now();
-    let shaken = timeout(HANDSHAKE_LIMIT, TlsAcceptor::from(now.server.clone()).accept(stream)).await;
-    let mut stream = shaken.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
+    let loaded = credentials.snapshot();
+    let accepted = timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(loaded.server.clone()).accept(stream)).await;
+    let mut stream = accepted.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))??;
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default().to_vec();
     let key = chain.first().and_then(key_of);
     if let Some(notary) = credentials.sources.notary.as_deref()
@@ -150,11 +157,17 @@ pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<
     {
         // A client without a key only wanted to read this agent's key (see `key_at`).
         key.ok_or(io::ErrorKind::ConnectionAborted)?;
-        let own = now.own.as_ref().map(|own| own.id).filter(|_| protocol == BY_KEY);
-        let meeting =
-            Meeting { notary, side: Side::Called, own, renewal: now.renewal.clone(), theirs: key, at };
-        meeting.introduce(&mut stream).await.map_err(io::Error::other)?;
+        let own = loaded.own.as_ref().map(|own| own.id).filter(|_| protocol == BY_KEY);
+        let introduction = Introduction {
+            notary,
+            side: Side::Server,
+            own,
+            renewal: loaded.renewal.clone(),
+            theirs: key,
+            at,
+        };
+        introduction.introduce(&mut stream).await.map_err(io::Error::other)?;
     }
-    let shown = Shown { chain, key, at, credentials: credentials.clone(), verdict: Mutex::default() };
+    let shown = Shown { chain, key, at, credentials: credentials.clone(), cached: Mutex::default() };
     Ok((Wire::Tls(Box::new(TlsStream::from(stream))), Some(shown)))
 }

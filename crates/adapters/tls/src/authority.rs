@@ -22,9 +22,9 @@ use crate::{
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-const CA_DAYS: u32 = 3650;
+const CA_VALIDITY_DAYS: u32 = 3650;
 /// Certificates are backdated by this much to tolerate clock skew.
-const EARLIER: Duration = DAY;
+const BACKDATE: Duration = DAY;
 
 /// A failure to create or load a CA, or to issue a certificate.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum AuthorityError {
     #[error("{} is not a CA created by `deployinator ca new`: {problem}", folder.display())]
     Malformed { folder: PathBuf, problem: String },
     #[error("create a certificate")]
-    Make(#[from] rcgen::Error),
+    Generate(#[from] rcgen::Error),
 }
 
 /// A CA, stored as `ca.crt` and `ca.key` in one directory. The key's holder can impersonate any host or person in the fleet.
@@ -64,7 +64,7 @@ impl std::str::FromStr for Address {
         const INVALID: &str = "must be a DNS name or an IP address, without a port";
         match ServerName::try_from(text) {
             Ok(ServerName::IpAddress(ip)) => Ok(Self(SanType::IpAddress(ip.into()))),
-            Ok(_) if Name::of_dns(text).is_some() => {
+            Ok(_) if Name::from_dns(text).is_some() => {
                 Err("must not contain `.host.` or `.person.`: agents would read it as a second identity")
             }
             Ok(_) => text.try_into().map(|name| Self(SanType::DnsName(name))).map_err(|_| INVALID),
@@ -91,7 +91,7 @@ impl Authority {
     pub fn new(fleet: &HostId) -> Result<Self, AuthorityError> {
         let fleet = format!("spiffe://{}", fleet.as_str().to_ascii_lowercase());
         let key = KeyPair::generate()?;
-        let mut params = params(&fleet, fleet.clone(), CA_DAYS)?;
+        let mut params = params(&fleet, fleet.clone(), CA_VALIDITY_DAYS)?;
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let certificate = params.self_signed(&key)?.pem();
@@ -103,7 +103,7 @@ impl Authority {
     /// # Errors
     /// See [`AuthorityError`].
     pub fn write(&self, folder: &Path) -> Result<(), AuthorityError> {
-        make(folder)?;
+        create_dir(folder)?;
         write_new(&folder.join("ca.key"), &self.key.serialize_pem(), 0o600)?;
         write_new(&folder.join("ca.crt"), &self.certificate, 0o644)
     }
@@ -162,9 +162,9 @@ impl Authority {
             params.subject_alt_names.extend(addresses.map(|Address(name)| name));
         }
         let mut issuer = CertificateParams::default();
-        issuer.distinguished_name = named(&self.fleet);
+        issuer.distinguished_name = distinguished_name(&self.fleet);
         let certificate = params.signed_by(&key, &Issuer::new(issuer, &self.key))?.pem();
-        make(folder)?;
+        create_dir(folder)?;
         if !renewed {
             write_new(&key_file, &key.serialize_pem(), 0o600)?;
         }
@@ -174,7 +174,7 @@ impl Authority {
     }
 }
 
-fn named(name: &str) -> DistinguishedName {
+fn distinguished_name(name: &str) -> DistinguishedName {
     let mut names = DistinguishedName::new();
     names.push(DnType::CommonName, name);
     names
@@ -182,10 +182,10 @@ fn named(name: &str) -> DistinguishedName {
 
 fn params(common: &str, uri: String, days: u32) -> Result<CertificateParams, AuthorityError> {
     let mut params = CertificateParams::default();
-    params.distinguished_name = named(common);
+    params.distinguished_name = distinguished_name(common);
     params.subject_alt_names = vec![SanType::URI(uri.try_into()?)];
     let now = SystemTime::now();
-    params.not_before = (now - EARLIER).into();
+    params.not_before = (now - BACKDATE).into();
     params.not_after = (now + DAY * days).into();
     Ok(params)
 }
@@ -198,7 +198,7 @@ fn read(path: &Path) -> Result<String, AuthorityError> {
     })
 }
 
-fn make(folder: &Path) -> Result<(), AuthorityError> {
+fn create_dir(folder: &Path) -> Result<(), AuthorityError> {
     let failed = |source| AuthorityError::File { did: "create", path: folder.to_owned(), source };
     fs::create_dir_all(folder).map_err(failed)
 }

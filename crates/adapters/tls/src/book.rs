@@ -20,9 +20,9 @@ use model::{
 use serde::{Deserialize, Serialize};
 
 /// How long a locally verified host key is kept while it is missing from a non-empty keyring.
-const GRACE_MS: u64 = 60_000;
+const CONFIRMATION_GRACE_MS: u64 = 60_000;
 /// Maximum number of unconfirmed keys per role, user or issuer.
-const UNCONFIRMED: usize = 128;
+const MAX_UNCONFIRMED: usize = 128;
 
 /// A part of the fleet's keyring.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -53,13 +53,13 @@ pub struct Entry {
 #[derive(Debug)]
 pub struct Book {
     file: PathBuf,
-    pages: Mutex<Pages>,
+    state: Mutex<BookState>,
     /// Held while the file is written, so that connections do not wait for the disk.
     writing: Mutex<()>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
-struct Pages {
+struct BookState {
     fleet: String,
     cluster: Option<ClusterId>,
     revision: Revision,
@@ -77,25 +77,25 @@ impl Book {
     /// Loads the book. Starts empty if the file is unreadable or belongs to another fleet.
     #[must_use]
     pub fn open(file: &Path, fleet: &str) -> Self {
-        let written = fs::read(file).ok().and_then(|text| serde_json::from_slice::<Pages>(&text).ok());
-        let pages = written.filter(|pages| pages.fleet == fleet);
-        let pages = pages.unwrap_or_else(|| Pages { fleet: fleet.into(), ..Pages::default() });
-        Self { file: file.to_owned(), pages: Mutex::new(pages), writing: Mutex::default() }
+        let written = fs::read(file).ok().and_then(|text| serde_json::from_slice::<BookState>(&text).ok());
+        let state = written.filter(|state| state.fleet == fleet);
+        let state = state.unwrap_or_else(|| BookState { fleet: fleet.into(), ..BookState::default() });
+        Self { file: file.to_owned(), state: Mutex::new(state), writing: Mutex::default() }
     }
 
     /// Looks up an unexpired key. A host's key is valid only from its recorded address.
     #[must_use]
     pub fn get(&self, key: KeyId, at: IpAddr) -> Option<Entry> {
         let entry = self.lock().entries.get(&key).cloned()?;
-        let is_elsewhere = matches!(entry.verified.owner, Owner::Host { address, .. } if address != at);
-        (entry.verified.counts(now()) && !is_elsewhere).then_some(entry)
+        let is_wrong_address = matches!(entry.verified.owner, Owner::Host { address, .. } if address != at);
+        (entry.verified.counts(now()) && !is_wrong_address).then_some(entry)
     }
 
     /// The entries that match `wanted`.
     #[must_use]
     pub fn find(&self, wanted: impl Fn(&Entry) -> bool) -> BTreeMap<KeyId, Entry> {
-        let pages = self.lock();
-        let found = pages.entries.iter().filter(|(_, entry)| wanted(entry));
+        let state = self.lock();
+        let found = state.entries.iter().filter(|(_, entry)| wanted(entry));
         found.map(|(key, entry)| (*key, entry.clone())).collect()
     }
 
@@ -114,8 +114,8 @@ impl Book {
     /// The bans that a recovery from a backup keeps.
     #[must_use]
     pub fn remembered_bans(&self) -> BTreeSet<Ban> {
-        let pages = self.lock();
-        &pages.bans | &pages.former_bans
+        let state = self.lock();
+        &state.bans | &state.former_bans
     }
 
     /// Whether the fleet has this ban.
@@ -129,23 +129,23 @@ impl Book {
     /// # Errors
     /// The token has already been used here.
     pub fn note(&self, key: KeyId, owner: Owner, token: Option<Ticket>) -> Result<(), Refusal> {
-        let (mut pages, at) = (self.lock(), now());
+        let (mut state, at) = (self.lock(), now());
         if let Some(token) = &token {
-            pages.tokens.check("token", token)?;
-            pages.tokens.take(token.clone());
+            state.tokens.check("token", token)?;
+            state.tokens.take(token.clone());
         }
-        pages.entries.retain(|_, entry| entry.verified.counts(at));
-        let is_alike =
+        state.entries.retain(|_, entry| entry.verified.counts(at));
+        let is_unconfirmed_sibling =
             |entry: &Entry| entry.confirmed.is_none() && entry.verified.owner.origin() == owner.origin();
-        let alike = pages.entries.iter().filter(|(_, entry)| is_alike(entry));
-        let limit = if owner.host().is_some() { 1 } else { UNCONFIRMED };
-        if limit <= alike.clone().count()
-            && let Some((&oldest, _)) = alike.min_by_key(|(_, entry)| entry.verified.at)
+        let siblings = state.entries.iter().filter(|(_, entry)| is_unconfirmed_sibling(entry));
+        let limit = if owner.host().is_some() { 1 } else { MAX_UNCONFIRMED };
+        if limit <= siblings.clone().count()
+            && let Some((&oldest, _)) = siblings.min_by_key(|(_, entry)| entry.verified.at)
         {
-            pages.entries.remove(&oldest);
+            state.entries.remove(&oldest);
         }
-        pages.entries.insert(key, Entry { verified: Verified { owner, at }, token, confirmed: None });
-        drop(pages);
+        state.entries.insert(key, Entry { verified: Verified { owner, at }, token, confirmed: None });
+        drop(state);
         self.save();
         Ok(())
     }
@@ -175,12 +175,12 @@ impl Book {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Pages> {
-        self.pages.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BookState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Pages {
+impl BookState {
     /// Returns whether the book needs saving.
     fn merge(&mut self, excerpt: &Excerpt, asked: impl Fn(&KeyId) -> bool, now: WallTime) -> bool {
         if self.cluster.as_ref() != Some(&excerpt.cluster) {
@@ -194,12 +194,12 @@ impl Pages {
         }
         let before = (self.entries.len(), self.tls_only);
         // An excerpt from a lagging member must not revoke a key that a later revision confirmed.
-        let has_ended = |entry: &Entry| match entry.confirmed {
+        let is_revoked = |entry: &Entry| match entry.confirmed {
             Some(at) => at <= excerpt.revision,
             None if entry.verified.owner.host().is_none() => !entry.verified.counts(now),
-            None => !excerpt.keys.is_empty() && GRACE_MS < now.0.abs_diff(entry.verified.at.0),
+            None => !excerpt.keys.is_empty() && CONFIRMATION_GRACE_MS < now.0.abs_diff(entry.verified.at.0),
         };
-        self.entries.retain(|key, entry| excerpt.keys.contains_key(key) || !asked(key) || !has_ended(entry));
+        self.entries.retain(|key, entry| excerpt.keys.contains_key(key) || !asked(key) || !is_revoked(entry));
         let mut has_changed = false;
         if self.revision <= excerpt.revision {
             (self.revision, self.tls_only) = (excerpt.revision, excerpt.tls_only);
@@ -208,10 +208,10 @@ impl Pages {
         }
         has_changed |= before != (self.entries.len(), self.tls_only);
         for (key, verified) in excerpt.keys.iter().filter(|(_, verified)| verified.counts(now)) {
-            let is_news = |entry: &Entry| {
+            let is_outdated = |entry: &Entry| {
                 entry.confirmed.is_none_or(|at| at < excerpt.revision && entry.verified != *verified)
             };
-            if self.entries.get(key).is_none_or(is_news) {
+            if self.entries.get(key).is_none_or(is_outdated) {
                 let confirmed = Some(excerpt.revision);
                 self.entries.insert(*key, Entry { verified: verified.clone(), token: None, confirmed });
                 has_changed = true;
@@ -309,7 +309,11 @@ mod tests {
         book.merge(&excerpt("c1", 8, &[]), |_| true);
         book.merge(&excerpt("c1", 10, &[]), |_| false);
         assert_eq!(known(), [true, true], "neither a second key, an old word nor silence ends the first");
-        book.lock().merge(&excerpt("c1", 10, &[ONE]), |_| true, WallTime(now().0 + 2 * GRACE_MS));
+        book.lock().merge(
+            &excerpt("c1", 10, &[ONE]),
+            |_| true,
+            WallTime(now().0 + 2 * CONFIRMATION_GRACE_MS),
+        );
         assert_eq!(known(), [true, false]);
         book.merge(&excerpt("r1", 1, &[]), |_| true);
         assert_eq!(known(), [false, false]);

@@ -27,10 +27,10 @@ use tower_service::Service;
 use crate::{
     credentials::{Credentials, Loaded},
     handshake::{self, BY_CA, BY_KEY, HTTP2},
-    introduction::{Meeting, Side, Unintroduced},
+    introduction::{Introduction, IntroductionError, Side},
     key::{Key, key_of},
     name::{Kind, Name},
-    trust::{self, Distrust, Signed},
+    trust::{self, Distrust, TrustStore},
     wire::{Peer, Wire},
 };
 
@@ -92,11 +92,11 @@ impl Connector {
     }
 
     async fn connect(self, uri: Uri) -> Result<TokioIo<Wire>, ConnectError> {
-        let wire = match self.meet(&uri).await {
+        let wire = match self.authenticate(&uri).await {
             Err(ConnectError::Plaintext) if self.or_plaintext && !self.credentials.is_tls_only() => {
-                Wire::Plain(self.in_time(self.reach(&uri)).await?)
+                Wire::Plain(self.with_timeout(self.dial(&uri)).await?)
             }
-            met => self.unless_banned(met?)?,
+            result => self.unless_banned(result?)?,
         };
         Ok(TokioIo::new(wire))
     }
@@ -114,25 +114,25 @@ impl Connector {
     }
 
     /// Authenticates with CA certificates if both sides have one, and with proven keys otherwise.
-    async fn meet(&self, uri: &Uri) -> Result<Stream, ConnectError> {
-        let now = self.credentials.now();
-        if let Some((key, signed)) = &now.certified {
-            let stream = self.shake(uri, key, HTTP2).await?;
-            match self.check_certificate(signed, chain(&stream)) {
-                Err(Distrust::OnlyKey(_)) if now.own.is_some() => (),
+    async fn authenticate(&self, uri: &Uri) -> Result<Stream, ConnectError> {
+        let loaded = self.credentials.snapshot();
+        if let Some((key, trust_store)) = &loaded.certified {
+            let stream = self.tls_connect(uri, key, HTTP2).await?;
+            match self.check_certificate(trust_store, chain(&stream)) {
+                Err(Distrust::OnlyKey(_)) if loaded.own.is_some() => (),
                 checked => return checked.map(|()| stream).map_err(ConnectError::Distrust),
             }
         }
-        self.meet_by_key(uri, &now).await
+        self.authenticate_by_key(uri, &loaded).await
     }
 
-    async fn meet_by_key(&self, uri: &Uri, now: &Loaded) -> Result<Stream, ConnectError> {
+    async fn authenticate_by_key(&self, uri: &Uri, loaded: &Loaded) -> Result<Stream, ConnectError> {
         let unproven = || ConnectError::Distrust(Distrust::Unproven);
         let (own, notary) =
-            now.own.as_ref().zip(self.credentials.sources.notary.clone()).ok_or_else(unproven)?;
-        let side = if now.name.kind == Kind::Host { Side::CallingHost } else { Side::CallingPerson };
-        let ca = now.others.as_ref().filter(|_| side == Side::CallingPerson);
-        let mut stream = self.shake(uri, own, if ca.is_some() { BY_CA } else { BY_KEY }).await?;
+            loaded.own.as_ref().zip(self.credentials.sources.notary.clone()).ok_or_else(unproven)?;
+        let side = if loaded.name.kind == Kind::Host { Side::HostClient } else { Side::PersonClient };
+        let ca = loaded.peer_ca.as_ref().filter(|_| side == Side::PersonClient);
+        let mut stream = self.tls_connect(uri, own, if ca.is_some() { BY_CA } else { BY_KEY }).await?;
         let theirs = match ca {
             Some(ca) => {
                 self.check_certificate(ca, chain(&stream)).map(|()| None).map_err(ConnectError::Distrust)?
@@ -140,18 +140,18 @@ impl Connector {
             None => Some(chain(&stream).first().and_then(key_of).ok_or_else(unproven)?)
                 .filter(|key| !self.credentials.pinned.contains(key)),
         };
-        let (at, own, asked) =
+        let (at, own, task_notary) =
             (stream.get_ref().0.peer_addr()?.ip().to_canonical(), Some(own.id), notary.clone());
-        let renewal = now.renewal.clone();
+        let renewal = loaded.renewal.clone();
         // Spawn the introduction so that it finishes even if the caller times out. The next connection reuses its result.
         let introduced = tokio::spawn(async move {
-            Meeting { notary: &*asked, side, own, renewal, theirs, at }
+            Introduction { notary: &*task_notary, side, own, renewal, theirs, at }
                 .introduce(&mut stream)
                 .await
                 .map(|()| stream)
         });
         let stream = introduced.await.map_err(io::Error::other)?.map_err(|why| match why {
-            Unintroduced::Broken(error) => ConnectError::Network(error),
+            IntroductionError::Io(error) => ConnectError::Network(error),
             why => ConnectError::Unproven(why.to_string()),
         })?;
         if let Some(key) = theirs {
@@ -159,36 +159,40 @@ impl Connector {
             let host = owner.host().ok_or_else(|| {
                 ConnectError::Unproven(format!("its key is that of {owner}, not of a host"))
             })?;
-            let name = Name { fleet: now.name.fleet.clone(), kind: Kind::Host, own: host.to_string() };
+            let name = Name { fleet: loaded.name.fleet.clone(), kind: Kind::Host, own: host.to_string() };
             self.check_wanted(name).map_err(ConnectError::Distrust)?;
         }
         Ok(stream)
     }
 
     /// Checks the host name rather than the address, which is unknown when a certificate is issued.
-    fn check_certificate(&self, signed: &Signed, chain: &[CertificateDer<'_>]) -> Result<(), Distrust> {
+    fn check_certificate(
+        &self,
+        trust_store: &TrustStore,
+        chain: &[CertificateDer<'_>],
+    ) -> Result<(), Distrust> {
         let (key, now) = (chain.first().and_then(key_of).ok_or(Distrust::Missing)?, UnixTime::now());
         match trust::name(&[], chain, None, "", now) {
             _ if self.credentials.pinned.contains(&key) => Ok(()),
-            Err(Distrust::Nameless(names)) if names.is_empty() => Err(Distrust::OnlyKey(key)),
-            _ => self.check_wanted(signed.agent(chain, now)?),
+            Err(Distrust::NoUniqueName(names)) if names.is_empty() => Err(Distrust::OnlyKey(key)),
+            _ => self.check_wanted(trust_store.verify_server(chain, now)?),
         }
     }
 
     fn check_wanted(&self, theirs: Name) -> Result<(), Distrust> {
         match &self.wanted {
             Some(wanted) if !theirs.own.eq_ignore_ascii_case(wanted.as_str()) => {
-                Err(Distrust::SomebodyElse { theirs, wanted: wanted.to_string() })
+                Err(Distrust::WrongIdentity { theirs, wanted: wanted.to_string() })
             }
             _ => Ok(()),
         }
     }
 
-    async fn reach(&self, uri: &Uri) -> io::Result<TcpStream> {
+    async fn dial(&self, uri: &Uri) -> io::Result<TcpStream> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let mut last = io::Error::new(io::ErrorKind::NotFound, "its name does not resolve to an address");
         for address in lookup_host((host, uri.port_u16().unwrap_or_default())).await? {
-            match self.reach_at(address).await {
+            match self.dial_address(address).await {
                 Ok(stream) => {
                     stream.set_nodelay(true)?;
                     return Ok(stream);
@@ -199,7 +203,7 @@ impl Connector {
         Err(last)
     }
 
-    async fn reach_at(&self, address: SocketAddr) -> io::Result<TcpStream> {
+    async fn dial_address(&self, address: SocketAddr) -> io::Result<TcpStream> {
         let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
         if let Some(from) = self.from {
             socket.bind((from, 0).into())?;
@@ -207,12 +211,12 @@ impl Connector {
         socket.connect(address).await
     }
 
-    async fn shake(&self, uri: &Uri, key: &Key, protocol: &[u8]) -> Result<Stream, ConnectError> {
-        let stream = self.in_time(self.reach(uri)).await?;
-        self.in_time(shake(stream, Some(key), protocol)).await.map_err(told)
+    async fn tls_connect(&self, uri: &Uri, key: &Key, protocol: &[u8]) -> Result<Stream, ConnectError> {
+        let stream = self.with_timeout(self.dial(uri)).await?;
+        self.with_timeout(tls_connect(stream, Some(key), protocol)).await.map_err(classify_handshake_error)
     }
 
-    async fn in_time<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    async fn with_timeout<T>(&self, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
         timeout(self.within, step).await.map_err(|_| {
             let text = format!("no connection within {:.1} s", self.within.as_secs_f32());
             io::Error::new(io::ErrorKind::TimedOut, text)
@@ -222,7 +226,7 @@ impl Connector {
 
 type Stream = TlsStream<TcpStream>;
 
-async fn shake(stream: TcpStream, key: Option<&Key>, protocol: &[u8]) -> io::Result<Stream> {
+async fn tls_connect(stream: TcpStream, key: Option<&Key>, protocol: &[u8]) -> io::Result<Stream> {
     let name = ServerName::IpAddress(stream.peer_addr()?.ip().into());
     Ok(TlsConnector::from(handshake::client(key, protocol)).connect(name, stream).await?.into())
 }
@@ -236,12 +240,12 @@ fn chain(stream: &Stream) -> &[CertificateDer<'static>] {
 /// # Errors
 /// The connection or the handshake failed.
 pub async fn key_at(address: SocketAddr) -> io::Result<Option<KeyId>> {
-    let stream = shake(TcpStream::connect(address).await?, None, BY_KEY).await?;
+    let stream = tls_connect(TcpStream::connect(address).await?, None, BY_KEY).await?;
     Ok(chain(&stream).first().and_then(key_of))
 }
 
 /// Detects whether a handshake failed because the peer speaks plaintext.
-fn told(error: io::Error) -> ConnectError {
+fn classify_handshake_error(error: io::Error) -> ConnectError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {
         Some(Error::InvalidMessage(_)) => ConnectError::Plaintext,
         // A plaintext HTTP/2 server closes the connection when it receives a ClientHello.

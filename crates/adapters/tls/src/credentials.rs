@@ -20,12 +20,12 @@ use crate::{
     handshake,
     introduction::Notary,
     key::{Key, Purpose},
-    name::{Kind, Name, bare},
-    trust::{Distrust, Signed},
+    name::{Kind, Name, without_scheme},
+    trust::{Distrust, TrustStore},
 };
 
 /// The extension of the file, next to the key, that holds the last renewal.
-const RENEWAL: &str = "renewal";
+const RENEWAL_EXTENSION: &str = "renewal";
 
 /// The inputs for [`Credentials`]. At least one of `folder` and `own` is required. A host has both while its fleet migrates
 /// between them.
@@ -91,15 +91,15 @@ pub struct Credentials {
 /// A snapshot of the credential files.
 pub(crate) struct Loaded {
     pub(crate) name: Name,
-    pub(crate) certified: Option<(Key, Signed)>,
+    pub(crate) certified: Option<(Key, TrustStore)>,
     pub(crate) own: Option<Key>,
     /// The rotation that produced `own`.
     pub(crate) renewal: Option<Renewal>,
     /// Loaded from [`OwnKey::ca`].
-    pub(crate) others: Option<Signed>,
+    pub(crate) peer_ca: Option<TrustStore>,
     pub(crate) server: Arc<ServerConfig>,
     expiries: Expiries,
-    texts: Vec<Vec<u8>>,
+    file_contents: Vec<Vec<u8>>,
 }
 
 impl Credentials {
@@ -132,7 +132,7 @@ impl Credentials {
     /// # Errors
     /// See [`FilesError`].
     pub fn refresh(&self) -> Result<bool, FilesError> {
-        if self.now().texts == self.sources.texts()? {
+        if self.snapshot().file_contents == self.sources.file_contents()? {
             return Ok(false);
         }
         let mut loaded = self.loaded.write().unwrap_or_else(PoisonError::into_inner);
@@ -143,14 +143,14 @@ impl Credentials {
     /// The local identity's name.
     #[must_use]
     pub fn name(&self) -> Name {
-        self.now().name.clone()
+        self.snapshot().name.clone()
     }
 
     /// The fleet names for signed calls and tokens, from the certificate and from the self-signed key.
     #[must_use]
     pub fn fleets(&self) -> Vec<String> {
-        let mut fleets = vec![bare(&self.now().name.fleet).to_owned()];
-        fleets.extend(self.sources.own.iter().map(|own| bare(&own.name.fleet).to_owned()));
+        let mut fleets = vec![without_scheme(&self.snapshot().name.fleet).to_owned()];
+        fleets.extend(self.sources.own.iter().map(|own| without_scheme(&own.name.fleet).to_owned()));
         fleets.dedup();
         fleets
     }
@@ -158,21 +158,24 @@ impl Credentials {
     /// The expiries within the warning period.
     #[must_use]
     pub fn expiries(&self) -> Expiries {
-        let Expiries { certificate, ca } = self.now().expiries;
-        Expiries { certificate: certificate.filter(|it| it.is_near()), ca: ca.filter(|it| it.is_near()) }
+        let Expiries { certificate, ca } = self.snapshot().expiries;
+        Expiries {
+            certificate: certificate.filter(|expiry| expiry.is_near()),
+            ca: ca.filter(|expiry| expiry.is_near()),
+        }
     }
 
     /// The expiries, including distant ones.
     #[must_use]
     pub fn all_expiries(&self) -> Expiries {
-        self.now().expiries
+        self.snapshot().expiries
     }
 
     /// The keys that may be presented in a handshake.
     #[must_use]
     pub fn keys(&self) -> Vec<KeyId> {
-        let now = self.now();
-        now.certified.iter().map(|(key, _)| key).chain(&now.own).map(|key| key.id).collect()
+        let loaded = self.snapshot();
+        loaded.certified.iter().map(|(key, _)| key).chain(&loaded.own).map(|key| key.id).collect()
     }
 
     /// Refuses a banned key or host.
@@ -185,13 +188,18 @@ impl Credentials {
     /// Signs a call with the CA-signed key, or else with the self-signed key.
     #[must_use]
     pub fn sign(&self, call: &[u8]) -> Option<Vec<u8>> {
-        self.now().first_key()?.sign(Purpose::Call, call)
+        self.snapshot().signing_key()?.sign(Purpose::Call, call)
     }
 
     /// The certificate chain of the key that [`Self::sign`] uses.
     #[must_use]
     pub fn chain(&self) -> Vec<Vec<u8>> {
-        self.now().first_key().iter().flat_map(|key| &key.certified.cert).map(|der| der.to_vec()).collect()
+        self.snapshot()
+            .signing_key()
+            .iter()
+            .flat_map(|key| &key.certified.cert)
+            .map(|der| der.to_vec())
+            .collect()
     }
 
     /// Verifies a client's chain against the trusted CAs, and returns its name.
@@ -199,13 +207,14 @@ impl Credentials {
     /// # Errors
     /// See [`Distrust`].
     pub fn certified(&self, chain: &[Vec<u8>]) -> Result<Name, Distrust> {
-        self.now().caller(&chain.iter().map(|der| CertificateDer::from(&der[..])).collect::<Vec<_>>())
+        self.snapshot()
+            .verify_client(&chain.iter().map(|der| CertificateDer::from(&der[..])).collect::<Vec<_>>())
     }
 
     /// The id of the self-signed key.
     #[must_use]
     pub fn own_key(&self) -> Option<KeyId> {
-        self.now().own.as_ref().map(|own| own.id)
+        self.snapshot().own.as_ref().map(|own| own.id)
     }
 
     /// The age of the self-signed key.
@@ -217,7 +226,7 @@ impl Credentials {
     /// A renewal from the current key to itself, which retires the previous key.
     #[must_use]
     pub fn confirmation(&self) -> Option<Renewal> {
-        self.now().own.as_ref().and_then(|own| Renewal::new(own, own))
+        self.snapshot().own.as_ref().and_then(|own| Renewal::new(own, own))
     }
 
     /// Generates the next key, and switches to it if `announce` returns true. Otherwise the key stays on disk for a retry.
@@ -229,22 +238,22 @@ impl Credentials {
         announce: impl FnOnce(Renewal) -> F,
     ) -> Result<bool, FilesError> {
         let Some(OwnKey { file, .. }) = &self.sources.own else { return Ok(false) };
-        let waiting = file.with_extension("next");
-        let next = Key::own(&waiting)?;
-        let Some(renewal) = self.now().own.as_ref().and_then(|own| Renewal::new(own, &next)) else {
+        let next_file = file.with_extension("next");
+        let next = Key::own(&next_file)?;
+        let Some(renewal) = self.snapshot().own.as_ref().and_then(|own| Renewal::new(own, &next)) else {
             return Ok(false);
         };
-        let kept = file.with_extension(RENEWAL);
-        let text =
-            serde_json::to_vec(&renewal).map_err(|error| FilesError::malformed(&kept, error.to_string()))?;
+        let renewal_file = file.with_extension(RENEWAL_EXTENSION);
+        let text = serde_json::to_vec(&renewal)
+            .map_err(|error| FilesError::malformed(&renewal_file, error.to_string()))?;
         if !announce(renewal).await {
             return Ok(false);
         }
-        atomicfile::replace(&kept, &text, atomicfile::PUBLIC)
-            .map_err(|source| FilesError::Write { path: kept, source })?;
+        atomicfile::replace(&renewal_file, &text, atomicfile::PUBLIC)
+            .map_err(|source| FilesError::Write { path: renewal_file, source })?;
         let loaded = Arc::new(self.sources.load(Some(next))?);
         let failed = |source| FilesError::Write { path: file.clone(), source };
-        fs::rename(&waiting, file).map_err(failed)?;
+        fs::rename(&next_file, file).map_err(failed)?;
         *self.loaded.write().unwrap_or_else(PoisonError::into_inner) = loaded;
         atomicfile::sync_parent(file).map_err(failed).map(|()| true)
     }
@@ -255,42 +264,41 @@ impl Credentials {
         self.sources.notary.as_ref().is_some_and(|notary| notary.book().is_tls_only())
     }
 
-    pub(crate) fn now(&self) -> Arc<Loaded> {
+    pub(crate) fn snapshot(&self) -> Arc<Loaded> {
         self.loaded.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Credentials({})", self.now().name)
+        write!(f, "Credentials({})", self.snapshot().name)
     }
 }
 
 impl Sources {
     /// The contents of the externally managed files, for change detection.
-    fn texts(&self) -> Result<Vec<Vec<u8>>, FilesError> {
+    fn file_contents(&self) -> Result<Vec<Vec<u8>>, FilesError> {
         let paths = self.folder.iter().flat_map(|folder| files::in_folder(folder));
         paths.chain(self.own.iter().filter_map(|own| own.ca.clone())).map(|path| files::read(&path)).collect()
     }
 
     fn load(&self, own: Option<Key>) -> Result<Loaded, FilesError> {
         // Read these first, so that a change during loading triggers another reload.
-        let texts = self.texts()?;
+        let file_contents = self.file_contents()?;
         let found = self.folder.as_deref().map(files::folder).transpose()?;
         let (name, certified) = found.map(|(name, key, signed)| (name, (key, signed))).unzip();
         let name =
             name.or_else(|| Some(self.own.as_ref()?.name.clone())).expect("sources have a folder or a key");
-        let others = self
+        let peer_ca = self
             .own
             .as_ref()
-            .and_then(|own| Some(files::spare_ca(own.ca.as_ref()?, &own.name.fleet)))
+            .and_then(|own| Some(files::optional_ca(own.ca.as_ref()?, &own.name.fleet)))
             .transpose()?;
         let server =
             handshake::server(certified.as_ref().map(|(key, _)| key), own.as_ref(), self.notary.is_some());
-        let renewal = self
-            .own
-            .as_ref()
-            .and_then(|own| serde_json::from_slice(&fs::read(own.file.with_extension(RENEWAL)).ok()?).ok());
+        let renewal = self.own.as_ref().and_then(|own| {
+            serde_json::from_slice(&fs::read(own.file.with_extension(RENEWAL_EXTENSION)).ok()?).ok()
+        });
         let cas = self
             .folder
             .iter()
@@ -304,22 +312,22 @@ impl Sources {
                 .min(),
             ca: cas.filter_map(|file| Expiry::of_cas(&files::certificates(&file).ok()?)).min(),
         };
-        Ok(Loaded { name, certified, own, renewal, others, server, expiries, texts })
+        Ok(Loaded { name, certified, own, renewal, peer_ca, server, expiries, file_contents })
     }
 }
 
 impl Loaded {
-    fn first_key(&self) -> Option<&Key> {
+    fn signing_key(&self) -> Option<&Key> {
         self.certified.as_ref().map(|(key, _)| key).or(self.own.as_ref())
     }
 
     /// Verifies a client's chain against the trusted CAs, and returns its name.
-    pub(crate) fn caller(&self, chain: &[CertificateDer<'_>]) -> Result<Name, Distrust> {
+    pub(crate) fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<Name, Distrust> {
         let now = UnixTime::now();
-        let found = self.certified.as_ref().map(|(_, signed)| signed.caller(chain, now));
-        match (found, &self.others) {
-            (None | Some(Err(Distrust::AnotherCa)), Some(people)) => {
-                people.caller(chain, now)?.of_kind(Kind::Person)
+        let found = self.certified.as_ref().map(|(_, signed)| signed.verify_client(chain, now));
+        match (found, &self.peer_ca) {
+            (None | Some(Err(Distrust::UnknownCa)), Some(people)) => {
+                people.verify_client(chain, now)?.of_kind(Kind::Person)
             }
             (found, _) => found.unwrap_or(Err(Distrust::Unproven)),
         }

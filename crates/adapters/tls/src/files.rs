@@ -11,7 +11,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime, p
 use crate::{
     key::Key,
     name::Name,
-    trust::{self, Distrust, Signed},
+    trust::{self, Distrust, TrustStore},
 };
 
 /// A failure to load or save credential files.
@@ -30,7 +30,7 @@ impl FilesError {
     /// Whether all CAs in a file have expired.
     #[must_use]
     pub fn is_expired_ca(&self) -> bool {
-        matches!(self, Self::Malformed { problem, .. } if problem == trust::CA_ENDED)
+        matches!(self, Self::Malformed { problem, .. } if problem == trust::CA_EXPIRED)
     }
 
     pub(crate) fn malformed(path: &Path, problem: impl Into<String>) -> Self {
@@ -56,18 +56,18 @@ pub(crate) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
 }
 
 /// Loads the CAs in `path` as trust anchors for `fleet`.
-pub(crate) fn ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
+pub(crate) fn ca(path: &Path, fleet: &str) -> Result<TrustStore, FilesError> {
     let anchors = trust::anchors(&certificates(path)?, UnixTime::now());
-    Ok(Signed {
+    Ok(TrustStore {
         anchors: anchors.map_err(|problem| FilesError::malformed(path, problem))?,
         fleet: fleet.into(),
     })
 }
 
 /// Like [`ca`], but expired CAs give an empty trust store instead of an error.
-pub(crate) fn spare_ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
+pub(crate) fn optional_ca(path: &Path, fleet: &str) -> Result<TrustStore, FilesError> {
     match ca(path, fleet) {
-        Err(error) if error.is_expired_ca() => Ok(Signed { anchors: Vec::new(), fleet: fleet.into() }),
+        Err(error) if error.is_expired_ca() => Ok(TrustStore { anchors: Vec::new(), fleet: fleet.into() }),
         read => read,
     }
 }
@@ -77,7 +77,7 @@ pub(crate) fn spare_ca(path: &Path, fleet: &str) -> Result<Signed, FilesError> {
 /// # Errors
 /// The file is unreadable or contains no CA.
 pub fn ca_warning(path: &Path, fleet: &str, after: Duration) -> Result<Option<String>, FilesError> {
-    if spare_ca(path, fleet)?.anchors.is_empty() {
+    if optional_ca(path, fleet)?.anchors.is_empty() {
         return Ok(Some("has expired".into()));
     }
     let all = certificates(path)?;
@@ -105,15 +105,15 @@ pub fn check_ca(path: &Path) -> Result<(), FilesError> {
 
 /// Loads a credentials directory. A certificate outside its validity period is not an error here: the clock may be wrong,
 /// peers check it anyway, and a renewed one is picked up on reload.
-pub(crate) fn folder(folder: &Path) -> Result<(Name, Key, Signed), FilesError> {
+pub(crate) fn folder(folder: &Path) -> Result<(Name, Key, TrustStore), FilesError> {
     let [cas, certificate, key] = in_folder(folder);
     let (anchors, chain, now) = (ca(&cas, "")?.anchors, certificates(&certificate)?, UnixTime::now());
-    let unfit = |distrust| FilesError::malformed(&certificate, format!("cannot be used: {distrust}"));
-    let name = trust::name(&anchors, &chain, None, "", now).map_err(unfit)?;
-    let signed = Signed { anchors, fleet: name.fleet.clone() };
-    match signed.caller(&chain, now) {
-        Ok(_) | Err(Distrust::Ended(_) | Distrust::NotYet { .. }) => (),
-        Err(distrust) => return Err(unfit(distrust)),
+    let unusable = |distrust| FilesError::malformed(&certificate, format!("cannot be used: {distrust}"));
+    let name = trust::name(&anchors, &chain, None, "", now).map_err(unusable)?;
+    let trust_store = TrustStore { anchors, fleet: name.fleet.clone() };
+    match trust_store.verify_client(&chain, now) {
+        Ok(_) | Err(Distrust::Expired(_) | Distrust::NotYetValid { .. }) => (),
+        Err(distrust) => return Err(unusable(distrust)),
     }
     let text = read(&key)?;
     if String::from_utf8_lossy(&text)
@@ -129,5 +129,5 @@ pub(crate) fn folder(folder: &Path) -> Result<(Name, Key, Signed), FilesError> {
         .map_err(|error| FilesError::malformed(&key, format!("contains no PEM private key: {error}")))?;
     let key = Key::new(chain, private)
         .map_err(|error| FilesError::malformed(&key, format!("does not match tls.crt: {error}")))?;
-    Ok((name, key, signed))
+    Ok((name, key, trust_store))
 }

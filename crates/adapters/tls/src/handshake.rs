@@ -33,13 +33,13 @@ pub(crate) const BY_CA: &[u8] = b"deployinator/1+ca";
 
 pub(crate) fn server(certified: Option<&Key>, own: Option<&Key>, introduces: bool) -> Arc<ServerConfig> {
     let provider = aws_lc_rs::default_provider();
-    let verifier = Arc::new(HasKey { algorithms: provider.signature_verification_algorithms });
+    let verifier = Arc::new(SignatureOnlyVerifier { algorithms: provider.signature_verification_algorithms });
     let [certified, own] = [certified.or(own), own.or(certified)].map(|key| Some(key?.certified.clone()));
     let mut config = ServerConfig::builder_with_provider(provider.into())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider knows TLS 1.3")
         .with_client_cert_verifier(verifier)
-        .with_cert_resolver(Arc::new(Shows { certified, own }));
+        .with_cert_resolver(Arc::new(CertificateResolver { certified, own }));
     let protocols = if introduces { &[BY_KEY, BY_CA, HTTP2][..] } else { &[HTTP2] };
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     // Disable session resumption, so that every connection presents its certificate.
@@ -49,7 +49,7 @@ pub(crate) fn server(certified: Option<&Key>, own: Option<&Key>, introduces: boo
 
 pub(crate) fn client(key: Option<&Key>, protocol: &[u8]) -> Arc<ClientConfig> {
     let provider = aws_lc_rs::default_provider();
-    let verifier = Arc::new(HasKey { algorithms: provider.signature_verification_algorithms });
+    let verifier = Arc::new(SignatureOnlyVerifier { algorithms: provider.signature_verification_algorithms });
     let config = ClientConfig::builder_with_provider(provider.into())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider knows TLS 1.3")
@@ -68,12 +68,12 @@ pub(crate) fn client(key: Option<&Key>, protocol: &[u8]) -> Arc<ClientConfig> {
 
 /// Selects the server certificate by ALPN.
 #[derive(Debug)]
-struct Shows {
+struct CertificateResolver {
     certified: Option<Arc<CertifiedKey>>,
     own: Option<Arc<CertifiedKey>>,
 }
 
-impl ResolvesServerCert for Shows {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         let by_key = hello.alpn().is_some_and(|mut offered| offered.any(|protocol| protocol == BY_KEY));
         if by_key { self.own.clone() } else { self.certified.clone() }
@@ -82,11 +82,11 @@ impl ResolvesServerCert for Shows {
 
 /// Verifies only the handshake signature.
 #[derive(Debug)]
-struct HasKey {
+struct SignatureOnlyVerifier {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl ServerCertVerifier for HasKey {
+impl ServerCertVerifier for SignatureOnlyVerifier {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,
@@ -121,7 +121,7 @@ impl ServerCertVerifier for HasKey {
     }
 }
 
-impl ClientCertVerifier for HasKey {
+impl ClientCertVerifier for SignatureOnlyVerifier {
     fn client_auth_mandatory(&self) -> bool {
         false
     }

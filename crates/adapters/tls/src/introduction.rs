@@ -17,9 +17,9 @@ use tokio::{
 
 use crate::{book::Book, credentials::Renewal};
 
-const LIMIT_BYTES: usize = 64 << 10;
+const MAX_MESSAGE_BYTES: usize = 64 << 10;
 /// Timeout for the whole introduction, including the notaries' calls to external services.
-const LIMIT: Duration = Duration::from_secs(20);
+const INTRODUCTION_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The context to which a proof is bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,13 +66,13 @@ pub trait Notary: Send + Sync {
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Unintroduced {
+pub(crate) enum IntroductionError {
     #[error(transparent)]
-    Broken(#[from] io::Error),
+    Io(#[from] io::Error),
     #[error("the agent has not proven who it is: {0}")]
     Unproven(String),
     #[error("the agent does not accept the proof: {0}")]
-    Unknown(String),
+    Rejected(String),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -85,13 +85,13 @@ struct Hello {
 /// The local role in an introduction.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Side {
-    Called,
-    CallingHost,
-    CallingPerson,
+    Server,
+    HostClient,
+    PersonClient,
 }
 
 /// One side's state for an introduction.
-pub(crate) struct Meeting<'a> {
+pub(crate) struct Introduction<'a> {
     pub(crate) notary: &'a dyn Notary,
     pub(crate) side: Side,
     /// The local self-signed key. `None` if a CA-signed certificate was presented.
@@ -104,33 +104,36 @@ pub(crate) struct Meeting<'a> {
     pub(crate) at: IpAddr,
 }
 
-impl Meeting<'_> {
+impl Introduction<'_> {
     /// Runs the exchange with a timeout.
     pub(crate) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
         &self,
         stream: &mut S,
-    ) -> Result<(), Unintroduced> {
-        let introduced = timeout(LIMIT, self.exchange(stream)).await;
+    ) -> Result<(), IntroductionError> {
+        let introduced = timeout(INTRODUCTION_TIMEOUT, self.exchange(stream)).await;
         introduced.unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut).into()))
     }
 
-    async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(&self, stream: &mut S) -> Result<(), Unintroduced> {
+    async fn exchange<S: AsyncRead + AsyncWrite + Unpin>(
+        &self,
+        stream: &mut S,
+    ) -> Result<(), IntroductionError> {
         let nonce = rand::random();
         let wanted = match self.theirs {
             Some(key) if !self.notary.knows(key, self.at).await => Some(Binding { nonce, key }),
             _ => None,
         };
-        let tokens = self.side != Side::CallingHost && self.notary.has_tokens();
+        let tokens = self.side != Side::HostClient && self.notary.has_tokens();
         write(stream, &Hello { knows: wanted.is_none(), nonce, tokens }).await?;
         let hello: Hello = read(stream).await?;
-        let is_called = self.side == Side::Called;
-        if tokens && !hello.tokens && !is_called {
-            return Err(Unintroduced::Unknown(
+        let is_server = self.side == Side::Server;
+        if tokens && !hello.tokens && !is_server {
+            return Err(IntroductionError::Rejected(
                 "it takes no tokens, as its configuration has no people.NAME.oidc".into(),
             ));
         }
         let agent_first = tokens && hello.tokens;
-        if is_called == agent_first {
+        if is_server == agent_first {
             self.prove(stream, hello).await?;
             self.verify(stream, wanted).await
         } else {
@@ -143,7 +146,7 @@ impl Meeting<'_> {
         &self,
         stream: &mut S,
         Hello { knows, nonce, .. }: Hello,
-    ) -> Result<(), Unintroduced> {
+    ) -> Result<(), IntroductionError> {
         if knows {
             return Ok(());
         }
@@ -153,21 +156,18 @@ impl Meeting<'_> {
         };
         write(stream, &(proof, &self.renewal)).await?;
         let verdict: Result<(), String> = read(stream).await?;
-        verdict.map_err(Unintroduced::Unknown)
+        verdict.map_err(IntroductionError::Rejected)
     }
 
     /// Accepts a host's new key based on its renewal, without calling STS. An agent requires that the fleet has confirmed
     /// the old key.
-    fn take_over(&self, renewal: &Renewal, key: KeyId) -> Option<()> {
+    fn accept_renewal(&self, renewal: &Renewal, key: KeyId) -> Option<()> {
         let [old, _] = renewal
             .keys()
             .filter(|[old, new]| *new == key && !self.notary.book().has_ban(&Ban::Key(*old)))?;
         let known = self.notary.book().get(old, self.at)?;
-        known
-            .verified
-            .owner
-            .host()
-            .filter(|_| self.side == Side::CallingPerson || known.confirmed.is_some())?;
+        let trusts_old_key = self.side == Side::PersonClient || known.confirmed.is_some();
+        known.verified.owner.host().filter(|_| trusts_old_key)?;
         self.notary.book().note(key, known.verified.owner, None).ok()
     }
 
@@ -175,11 +175,11 @@ impl Meeting<'_> {
         &self,
         stream: &mut S,
         wanted: Option<Binding>,
-    ) -> Result<(), Unintroduced> {
+    ) -> Result<(), IntroductionError> {
         let Some(binding) = wanted else { return Ok(()) };
         let (proof, renewal): (Result<Proof, String>, Option<Renewal>) = read(stream).await?;
         let verdict = match proof {
-            _ if renewal.and_then(|renewal| self.take_over(&renewal, binding.key)).is_some() => Ok(()),
+            _ if renewal.and_then(|renewal| self.accept_renewal(&renewal, binding.key)).is_some() => Ok(()),
             Ok(proof) => self.notary.verify(proof, binding, self.at).await,
             Err(why) => Err(format!("it cannot prove who it is: {why}")),
         };
@@ -187,12 +187,12 @@ impl Meeting<'_> {
         let verdict =
             verdict.or_else(|why| self.notary.book().get(binding.key, self.at).map(drop).ok_or(why));
         write(stream, &verdict).await?;
-        verdict.map_err(Unintroduced::Unproven)
+        verdict.map_err(IntroductionError::Unproven)
     }
 }
 
-async fn write<S: AsyncWrite + Unpin>(stream: &mut S, word: &impl Serialize) -> io::Result<()> {
-    let text = serde_json::to_vec(word)?;
+async fn write<S: AsyncWrite + Unpin>(stream: &mut S, message: &impl Serialize) -> io::Result<()> {
+    let text = serde_json::to_vec(message)?;
     let length = u32::try_from(text.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes()[..], &text].concat()).await?;
     stream.flush().await
@@ -200,7 +200,7 @@ async fn write<S: AsyncWrite + Unpin>(stream: &mut S, word: &impl Serialize) -> 
 
 async fn read<T: DeserializeOwned, S: AsyncRead + Unpin>(stream: &mut S) -> io::Result<T> {
     let length = usize::try_from(stream.read_u32().await?).unwrap_or(usize::MAX);
-    if LIMIT_BYTES < length {
+    if MAX_MESSAGE_BYTES < length {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it says too much at a time"));
     }
     let mut text = vec![0; length];

@@ -32,7 +32,7 @@ pub enum Purpose {
 }
 
 impl Purpose {
-    fn before(self, text: &[u8]) -> Vec<u8> {
+    fn prefixed(self, text: &[u8]) -> Vec<u8> {
         let purpose = match self {
             Self::Call => "deployinator call 1\0",
             Self::Renewal => "deployinator renewal 1\0",
@@ -43,7 +43,7 @@ impl Purpose {
     /// Verifies a signature over `text`, and returns the id of the certificate's key.
     #[must_use]
     pub fn signer(self, certificate: &[u8], text: &[u8], signature: &[u8]) -> Option<KeyId> {
-        let (certificate, text) = (CertificateDer::from(certificate), self.before(text));
+        let (certificate, text) = (CertificateDer::from(certificate), self.prefixed(text));
         let own = EndEntityCert::try_from(&certificate).ok()?;
         ALL_VERIFICATION_ALGS
             .iter()
@@ -72,13 +72,13 @@ impl Key {
 
     /// Loads the key from `path`, generating it if missing. Adds a self-signed certificate, because TLS requires one.
     pub(crate) fn own(path: &Path) -> Result<Self, FilesError> {
-        let unfit = |error: &dyn fmt::Display| {
+        let unusable = |error: &dyn fmt::Display| {
             FilesError::malformed(path, format!("contains no usable key: {error}"))
         };
         if !path.exists() {
             // A hard link publishes the key atomically, and concurrent commands end up with the same key.
             let draft = path.with_extension(format!("{:x}.new", rand::random::<u64>()));
-            let key = KeyPair::generate().map_err(|error| unfit(&error))?;
+            let key = KeyPair::generate().map_err(|error| unusable(&error))?;
             let written =
                 authority::write_new(&draft, &key.serialize_pem(), 0o600).map_err(std::io::Error::other);
             // Sync the directory, because a host that lost its key in a power failure would be rejected.
@@ -92,14 +92,14 @@ impl Key {
         }
         let text =
             fs::read_to_string(path).map_err(|source| FilesError::Read { path: path.into(), source })?;
-        let key = KeyPair::from_pem(&text).map_err(|error| unfit(&error))?;
-        let certificate = CertificateParams::default().self_signed(&key).map_err(|error| unfit(&error))?;
+        let key = KeyPair::from_pem(&text).map_err(|error| unusable(&error))?;
+        let certificate = CertificateParams::default().self_signed(&key).map_err(|error| unusable(&error))?;
         Self::new(vec![certificate.der().clone()], PrivateKeyDer::Pkcs8(key.serialize_der().into()))
-            .map_err(|error| unfit(&error))
+            .map_err(|error| unusable(&error))
     }
 
     pub(crate) fn sign(&self, purpose: Purpose, text: &[u8]) -> Option<Vec<u8>> {
         let schemes = aws_lc_rs::default_provider().signature_verification_algorithms.supported_schemes();
-        self.certified.key.choose_scheme(&schemes)?.sign(&purpose.before(text)).ok()
+        self.certified.key.choose_scheme(&schemes)?.sign(&purpose.prefixed(text)).ok()
     }
 }

@@ -38,5 +38,5 @@ pub use files::{FilesError, ca_warning, check_ca};
 pub use introduction::{Answer, Binding, Notary, Proof, audience};
 pub use key::Purpose;
 pub use name::{InvalidName, Kind, Name};
-pub use trust::{Distrust, Moment};
+pub use trust::{CertificateTime, Distrust};
 pub use wire::{Peer, Wire};

@@ -45,31 +45,31 @@ impl Name {
     }
 
     /// Parses a SPIFFE URI. The fleet is everything before the kind, so it may be a path in a shared trust domain.
-    pub(crate) fn of_uri(text: &str) -> Option<Self> {
+    pub(crate) fn from_uri(text: &str) -> Option<Self> {
         let (before, own) = text.strip_prefix("spiffe://")?.rsplit_once('/')?;
         Kind::ALL.into_iter().find_map(|kind| {
             let fleet = before.strip_suffix(kind.as_str())?.strip_suffix('/')?;
-            Self::whole(&format!("spiffe://{fleet}"), kind, own)
+            Self::from_parts(&format!("spiffe://{fleet}"), kind, own)
         })
     }
 
     /// Parses the DNS form.
-    pub(crate) fn of_dns(text: &str) -> Option<Self> {
+    pub(crate) fn from_dns(text: &str) -> Option<Self> {
         Kind::ALL.into_iter().find_map(|kind| {
             let (own, fleet) = text.split_once(&format!(".{}.", kind.as_str()))?;
-            Self::whole(fleet, kind, own)
+            Self::from_parts(fleet, kind, own)
         })
     }
 
     /// Validates the parts. People's names follow the same rules as host ids.
-    fn whole(fleet: &str, kind: Kind, own: &str) -> Option<Self> {
-        let is_fit = !fleet.ends_with('/') && !fleet.is_empty() && own.parse::<HostId>().is_ok();
-        is_fit.then(|| Self { fleet: fleet.to_owned(), kind, own: own.to_owned() })
+    fn from_parts(fleet: &str, kind: Kind, own: &str) -> Option<Self> {
+        let is_valid = !fleet.ends_with('/') && !fleet.is_empty() && own.parse::<HostId>().is_ok();
+        is_valid.then(|| Self { fleet: fleet.to_owned(), kind, own: own.to_owned() })
     }
 }
 
 /// Strips the `spiffe://` prefix from a fleet name.
-pub(crate) fn bare(fleet: &str) -> &str {
+pub(crate) fn without_scheme(fleet: &str) -> &str {
     fleet.strip_prefix("spiffe://").unwrap_or(fleet)
 }
 
@@ -94,7 +94,7 @@ impl FromStr for Name {
     type Err = InvalidName;
 
     fn from_str(text: &str) -> Result<Self, InvalidName> {
-        Self::of_uri(text).or_else(|| Self::of_dns(text)).ok_or_else(|| InvalidName(text.to_owned()))
+        Self::from_uri(text).or_else(|| Self::from_dns(text)).ok_or_else(|| InvalidName(text.to_owned()))
     }
 }
 

@@ -14,7 +14,7 @@ use tower_service::Service as _;
 
 use crate::{
     Authority, Connector, Credentials, Distrust, Identity, Kind, Wire, accept,
-    trust::{Signed, anchors},
+    trust::{TrustStore, anchors},
 };
 
 const DAY: u64 = 24 * 60 * 60;
@@ -45,7 +45,7 @@ async fn serve(credentials: Credentials) -> (SocketAddr, JoinHandle<Option<Resul
     (address, served)
 }
 
-async fn hear(mut connector: Connector, address: SocketAddr) -> Result<(String, Wire), String> {
+async fn read_greeting(mut connector: Connector, address: SocketAddr) -> Result<(String, Wire), String> {
     let uri: Uri = format!("http://{address}").parse().unwrap();
     let wire = connector.call(uri).await.map_err(|error| error.to_string())?;
     let (mut wire, mut text) = (wire.into_inner(), String::new());
@@ -62,7 +62,7 @@ async fn both_ends_learn_who_the_other_one_is() {
     for (caller, told) in [(h2, "spiffe://prod/host/h2"), (ann, "spiffe://prod/person/ann")] {
         let (address, served) = serve(h1.clone()).await;
         let connector = Connector::new(caller).to_host(Some(host("h1")));
-        let (text, wire) = hear(connector, address).await.unwrap();
+        let (text, wire) = read_greeting(connector, address).await.unwrap();
         assert_eq!(text, "hello");
         assert!(matches!(wire, Wire::Dialed(..)));
         assert_eq!(served.await.unwrap().unwrap().unwrap(), Identity::Certified(told.parse().unwrap()));
@@ -83,7 +83,7 @@ async fn nobody_speaks_to_a_server_that_is_not_who_it_should_be() {
         (h2, Some(host("h1")), "that of spiffe://prod/host/h2, not of h1"),
     ] {
         let (address, served) = serve(server).await;
-        let refused = hear(Connector::new(ann.clone()).to_host(wanted), address).await.unwrap_err();
+        let refused = read_greeting(Connector::new(ann.clone()).to_host(wanted), address).await.unwrap_err();
         assert!(refused.contains(why), "{refused}");
         served.abort();
     }
@@ -108,9 +108,9 @@ async fn plaintext_is_spoken_only_where_that_is_allowed() {
             }
         }
     });
-    let refused = hear(Connector::new(h1.clone()), address).await.unwrap_err();
+    let refused = read_greeting(Connector::new(h1.clone()), address).await.unwrap_err();
     assert!(refused.contains("does not answer in TLS"), "{refused}");
-    let (text, wire) = hear(Connector::new(h1.clone()).or_plaintext(true), address).await.unwrap();
+    let (text, wire) = read_greeting(Connector::new(h1.clone()).or_plaintext(true), address).await.unwrap();
     assert_eq!(text, "plain");
     assert!(matches!(wire, Wire::Plain(_)));
     older.abort();
@@ -138,22 +138,22 @@ fn a_certificate_is_told_what_is_wrong_with_it() {
     };
     let root = fs::read(dir.path().join("h1/ca.crt")).unwrap();
     let root = [CertificateDer::from_pem_slice(&root).unwrap()];
-    let trust = Signed { anchors: anchors(&root, now).unwrap(), fleet: "spiffe://prod".into() };
+    let trust = TrustStore { anchors: anchors(&root, now).unwrap(), fleet: "spiffe://prod".into() };
 
-    assert_eq!(trust.caller(&h1, now).unwrap().host(), Some(host("h1")));
-    assert_eq!(trust.agent(&h1, now).unwrap().host(), Some(host("h1")));
-    assert_eq!(trust.caller(&ann, now).unwrap().host(), None);
+    assert_eq!(trust.verify_client(&h1, now).unwrap().host(), Some(host("h1")));
+    assert_eq!(trust.verify_server(&h1, now).unwrap().host(), Some(host("h1")));
+    assert_eq!(trust.verify_client(&ann, now).unwrap().host(), None);
     for (said, why) in [
-        (trust.caller(&[], now), "shows no certificate"),
-        (trust.caller(&h1, at(31)), "expired at 20"),
-        (trust.caller(&h1, at(-3)), "not valid before"),
-        (trust.agent(&ann, now), "not for servers"),
-        (trust.caller(&root, now), "of no use"),
+        (trust.verify_client(&[], now), "shows no certificate"),
+        (trust.verify_client(&h1, at(31)), "expired at 20"),
+        (trust.verify_client(&h1, at(-3)), "not valid before"),
+        (trust.verify_server(&ann, now), "not for servers"),
+        (trust.verify_client(&root, now), "of no use"),
         (
-            Signed { fleet: "spiffe://staging".into(), ..trust.clone() }.caller(&h1, now),
+            TrustStore { fleet: "spiffe://staging".into(), ..trust.clone() }.verify_client(&h1, now),
             "not for the fleet spiffe://staging",
         ),
-        (Signed { anchors: Vec::new(), ..trust.clone() }.caller(&h1, now), "not signed by the CA"),
+        (TrustStore { anchors: Vec::new(), ..trust.clone() }.verify_client(&h1, now), "not signed by the CA"),
     ] {
         let told = said.unwrap_err().to_string();
         assert!(told.contains(why), "{told:?} does not say {why:?}");

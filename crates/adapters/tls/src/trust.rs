@@ -12,10 +12,10 @@ use webpki::{
     anchor_from_trusted_cert,
 };
 
-use crate::name::{Kind, Name, bare};
+use crate::name::{Kind, Name, without_scheme};
 
 /// The error message for a file in which all CAs have expired.
-pub(crate) const CA_ENDED: &str = "contains a CA that has expired";
+pub(crate) const CA_EXPIRED: &str = "contains a CA that has expired";
 
 /// The reason why a peer is not trusted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -23,17 +23,17 @@ pub enum Distrust {
     #[error("it shows no certificate")]
     Missing,
     #[error("its certificate expired at {0}")]
-    Ended(Moment),
+    Expired(CertificateTime),
     /// The certificate is not yet valid, usually because a clock is wrong.
     #[error("its certificate is not valid before {begins}, and it is {now} here")]
-    NotYet {
-        begins: Moment,
+    NotYetValid {
+        begins: CertificateTime,
         /// The verifier's time.
-        now: Moment,
+        now: CertificateTime,
     },
     /// The issuer is not trusted.
     #[error("its certificate is not signed by the CA that is trusted here")]
-    AnotherCa,
+    UnknownCa,
     /// The certificate lacks the required extended key usage.
     #[error("its certificate is not for {0}")]
     Purpose(&'static str),
@@ -42,16 +42,16 @@ pub enum Distrust {
         "its certificate must have one name, spiffe://FLEET/host/NAME or spiffe://FLEET/person/NAME, and has {}",
         listed(.0)
     )]
-    Nameless(Vec<String>),
+    NoUniqueName(Vec<String>),
     #[error("its certificate is for {theirs}, not for the fleet {ours}")]
-    AnotherFleet {
+    WrongFleet {
         theirs: Name,
         /// The verifier's fleet.
         ours: String,
     },
     /// The certificate names the wrong host, or the wrong kind of identity.
     #[error("its certificate is that of {theirs}, not of {wanted}")]
-    SomebodyElse { theirs: Name, wanted: String },
+    WrongIdentity { theirs: Name, wanted: String },
     /// The key is unknown, and its owner has not been proven.
     #[error("its key is not known here, and no CA that is trusted here has signed it")]
     Unproven,
@@ -74,16 +74,16 @@ fn listed(names: &[String]) -> String {
 
 /// A timestamp that displays as RFC 3339.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct Moment(pub(crate) UnixTime);
+pub struct CertificateTime(pub(crate) UnixTime);
 
-impl fmt::Display for Moment {
+impl fmt::Display for CertificateTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let since = Duration::from_secs(self.0.as_secs());
         write!(f, "{}", humantime::format_rfc3339_seconds(UNIX_EPOCH + since))
     }
 }
 
-impl fmt::Debug for Moment {
+impl fmt::Debug for CertificateTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
@@ -94,20 +94,24 @@ impl Name {
         if self.kind == kind {
             return Ok(self);
         }
-        Err(Distrust::SomebodyElse { theirs: self, wanted: format!("a {}", kind.as_str()) })
+        Err(Distrust::WrongIdentity { theirs: self, wanted: format!("a {}", kind.as_str()) })
     }
 }
 
 /// The trust anchors for a fleet.
 #[derive(Clone)]
-pub(crate) struct Signed {
+pub(crate) struct TrustStore {
     pub(crate) anchors: Vec<TrustAnchor<'static>>,
     pub(crate) fleet: String,
 }
 
-impl Signed {
+impl TrustStore {
     /// Verifies a client's chain and returns its name.
-    pub(crate) fn caller(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Name, Distrust> {
+    pub(crate) fn verify_client(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<Name, Distrust> {
         let name = name(&self.anchors, chain, Some(KeyUsage::client_auth()), "clients", now)?;
         self.check_fleet(&name)?;
         // A client-only certificate cannot identify a host, regardless of its name.
@@ -118,7 +122,11 @@ impl Signed {
     }
 
     /// Verifies an agent's server chain and returns its name.
-    pub(crate) fn agent(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<Name, Distrust> {
+    pub(crate) fn verify_server(
+        &self,
+        chain: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<Name, Distrust> {
         let name = name(&self.anchors, chain, Some(KeyUsage::server_auth()), "servers", now)?;
         self.check_fleet(&name)?;
         name.of_kind(Kind::Host)
@@ -126,10 +134,10 @@ impl Signed {
 
     fn check_fleet(&self, name: &Name) -> Result<(), Distrust> {
         // DNS names are case-insensitive.
-        if bare(&name.fleet).eq_ignore_ascii_case(bare(&self.fleet)) {
+        if without_scheme(&name.fleet).eq_ignore_ascii_case(without_scheme(&self.fleet)) {
             return Ok(());
         }
-        Err(Distrust::AnotherFleet { theirs: name.clone(), ours: self.fleet.clone() })
+        Err(Distrust::WrongFleet { theirs: name.clone(), ours: self.fleet.clone() })
     }
 }
 
@@ -141,17 +149,17 @@ pub(crate) fn name(
     purpose: &'static str,
     now: UnixTime,
 ) -> Result<Name, Distrust> {
-    let Some(own) = chain.first() else { return Err(Distrust::Missing) };
+    let Some(leaf) = chain.first() else { return Err(Distrust::Missing) };
     if let Some(usage) = usage {
         verify(anchors, chain, usage, purpose, now)?;
     }
-    let own = EndEntityCert::try_from(own).map_err(|error| malformed(&error))?;
-    let uris = own.valid_uri_names().map(|text| (text, Name::of_uri(text)));
-    let names: Vec<_> = uris.chain(own.valid_dns_names().map(|text| (text, Name::of_dns(text)))).collect();
+    let leaf = EndEntityCert::try_from(leaf).map_err(|error| malformed(&error))?;
+    let uris = leaf.valid_uri_names().map(|text| (text, Name::from_uri(text)));
+    let names: Vec<_> = uris.chain(leaf.valid_dns_names().map(|text| (text, Name::from_dns(text)))).collect();
     let mut known = names.iter().filter_map(|(_, name)| name.clone());
     match (known.next(), known.next()) {
         (Some(name), None) => Ok(name),
-        _ => Err(Distrust::Nameless(names.iter().map(|(text, _)| (*text).to_owned()).collect())),
+        _ => Err(Distrust::NoUniqueName(names.iter().map(|(text, _)| (*text).to_owned()).collect())),
     }
 }
 
@@ -162,15 +170,15 @@ fn verify(
     purpose: &'static str,
     now: UnixTime,
 ) -> Result<(), Distrust> {
-    let Some((own, between)) = chain.split_first() else { return Err(Distrust::Missing) };
-    let own = EndEntityCert::try_from(own).map_err(|error| malformed(&error))?;
-    match own.verify_for_usage(ALL_VERIFICATION_ALGS, anchors, between, now, usage, None, None) {
+    let Some((leaf, intermediates)) = chain.split_first() else { return Err(Distrust::Missing) };
+    let leaf = EndEntityCert::try_from(leaf).map_err(|error| malformed(&error))?;
+    match leaf.verify_for_usage(ALL_VERIFICATION_ALGS, anchors, intermediates, now, usage, None, None) {
         Ok(_) => Ok(()),
-        Err(Error::CertExpired { not_after, .. }) => Err(Distrust::Ended(Moment(not_after))),
+        Err(Error::CertExpired { not_after, .. }) => Err(Distrust::Expired(CertificateTime(not_after))),
         Err(Error::CertNotValidYet { not_before, .. }) => {
-            Err(Distrust::NotYet { begins: Moment(not_before), now: Moment(now) })
+            Err(Distrust::NotYetValid { begins: CertificateTime(not_before), now: CertificateTime(now) })
         }
-        Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => Err(Distrust::AnotherCa),
+        Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => Err(Distrust::UnknownCa),
         Err(Error::RequiredEkuNotFoundContext(_)) => Err(Distrust::Purpose(purpose)),
         Err(error) => Err(malformed(&error)),
     }
@@ -199,13 +207,13 @@ pub(crate) fn anchors(
     const UNREADABLE: &str = "contains a certificate that cannot be read";
     let (mut anchors, mut why) = (Vec::new(), "contains no certificate");
     for certificate in certificates {
-        let own = EndEntityCert::try_from(certificate).map_err(|_| UNREADABLE)?;
-        match own.verify_for_usage(ALL_VERIFICATION_ALGS, &[], &[], now, KeyUsage::client_auth(), None, None)
+        let leaf = EndEntityCert::try_from(certificate).map_err(|_| UNREADABLE)?;
+        match leaf.verify_for_usage(ALL_VERIFICATION_ALGS, &[], &[], now, KeyUsage::client_auth(), None, None)
         {
             Err(Error::CaUsedAsEndEntity) => {
                 anchors.push(anchor_from_trusted_cert(certificate).map_err(|_| UNREADABLE)?.to_owned());
             }
-            Err(Error::CertExpired { .. }) => why = CA_ENDED,
+            Err(Error::CertExpired { .. }) => why = CA_EXPIRED,
             // A host may boot before its clock is set. The leaf certificates' own dates are still checked.
             Err(Error::CertNotValidYet { not_before, .. }) => {
                 anchors.extend(self::anchors(std::slice::from_ref(certificate), not_before)?);

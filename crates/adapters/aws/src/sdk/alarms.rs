@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::{
     Api, Session,
-    signed::{Purse, Service, endpoint, post, send, signed},
+    signed::{CredentialCache, Service, endpoint, post, send, sign_request},
 };
-use crate::{pace::Bucket, permissions::Action, trouble::Trouble};
+use crate::{error::CallError, permissions::Action, rate_limit::Bucket};
 
 const RESPONSE_LIMIT_BYTES: usize = 512 * 1024;
 
@@ -19,7 +19,7 @@ const RESPONSE_LIMIT_BYTES: usize = 512 * 1024;
 pub struct Alarms {
     config: SdkConfig,
     client: Client,
-    purse: Purse,
+    credential_cache: CredentialCache,
     api: Api,
 }
 
@@ -30,8 +30,8 @@ impl Session {
         Alarms {
             config: self.config.clone(),
             client: Client::new(),
-            purse: Purse::new(self.config.credentials_provider()),
-            api: Api::new(Bucket::default(), self.api.kept.clone()),
+            credential_cache: CredentialCache::new(self.config.credentials_provider()),
+            api: Api::new(Bucket::default(), self.api.identity_cache.clone()),
         }
     }
 }
@@ -39,30 +39,33 @@ impl Session {
 impl Alarms {
     /// The alarm's current state. It is unknown after any failure.
     pub async fn read(&self, alarm: &AlarmArn) -> AlarmReading {
-        match self.api.within(Action::DescribeAlarms, self.describe(alarm)).await {
+        match self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm)).await {
             Ok(response) => reading(alarm, &response),
-            Err(trouble) => {
-                self.purse.refused(&self.api, &trouble);
+            Err(error) => {
+                self.credential_cache.invalidate_if_rejected(&self.api, &error);
                 AlarmReading::Unknown {
-                    reason: format!("CloudWatch: {}", trouble.words(Action::DescribeAlarms)),
+                    reason: format!("CloudWatch: {}", error.message(Action::DescribeAlarms)),
                 }
             }
         }
     }
 
-    async fn describe(&self, alarm: &AlarmArn) -> Result<Value, Trouble> {
-        let cut = |words| Trouble::Cut { words };
-        let url = endpoint(&self.config, Service::CloudWatch, &alarm.region).await.map_err(cut)?;
-        let credentials = self.purse.credentials().await?;
+    async fn describe(&self, alarm: &AlarmArn) -> Result<Value, CallError> {
+        let transport_error = |message| CallError::Transport { message };
+        let url =
+            endpoint(&self.config, Service::CloudWatch, &alarm.region).await.map_err(transport_error)?;
+        let credentials = self.credential_cache.credentials().await?;
         // Without the types, CloudWatch omits composite alarms.
         let body = json!({ "AlarmNames": [alarm.name], "AlarmTypes": ["MetricAlarm", "CompositeAlarm"] });
-        let mut request = post(&url, "application/x-amz-json-1.0", body.to_string()).map_err(cut)?;
+        let mut request =
+            post(&url, "application/x-amz-json-1.0", body.to_string()).map_err(transport_error)?;
         request.headers_mut().insert("x-amz-target", "GraniteServiceVersion20100801.DescribeAlarms");
-        signed(&mut request, Service::CloudWatch, credentials, &alarm.region).map_err(cut)?;
+        sign_request(&mut request, Service::CloudWatch, credentials, &alarm.region)
+            .map_err(transport_error)?;
         let (response, bytes) = send(&self.client, request, RESPONSE_LIMIT_BYTES).await?;
         match response.status().as_u16() {
-            200 => serde_json::from_slice(&bytes).map_err(|_| Trouble::Unreadable { status: 200 }),
-            status => Err(Trouble::read(status, &String::from_utf8_lossy(&bytes))),
+            200 => serde_json::from_slice(&bytes).map_err(|_| CallError::Unreadable { status: 200 }),
+            status => Err(CallError::read(status, &String::from_utf8_lossy(&bytes))),
         }
     }
 }
@@ -70,8 +73,8 @@ impl Alarms {
 fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
     let lists = ["MetricAlarms", "CompositeAlarms"].into_iter().filter_map(|list| response[list].as_array());
     // The request has only the name, and the policy may mean another account's alarm of that name.
-    let found = lists.flatten().find(|it| it["AlarmArn"] == alarm.arn);
-    let reason = match found.map(|it| it["StateValue"].as_str()) {
+    let found = lists.flatten().find(|entry| entry["AlarmArn"] == alarm.arn);
+    let reason = match found.map(|entry| entry["StateValue"].as_str()) {
         Some(Some("OK")) => return AlarmReading::Quiet,
         Some(Some("ALARM")) => return AlarmReading::Firing,
         Some(Some("INSUFFICIENT_DATA")) => {

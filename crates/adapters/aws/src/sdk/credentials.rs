@@ -14,15 +14,15 @@ use aws_smithy_types::config_bag::ConfigBag;
 
 /// An SDK identity cache that can be cleared. Clones share it.
 #[derive(Debug, Clone)]
-pub(super) struct Kept(Arc<RwLock<SharedIdentityCache>>);
+pub(super) struct ResettableCache(Arc<RwLock<SharedIdentityCache>>);
 
-impl Kept {
+impl ResettableCache {
     pub(super) fn new() -> Self {
         Self(Arc::new(RwLock::new(fresh())))
     }
 
     /// Makes the next call reload the credentials.
-    pub(super) fn forget(&self) {
+    pub(super) fn clear(&self) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = fresh();
     }
 }
@@ -31,7 +31,7 @@ fn fresh() -> SharedIdentityCache {
     SharedIdentityCache::new(IdentityCache::lazy().build())
 }
 
-impl ResolveCachedIdentity for Kept {
+impl ResolveCachedIdentity for ResettableCache {
     fn resolve_cached_identity<'a>(
         &'a self,
         resolver: SharedIdentityResolver,

@@ -16,7 +16,7 @@ use aws_credential_types::{
 use model::{HostId, notice::Notice};
 use tokio::time::timeout;
 
-use super::{CONNECT_LIMIT, proxy::SdkClient, root};
+use super::{CONNECT_TIMEOUT, proxy::SdkClient, root_cause};
 use crate::{lifecycle, listing::Addresses};
 
 const ZONE: &str = "/latest/meta-data/placement/availability-zone";
@@ -45,7 +45,7 @@ pub enum IdentityError {
          the service is disabled for it; or the agent is in a container, one hop too far away (set the instance's \
          http-put-response-hop-limit to 2)"
     )]
-    Silent(#[source] Box<dyn Error + Send + Sync>),
+    Unreachable(#[source] Box<dyn Error + Send + Sync>),
     /// The service returned an error status.
     #[error(
         "ask the instance metadata service who this host is: it refuses with {status}. If it is disabled for this \
@@ -57,7 +57,7 @@ pub enum IdentityError {
     },
     /// The response is invalid.
     #[error("ask the instance metadata service for {path}: invalid response: {problem}")]
-    Odd { path: &'static str, problem: String },
+    InvalidResponse { path: &'static str, problem: String },
 }
 
 /// Queries the metadata service at its standard address, or at `AWS_EC2_METADATA_SERVICE_ENDPOINT`. `endpoint` is for tests.
@@ -65,11 +65,13 @@ pub enum IdentityError {
 /// # Errors
 /// See [`IdentityError`]. Errors may be temporary while the instance is starting.
 pub async fn identity(endpoint: Option<&str>) -> Result<Identity, IdentityError> {
-    let service = endpoint.map_or_else(|| Ok(Service::usual()), Service::at)?;
+    let service = endpoint.map_or_else(|| Ok(MetadataClient::from_env()), MetadataClient::at)?;
     let id = service.id().await?;
     let host = id.parse::<HostId>();
-    let host =
-        host.map_err(|error| IdentityError::Odd { path: "instance-id", problem: error.to_string() })?;
+    let host = host.map_err(|error| IdentityError::InvalidResponse {
+        path: "instance-id",
+        problem: error.to_string(),
+    })?;
     Ok(Identity {
         host,
         region: service.optional("/latest/meta-data/placement/region").await?,
@@ -87,30 +89,30 @@ fn builder() -> Builder {
     let config = ProviderConfig::default().with_http_client(SdkClient::default());
     Client::builder()
         .configure(&config)
-        .connect_timeout(CONNECT_LIMIT)
-        .read_timeout(CONNECT_LIMIT)
+        .connect_timeout(CONNECT_TIMEOUT)
+        .read_timeout(CONNECT_TIMEOUT)
         .max_attempts(2)
 }
 
 /// A client for the local instance's metadata service.
 #[derive(Debug, Clone)]
-pub(super) struct Service {
+pub(super) struct MetadataClient {
     client: Client,
 }
 
-impl Service {
+impl MetadataClient {
     /// Uses the standard endpoint, unless the environment overrides it.
-    pub(super) fn usual() -> Self {
+    pub(super) fn from_env() -> Self {
         Self { client: builder().build() }
     }
 
     pub(super) fn at(endpoint: &str) -> Result<Self, IdentityError> {
-        Ok(Self { client: builder().endpoint(endpoint).map_err(IdentityError::Silent)?.build() })
+        Ok(Self { client: builder().endpoint(endpoint).map_err(IdentityError::Unreachable)?.build() })
     }
 
     /// `None` if the instance is not in an Auto Scaling group, or if the request fails.
     pub(super) async fn target_lifecycle_state(&self) -> Option<String> {
-        self.soon(LIFECYCLE, "the target lifecycle state").await
+        self.best_effort(LIFECYCLE, "the target lifecycle state").await
     }
 
     /// Like [`Self::target_lifecycle_state`], but returns errors.
@@ -126,8 +128,8 @@ impl Service {
 
     /// Describes a pending spot interruption. `None` if there is none, or if the request fails.
     pub(super) async fn interruption(&self) -> Option<String> {
-        let said = self.soon(SPOT, "the Spot interruption notice").await?;
-        lifecycle::notice(None, Some(&said)).map(|notice| notice.reason)
+        let action = self.best_effort(SPOT, "the Spot interruption notice").await?;
+        lifecycle::notice(None, Some(&action)).map(|notice| notice.reason)
     }
 
     pub(super) async fn id(&self) -> Result<String, IdentityError> {
@@ -147,24 +149,24 @@ impl Service {
 
     /// The availability zone. `None` if the request fails.
     pub(super) async fn zone(&self) -> Option<String> {
-        self.soon(ZONE, "its availability zone").await
+        self.best_effort(ZONE, "its availability zone").await
     }
 
     /// `None` if the instance has no public address, or if the request fails.
     pub(super) async fn public_ipv4(&self) -> Option<IpAddr> {
-        self.soon("/latest/meta-data/public-ipv4", "its public address").await?.parse().ok()
+        self.best_effort("/latest/meta-data/public-ipv4", "its public address").await?.parse().ok()
     }
 
     /// The VPC id. `None` if a request fails.
     pub(super) async fn vpc(&self) -> Option<String> {
-        let mac = self.soon("/latest/meta-data/mac", "its interface").await?;
-        self.soon(&format!("/latest/meta-data/network/interfaces/macs/{mac}/vpc-id"), "its VPC").await
+        let mac = self.best_effort("/latest/meta-data/mac", "its interface").await?;
+        self.best_effort(&format!("/latest/meta-data/network/interfaces/macs/{mac}/vpc-id"), "its VPC").await
     }
 
     /// Reads `path` with a short timeout. Logs failures and returns `None` for them.
-    async fn soon(&self, path: &str, what: &str) -> Option<String> {
-        match timeout(CONNECT_LIMIT, self.optional(path)).await {
-            Ok(Ok(answer)) => answer,
+    async fn best_effort(&self, path: &str, what: &str) -> Option<String> {
+        match timeout(CONNECT_TIMEOUT, self.optional(path)).await {
+            Ok(Ok(response)) => response,
             Ok(Err(error)) => {
                 let error = ports::fault::Chain(&error).to_string();
                 tracing::warn!(error, "the instance metadata service did not return {what}");
@@ -178,29 +180,30 @@ impl Service {
     }
 
     async fn required(&self, path: &'static str) -> Result<String, IdentityError> {
-        let answer = self.optional(path).await?;
-        answer.ok_or(IdentityError::Odd { path, problem: "there is none".to_owned() })
+        let response = self.optional(path).await?;
+        response.ok_or(IdentityError::InvalidResponse { path, problem: "there is none".to_owned() })
     }
 
     /// Reads `path`. Returns `None` for a 404 or an empty value.
     async fn optional(&self, path: &str) -> Result<Option<String>, IdentityError> {
         match self.client.get(path).await {
-            Ok(answer) => {
-                let answer: String = answer.into();
-                Ok(Some(answer.trim().to_owned()).filter(|answer| !answer.is_empty()))
+            Ok(response) => {
+                let response: String = response.into();
+                Ok(Some(response.trim().to_owned()).filter(|response| !response.is_empty()))
             }
-            Err(ImdsError::ErrorResponse(answer)) => match answer.response().status().as_u16() {
+            Err(ImdsError::ErrorResponse(response)) => match response.response().status().as_u16() {
                 404 => Ok(None),
                 status => Err(IdentityError::Refused { status }),
             },
-            Err(error) => Err(silent(&error)),
+            Err(error) => Err(connection_error(&error)),
         }
     }
 
     async fn address(&self, path: &'static str) -> Result<Option<IpAddr>, IdentityError> {
         let Some(text) = self.optional(path).await? else { return Ok(None) };
-        let odd = |_| IdentityError::Odd { path, problem: format!("{text:?} is not an IP address") };
-        text.parse().map(Some).map_err(odd)
+        let invalid =
+            |_| IdentityError::InvalidResponse { path, problem: format!("{text:?} is not an IP address") };
+        text.parse().map(Some).map_err(invalid)
     }
 
     async fn tags(&self) -> Result<Option<BTreeMap<String, String>>, IdentityError> {
@@ -214,11 +217,11 @@ impl Service {
 }
 
 /// Converts a token or transport error. A disabled metadata service rejects the token request.
-fn silent(error: &ImdsError) -> IdentityError {
-    let words = root(error).to_string();
+fn connection_error(error: &ImdsError) -> IdentityError {
+    let message = root_cause(error).to_string();
     // The SDK exposes a rejected token request only through its message.
-    if words.contains("forbidden") {
+    if message.contains("forbidden") {
         return IdentityError::Refused { status: 403 };
     }
-    IdentityError::Silent(words.into())
+    IdentityError::Unreachable(message.into())
 }

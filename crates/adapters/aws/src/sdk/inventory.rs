@@ -26,18 +26,18 @@ use tracing::{info, warn};
 use super::Api;
 use crate::{
     Fleet,
-    listing::{self, Addresses, Described, Listing},
-    pace::{Rhythm, Went},
+    error::CallError,
+    listing::{self, Addresses, InstanceInfo, Listing},
     permissions::Action,
-    trouble::Trouble,
+    rate_limit::{PollOutcome, PollSchedule},
 };
 
 /// The states to query. An instance in any other state is neither reachable nor known to be terminated.
 const STATES: [&str; 3] = ["pending", "running", "terminated"];
-const PAGE: i32 = 1000;
+const PAGE_SIZE: i32 = 1000;
 const PAGES_LIMIT: usize = 50;
 /// EC2's limit on the number of values in a filter.
-const NAMED_LIMIT: usize = 200;
+const MAX_IDS_PER_REQUEST: usize = 200;
 /// A zone outage is assumed after EC2 has failed for this many poll intervals.
 const OUTAGE_POLLS: u32 = 4;
 
@@ -60,33 +60,33 @@ struct Inner {
 #[derive(Debug)]
 struct State {
     listing: Listing,
-    rhythm: Rhythm,
+    schedule: PollSchedule,
     /// The time of the next poll.
     due: Instant,
-    asking: bool,
-    answered: Option<Instant>,
+    is_polling: bool,
+    last_success: Option<Instant>,
     /// The last error. Cleared on success.
-    failed: Option<(FaultKind, String)>,
+    last_error: Option<(FaultKind, String)>,
     /// The time of the first server error since the last success.
-    out_of_order: Option<Instant>,
+    outage_since: Option<Instant>,
     /// Whether this agent polls on behalf of all hosts.
-    for_all: bool,
+    is_leading: bool,
     /// The earliest time of the next termination check for unlisted hosts.
-    fates_due: Instant,
+    termination_check_due: Instant,
 }
 
 impl Ec2Inventory {
     pub(super) fn new(client: Client, api: Arc<Api>, fleet: Fleet) -> Self {
         let state = State {
             listing: Listing::new(fleet.address, fleet.port),
-            rhythm: Rhythm::new(fleet.poll),
+            schedule: PollSchedule::new(fleet.poll),
             due: Instant::now(),
-            asking: false,
-            answered: None,
-            failed: None,
-            out_of_order: None,
-            for_all: false,
-            fates_due: Instant::now(),
+            is_polling: false,
+            last_success: None,
+            last_error: None,
+            outage_since: None,
+            is_leading: false,
+            termination_check_due: Instant::now(),
         };
         let rounds = watch::Sender::new(0);
         Self { inner: Arc::new(Inner { client, api, fleet, state: Mutex::new(state), rounds }) }
@@ -106,22 +106,22 @@ impl Inventory for Ec2Inventory {
     async fn list(&self) -> Result<Vec<Listed>, Fault> {
         let inner = &self.inner;
         let mut rounds = inner.rounds.subscribe();
-        inner.ask_if_due();
+        inner.poll_if_due();
         {
             let state = inner.lock();
-            let fresh = state.answered.is_some() && Instant::now() < state.due + inner.fleet.poll * 2;
-            if fresh || !state.asking {
-                return inner.known(&state);
+            let fresh = state.last_success.is_some() && Instant::now() < state.due + inner.fleet.poll * 2;
+            if fresh || !state.is_polling {
+                return inner.cached(&state);
             }
         }
         // Cannot fail, because `inner` owns the sender.
         let _ = rounds.changed().await;
-        inner.known(&inner.lock())
+        inner.cached(&inner.lock())
     }
 
     fn set_leading(&self, all: bool) {
         let mut state = self.inner.lock();
-        state.for_all = all;
+        state.is_leading = all;
         if all {
             // Poll now: as a follower, this agent relied on the previous leader's listing.
             state.due = Instant::now();
@@ -130,12 +130,12 @@ impl Inventory for Ec2Inventory {
 
     async fn terminated(&self, hosts: &BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
         let known = self.inner.lock().listing.terminated_of(hosts);
-        let open: Vec<String> = hosts
+        let unlisted: Vec<String> = hosts
             .difference(&known)
             .filter(|host| crate::is_instance_id(host.as_str()))
             .map(ToString::to_string)
             .collect();
-        self.inner.ask_fates_if_due(open);
+        self.inner.check_terminations_if_due(unlisted);
         Ok(known)
     }
 }
@@ -152,160 +152,161 @@ impl Inner {
     }
 
     /// The cached listing, or the last error if no poll has succeeded yet.
-    fn known(&self, state: &State) -> Result<Vec<Listed>, Fault> {
-        if state.answered.is_some() {
+    fn cached(&self, state: &State) -> Result<Vec<Listed>, Fault> {
+        if state.last_success.is_some() {
             return Ok(state.listing.all());
         }
-        let failed = state.failed.clone();
-        let (kind, words) = failed.unwrap_or((FaultKind::Transient, "no answer yet".to_owned()));
-        Err(Fault::new(kind, self.attempted(), words))
+        let last_error = state.last_error.clone();
+        let (kind, message) = last_error.unwrap_or((FaultKind::Transient, "no answer yet".to_owned()));
+        Err(Fault::new(kind, self.attempted(), message))
     }
 
-    fn ask_if_due(self: &Arc<Self>) {
+    fn poll_if_due(self: &Arc<Self>) {
         {
             let mut state = self.lock();
-            if state.asking || Instant::now() < state.due {
+            if state.is_polling || Instant::now() < state.due {
                 return;
             }
-            state.asking = true;
+            state.is_polling = true;
         }
         let inner = self.clone();
         tokio::spawn(async move {
-            let answer = inner.ask().await;
-            let mut went = inner.learn(answer);
-            if let Some(zones) = inner.zones_to_ask()
-                && inner.ask_by_zone(&zones).await
+            let response = inner.list_tagged().await;
+            let mut outcome = inner.record_result(response);
+            if let Some(zones) = inner.fallback_zones()
+                && inner.poll_by_zone(&zones).await
             {
-                went = Went::Same;
+                outcome = PollOutcome::Same;
             }
-            inner.rest(went);
+            inner.schedule_next_poll(outcome);
             inner.rounds.send_modify(|round| *round += 1);
         });
     }
 
-    fn rest(&self, went: Went) {
+    fn schedule_next_poll(&self, outcome: PollOutcome) {
         let mut state = self.lock();
-        let alike = if state.for_all { 0 } else { state.listing.present() };
-        state.asking = false;
-        state.due = Instant::now() + state.rhythm.next(went, alike, rand::random());
+        let pollers = if state.is_leading { 0 } else { state.listing.present() };
+        state.is_polling = false;
+        state.due = Instant::now() + state.schedule.next(outcome, pollers, rand::random());
     }
 
-    fn learn(&self, answer: Result<Vec<Described>, Trouble>) -> Went {
+    fn record_result(&self, response: Result<Vec<InstanceInfo>, CallError>) -> PollOutcome {
         let mut state = self.lock();
-        match answer {
-            Ok(answer) => {
-                let news = state.listing.take(answer);
-                for words in news.words {
+        match response {
+            Ok(response) => {
+                let update = state.listing.apply(response);
+                for words in update.warnings {
                     warn!("{words}");
                 }
-                state.out_of_order = None;
-                if state.failed.take().is_some() {
+                state.outage_since = None;
+                if state.last_error.take().is_some() {
                     info!("EC2 answers again");
                 }
-                let first = state.answered.replace(Instant::now()).is_none();
-                if news.changed || first {
+                let first = state.last_success.replace(Instant::now()).is_none();
+                if update.changed || first {
                     info!(hosts = state.listing.all().len(), "EC2 lists the fleet");
-                    Went::Changed
+                    PollOutcome::Changed
                 } else {
-                    Went::Same
+                    PollOutcome::Same
                 }
             }
-            Err(trouble) => {
-                let words = trouble.words(Action::DescribeInstances);
+            Err(failure) => {
+                let words = failure.message(Action::DescribeInstances);
                 // Keep the cached listing: an error must not remove hosts.
                 warn!(error = words, "{}", self.attempted());
-                if trouble.is_outage() {
-                    state.out_of_order.get_or_insert_with(Instant::now);
+                if failure.is_outage() {
+                    state.outage_since.get_or_insert_with(Instant::now);
                 }
-                state.failed = Some((trouble.kind(), words));
-                Went::Failed
+                state.last_error = Some((failure.kind(), words));
+                PollOutcome::Failed
             }
         }
     }
 
     /// The known instances by zone, if this is the leader and EC2 has failed long enough to suggest a zone outage.
-    fn zones_to_ask(&self) -> Option<BTreeMap<String, Vec<String>>> {
+    fn fallback_zones(&self) -> Option<BTreeMap<String, Vec<String>>> {
         let state = self.lock();
-        let since = state.out_of_order.filter(|_| state.for_all)?;
+        let since = state.outage_since.filter(|_| state.is_leading)?;
         (self.fleet.poll * OUTAGE_POLLS <= since.elapsed()).then(|| state.listing.by_zone())
     }
 
     /// Checks the instances for terminations, one zone at a time. According to the EC2 API reference, a request succeeds if
     /// it names only instances in unaffected zones. Returns whether any request succeeded.
-    async fn ask_by_zone(&self, zones: &BTreeMap<String, Vec<String>>) -> bool {
-        let mut answered = false;
+    async fn poll_by_zone(&self, zones: &BTreeMap<String, Vec<String>>) -> bool {
+        let mut any_succeeded = false;
         for (zone, ids) in zones {
-            for ids in ids.chunks(NAMED_LIMIT) {
-                let question = self.client.describe_instances().set_instance_ids(Some(ids.to_vec()));
-                match self.api.call(Action::DescribeInstances, question.send()).await {
-                    Ok(answer) => {
-                        answered = true;
-                        self.lock().listing.take_fates(&all_described(&answer));
+            for ids in ids.chunks(MAX_IDS_PER_REQUEST) {
+                let request = self.client.describe_instances().set_instance_ids(Some(ids.to_vec()));
+                match self.api.call(Action::DescribeInstances, request.send()).await {
+                    Ok(response) => {
+                        any_succeeded = true;
+                        self.lock().listing.apply_terminations(&instances_in(&response));
                     }
-                    Err(trouble) => {
-                        let error = trouble.words(Action::DescribeInstances);
+                    Err(failure) => {
+                        let error = failure.message(Action::DescribeInstances);
                         warn!(error, "ask for the instances in zone {zone}");
                     }
                 }
             }
         }
-        answered
+        any_succeeded
     }
 
     /// Lists all instances with the fleet's tags. Fails if any page fails.
-    async fn ask(&self) -> Result<Vec<Described>, Trouble> {
-        let literal =
-            |values: &[String]| values.iter().map(|value| listing::literal(value)).collect::<Vec<_>>();
+    async fn list_tagged(&self) -> Result<Vec<InstanceInfo>, CallError> {
+        let escape_filter_value = |values: &[String]| {
+            values.iter().map(|value| listing::escape_filter_value(value)).collect::<Vec<_>>()
+        };
         let tags = self.fleet.tags.iter();
-        let tags = tags.map(|(tag, values)| filter(&format!("tag:{tag}"), &literal(values)));
+        let tags = tags.map(|(tag, values)| filter(&format!("tag:{tag}"), &escape_filter_value(values)));
         let states = filter("instance-state-name", &STATES.map(str::to_owned));
         self.describe(tags.chain([states]).collect()).await
     }
 
-    fn ask_fates_if_due(self: &Arc<Self>, mut open: Vec<String>) {
-        if open.is_empty() {
+    fn check_terminations_if_due(self: &Arc<Self>, mut unlisted: Vec<String>) {
+        if unlisted.is_empty() {
             return;
         }
         {
             let mut state = self.lock();
-            if Instant::now() < state.fates_due {
+            if Instant::now() < state.termination_check_due {
                 return;
             }
             let pause = self.fleet.poll.max(Duration::from_secs(5));
-            state.fates_due = Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());
+            state.termination_check_due = Instant::now() + pause.mul_f64(0.8 + 0.4 * rand::random::<f64>());
         }
-        open.truncate(NAMED_LIMIT);
+        unlisted.truncate(MAX_IDS_PER_REQUEST);
         let inner = self.clone();
         tokio::spawn(async move {
             // Use a filter, because EC2 rejects an `InstanceIds` list that contains an unknown id.
-            let of =
-                [filter("instance-id", &open), filter("instance-state-name", &["terminated".to_owned()])];
-            match inner.describe(of.into()).await {
-                Ok(answer) => {
-                    inner.lock().listing.take_fates(&answer);
+            let filters =
+                [filter("instance-id", &unlisted), filter("instance-state-name", &["terminated".to_owned()])];
+            match inner.describe(filters.into()).await {
+                Ok(response) => {
+                    inner.lock().listing.apply_terminations(&response);
                 }
-                Err(trouble) => {
-                    let error = trouble.words(Action::DescribeInstances);
-                    warn!(error, "get the state of {}", open.join(", "));
+                Err(failure) => {
+                    let error = failure.message(Action::DescribeInstances);
+                    warn!(error, "get the state of {}", unlisted.join(", "));
                 }
             }
         });
     }
 
-    async fn describe(&self, filters: Vec<Filter>) -> Result<Vec<Described>, Trouble> {
+    async fn describe(&self, filters: Vec<Filter>) -> Result<Vec<InstanceInfo>, CallError> {
         let mut described = Vec::new();
         let mut token = None;
         for _ in 0..PAGES_LIMIT {
-            let question = self.client.describe_instances().set_filters(Some(filters.clone()));
-            let question = question.max_results(PAGE).set_next_token(token);
-            let answer = self.api.call(Action::DescribeInstances, question.send()).await?;
-            described.extend(all_described(&answer));
-            token = answer.next_token.filter(|token| !token.is_empty());
+            let request = self.client.describe_instances().set_filters(Some(filters.clone()));
+            let request = request.max_results(PAGE_SIZE).set_next_token(token);
+            let response = self.api.call(Action::DescribeInstances, request.send()).await?;
+            described.extend(instances_in(&response));
+            token = response.next_token.filter(|token| !token.is_empty());
             if token.is_none() {
                 return Ok(described);
             }
         }
-        Err(Trouble::Cut { words: format!("the response has more than {PAGES_LIMIT} pages") })
+        Err(CallError::Transport { message: format!("the response has more than {PAGES_LIMIT} pages") })
     }
 }
 
@@ -313,12 +314,12 @@ fn filter(name: &str, values: &[String]) -> Filter {
     Filter::builder().name(name).set_values(Some(values.to_vec())).build()
 }
 
-fn all_described(answer: &DescribeInstancesOutput) -> Vec<Described> {
-    let instances = answer.reservations().iter().flat_map(|reservation| reservation.instances());
+fn instances_in(response: &DescribeInstancesOutput) -> Vec<InstanceInfo> {
+    let instances = response.reservations().iter().flat_map(|reservation| reservation.instances());
     instances.filter_map(described).collect()
 }
 
-fn described(instance: &Instance) -> Option<Described> {
+fn described(instance: &Instance) -> Option<InstanceInfo> {
     let ip = |text: Option<&str>| text.and_then(|text| text.parse().ok());
     let interfaces = instance.network_interfaces().iter().map(|interface| {
         let index = interface.attachment().and_then(|attachment| attachment.device_index());
@@ -330,7 +331,7 @@ fn described(instance: &Instance) -> Option<Described> {
     let attached = instance.network_interfaces().iter().filter_map(|interface| interface.attachment());
     let attached = attached.map(|attachment| (attachment.device_index(), attachment.attach_time()));
     let launched = listing::of_first_interface(attached).or(instance.launch_time());
-    Some(Described {
+    Some(InstanceInfo {
         id: instance.instance_id()?.to_owned(),
         state: instance.state().and_then(|state| state.name()).map_or("", |name| name.as_str()).to_owned(),
         addresses: Addresses {

@@ -16,13 +16,13 @@ use ports::{
 };
 
 use super::{
-    Api, root,
-    signed::{Purse, Service, call, own_endpoint, read, signed},
+    Api, root_cause,
+    signed::{CredentialCache, Service, call, endpoint_override, read, sign_request},
 };
 use crate::{
-    object::{self, Place, Variant},
+    error::CallError,
+    object::{self, EndpointVariant, Location},
     permissions::Action,
-    trouble::Trouble,
 };
 
 /// An object in S3. Clones share the HTTP client and the credentials.
@@ -36,7 +36,7 @@ struct Inner {
     address: String,
     url: String,
     region: String,
-    purse: Purse,
+    credential_cache: CredentialCache,
     client: Client,
     api: Arc<Api>,
 }
@@ -46,36 +46,41 @@ impl Object {
     pub(super) fn new(config: &SdkConfig, api: Arc<Api>, address: &Address) -> Option<Self> {
         let Address::S3 { bucket, key, region } = address else { return None };
         let region = region.clone().or_else(|| Some(config.region()?.to_string()))?;
-        let place = Place { bucket: bucket.clone(), key: key.clone() };
-        let variant = Variant {
+        let location = Location { bucket: bucket.clone(), key: key.clone() };
+        let variant = EndpointVariant {
             dual_stack: config.use_dual_stack().unwrap_or_default(),
             fips: config.use_fips().unwrap_or_default(),
         };
-        let url = place.url(&region, variant, own_endpoint(config, Service::S3).as_deref());
-        let purse = Purse::new(config.credentials_provider());
-        let inner = Inner { address: address.to_string(), url, region, purse, client: Client::new(), api };
+        let url = location.url(&region, variant, endpoint_override(config, Service::S3).as_deref());
+        let credential_cache = CredentialCache::new(config.credentials_provider());
+        let inner =
+            Inner { address: address.to_string(), url, region, credential_cache, client: Client::new(), api };
         Some(Self { inner: Arc::new(inner) })
     }
 
     /// Sends a signed GET with these headers.
-    async fn get(&self, headers: Vec<(&'static str, String)>) -> Result<Response, Trouble> {
-        let Inner { url, region, purse, client, .. } = &*self.inner;
-        let credentials = purse.credentials().await?;
-        let cut = |words| Trouble::Cut { words };
-        let mut request = HttpRequest::get(url).map_err(|error| cut(root(&error).to_string()))?;
+    async fn get(&self, headers: Vec<(&'static str, String)>) -> Result<Response, CallError> {
+        let Inner { url, region, credential_cache, client, .. } = &*self.inner;
+        let credentials = credential_cache.credentials().await?;
+        let transport_error = |message| CallError::Transport { message };
+        let mut request =
+            HttpRequest::get(url).map_err(|error| transport_error(root_cause(&error).to_string()))?;
         for (name, value) in headers {
-            request.headers_mut().try_insert(name, value).map_err(|error| cut(root(&error).to_string()))?;
+            request
+                .headers_mut()
+                .try_insert(name, value)
+                .map_err(|error| transport_error(root_cause(&error).to_string()))?;
         }
-        signed(&mut request, Service::S3, credentials, region).map_err(cut)?;
+        sign_request(&mut request, Service::S3, credentials, region).map_err(transport_error)?;
         call(client, request).await
     }
 
     /// Reads an error response, and the bucket's region if it names one. Refused credentials are renewed at the next call.
-    async fn refusal(&self, mut response: Response) -> Result<(Trouble, Option<String>), Trouble> {
+    async fn refusal(&self, mut response: Response) -> Result<(CallError, Option<String>), CallError> {
         let bytes = read(&mut response, LIMIT_BYTES).await?;
-        let trouble = Trouble::read(response.status().as_u16(), &String::from_utf8_lossy(&bytes));
-        self.inner.purse.refused(&self.inner.api, &trouble);
-        Ok((trouble, response.header("x-amz-bucket-region").map(str::to_owned)))
+        let error = CallError::read(response.status().as_u16(), &String::from_utf8_lossy(&bytes));
+        self.inner.credential_cache.invalidate_if_rejected(&self.inner.api, &error);
+        Ok((error, response.header("x-amz-bucket-region").map(str::to_owned)))
     }
 
     fn attempted(&self) -> String {
@@ -96,17 +101,17 @@ impl Channel for Object {
                     Ok(Ok(Poll::Content(Content { bytes, tag: response.header("etag").map(str::to_owned) })))
                 }
                 _ => match self.refusal(response).await? {
-                    (trouble, _) if object::is_nothing(&trouble) => Ok(Ok(Poll::NotFound)),
+                    (error, _) if object::is_not_found(&error) => Ok(Ok(Poll::NotFound)),
                     refusal => Ok(Err(refusal)),
                 },
             }
         };
-        match self.inner.api.within(Action::GetObject, call).await {
+        match self.inner.api.rate_limited(Action::GetObject, call).await {
             Ok(Ok(poll)) => Ok(poll),
-            Ok(Err((trouble, region))) => {
-                Err(Fault::new(trouble.kind(), self.attempted(), object::words(&trouble, region.as_deref())))
+            Ok(Err((error, region))) => {
+                Err(Fault::new(error.kind(), self.attempted(), object::message(&error, region.as_deref())))
             }
-            Err(trouble) => Err(trouble.into_fault(Action::GetObject, self.attempted())),
+            Err(error) => Err(error.into_fault(Action::GetObject, self.attempted())),
         }
     }
 }

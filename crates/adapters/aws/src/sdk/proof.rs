@@ -10,8 +10,8 @@
 //! Out of scope: authorization, rate limiting of STS requests, and caching of results. The caller handles these.
 
 mod caller;
-mod claim;
 mod regions;
+mod validate;
 
 use std::{fmt, time::SystemTime};
 
@@ -24,14 +24,14 @@ use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
 pub use self::{
-    caller::{Caller, Principal, Stranger},
-    claim::Refusal,
+    caller::{Caller, IdentityMismatch, Principal},
+    validate::Refusal,
 };
 use super::{
-    CALL_LIMIT, Session, root,
-    signed::{Service, own_endpoint, post, send, signed_at},
+    CALL_TIMEOUT, Session, root_cause,
+    signed::{Service, endpoint_override, post, send, sign_request_at},
 };
-use crate::trouble::Trouble;
+use crate::error::CallError;
 
 /// Maximum response size.
 const LIMIT_BYTES: usize = 64 * 1024;
@@ -71,20 +71,20 @@ pub struct Binding {
 
 /// A failure to verify a proof.
 #[derive(Debug, thiserror::Error)]
-pub enum Unproven {
+pub enum VerifyError {
     /// The proof is invalid.
     #[error(transparent)]
     Refused(#[from] Refusal),
     /// The STS request failed. The proof may be valid.
     #[error(transparent)]
-    Unanswered(#[from] Fault),
+    Unavailable(#[from] Fault),
 }
 
 /// Creates proofs and verifies them with STS. Needs no credentials of its own.
 #[derive(Debug)]
 pub struct Sts {
     /// Overrides the regional endpoints.
-    own: Option<String>,
+    endpoint: Option<String>,
     client: Client,
 }
 
@@ -92,9 +92,9 @@ impl Session {
     /// The signature covers the host name, so the prover and the verifier must use the same STS endpoint override.
     #[must_use]
     pub fn sts(&self) -> Sts {
-        let own = own_endpoint(&self.config, Service::Sts);
-        let client = if may_use_proxy(own.as_deref()) { Client::new() } else { Client::new().direct() };
-        Sts { own, client }
+        let endpoint = endpoint_override(&self.config, Service::Sts);
+        let client = if may_use_proxy(endpoint.as_deref()) { Client::new() } else { Client::new().direct() };
+        Sts { endpoint, client }
     }
 
     /// The instance role's credentials, for signing a proof. They come only from the metadata service, because
@@ -111,11 +111,13 @@ impl Session {
                 "this host is not known to be an instance",
             ));
         };
-        let found = match timeout(CALL_LIMIT, instance.credentials()).await {
-            Ok(found) => found.map_err(|error| Trouble::NoCredentials { words: root(&error).to_string() }),
-            Err(_) => Err(Trouble::Late),
+        let found = match timeout(CALL_TIMEOUT, instance.credentials()).await {
+            Ok(found) => {
+                found.map_err(|error| CallError::NoCredentials { message: root_cause(&error).to_string() })
+            }
+            Err(_) => Err(CallError::Timeout),
         };
-        found.map_err(|trouble| Fault::new(trouble.kind(), attempted, trouble.plain()))
+        found.map_err(|failure| Fault::new(failure.kind(), attempted, failure.summary()))
     }
 }
 
@@ -131,15 +133,15 @@ impl Sts {
         time: SystemTime,
         binding: &Binding,
     ) -> Result<Proof, Fault> {
-        let failed = |words: String| Fault::new(FaultKind::Permanent, "sign a proof of identity", words);
-        let mut question = self.question(region, binding).map_err(failed)?;
-        signed_at(&mut question, Service::Sts, credentials, region, time).map_err(failed)?;
-        let said = |name| question.headers().get(name).map(str::to_owned);
+        let failed = |message: String| Fault::new(FaultKind::Permanent, "sign a proof of identity", message);
+        let mut request = self.unsigned_request(region, binding).map_err(failed)?;
+        sign_request_at(&mut request, Service::Sts, credentials, region, time).map_err(failed)?;
+        let header = |name| request.headers().get(name).map(str::to_owned);
         let proof = Proof {
             region: region.to_owned(),
-            date: said("x-amz-date").unwrap_or_default(),
-            token: said("x-amz-security-token"),
-            authorization: said("authorization").unwrap_or_default(),
+            date: header("x-amz-date").unwrap_or_default(),
+            token: header("x-amz-security-token"),
+            authorization: header("authorization").unwrap_or_default(),
         };
         // Report a malformed proof locally, before the verifier rejects it.
         proof.check(time).map_err(|refusal| failed(refusal.to_string()))?;
@@ -151,29 +153,30 @@ impl Sts {
     /// An agent learns its own identity by verifying its own proof.
     ///
     /// # Errors
-    /// See [`Unproven`].
-    pub async fn verify(&self, proof: &Proof, binding: &Binding) -> Result<Caller, Unproven> {
+    /// See [`VerifyError`].
+    pub async fn verify(&self, proof: &Proof, binding: &Binding) -> Result<Caller, VerifyError> {
         proof.check(SystemTime::now())?;
         let partition = regions::find(&proof.region)?.name;
-        let answer = self.answer(proof, binding).await;
-        let caller = answer
-            .and_then(|answer| Caller::read(&answer, partition).ok_or(Trouble::Unreadable { status: 200 }));
+        let response = self.call_sts(proof, binding).await;
+        let caller = response.and_then(|response| {
+            Caller::read(&response, partition).ok_or(CallError::Unreadable { status: 200 })
+        });
         match caller {
             Ok(caller) => Ok(caller?),
-            Err(trouble) if trouble.blames_the_signer() => Err(Refusal::Signature(trouble.plain()).into()),
-            Err(trouble) => {
+            Err(error) if error.is_auth_failure() => Err(Refusal::Signature(error.summary()).into()),
+            Err(error) => {
                 let attempted = format!("ask STS in {} who signed a proof", proof.region);
-                Err(Fault::new(trouble.kind(), attempted, trouble.plain()).into())
+                Err(Fault::new(error.kind(), attempted, error.summary()).into())
             }
         }
     }
 
     /// Builds the unsigned request, which must be identical for the prover and the verifier.
-    fn question(&self, region: &str, binding: &Binding) -> Result<HttpRequest, String> {
+    fn unsigned_request(&self, region: &str, binding: &Binding) -> Result<HttpRequest, String> {
         let regional = regions::find(region).map_err(|refusal| refusal.to_string())?.url(region);
         let form = "Action=GetCallerIdentity&Version=2011-06-15".to_owned();
         let content_type = "application/x-www-form-urlencoded; charset=utf-8";
-        let mut request = post(self.own.as_deref().unwrap_or(&regional), content_type, form)?;
+        let mut request = post(self.endpoint.as_deref().unwrap_or(&regional), content_type, form)?;
         let headers = request.headers_mut();
         // Request JSON because its parser is strict. The SDK's XML parser accepts malformed input.
         headers.insert("accept", "application/json");
@@ -184,39 +187,40 @@ impl Sts {
     }
 
     /// Sends the request to STS. The client follows no redirects, and uses the host's trusted CAs.
-    async fn answer(&self, proof: &Proof, binding: &Binding) -> Result<Vec<u8>, Trouble> {
-        let question = self.question(&proof.region, binding).and_then(|question| filled(question, proof));
-        let question = question.map_err(|words| Trouble::Cut { words })?;
-        let answer = timeout(CALL_LIMIT, send(&self.client, question, LIMIT_BYTES)).await;
-        let (response, bytes) = answer.unwrap_or(Err(Trouble::Late))?;
+    async fn call_sts(&self, proof: &Proof, binding: &Binding) -> Result<Vec<u8>, CallError> {
+        let request =
+            self.unsigned_request(&proof.region, binding).and_then(|request| with_signature(request, proof));
+        let request = request.map_err(|message| CallError::Transport { message })?;
+        let result = timeout(CALL_TIMEOUT, send(&self.client, request, LIMIT_BYTES)).await;
+        let (response, bytes) = result.unwrap_or(Err(CallError::Timeout))?;
         match response.status().as_u16() {
-            200 if LIMIT_BYTES < bytes.len() => Err(Trouble::Unreadable { status: 200 }),
+            200 if LIMIT_BYTES < bytes.len() => Err(CallError::Unreadable { status: 200 }),
             200 => Ok(bytes),
-            status => Err(Trouble::read(status, &String::from_utf8_lossy(&bytes))),
+            status => Err(CallError::read(status, &String::from_utf8_lossy(&bytes))),
         }
     }
 }
 
 /// A proxy only tunnels https, which all regional endpoints use. It could forge a response over plain http.
-fn may_use_proxy(own_endpoint: Option<&str>) -> bool {
-    own_endpoint.is_none_or(|url| Url::parse(url).is_ok_and(|url| url.is_https()))
+fn may_use_proxy(endpoint_override: Option<&str>) -> bool {
+    endpoint_override.is_none_or(|url| Url::parse(url).is_ok_and(|url| url.is_https()))
 }
 
 /// Adds the proof's signature headers to the request.
-fn filled(mut question: HttpRequest, proof: &Proof) -> Result<HttpRequest, String> {
+fn with_signature(mut request: HttpRequest, proof: &Proof) -> Result<HttpRequest, String> {
     let Proof { date, token, authorization, .. } = proof;
-    let said = [
+    let headers = [
         ("x-amz-date", Some(date)),
         ("x-amz-security-token", token.as_ref()),
         ("authorization", Some(authorization)),
     ];
-    for (name, value) in said {
+    for (name, value) in headers {
         if let Some(value) = value {
-            let added = question.headers_mut().try_insert(name, value.clone());
-            added.map_err(|error| root(&error).to_string())?;
+            let added = request.headers_mut().try_insert(name, value.clone());
+            added.map_err(|error| root_cause(&error).to_string())?;
         }
     }
-    Ok(question)
+    Ok(request)
 }
 
 fn hex(bytes: &[u8; 32]) -> String {

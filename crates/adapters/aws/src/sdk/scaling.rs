@@ -10,13 +10,16 @@ use httpclient::Client;
 use ports::{Fault, FaultKind, fault::Chain};
 
 use super::{
-    Api, IdentityError, Session, root,
-    signed::{Purse, Service, endpoint, post, send, signed},
+    Api, IdentityError, Session, root_cause,
+    signed::{CredentialCache, Service, endpoint, post, send, sign_request},
 };
 use crate::{
+    error::CallError,
     permissions::Action,
-    scaling::{Hook, TAG, about_health, about_hooks, about_size, is_no_wait, ours},
-    trouble::Trouble,
+    scaling::{
+        Hook, TAG, agent_hook, bootstrap_size_warning, health_check_warning, hook_warning,
+        is_no_active_action,
+    },
 };
 
 /// The Auto Scaling API version.
@@ -32,7 +35,7 @@ pub struct ScalingGroup {
     url: String,
     region: String,
     client: Client,
-    purse: Purse,
+    credential_cache: CredentialCache,
     api: Arc<Api>,
 }
 
@@ -44,34 +47,35 @@ impl Session {
     pub async fn scaling_group(&self) -> Result<Option<ScalingGroup>, Fault> {
         let attempted = "find the Auto Scaling group of this instance";
         let Some(metadata) = &self.instance else { return Ok(None) };
-        let unsaid = |error: IdentityError| Fault::new(FaultKind::Transient, attempted, error);
-        let instance = metadata.id().await.map_err(unsaid)?;
-        let name = match metadata.tag(TAG).await.map_err(unsaid)? {
+        let transient = |error: IdentityError| Fault::new(FaultKind::Transient, attempted, error);
+        let instance = metadata.id().await.map_err(transient)?;
+        let name = match metadata.tag(TAG).await.map_err(transient)? {
             Some(name) => Some(name),
             // Tags in instance metadata are opt-in, so fall back to the EC2 API.
             None => self.group_of(&instance).await?,
         };
         let Some(name) = name else { return Ok(None) };
-        let lost = |words: String| Fault::new(FaultKind::Permanent, attempted, words);
-        let region = self.region().ok_or_else(|| lost("its region is unknown: set AWS_REGION".to_owned()))?;
-        let url = endpoint(&self.config, Service::AutoScaling, region).await.map_err(lost)?;
+        let permanent = |message: String| Fault::new(FaultKind::Permanent, attempted, message);
+        let region =
+            self.region().ok_or_else(|| permanent("its region is unknown: set AWS_REGION".to_owned()))?;
+        let url = endpoint(&self.config, Service::AutoScaling, region).await.map_err(permanent)?;
         Ok(Some(ScalingGroup {
             name,
             instance,
             url,
             region: region.to_owned(),
             client: Client::new(),
-            purse: Purse::new(self.config.credentials_provider()),
+            credential_cache: CredentialCache::new(self.config.credentials_provider()),
             api: self.api.clone(),
         }))
     }
 
     async fn group_of(&self, instance: &str) -> Result<Option<String>, Fault> {
-        let question = aws_sdk_ec2::Client::new(&self.config).describe_instances().instance_ids(instance);
-        let answer = self.api.call(Action::DescribeInstances, question.send()).await;
+        let request = aws_sdk_ec2::Client::new(&self.config).describe_instances().instance_ids(instance);
+        let response = self.api.call(Action::DescribeInstances, request.send()).await;
         let attempted = || format!("ask for the tags of {instance}");
-        let answer = answer.map_err(|trouble| trouble.into_fault(Action::DescribeInstances, attempted()))?;
-        let instances = answer.reservations().iter().flat_map(|reservation| reservation.instances());
+        let response = response.map_err(|error| error.into_fault(Action::DescribeInstances, attempted()))?;
+        let instances = response.reservations().iter().flat_map(|reservation| reservation.instances());
         let tag = instances.flat_map(|instance| instance.tags()).find(|tag| tag.key() == Some(TAG));
         Ok(tag.and_then(|tag| tag.value()).map(str::to_owned))
     }
@@ -96,12 +100,12 @@ impl ScalingGroup {
     /// # Errors
     /// The request failed.
     pub async fn hook(&self) -> Result<Option<Hook>, Fault> {
-        Ok(ours(&self.hooks().await?).cloned())
+        Ok(agent_hook(&self.hooks().await?).cloned())
     }
 
     async fn hooks(&self) -> Result<Vec<Hook>, Fault> {
-        let named = [("AutoScalingGroupName", self.name.as_str())];
-        let found = self.describe(Action::DescribeLifecycleHooks, "LifecycleHooks", &named);
+        let parameters = [("AutoScalingGroupName", self.name.as_str())];
+        let found = self.describe(Action::DescribeLifecycleHooks, "LifecycleHooks", &parameters);
         let hook = |fields: BTreeMap<String, String>| {
             let of = |name: &str| fields.get(name).cloned().unwrap_or_default();
             Hook {
@@ -118,7 +122,7 @@ impl ScalingGroup {
     /// # Errors
     /// The request failed.
     pub async fn heartbeat(&self, hook: &Hook) -> Result<bool, Fault> {
-        self.tell(Action::RecordLifecycleActionHeartbeat, hook, &[]).await
+        self.lifecycle_action(Action::RecordLifecycleActionHeartbeat, hook, &[]).await
     }
 
     /// Completes the lifecycle action. Returns whether one was active.
@@ -126,50 +130,57 @@ impl ScalingGroup {
     /// # Errors
     /// The request failed.
     pub async fn complete(&self, hook: &Hook) -> Result<bool, Fault> {
-        self.tell(Action::CompleteLifecycleAction, hook, &[("LifecycleActionResult", "CONTINUE")]).await
+        self.lifecycle_action(Action::CompleteLifecycleAction, hook, &[("LifecycleActionResult", "CONTINUE")])
+            .await
     }
 
-    async fn tell(&self, action: Action, hook: &Hook, more: &[(&'static str, &str)]) -> Result<bool, Fault> {
-        let named = [
+    async fn lifecycle_action(
+        &self,
+        action: Action,
+        hook: &Hook,
+        more: &[(&'static str, &str)],
+    ) -> Result<bool, Fault> {
+        let parameters = [
             ("AutoScalingGroupName", self.name.as_str()),
             ("LifecycleHookName", hook.name.as_str()),
             ("InstanceId", self.instance.as_str()),
         ];
-        match self.ask(action, &[&named[..], more].concat()).await {
+        match self.query(action, &[&parameters[..], more].concat()).await {
             Ok(_) => Ok(true),
-            Err(trouble) if is_no_wait(&trouble) => Ok(false),
-            Err(trouble) => Err(self.fault(action, trouble)),
+            Err(error) if is_no_active_action(&error) => Ok(false),
+            Err(error) => Err(self.fault(action, error)),
         }
     }
 
-    fn fault(&self, action: Action, trouble: Trouble) -> Fault {
+    fn fault(&self, action: Action, error: CallError) -> Fault {
         let attempted = match action {
             Action::DescribeLifecycleHooks => "list the lifecycle hooks",
             Action::RecordLifecycleActionHeartbeat => "extend the termination hook",
             Action::CompleteLifecycleAction => "complete the termination hook",
             _ => "describe the health checks",
         };
-        trouble.into_fault(action, format!("{attempted} of Auto Scaling group {}", self.name))
+        error.into_fault(action, format!("{attempted} of Auto Scaling group {}", self.name))
     }
 
     async fn warnings(&self, expected: usize) -> Vec<String> {
         let mut warnings = Vec::new();
         let mut failed = |fault: Fault| warnings.push(Chain(&fault).to_string());
         let hooks = self.hooks().await.map_err(&mut failed);
-        let named = [("AutoScalingGroupNames.member.1", self.name.as_str()), ("IncludeInstances", "false")];
-        let groups = self.describe(Action::DescribeAutoScalingGroups, "AutoScalingGroups", &named);
+        let parameters =
+            [("AutoScalingGroupNames.member.1", self.name.as_str()), ("IncludeInstances", "false")];
+        let groups = self.describe(Action::DescribeAutoScalingGroups, "AutoScalingGroups", &parameters);
         let groups = groups.await.map_err(&mut failed).unwrap_or_default();
         // No lifecycle action is active now, so this heartbeat only tests the permission.
-        if let Some(hook) = hooks.as_deref().ok().and_then(ours)
+        if let Some(hook) = hooks.as_deref().ok().and_then(agent_hook)
             && let Err(fault) = self.heartbeat(hook).await
         {
             failed(fault);
         }
-        warnings.extend(hooks.ok().and_then(|hooks| about_hooks(&self.name, &hooks)));
+        warnings.extend(hooks.ok().and_then(|hooks| hook_warning(&self.name, &hooks)));
         let health = groups.first().and_then(|group| group.get("HealthCheckType"));
-        warnings.extend(health.and_then(|health| about_health(&self.name, health)));
+        warnings.extend(health.and_then(|health| health_check_warning(&self.name, health)));
         let size = groups.first().and_then(|group| group.get("DesiredCapacity")?.parse().ok());
-        warnings.extend(size.and_then(|size| about_size(&self.name, size, expected)));
+        warnings.extend(size.and_then(|size| bootstrap_size_warning(&self.name, size, expected)));
         warnings
     }
 
@@ -180,13 +191,14 @@ impl ScalingGroup {
         list: &str,
         parameters: &[(&'static str, &str)],
     ) -> Result<Vec<BTreeMap<String, String>>, Fault> {
-        let answer = self.ask(action, parameters).await.and_then(|answer| {
-            members(&answer, list).map_err(|error| Trouble::Cut { words: root(&error).to_string() })
+        let response = self.query(action, parameters).await.and_then(|response| {
+            members(&response, list)
+                .map_err(|error| CallError::Transport { message: root_cause(&error).to_string() })
         });
-        answer.map_err(|trouble| self.fault(action, trouble))
+        response.map_err(|failure| self.fault(action, failure))
     }
 
-    async fn ask(&self, action: Action, parameters: &[(&'static str, &str)]) -> Result<String, Trouble> {
+    async fn query(&self, action: Action, parameters: &[(&'static str, &str)]) -> Result<String, CallError> {
         let mut body = String::new();
         let mut form = QueryWriter::new(&mut body, action.name(), VERSION);
         for (name, value) in parameters {
@@ -194,20 +206,20 @@ impl ScalingGroup {
         }
         form.finish();
         let call = async {
-            let credentials = self.purse.credentials().await?;
+            let credentials = self.credential_cache.credentials().await?;
             let mut request = post(&self.url, "application/x-www-form-urlencoded", body)
-                .map_err(|words| Trouble::Cut { words })?;
-            signed(&mut request, Service::AutoScaling, credentials, &self.region)
-                .map_err(|words| Trouble::Cut { words })?;
+                .map_err(|message| CallError::Transport { message })?;
+            sign_request(&mut request, Service::AutoScaling, credentials, &self.region)
+                .map_err(|message| CallError::Transport { message })?;
             let (response, bytes) = send(&self.client, request, LIMIT_BYTES).await?;
             let text = String::from_utf8_lossy(&bytes).into_owned();
             match response.status().as_u16() {
                 200 => Ok(text),
-                status => Err(Trouble::read(status, &text)),
+                status => Err(CallError::read(status, &text)),
             }
         };
-        let answer = self.api.within(action, call).await;
-        answer.inspect_err(|trouble| self.purse.refused(&self.api, trouble))
+        let result = self.api.rate_limited(action, call).await;
+        result.inspect_err(|error| self.credential_cache.invalidate_if_rejected(&self.api, error))
     }
 }
 

@@ -15,13 +15,13 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     Api, Session,
-    signed::{Purse, Service, endpoint, post, send, signed},
-    timed,
+    signed::{CredentialCache, Service, endpoint, post, send, sign_request},
+    with_timeout,
 };
 use crate::{
-    pace::secrets::{CHECKS_PER_SECOND, Limiter, PARAMETERS_PER_SECOND, SECRETS_PER_SECOND},
+    error::CallError,
     permissions::Action,
-    trouble::Trouble,
+    rate_limit::secrets::{CHECKS_PER_SECOND, Limiter, PARAMETERS_PER_SECOND, SECRETS_PER_SECOND},
 };
 
 /// Maximum response size. Parameters are limited to 8 KB, and secrets to 64 KB.
@@ -34,7 +34,7 @@ const CHECK_CONCURRENCY: usize = 16;
 pub struct Secrets {
     config: SdkConfig,
     client: Client,
-    purse: Purse,
+    credential_cache: CredentialCache,
     api: Arc<Api>,
     queues: Arc<Queues>,
 }
@@ -73,7 +73,7 @@ impl Queue {
         self.limiter.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    async fn turn(&self) {
+    async fn acquire(&self) {
         let _head = self.head.lock().await;
         let next = || self.limiter().wait(self.began.elapsed());
         while let Some(wait) = next() {
@@ -81,10 +81,10 @@ impl Queue {
         }
     }
 
-    fn record<T>(&self, answer: &Result<T, Trouble>) {
-        match answer {
+    fn record<T>(&self, response: &Result<T, CallError>) {
+        match response {
             Ok(_) => self.limiter().succeeded(),
-            Err(trouble) if trouble.kind() == FaultKind::Throttled => {
+            Err(error) if error.kind() == FaultKind::Throttled => {
                 self.limiter().throttled(self.began.elapsed(), rand::random());
             }
             Err(_) => (),
@@ -98,7 +98,7 @@ impl Session {
     pub fn secrets(&self) -> Secrets {
         Secrets {
             client: Client::new(),
-            purse: Purse::new(self.config.credentials_provider()),
+            credential_cache: CredentialCache::new(self.config.credentials_provider()),
             config: self.config.clone(),
             api: self.api.clone(),
             queues: self.secret_queues.clone(),
@@ -137,25 +137,25 @@ impl Secrets {
     /// The request failed, or the value is not text. The fault never contains the value.
     pub async fn read(&self, secret: &Secret) -> Result<String, Fault> {
         let attempted = || format!("read {secret}");
-        let wrong = |words: &str| Fault::new(FaultKind::Permanent, attempted(), words);
+        let permanent = |message: &str| Fault::new(FaultKind::Permanent, attempted(), message);
         let region = secret.region.as_deref().or(self.config.region().map(AsRef::as_ref));
-        let region = region.ok_or_else(|| wrong("its region is unknown: name it by its ARN"))?;
-        let (service, action, question) = match secret.provider {
+        let region = region.ok_or_else(|| permanent("its region is unknown: name it by its ARN"))?;
+        let (service, action, body) = match secret.provider {
             Provider::ParameterStore => {
-                let question = json!({ "Name": secret.id, "WithDecryption": true });
-                (Service::ParameterStore, Action::GetParameter, question)
+                let body = json!({ "Name": secret.id, "WithDecryption": true });
+                (Service::ParameterStore, Action::GetParameter, body)
             }
             Provider::SecretsManager { .. } => {
                 (Service::SecretsManager, Action::GetSecretValue, json!({ "SecretId": secret.id }))
             }
         };
-        let answer = self.ask(service, action, region, &question).await;
-        let answer = answer.map_err(|trouble| trouble.into_fault(action, attempted()))?;
+        let response = self.query(service, action, region, &body).await;
+        let response = response.map_err(|error| error.into_fault(action, attempted()))?;
         let text = match service {
-            Service::ParameterStore => answer["Parameter"]["Value"].as_str(),
-            _ => answer["SecretString"].as_str(),
+            Service::ParameterStore => response["Parameter"]["Value"].as_str(),
+            _ => response["SecretString"].as_str(),
         };
-        text.map(str::to_owned).ok_or_else(|| wrong("it is not text"))
+        text.map(str::to_owned).ok_or_else(|| permanent("it is not text"))
     }
 
     async fn check(&self, secret: &Secret) -> Option<(Secret, String)> {
@@ -167,33 +167,34 @@ impl Secrets {
         }
     }
 
-    async fn ask(
+    async fn query(
         &self,
         service: Service,
         action: Action,
         region: &str,
-        question: &Value,
-    ) -> Result<Value, Trouble> {
-        let cut = |words| Trouble::Cut { words };
-        let url = endpoint(&self.config, service, region).await.map_err(cut)?;
+        body: &Value,
+    ) -> Result<Value, CallError> {
+        let transport_error = |message| CallError::Transport { message };
+        let url = endpoint(&self.config, service, region).await.map_err(transport_error)?;
         let (target, queue) = match service {
             Service::ParameterStore => ("AmazonSSM", &self.queues.parameters),
             _ => ("secretsmanager", &self.queues.secrets),
         };
         let call = async {
-            let credentials = self.purse.credentials().await?;
-            let mut request = post(&url, "application/x-amz-json-1.1", question.to_string()).map_err(cut)?;
+            let credentials = self.credential_cache.credentials().await?;
+            let mut request =
+                post(&url, "application/x-amz-json-1.1", body.to_string()).map_err(transport_error)?;
             request.headers_mut().insert("x-amz-target", format!("{target}.{}", action.name()));
-            signed(&mut request, service, credentials, region).map_err(cut)?;
+            sign_request(&mut request, service, credentials, region).map_err(transport_error)?;
             let (response, bytes) = send(&self.client, request, LIMIT_BYTES).await?;
             match response.status().as_u16() {
-                200 => serde_json::from_slice(&bytes).map_err(|_| Trouble::Unreadable { status: 200 }),
-                status => Err(Trouble::read(status, &String::from_utf8_lossy(&bytes))),
+                200 => serde_json::from_slice(&bytes).map_err(|_| CallError::Unreadable { status: 200 }),
+                status => Err(CallError::read(status, &String::from_utf8_lossy(&bytes))),
             }
         };
-        queue.turn().await;
-        let answer = timed(action, call).await;
-        queue.record(&answer);
-        answer.inspect_err(|trouble| self.purse.refused(&self.api, trouble))
+        queue.acquire().await;
+        let result = with_timeout(action, call).await;
+        queue.record(&result);
+        result.inspect_err(|error| self.credential_cache.invalidate_if_rejected(&self.api, error))
     }
 }

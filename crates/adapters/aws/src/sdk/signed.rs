@@ -24,11 +24,11 @@ use aws_smithy_runtime_api::client::orchestrator::HttpRequest;
 use aws_smithy_types::body::SdkBody;
 use httpclient::{Client, Limits, Method, Request, Response};
 
-use super::{Api, root};
-use crate::trouble::{Renewal, Trouble};
+use super::{Api, root_cause};
+use crate::error::{CallError, Renewal};
 
 /// Credentials are refreshed this long before they expire.
-const BEFORE_EXPIRY: Duration = Duration::from_secs(120);
+const EXPIRY_MARGIN: Duration = Duration::from_secs(120);
 
 /// The AWS service that a request is signed for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -68,14 +68,14 @@ impl Service {
 }
 
 /// The service-specific or global endpoint override, if set.
-pub(super) fn own_endpoint(config: &SdkConfig, service: Service) -> Option<String> {
+pub(super) fn endpoint_override(config: &SdkConfig, service: Service) -> Option<String> {
     let own = std::env::var(service.variable()).ok().filter(|url| !url.is_empty());
     own.or_else(|| config.endpoint_url().map(str::to_owned))
 }
 
 /// The endpoint of a service's API. Not for S3, whose buckets have their own.
 pub(super) async fn endpoint(config: &SdkConfig, service: Service, region: &str) -> Result<String, String> {
-    match own_endpoint(config, service) {
+    match endpoint_override(config, service) {
         Some(url) => Ok(url),
         None => {
             let (fips, dual_stack) = (config.use_fips() == Some(true), config.use_dual_stack() == Some(true));
@@ -118,9 +118,9 @@ async fn regional_endpoint(
 /// Builds an unsigned POST request.
 pub(super) fn post(url: &str, content_type: &'static str, body: String) -> Result<HttpRequest, String> {
     let mut request = HttpRequest::new(SdkBody::from(body));
-    let said = |error: &(dyn std::error::Error + 'static)| root(error).to_string();
-    request.set_method("POST").map_err(|error| said(&error))?;
-    request.set_uri(url).map_err(|error| said(&error))?;
+    let cause = |error: &(dyn std::error::Error + 'static)| root_cause(error).to_string();
+    request.set_method("POST").map_err(|error| cause(&error))?;
+    request.set_uri(url).map_err(|error| cause(&error))?;
     request.headers_mut().insert("content-type", content_type);
     Ok(request)
 }
@@ -130,41 +130,41 @@ pub(super) async fn send(
     client: &Client,
     request: HttpRequest,
     limit_bytes: usize,
-) -> Result<(Response, Vec<u8>), Trouble> {
+) -> Result<(Response, Vec<u8>), CallError> {
     let mut response = call(client, request).await?;
     let bytes = read(&mut response, limit_bytes).await?;
     Ok((response, bytes))
 }
 
 /// Sends a request, and leaves the response's body unread. The caller sets the time limit, which also covers credentials.
-pub(super) async fn call(client: &Client, request: HttpRequest) -> Result<Response, Trouble> {
-    let method = request.method().parse::<Method>().map_err(cut)?;
+pub(super) async fn call(client: &Client, request: HttpRequest) -> Result<Response, CallError> {
+    let method = request.method().parse::<Method>().map_err(transport_error)?;
     let body = request.body().bytes().unwrap_or_default().to_vec();
     let request = Request::new(method, request.uri()).headers(request.headers().iter()).body(body);
-    client.send(request, Limits::default()).await.map_err(cut)
+    client.send(request, Limits::default()).await.map_err(transport_error)
 }
 
 /// Reads the response's body, as [`send`] does.
-pub(super) async fn read(response: &mut Response, limit_bytes: usize) -> Result<Vec<u8>, Trouble> {
-    response.prefix(limit_bytes + 1).await.map_err(cut)
+pub(super) async fn read(response: &mut Response, limit_bytes: usize) -> Result<Vec<u8>, CallError> {
+    response.prefix(limit_bytes + 1).await.map_err(transport_error)
 }
 
-fn cut(error: impl std::error::Error) -> Trouble {
-    Trouble::Cut { words: error.to_string() }
+fn transport_error(error: impl std::error::Error) -> CallError {
+    CallError::Transport { message: error.to_string() }
 }
 
 /// Adds a SigV4 signature.
-pub(super) fn signed(
+pub(super) fn sign_request(
     request: &mut HttpRequest,
     service: Service,
     credentials: Credentials,
     region: &str,
 ) -> Result<(), String> {
-    signed_at(request, service, credentials, region, SystemTime::now())
+    sign_request_at(request, service, credentials, region, SystemTime::now())
 }
 
 /// Adds a SigV4 signature dated `time`.
-pub(super) fn signed_at(
+pub(super) fn sign_request_at(
     request: &mut HttpRequest,
     service: Service,
     credentials: Credentials,
@@ -186,54 +186,55 @@ pub(super) fn signed_at(
         .time(time)
         .settings(settings)
         .build()
-        .map_err(|error| root(&error).to_string())?
+        .map_err(|error| root_cause(&error).to_string())?
         .into();
     let body = SignableBody::Bytes(request.body().bytes().unwrap_or_default());
     let signable = SignableRequest::new(request.method(), request.uri(), request.headers().iter(), body);
     let signature = signable.and_then(|signable| sign(signable, &parameters));
-    let (instructions, _) = signature.map_err(|error| root(&error).to_string())?.into_parts();
+    let (instructions, _) = signature.map_err(|error| root_cause(&error).to_string())?.into_parts();
     for (name, value) in instructions.headers() {
         let added = request.headers_mut().try_insert(name.to_owned(), value.to_owned());
-        added.map_err(|error| root(&error).to_string())?;
+        added.map_err(|error| root_cause(&error).to_string())?;
     }
     Ok(())
 }
 
 /// Whether cached credentials can still be used.
 pub(super) fn is_fresh(credentials: &Credentials) -> bool {
-    credentials.expiry().is_none_or(|expiry| SystemTime::now() + BEFORE_EXPIRY < expiry)
+    credentials.expiry().is_none_or(|expiry| SystemTime::now() + EXPIRY_MARGIN < expiry)
 }
 
 /// Caches credentials until they are about to expire or AWS rejects them.
 #[derive(Debug)]
-pub(super) struct Purse {
+pub(super) struct CredentialCache {
     provider: Option<SharedCredentialsProvider>,
-    kept: Mutex<Option<Credentials>>,
+    cached: Mutex<Option<Credentials>>,
     renewal: Mutex<Renewal>,
 }
 
-impl Purse {
+impl CredentialCache {
     pub(super) fn new(provider: Option<SharedCredentialsProvider>) -> Self {
-        Self { provider, kept: Mutex::default(), renewal: Mutex::default() }
+        Self { provider, cached: Mutex::default(), renewal: Mutex::default() }
     }
 
-    pub(super) async fn credentials(&self) -> Result<Credentials, Trouble> {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        if let Some(credentials) = kept.filter(is_fresh) {
+    pub(super) async fn credentials(&self) -> Result<Credentials, CallError> {
+        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        if let Some(credentials) = cached.filter(is_fresh) {
             return Ok(credentials);
         }
-        let none = |words: String| Trouble::NoCredentials { words };
+        let none = |message: String| CallError::NoCredentials { message };
         let provider =
             self.provider.as_ref().ok_or_else(|| none("no credential provider is configured".to_owned()))?;
-        let fresh = provider.provide_credentials().await.map_err(|error| none(root(&error).to_string()))?;
-        *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = Some(fresh.clone());
+        let fresh =
+            provider.provide_credentials().await.map_err(|error| none(root_cause(&error).to_string()))?;
+        *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = Some(fresh.clone());
         Ok(fresh)
     }
 
     /// Clears the cache if the error calls for new credentials.
-    pub(super) fn refused(&self, api: &Api, trouble: &Trouble) {
-        if api.is_due(&self.renewal, trouble) {
-            *self.kept.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    pub(super) fn invalidate_if_rejected(&self, api: &Api, error: &CallError) {
+        if api.is_due(&self.renewal, error) {
+            *self.cached.lock().unwrap_or_else(PoisonError::into_inner) = None;
         }
     }
 }

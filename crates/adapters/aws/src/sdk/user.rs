@@ -24,7 +24,7 @@ impl Session {
     /// # Errors
     /// There are none, or the session has expired. The fault says how to sign in.
     pub async fn own_credentials(&self) -> Result<Credentials, Fault> {
-        let failed = |words: String| Fault::new(FaultKind::Permanent, "get your AWS credentials", words);
+        let failed = |message: String| Fault::new(FaultKind::Permanent, "get your AWS credentials", message);
         let mut cached = self.user_credentials.lock().await;
         if let Some(credentials) = cached.clone().filter(is_fresh) {
             return Ok(credentials);

@@ -3,9 +3,9 @@
 use fakeaws::{Fault, FaultKind, Settings};
 use model::planner::AlarmReading;
 
-use crate::stage::{REGION, Stage};
+use crate::stage::{REGION, TestAccount};
 
-async fn read(stage: &Stage, account: &str, name: &str) -> AlarmReading {
+async fn read(stage: &TestAccount, account: &str, name: &str) -> AlarmReading {
     let arn = format!("arn:aws:cloudwatch:{REGION}:{account}:alarm:{name}").parse().expect("an ARN");
     stage.session().alarms().read(&arn).await
 }
@@ -17,7 +17,7 @@ fn assert_unknown(reading: &AlarmReading, cause: &str) {
 
 #[tokio::test]
 async fn metric_and_composite_alarms_have_three_states() {
-    let (stage, account) = (Stage::new().await, Settings::default().account);
+    let (stage, account) = (TestAccount::new().await, Settings::default().account);
     for (kind, name) in [("MetricAlarm", "web:p99"), ("CompositeAlarm", "all")] {
         let read_in = async |state: &str| {
             stage.control.put_object(kind, name, state.into()).await.expect("set the state");
@@ -32,7 +32,7 @@ async fn metric_and_composite_alarms_have_three_states() {
 
 #[tokio::test]
 async fn an_alarm_that_is_missing_or_cannot_be_read_is_unknown() {
-    let (stage, account) = (Stage::new().await, Settings::default().account);
+    let (stage, account) = (TestAccount::new().await, Settings::default().account);
     stage.control.put_object("MetricAlarm", "p99", "OK".into()).await.expect("set the state");
     assert_unknown(&read(&stage, &account, "p98").await, "does not exist");
     assert_unknown(&read(&stage, "999999999999", "p99").await, "does not exist");

@@ -20,12 +20,12 @@ use tokio::{
 };
 
 use crate::{
-    scaling::call_its_group,
-    stage::{REGION, Service, Stage, quick, target_of, wait_for},
+    scaling::call_scaling_group,
+    stage::{REGION, Service, TestAccount, fast_options, target_of, wait_for},
 };
 
 struct World {
-    stage: Stage,
+    stage: TestAccount,
     balancer: TargetGroups,
     services: [Service; 2],
     targets: [Target; 2],
@@ -35,11 +35,11 @@ struct World {
 
 impl World {
     async fn new(kind: TargetType) -> Self {
-        let stage = Stage::new().await;
+        let stage = TestAccount::new().await;
         let first = Service::new(0).await;
         let second = Service::new(first.address.port()).await;
         let ids = [stage.instance(first.ip()).await, stage.instance(second.ip()).await];
-        let (group, front) = stage.group("web", &quick(kind)).await;
+        let (group, front) = stage.group("web", &fast_options(kind)).await;
         let (balancer, one) = target_of(&stage.session(), &[&group], &ids[0], first.address);
         let two = Target { host: ids[1].parse().unwrap(), address: second.address };
         let (services, targets) = ([first, second], [one, two]);
@@ -135,11 +135,11 @@ async fn until(balancer: &TargetGroups, target: &Target, wanted: TargetHealth) {
 
 #[tokio::test]
 async fn in_several_groups_it_is_in_service_in_all_and_gone_from_all() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (http, _) = stage.group("http", &quick(TargetType::Instance)).await;
-    let (tls, _) = stage.group("tls", &quick(TargetType::Ip)).await;
+    let (http, _) = stage.group("http", &fast_options(TargetType::Instance)).await;
+    let (tls, _) = stage.group("tls", &fast_options(TargetType::Ip)).await;
     let (balancer, target) = target_of(&stage.session(), &[&http, &tls], &id, service.address);
     balancer.check(&target).await.expect("both can be used");
     balancer.join(&target).await.expect("join");
@@ -159,10 +159,10 @@ async fn in_several_groups_it_is_in_service_in_all_and_gone_from_all() {
 
 #[tokio::test]
 async fn instances_of_a_service_are_targets_of_their_own() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let first = Service::new(0).await;
     let id = stage.instance(first.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let group_port = 9000;
     let of = Group { arn: group.arn.clone(), name: group.name.clone(), port: group_port };
     let balancer = stage.session().target_groups(REGION, vec![of], first.address.port());
@@ -185,10 +185,10 @@ async fn instances_of_a_service_are_targets_of_their_own() {
 
 #[tokio::test]
 async fn a_target_that_somebody_else_took_out_is_absent_and_one_that_is_stopped_says_so() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
     balancer.join(&target).await.expect("join");
     until(&balancer, &target, TargetHealth::InService).await;
@@ -206,10 +206,10 @@ async fn a_target_that_somebody_else_took_out_is_absent_and_one_that_is_stopped_
 
 #[tokio::test]
 async fn all_calls_of_an_agent_share_one_allowance() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     // Use the production rate limit.
     let session = aws::Session::new(stage.config());
     let (one, target) = target_of(&session, &[&group], &id, service.address);
@@ -220,19 +220,19 @@ async fn all_calls_of_an_agent_share_one_allowance() {
         let both = tokio::join!(one.health(&target), two.health(&target));
         told += [both.0, both.1].iter().filter(|standing| standing.is_err()).count();
     }
-    let took = u64::from(aws::pace::CALLS_PER_SECOND) * (began.elapsed().as_secs() + 1);
-    let most = u64::from(aws::pace::BURST) + took;
+    let took = u64::from(aws::rate_limit::CALLS_PER_SECOND) * (began.elapsed().as_secs() + 1);
+    let most = u64::from(aws::rate_limit::BURST) + took;
     let calls = stage.calls("elasticloadbalancing:DescribeTargetHealth").await
         + stage.calls("elasticloadbalancing:DescribeTargetGroups").await;
-    assert!(u64::from(aws::pace::BURST) <= calls && calls <= most, "{calls} calls, and {told} refused");
+    assert!(u64::from(aws::rate_limit::BURST) <= calls && calls <= most, "{calls} calls, and {told} refused");
 }
 
 #[tokio::test]
 async fn the_calls_that_are_made_are_those_of_the_policy() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let metadata = stage.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
     let session = stage.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
@@ -252,7 +252,7 @@ async fn the_calls_that_are_made_are_those_of_the_policy() {
         let secret = format!("{keeper}:{name}").parse().expect("an address");
         assert_eq!(session.secrets().read(&secret).await.expect("read it"), "secret");
     }
-    call_its_group(&stage, &id, &session).await;
+    call_scaling_group(&stage, &id, &session).await;
     let alarm = "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:p99".parse().expect("an ARN");
     stage.session().alarms().read(&alarm).await;
     let called: std::collections::BTreeSet<String> =
@@ -265,9 +265,9 @@ async fn the_calls_that_are_made_are_those_of_the_policy() {
 
 #[tokio::test]
 async fn only_unhealthy_targets_at_addresses_that_are_gone_are_swept() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (lives, dead, other) = (Service::new(0).await, Service::new(0).await, Service::new(0).await);
-    let (group, _) = stage.group("web", &quick(TargetType::Ip)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
     for service in [&lives, &dead, &other] {
         stage.instance(service.ip()).await;
         let (balancer, target) = target_of(&stage.session(), &[&group], "h1", service.address);
@@ -302,12 +302,13 @@ async fn only_unhealthy_targets_at_addresses_that_are_gone_are_swept() {
 
 #[tokio::test]
 async fn who_leaves_is_told_how_long_the_longest_drain_takes_where_that_is_known() {
-    const ASK: &str = "elasticloadbalancing:DescribeTargetGroupAttributes";
-    let stage = Stage::new().await;
+    const GET_ATTRIBUTES: &str = "elasticloadbalancing:DescribeTargetGroupAttributes";
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (short, _) = stage.group("short", &quick(TargetType::Instance)).await;
-    let longer = GroupOptions { deregistration_delay: Duration::from_secs(7), ..quick(TargetType::Instance) };
+    let (short, _) = stage.group("short", &fast_options(TargetType::Instance)).await;
+    let longer =
+        GroupOptions { deregistration_delay: Duration::from_secs(7), ..fast_options(TargetType::Instance) };
     let (long, _) = stage.group("long", &longer).await;
     let (balancer, target) = target_of(&stage.session(), &[&short, &long], &id, service.address);
     balancer.join(&target).await.expect("join");
@@ -315,12 +316,12 @@ async fn who_leaves_is_told_how_long_the_longest_drain_takes_where_that_is_known
     for told in futures_util::future::join_all(all).await {
         assert_eq!(told.expect("leave"), Some(Duration::from_secs(7)));
     }
-    assert_eq!(stage.calls(ASK).await, 2, "each group is asked once, whoever leaves");
+    assert_eq!(stage.calls(GET_ATTRIBUTES).await, 2, "each group is asked once, whoever leaves");
     // Deregistration succeeds promptly even if the delay cannot be read.
     for cause in [Cause::Error, Cause::Denied, Cause::Slow { ms: 60_000 }] {
         let (balancer, target) = target_of(&stage.session(), &[&short, &long], &id, service.address);
         balancer.join(&target).await.expect("join");
-        stage.control.add_fault(&Fault::of(ASK, cause)).await.unwrap();
+        stage.control.add_fault(&Fault::of(GET_ATTRIBUTES, cause)).await.unwrap();
         assert_eq!(balancer.leave(&target).await.expect("it leaves all the same"), None, "{cause:?}");
         assert_eq!(balancer.health(&target).await.expect("standing"), TargetHealth::Draining, "{cause:?}");
         stage.control.clear_faults().await.unwrap();

@@ -5,16 +5,16 @@ use std::time::Duration;
 use aws::Session;
 use aws_config::{BehaviorVersion, Region, SdkConfig};
 use fakeaws::{Fault, FaultKind as Cause, TargetType};
-use ports::{Balancer as _, Fault as Told, FaultKind, TargetHealth, fault::Chain};
+use ports::{Balancer as _, Fault as PortFault, FaultKind, TargetHealth, fault::Chain};
 
-use crate::stage::{REGION, Service, Stage, quick, target_of};
+use crate::stage::{REGION, Service, TestAccount, fast_options, target_of};
 
 /// Injects `cause` into a registration and returns the resulting fault.
-async fn told(cause: Cause) -> Told {
-    let stage = Stage::new().await;
+async fn registration_fault(cause: Cause) -> PortFault {
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
     let action = "elasticloadbalancing:RegisterTargets";
     stage.control.add_fault(&Fault::of(action, cause)).await.unwrap();
@@ -48,7 +48,7 @@ async fn every_fault_has_its_kind_and_its_words() {
         (Cause::CutAnswer, FaultKind::Transient, ""),
     ];
     for (cause, kind, words) in table {
-        let fault = told(cause).await;
+        let fault = registration_fault(cause).await;
         let why = fault.source.to_string();
         assert_eq!(fault.kind, kind, "{cause:?}: {}", Chain(&fault));
         assert!(why.starts_with(words) && !why.is_empty(), "{cause:?}: {why}");
@@ -59,16 +59,16 @@ async fn every_fault_has_its_kind_and_its_words() {
 
 #[tokio::test]
 async fn a_call_that_takes_too_long_is_given_up() {
-    let fault = told(Cause::Slow { ms: 60_000 }).await;
+    let fault = registration_fault(Cause::Slow { ms: 60_000 }).await;
     assert_eq!((fault.kind, fault.source.to_string().as_str()), (FaultKind::Transient, "no answer in time"));
 }
 
 #[tokio::test]
 async fn an_answer_from_the_past_is_told_as_it_is() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
     assert_eq!(balancer.health(&target).await.unwrap(), TargetHealth::Absent);
     let stale = Fault::of("elasticloadbalancing:DescribeTargetHealth", Cause::Stale { ms: 60_000 });
@@ -83,14 +83,14 @@ async fn an_answer_from_the_past_is_told_as_it_is() {
 
 #[tokio::test]
 async fn without_credentials_it_is_said_what_is_missing() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Ip)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
     let config = SdkConfig::builder()
         .behavior_version(BehaviorVersion::v2026_01_12())
         .region(Region::new(REGION))
         .endpoint_url(stage.server.api_url())
-        .credentials_provider(aws_credential_types::provider::SharedCredentialsProvider::new(Nobody))
+        .credentials_provider(aws_credential_types::provider::SharedCredentialsProvider::new(NoCredentials))
         .build();
     let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
     let fault = balancer.health(&target).await.expect_err("nothing signs it");
@@ -103,9 +103,9 @@ async fn without_credentials_it_is_said_what_is_missing() {
 }
 
 #[derive(Debug)]
-struct Nobody;
+struct NoCredentials;
 
-impl aws_credential_types::provider::ProvideCredentials for Nobody {
+impl aws_credential_types::provider::ProvideCredentials for NoCredentials {
     fn provide_credentials<'a>(&'a self) -> aws_credential_types::provider::future::ProvideCredentials<'a>
     where
         Self: 'a,
@@ -117,9 +117,9 @@ impl aws_credential_types::provider::ProvideCredentials for Nobody {
 
 #[tokio::test]
 async fn nobody_at_the_other_end_is_transient() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Ip)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let config = stage.config().into_builder().endpoint_url(format!("http://{closed}")).build();
     let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);

@@ -3,10 +3,10 @@
 use aws::{AddressKind, IdentityError, identity};
 use fakeaws::{Fault, FaultKind, NewInstance};
 
-use crate::stage::Stage;
+use crate::stage::TestAccount;
 
-async fn with(new: NewInstance) -> (Stage, String, String) {
-    let stage = Stage::new().await;
+async fn with(new: NewInstance) -> (TestAccount, String, String) {
+    let stage = TestAccount::new().await;
     let view = stage.control.launch(&new).await.expect("launch");
     let metadata =
         stage.control.open_metadata(&view.id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
@@ -51,6 +51,6 @@ async fn a_service_that_is_off_or_far_says_what_to_do() {
     assert!(error.to_string().contains("modify-instance-metadata-options"), "{error}");
     let closed = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let error = identity(Some(&format!("http://{closed}"))).await.expect_err("nobody is there");
-    assert!(matches!(error, IdentityError::Silent(_)), "{error:?}");
+    assert!(matches!(error, IdentityError::Unreachable(_)), "{error:?}");
     assert!(error.to_string().contains("http-put-response-hop-limit"), "{error}");
 }

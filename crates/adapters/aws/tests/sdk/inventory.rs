@@ -7,9 +7,9 @@ use fakeaws::{Act, Fault, FaultKind, NewInstance};
 use model::HostId;
 use ports::{FaultKind as Kind, Inventory as _, Listed, ListedState};
 
-use crate::stage::{REGION, Stage, TAG, fresh, wait_for};
+use crate::stage::{REGION, TAG, TestAccount, unique_ip, wait_for};
 
-fn inventory(stage: &Stage, address: AddressKind) -> Ec2Inventory {
+fn inventory(stage: &TestAccount, address: AddressKind) -> Ec2Inventory {
     let tags = [(TAG.0.to_owned(), vec![TAG.1.to_owned()])].into();
     let inventory =
         stage.session().inventory(Fleet { tags, address, port: 7100, poll: Duration::from_millis(50) });
@@ -29,8 +29,8 @@ async fn wait_for_list(inventory: &Ec2Inventory, what: &str, wanted: &[(&str, Li
 
 #[tokio::test]
 async fn the_fleet_is_who_has_its_tags() {
-    let stage = Stage::new().await;
-    let (ip, other) = (fresh(), fresh());
+    let stage = TestAccount::new().await;
+    let (ip, other) = (unique_ip(), unique_ip());
     let id = stage.instance(ip).await;
     let tags = [(TAG.0.to_owned(), "staging".to_owned())].into();
     let new = NewInstance { private_ipv4: Some(other), tags, ..NewInstance::default() };
@@ -41,14 +41,14 @@ async fn the_fleet_is_who_has_its_tags() {
     assert_eq!((host.host.as_str(), host.address), (id.as_str(), (ip, 7100).into()));
     assert_eq!((host.zone.as_deref(), host.state), (Some("eu-central-1a"), ListedState::Present));
     assert!(0 < host.launched);
-    let late = stage.instance(fresh()).await;
+    let late = stage.instance(unique_ip()).await;
     let both = [(id.as_str(), ListedState::Present), (late.as_str(), ListedState::Present)];
     wait_for_list(&inventory, "a host that came later", &both).await;
 }
 
 #[tokio::test]
 async fn every_page_is_read() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let mut ids = BTreeSet::new();
     for n in 0..1_203_u32 {
         let private_ipv4 = Some((0x0a00_0001 + n).into());
@@ -63,8 +63,8 @@ async fn every_page_is_read() {
 
 #[tokio::test]
 async fn terminated_is_a_fact_that_outlives_ec2s_memory_and_stopped_is_none() {
-    let stage = Stage::new().await;
-    let (gone, rests) = (stage.instance(fresh()).await, stage.instance(fresh()).await);
+    let stage = TestAccount::new().await;
+    let (gone, rests) = (stage.instance(unique_ip()).await, stage.instance(unique_ip()).await);
     let inventory = inventory(&stage, AddressKind::PrivateIpv4);
     let (present, terminated) = (ListedState::Present, ListedState::Terminated);
     wait_for_list(&inventory, "both", &[(&gone, present), (&rests, present)]).await;
@@ -79,8 +79,8 @@ async fn terminated_is_a_fact_that_outlives_ec2s_memory_and_stopped_is_none() {
 
 #[tokio::test]
 async fn tags_that_go_first_hide_no_termination() {
-    let stage = Stage::new().await;
-    let (gone, untagged) = (stage.instance(fresh()).await, stage.instance(fresh()).await);
+    let stage = TestAccount::new().await;
+    let (gone, untagged) = (stage.instance(unique_ip()).await, stage.instance(unique_ip()).await);
     for id in [&gone, &untagged] {
         stage.control.set_tags(id, &[].into()).await.unwrap();
     }
@@ -99,8 +99,8 @@ async fn tags_that_go_first_hide_no_termination() {
 
 #[tokio::test]
 async fn an_answer_that_does_not_come_changes_nothing() {
-    let stage = Stage::new().await;
-    let id = stage.instance(fresh()).await;
+    let stage = TestAccount::new().await;
+    let id = stage.instance(unique_ip()).await;
     let inventory = inventory(&stage, AddressKind::PrivateIpv4);
     wait_for_list(&inventory, "the host", &[(&id, ListedState::Present)]).await;
     for kind in [FaultKind::Throttle, FaultKind::Html, FaultKind::CutAnswer, FaultKind::LoseAnswer] {
@@ -117,10 +117,10 @@ async fn an_answer_that_does_not_come_changes_nothing() {
 
 #[tokio::test]
 async fn a_zone_that_is_out_of_order_hides_no_termination_in_another_one() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let zones = ["a", "b"].map(|letter| format!("{REGION}{letter}"));
-    let dark = stage.instance_in(Some(&zones[0]), fresh()).await;
-    let gone = stage.instance_in(Some(&zones[1]), fresh()).await;
+    let dark = stage.instance_in(Some(&zones[0]), unique_ip()).await;
+    let gone = stage.instance_in(Some(&zones[1]), unique_ip()).await;
     let inventory = inventory(&stage, AddressKind::PrivateIpv4);
     let (present, terminated) = (ListedState::Present, ListedState::Terminated);
     wait_for_list(&inventory, "both", &[(&dark, present), (&gone, present)]).await;
@@ -131,7 +131,7 @@ async fn a_zone_that_is_out_of_order_hides_no_termination_in_another_one() {
 
 #[tokio::test]
 async fn who_has_never_been_answered_says_why() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     stage.control.add_fault(&Fault::of("ec2:*", FaultKind::Denied)).await.unwrap();
     let inventory = inventory(&stage, AddressKind::PrivateIpv4);
     let fault = inventory.list().await.expect_err("it may not");
@@ -145,8 +145,8 @@ async fn who_has_never_been_answered_says_why() {
 
 #[tokio::test]
 async fn whoever_asks_all_the_time_makes_few_calls() {
-    let stage = Stage::new().await;
-    stage.instance(fresh()).await;
+    let stage = TestAccount::new().await;
+    stage.instance(unique_ip()).await;
     let tags = [(TAG.0.to_owned(), vec![TAG.1.to_owned()])].into();
     let fleet = Fleet { tags, address: AddressKind::PrivateIpv4, port: 1, poll: Duration::from_secs(600) };
     let inventory = stage.session().inventory(fleet);
@@ -158,14 +158,18 @@ async fn whoever_asks_all_the_time_makes_few_calls() {
 
 #[tokio::test]
 async fn the_address_is_of_the_kind_that_was_asked_for() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let tags = || [(TAG.0.to_owned(), TAG.1.to_owned())].into();
     let (public, ipv6) = ("203.0.113.7".parse().unwrap(), "fd00::7".parse().unwrap());
-    let private_ipv4 = Some(fresh());
+    let private_ipv4 = Some(unique_ip());
     let new = NewInstance { private_ipv4, public_ipv4: Some(public), tags: tags(), ..NewInstance::default() };
     stage.control.launch(&new).await.unwrap();
-    let new =
-        NewInstance { private_ipv4: Some(fresh()), ipv6: Some(ipv6), tags: tags(), ..NewInstance::default() };
+    let new = NewInstance {
+        private_ipv4: Some(unique_ip()),
+        ipv6: Some(ipv6),
+        tags: tags(),
+        ..NewInstance::default()
+    };
     stage.control.launch(&new).await.unwrap();
     let by = async |kind| {
         let listed = inventory(&stage, kind).list().await.expect("list");

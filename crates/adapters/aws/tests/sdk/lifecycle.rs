@@ -3,15 +3,15 @@
 use fakeaws::{Fault, FaultKind as Cause, TargetType};
 use ports::{Balancer as _, FaultKind, TargetHealth};
 
-use crate::stage::{Service, Stage, quick, target_of, wait_for};
+use crate::stage::{Service, TestAccount, fast_options, target_of, wait_for};
 
 #[tokio::test]
 async fn an_instance_that_its_auto_scaling_group_is_about_to_take_away_is_not_registered() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
     let metadata = stage.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let session = stage.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     for state in ["Terminated", "Standby", "Warmed:Stopped"] {
@@ -44,11 +44,11 @@ async fn an_instance_that_its_auto_scaling_group_is_about_to_take_away_is_not_re
 async fn a_registration_that_comes_after_its_group_has_decided_is_taken_back() {
     const REGISTER: &str = "elasticloadbalancing:RegisterTargets";
     const DEREGISTER: &str = "elasticloadbalancing:DeregisterTargets";
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
     let metadata = stage.control.open_metadata(&id, ([127, 0, 0, 1], 0).into()).await.expect("metadata");
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let session = stage.session().on_instance_of(&format!("http://{metadata}")).expect("an address");
     let (balancer, target) = target_of(&session, &[&group], &id, service.address);
     let leaves = || async {

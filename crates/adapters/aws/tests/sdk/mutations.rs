@@ -4,7 +4,7 @@ use std::{net::SocketAddr, time::SystemTime};
 
 use aws::{
     Session,
-    proof::{Caller, Principal, Proof, Refusal, Sts, Unproven},
+    proof::{Caller, Principal, Proof, Refusal, Sts, VerifyError},
 };
 use ports::{FaultKind, fault::Chain};
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
@@ -17,24 +17,24 @@ use tokio::{
 
 use crate::{
     proof::{binding, host},
-    stage::Stage,
+    stage::TestAccount,
 };
 
 const SEED: u64 = 20_261_223;
 
 /// Applies one to three random edits to `text`.
-fn mutated(text: &str, chance: &mut StdRng) -> Vec<u8> {
+fn mutated(text: &str, rng: &mut StdRng) -> Vec<u8> {
     let mut bytes = text.as_bytes().to_vec();
-    for _ in 0..chance.random_range(1..=3) {
-        let at = chance.random_range(0..bytes.len());
-        let end = (at + chance.random_range(1..40)).min(bytes.len());
+    for _ in 0..rng.random_range(1..=3) {
+        let at = rng.random_range(0..bytes.len());
+        let end = (at + rng.random_range(1..40)).min(bytes.len());
         // A byte taken from the text is more likely to parse than a random one.
-        let other = bytes[chance.random_range(0..bytes.len())];
-        match chance.random_range(0..7) {
+        let other = bytes[rng.random_range(0..bytes.len())];
+        match rng.random_range(0..7) {
             0 => bytes[at] = other,
-            1 => bytes[at] = chance.random(),
+            1 => bytes[at] = rng.random(),
             2 => bytes.insert(at, other),
-            3 => bytes.insert(at, b" \t\r\n\0\"\\/;,:"[chance.random_range(0..11)]),
+            3 => bytes.insert(at, b" \t\r\n\0\"\\/;,:"[rng.random_range(0..11)]),
             4 => drop(bytes.remove(at)),
             5 => {
                 let part = bytes[at..end].to_vec();
@@ -51,14 +51,14 @@ fn mutated(text: &str, chance: &mut StdRng) -> Vec<u8> {
 
 #[tokio::test]
 async fn no_other_proof_than_the_one_that_was_made_is_good() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (_, good) = host(&stage).await;
     let sts = stage.session().sts();
     let text = serde_json::to_string(&good).expect("it travels");
-    let mut chance = StdRng::seed_from_u64(SEED);
+    let mut rng = StdRng::seed_from_u64(SEED);
     let (mut unreadable, mut senseless, mut untrue) = (0, 0, 0);
     for _ in 0..10_000 {
-        let Ok(proof) = serde_json::from_slice::<Proof>(&mutated(&text, &mut chance)) else {
+        let Ok(proof) = serde_json::from_slice::<Proof>(&mutated(&text, &mut rng)) else {
             unreadable += 1;
             continue;
         };
@@ -72,7 +72,10 @@ async fn no_other_proof_than_the_one_that_was_made_is_good() {
         // Only STS can detect a changed signature, key or token, or a slightly changed time.
         untrue += 1;
         let verdict = sts.verify(&proof, &binding()).await;
-        assert!(matches!(verdict, Err(Unproven::Refused(Refusal::Signature(_)))), "{proof:?}: {verdict:?}");
+        assert!(
+            matches!(verdict, Err(VerifyError::Refused(Refusal::Signature(_)))),
+            "{proof:?}: {verdict:?}"
+        );
     }
     assert!(
         [unreadable, senseless, untrue].iter().all(|count| 100 < *count),
@@ -81,25 +84,25 @@ async fn no_other_proof_than_the_one_that_was_made_is_good() {
 }
 
 /// A stub STS that returns a preset response to every request.
-struct Oracle {
+struct StubSts {
     address: SocketAddr,
     answer: watch::Sender<Vec<u8>>,
 }
 
-impl Oracle {
+impl StubSts {
     async fn new() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = listener.local_addr().expect("it is bound");
-        let (answer, says) = watch::channel(Vec::new());
+        let (answer, responses) = watch::channel(Vec::new());
         tokio::spawn(async move {
             while let Ok((mut connection, _)) = listener.accept().await {
-                let mut question = Vec::new();
-                while !question.ends_with(b"2011-06-15") {
-                    if connection.read_buf(&mut question).await.unwrap_or_default() == 0 {
+                let mut request = Vec::new();
+                while !request.ends_with(b"2011-06-15") {
+                    if connection.read_buf(&mut request).await.unwrap_or_default() == 0 {
                         break;
                     }
                 }
-                let answer = says.borrow().clone();
+                let answer = responses.borrow().clone();
                 let _ = connection.write_all(&answer).await;
             }
         });
@@ -107,14 +110,20 @@ impl Oracle {
     }
 
     /// Verifies a valid proof while the stub returns `head` and `body`.
-    async fn verdict(&self, sts: &Sts, proof: &Proof, head: &str, body: &[u8]) -> Result<Caller, Unproven> {
+    async fn verdict(
+        &self,
+        sts: &Sts,
+        proof: &Proof,
+        head: &str,
+        body: &[u8],
+    ) -> Result<Caller, VerifyError> {
         let length = body.len();
         let head = format!("HTTP/1.1 {head}\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n");
         self.answer.send_replace([head.as_bytes(), body].concat());
         sts.verify(proof, &binding()).await
     }
 
-    fn sts(&self, stage: &Stage) -> Sts {
+    fn sts(&self, stage: &TestAccount) -> Sts {
         let config = stage.config().into_builder().endpoint_url(format!("http://{}", self.address));
         Session::new(config.build()).sts()
     }
@@ -133,17 +142,17 @@ const USER_ID: &str = "AROAIOSFODNN7EXAMPLE1:i-0123456789abcdef0";
 
 #[tokio::test]
 async fn an_answer_says_what_stands_in_it_or_nothing() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (_, proof) = host(&stage).await;
-    let oracle = Oracle::new().await;
-    let sts = oracle.sts(&stage);
+    let stub = StubSts::new().await;
+    let sts = stub.sts(&stage);
     let good = answer(ARN, USER_ID);
-    let original = oracle.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("as AWS answers");
-    let mut chance = StdRng::seed_from_u64(SEED);
+    let original = stub.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("as AWS answers");
+    let mut rng = StdRng::seed_from_u64(SEED);
     let (mut refused, mut read) = (0, 0);
     for _ in 0..4_000 {
-        let body = mutated(&good, &mut chance);
-        let Ok(caller) = oracle.verdict(&sts, &proof, "200 OK", &body).await else {
+        let body = mutated(&good, &mut rng);
+        let Ok(caller) = stub.verdict(&sts, &proof, "200 OK", &body).await else {
             refused += 1;
             continue;
         };
@@ -171,23 +180,23 @@ async fn an_answer_says_what_stands_in_it_or_nothing() {
 
 #[tokio::test]
 async fn unknown_fields_of_an_answer_are_ignored_at_every_level() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (_, proof) = host(&stage).await;
-    let oracle = Oracle::new().await;
-    let sts = oracle.sts(&stage);
+    let stub = StubSts::new().await;
+    let sts = stub.sts(&stage);
     let good = answer(ARN, USER_ID);
-    let expected = oracle.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("as AWS answers");
+    let expected = stub.verdict(&sts, &proof, "200 OK", good.as_bytes()).await.expect("as AWS answers");
     let extended = good.replace('{', r#"{"More":{"Arn":"arn:aws:iam::123456789012:root"},"Size":1,"#);
-    let caller = oracle.verdict(&sts, &proof, "200 OK", extended.as_bytes()).await;
+    let caller = stub.verdict(&sts, &proof, "200 OK", extended.as_bytes()).await;
     assert_eq!(caller.expect("new fields are allowed"), expected);
 }
 
 #[tokio::test]
 async fn an_answer_of_another_form_is_none() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (_, proof) = host(&stage).await;
-    let oracle = Oracle::new().await;
-    let sts = oracle.sts(&stage);
+    let stub = StubSts::new().await;
+    let sts = stub.sts(&stage);
     let good = answer(ARN, USER_ID);
     let twice = good.replace(r#""Arn":"#, &format!(r#""Arn":"{ARN}","Arn":"#));
     let redirect = format!("307 Temporary Redirect\r\nLocation: {}/", stage.server.api_url());
@@ -214,8 +223,8 @@ async fn an_answer_of_another_form_is_none() {
         ("201 Created", good.clone(), "answered 201, which is not an AWS response"),
         (&redirect, good.clone(), "answered 307, which is not an AWS response"),
     ] {
-        match oracle.verdict(&sts, &proof, head, body.as_bytes()).await {
-            Err(Unproven::Unanswered(fault)) => {
+        match stub.verdict(&sts, &proof, head, body.as_bytes()).await {
+            Err(VerifyError::Unavailable(fault)) => {
                 assert_eq!(fault.kind, FaultKind::Transient);
                 assert!(Chain(&fault).to_string().ends_with(words), "{}", Chain(&fault));
             }
@@ -227,28 +236,28 @@ async fn an_answer_of_another_form_is_none() {
         ("arn:aws:iam::123456789012:root", "123456789012"),
         ("arn:aws:sts::123456789012:federated-user/ann", "123456789012:ann"),
     ] {
-        let verdict = oracle.verdict(&sts, &proof, "200 OK", answer(arn, user_id).as_bytes()).await;
+        let verdict = stub.verdict(&sts, &proof, "200 OK", answer(arn, user_id).as_bytes()).await;
         assert!(
-            matches!(&verdict, Err(Unproven::Refused(Refusal::Principal(said))) if said == arn),
+            matches!(&verdict, Err(VerifyError::Refused(Refusal::Principal(said))) if said == arn),
             "{verdict:?}"
         );
     }
     let person = answer("arn:aws:iam::123456789012:user/ops/a:b/ann", "AIDAIOSFODNN7EXAMPLE1");
-    let person = oracle.verdict(&sts, &proof, "200 OK", person.as_bytes()).await.expect("with a path");
+    let person = stub.verdict(&sts, &proof, "200 OK", person.as_bytes()).await.expect("with a path");
     assert!(matches!(&person.principal, Principal::User { name, .. } if name == "ann"), "{person:?}");
 }
 
 /// Uses tokio's paused clock.
 #[tokio::test]
 async fn an_answer_is_awaited_for_ten_seconds_at_most() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (_, proof) = host(&stage).await;
     let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("bind");
     let address = format!("http://{}", silent.local_addr().expect("it is bound"));
     let sts = Session::new(stage.config().into_builder().endpoint_url(address).build()).sts();
     tokio::time::pause();
     let began = tokio::time::Instant::now();
-    let Err(Unproven::Unanswered(fault)) = sts.verify(&proof, &binding()).await else {
+    let Err(VerifyError::Unavailable(fault)) = sts.verify(&proof, &binding()).await else {
         panic!("who answers?")
     };
     assert!(Chain(&fault).to_string().ends_with("no answer in time"), "{}", Chain(&fault));

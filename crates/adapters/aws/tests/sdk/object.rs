@@ -8,11 +8,11 @@ use ports::{
     origin::{Body as _, Head, Opened, Resume},
 };
 
-use crate::stage::{REGION, Stage};
+use crate::stage::{REGION, TestAccount};
 
 #[tokio::test]
 async fn an_object_is_read_once_and_then_asked_for_by_its_tag() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let object = stage.session().object(&"s3://releases/web/stable".parse().unwrap()).unwrap();
     let fault = object.poll(None).await.unwrap_err();
     assert!(Chain(&fault).to_string().contains("there is no such bucket"), "{}", Chain(&fault));
@@ -27,7 +27,7 @@ async fn an_object_is_read_once_and_then_asked_for_by_its_tag() {
 
 #[tokio::test]
 async fn what_goes_wrong_is_told_and_classified() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let object = stage.session().object(&"s3://releases/web".parse().unwrap()).unwrap();
     stage.control.put_object("releases", "web", b"/a".to_vec()).await.unwrap();
     for (fault, kind, words) in [
@@ -47,7 +47,7 @@ async fn what_goes_wrong_is_told_and_classified() {
 
 #[tokio::test]
 async fn what_is_long_is_cut() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     stage.control.put_object("releases", "web", vec![b'a'; LIMIT_BYTES * 3]).await.unwrap();
     let object = stage.session().object(&"s3://releases/web".parse().unwrap()).unwrap();
     let Poll::Content(said) = object.poll(None).await.unwrap() else { panic!("it says nothing") };
@@ -56,7 +56,7 @@ async fn what_is_long_is_cut() {
 
 #[tokio::test]
 async fn a_bucket_of_another_region_is_asked_there() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let address = format!("s3://releases/web?region={REGION}");
     assert!(stage.session().object(&address.parse().unwrap()).is_some());
     for other in ["file:/web", "https://127.0.0.1/web"] {
@@ -66,7 +66,7 @@ async fn a_bucket_of_another_region_is_asked_there() {
 
 #[tokio::test]
 async fn an_archive_is_read_to_its_end_and_one_that_was_replaced_is_known() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let object = stage.session().object(&"s3://releases/web.tar.zst".parse().unwrap()).unwrap();
     let fault = object.open(None).await.unwrap_err();
     assert_eq!(fault.kind, Kind::Permanent, "{}", Chain(&fault));

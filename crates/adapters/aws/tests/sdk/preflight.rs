@@ -10,14 +10,14 @@ use tokio::{
     net::TcpListener,
 };
 
-use crate::stage::{REGION, Service, Stage, quick, target_of};
+use crate::stage::{REGION, Service, TestAccount, fast_options, target_of};
 
 #[tokio::test]
 async fn a_preflight_names_what_is_wrong() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let check = async |group: &GroupView, host: &str| {
         let (balancer, target) = target_of(&stage.session(), &[group], host, service.address);
         let fault = balancer.check(&target).await.expect_err("it cannot be used");
@@ -57,10 +57,10 @@ async fn a_preflight_names_what_is_wrong() {
 
 #[tokio::test]
 async fn a_preflight_that_was_throttled_goes_on_where_it_was_and_the_next_one_begins_anew() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
     let of = |call: &str| format!("elasticloadbalancing:{call}");
     let only = async |call: &str| {
@@ -82,9 +82,9 @@ async fn a_preflight_that_was_throttled_goes_on_where_it_was_and_the_next_one_be
 
 #[tokio::test]
 async fn a_host_in_a_zone_that_no_load_balancer_reaches_is_told_before_it_is_touched() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     for (zone, reached) in [("b", true), ("d", false)] {
         let zone = format!("{REGION}{zone}");
         let id = stage.instance_in(Some(&zone), service.ip()).await;
@@ -110,7 +110,7 @@ async fn a_host_in_a_zone_that_no_load_balancer_reaches_is_told_before_it_is_tou
 }
 
 /// Starts a stub metadata service for `(path suffix, value)` pairs, and returns its URL.
-async fn metadata(says: Vec<(&'static str, String)>) -> String {
+async fn metadata(responses: Vec<(&'static str, String)>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind a metadata service");
     let address = listener.local_addr().expect("it is bound");
     tokio::spawn(async move {
@@ -123,7 +123,7 @@ async fn metadata(says: Vec<(&'static str, String)>) -> String {
             }
             let head = String::from_utf8_lossy(&head).into_owned();
             let path = head.split(' ').nth(1).unwrap_or_default();
-            let said = says.iter().find(|(end, _)| path.ends_with(end)).map(|(_, said)| said.as_str());
+            let said = responses.iter().find(|(end, _)| path.ends_with(end)).map(|(_, said)| said.as_str());
             let said = said.or(path.ends_with("/api/token").then_some("token"));
             let status = if said.is_some() { "200 OK" } else { "404 Not Found" };
             let (body, ttl) = (said.unwrap_or_default(), "x-aws-ec2-metadata-token-ttl-seconds: 600");
@@ -139,25 +139,25 @@ async fn metadata(says: Vec<(&'static str, String)>) -> String {
 
 #[tokio::test]
 async fn a_target_that_its_group_would_refuse_is_told_before_its_host_is_out() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Ip)).await;
-    let quic = GroupOptions { protocol: Some("TCP_QUIC".to_owned()), ..quick(TargetType::Ip) };
+    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
+    let quic = GroupOptions { protocol: Some("TCP_QUIC".to_owned()), ..fast_options(TargetType::Ip) };
     let (quic, _) = stage.group("quic", &quic).await;
-    let check = async |group: &GroupView, address: SocketAddr, says: Vec<(&'static str, String)>| {
-        let session = stage.session().on_instance_of(&metadata(says).await).expect("an address");
+    let check = async |group: &GroupView, address: SocketAddr, responses: Vec<(&'static str, String)>| {
+        let session = stage.session().on_instance_of(&metadata(responses).await).expect("an address");
         let (balancer, target) = target_of(&session, &[group], "h1", address);
         balancer.check(&target).await.map_err(|fault| Chain(&fault).to_string())
     };
     let elsewhere = || vec![("/mac", "0a:01".to_owned()), ("/0a:01/vpc-id", "vpc-other".to_owned())];
     let public = vec![("/public-ipv4", service.ip().to_string())];
-    for (group, address, says, why) in [
+    for (group, address, responses, why) in [
         (&group, "[fd00::1]:80".parse().unwrap(), vec![], "its targets are ipv4 addresses"),
         (&group, service.address, public, "is the host's public address, which no target group accepts"),
         (&group, service.address, elsewhere(), "and this host is in vpc-other: register it once by hand"),
         (&quic, service.address, vec![], "its targets need a QuicServerId: register it once by hand"),
     ] {
-        let said = check(group, address, says).await.expect_err(why);
+        let said = check(group, address, responses).await.expect_err(why);
         assert!(said.starts_with("describe target group ") && said.contains(why), "{said}");
     }
     check(&group, service.address, vec![]).await.expect("nothing speaks against it");

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use aws::{
     Session,
-    proof::{Binding, Caller, Credentials, Principal, Proof, Refusal, Stranger, Sts, Unproven},
+    proof::{Binding, Caller, Credentials, IdentityMismatch, Principal, Proof, Refusal, Sts, VerifyError},
 };
 use aws_sigv4::{
     http_request::{SignableBody, SignableRequest, SigningSettings, sign},
@@ -13,17 +13,17 @@ use aws_sigv4::{
 use fakeaws::{AccessKey, Fault, FaultKind, NewInstance, NewKey};
 use ports::{FaultKind as Kind, fault::Chain};
 
-use crate::stage::{REGION, Stage};
+use crate::stage::{REGION, TestAccount};
 
 const MINUTE: Duration = Duration::from_secs(60);
-const ASKED: &str = "sts:GetCallerIdentity";
+const GET_IDENTITY: &str = "sts:GetCallerIdentity";
 
 pub(crate) fn binding() -> Binding {
     Binding { cluster: "prod".parse().expect("a name"), nonce: [7; 32], key: [9; 32] }
 }
 
 /// Launches an instance with `role`. Returns its id and a session on it.
-pub(crate) async fn instance(stage: &Stage, role: Option<&str>) -> (String, Session) {
+pub(crate) async fn instance(stage: &TestAccount, role: Option<&str>) -> (String, Session) {
     let new = NewInstance { role: role.map(str::to_owned), ..NewInstance::default() };
     let id = stage.control.launch(&new).await.expect("launch").id;
     let metadata = stage.control.open_metadata(&id, "127.0.0.1:0".parse().unwrap()).await.expect("metadata");
@@ -32,18 +32,18 @@ pub(crate) async fn instance(stage: &Stage, role: Option<&str>) -> (String, Sess
 }
 
 /// Launches an instance. Returns its id and a proof of its identity.
-pub(crate) async fn host(stage: &Stage) -> (String, Proof) {
+pub(crate) async fn host(stage: &TestAccount) -> (String, Proof) {
     let (id, session) = instance(stage, Some("host")).await;
     let credentials = session.instance_credentials().await.expect("credentials");
     (id, session.sts().prove(credentials, REGION, SystemTime::now(), &binding()).expect("prove"))
 }
 
-async fn key(stage: &Stage, new: &NewKey) -> Credentials {
+async fn key(stage: &TestAccount, new: &NewKey) -> Credentials {
     let AccessKey { id, secret, token } = stage.control.make_key(new).await.expect("make a key");
     Credentials::new(id, secret, token, None, "test")
 }
 
-async fn verified(stage: &Stage, credentials: Credentials) -> Caller {
+async fn verified(stage: &TestAccount, credentials: Credentials) -> Caller {
     let sts = stage.session().sts();
     let proof = sts.prove(credentials, REGION, SystemTime::now(), &binding()).expect("prove");
     sts.verify(&proof, &binding()).await.expect("it is good")
@@ -51,7 +51,7 @@ async fn verified(stage: &Stage, credentials: Credentials) -> Caller {
 
 async fn refusal(sts: &Sts, proof: &Proof, binding: &Binding) -> Refusal {
     match sts.verify(proof, binding).await {
-        Err(Unproven::Refused(refusal)) => refusal,
+        Err(VerifyError::Refused(refusal)) => refusal,
         other => panic!("{proof:?}: {other:?}"),
     }
 }
@@ -74,8 +74,8 @@ fn signed(credentials: &Credentials, url: &str, region: &str, at: SystemTime, he
     let parameters = parameters.settings(SigningSettings::default()).build().expect("all is there").into();
     let headers = headers.iter().map(|name| (*name, value(name)));
     let body = SignableBody::Bytes(b"Action=GetCallerIdentity&Version=2011-06-15");
-    let question = SignableRequest::new("POST", url, headers, body).expect("a question");
-    let (said, _) = sign(question, &parameters).expect("sign").into_parts();
+    let request = SignableRequest::new("POST", url, headers, body).expect("a question");
+    let (said, _) = sign(request, &parameters).expect("sign").into_parts();
     said.headers().find(|(name, _)| *name == "authorization").expect("it is signed").1.to_owned()
 }
 
@@ -84,7 +84,7 @@ const HEADERS: [&str; 5] =
 
 #[tokio::test]
 async fn a_host_proves_which_instance_it_is_and_a_person_who_he_is() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (id, proof) = host(&stage).await;
     let text = serde_json::to_string(&proof).expect("it travels");
     let fields: serde_json::Map<String, serde_json::Value> = serde_json::from_str(&text).expect("an object");
@@ -99,7 +99,7 @@ async fn a_host_proves_which_instance_it_is_and_a_person_who_he_is() {
     let (other, proof) = host(&stage).await;
     let own = sts.verify(&proof, &binding()).await.expect("it is good");
     assert_eq!(caller.must_be(&id.parse().unwrap(), &own), Ok(()));
-    let theirs = Stranger::Instance { theirs: id, expected: other.parse().unwrap() };
+    let theirs = IdentityMismatch::Instance { theirs: id, expected: other.parse().unwrap() };
     assert_eq!(caller.must_be(&other.parse().unwrap(), &own), Err(theirs));
 
     let person = verified(&stage, key(&stage, &NewKey::user("ann")).await).await;
@@ -110,7 +110,7 @@ async fn a_host_proves_which_instance_it_is_and_a_person_who_he_is() {
 
 #[tokio::test]
 async fn a_host_without_a_role_has_nothing_to_prove_with() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (_, session) = instance(&stage, None).await;
     for (session, words) in [
         (session, "there are no credentials: give the instance a role"),
@@ -123,7 +123,7 @@ async fn a_host_without_a_role_has_nothing_to_prove_with() {
 
 #[tokio::test]
 async fn a_proof_is_good_for_one_question_one_cluster_and_one_key() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (_, proof) = host(&stage).await;
     let sts = stage.session().sts();
     for other in [
@@ -143,7 +143,7 @@ async fn a_proof_is_good_for_one_question_one_cluster_and_one_key() {
 
 #[tokio::test]
 async fn a_proof_of_another_time_is_refused_before_sts_is_asked() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let sts = stage.session().sts();
     let credentials = key(&stage, &NewKey::session("host", "i-0123456789abcdef0")).await;
     let now = SystemTime::now();
@@ -158,7 +158,7 @@ async fn a_proof_of_another_time_is_refused_before_sts_is_asked() {
         assert!(matches!(refusal, Refusal::Clock { .. }), "{refusal}");
         assert!(refusal.to_string().contains(words), "{refusal}");
     }
-    assert_eq!(stage.calls(ASKED).await, 0);
+    assert_eq!(stage.calls(GET_IDENTITY).await, 0);
     for time in [now - 4 * MINUTE, now + 4 * MINUTE] {
         let proof = sts.prove(credentials.clone(), REGION, time, &binding()).expect("prove");
         sts.verify(&proof, &binding()).await.expect("clocks may differ");
@@ -167,7 +167,7 @@ async fn a_proof_of_another_time_is_refused_before_sts_is_asked() {
 
 #[tokio::test]
 async fn exactly_what_proves_something_has_to_be_signed() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let sts = stage.session().sts();
     let credentials = key(&stage, &NewKey::session("host", "i-0123456789abcdef0")).await;
     let now = SystemTime::now();
@@ -191,12 +191,12 @@ async fn exactly_what_proves_something_has_to_be_signed() {
         let refusal = refusal(&sts, &proof, &binding()).await;
         assert!(matches!(refusal, Refusal::Scope(_)), "{refusal}");
     }
-    assert_eq!(stage.calls(ASKED).await, 0);
+    assert_eq!(stage.calls(GET_IDENTITY).await, 0);
 }
 
 #[tokio::test]
 async fn a_role_is_told_by_account_and_id_and_never_by_its_name() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let id = "i-0123456789abcdef0";
     let own = verified(&stage, key(&stage, &NewKey::session("host", "i-0fedcba9876543210")).await).await;
     let check = async |new: NewKey| {
@@ -224,7 +224,7 @@ async fn a_role_is_told_by_account_and_id_and_never_by_its_name() {
 
 #[tokio::test]
 async fn a_region_is_in_the_table_or_refused() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (_, good) = host(&stage).await;
     let sts = stage.session().sts();
     for region in [
@@ -245,7 +245,7 @@ async fn a_region_is_in_the_table_or_refused() {
         assert_eq!(refusal, Refusal::Region(region.to_owned()));
         assert!(!refusal.to_string().contains(['\r', '\n']), "{refusal}");
     }
-    assert_eq!(stage.calls(ASKED).await, 0);
+    assert_eq!(stage.calls(GET_IDENTITY).await, 0);
 }
 
 /// Sends no requests: the signature identifies the endpoint.
@@ -272,7 +272,7 @@ fn each_partition_has_its_own_domain() {
 
 #[tokio::test]
 async fn an_sts_that_fails_is_no_refusal() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (_, proof) = host(&stage).await;
     let sts = stage.session().sts();
     for (fault, kind, words) in [
@@ -284,9 +284,9 @@ async fn an_sts_that_fails_is_no_refusal() {
         (FaultKind::Drop, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
         (FaultKind::CutAnswer, Kind::Transient, "ask STS in eu-central-1 who signed a proof: "),
     ] {
-        stage.control.add_fault(&Fault::of(ASKED, fault).calls(1)).await.expect("add a fault");
+        stage.control.add_fault(&Fault::of(GET_IDENTITY, fault).calls(1)).await.expect("add a fault");
         match sts.verify(&proof, &binding()).await {
-            Err(Unproven::Unanswered(fault)) => {
+            Err(VerifyError::Unavailable(fault)) => {
                 assert_eq!(fault.kind, kind, "{}", Chain(&fault));
                 assert!(Chain(&fault).to_string().contains(words), "{}", Chain(&fault));
             }

@@ -7,13 +7,13 @@ use aws_config::Region;
 use fakeaws::{Fault, FaultKind as Cause, NewInstance, SCALING_TAG, ScalingOptions, TerminationHook};
 use model::notice::Taker;
 
-use crate::stage::{Stage, wait_for};
+use crate::stage::{TestAccount, wait_for};
 
 /// A name that has to be escaped.
 const GROUP: &str = "web+1";
 
 /// Launches an instance in the group. Returns its id and a session on it.
-async fn on_instance(stage: &Stage, tags_in_metadata: bool) -> (String, Session) {
+async fn on_instance(stage: &TestAccount, tags_in_metadata: bool) -> (String, Session) {
     let tags = [(SCALING_TAG.to_owned(), GROUP.to_owned())].into();
     let lifecycle = Some("InService".to_owned());
     let new = NewInstance { tags, tags_in_metadata, lifecycle, ..NewInstance::default() };
@@ -29,7 +29,7 @@ fn with_hook(name: &str, timeout: Duration) -> ScalingOptions {
 }
 
 /// Makes every call to an Auto Scaling group that the agent makes.
-pub(crate) async fn call_its_group(stage: &Stage, id: &str, session: &Session) {
+pub(crate) async fn call_scaling_group(stage: &TestAccount, id: &str, session: &Session) {
     stage
         .control
         .put_scaling_group(GROUP, &with_hook("deployinator-drain", Duration::from_secs(300)))
@@ -43,14 +43,14 @@ pub(crate) async fn call_its_group(stage: &Stage, id: &str, session: &Session) {
     group.complete(&hook).await.expect("no error");
 }
 
-async fn state(stage: &Stage, id: &str) -> String {
+async fn state(stage: &TestAccount, id: &str) -> String {
     let instances = stage.control.instances().await.expect("instances");
     instances.into_iter().find(|instance| instance.id == id).expect("the instance").state
 }
 
 #[tokio::test]
 async fn an_instance_knows_that_it_is_taken_away_and_that_it_stays_after_all() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (id, session) = on_instance(&stage, false).await;
     let taker = async || session.notice().await.expect("its metadata say so").map(|notice| notice.taker);
     assert_eq!(taker().await, None);
@@ -68,7 +68,7 @@ async fn an_instance_knows_that_it_is_taken_away_and_that_it_stays_after_all() {
 
 #[tokio::test]
 async fn heartbeats_keep_an_instance_until_its_hook_is_completed_which_may_be_done_twice() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let timeout = Duration::from_secs(3);
     let options =
         ScalingOptions { before_hooks: Duration::from_secs(1), ..with_hook("deployinator-drain", timeout) };
@@ -95,7 +95,7 @@ async fn heartbeats_keep_an_instance_until_its_hook_is_completed_which_may_be_do
 
 #[tokio::test]
 async fn a_group_is_found_by_the_tags_in_its_instances_metadata_without_asking_ec2() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     stage
         .control
         .put_scaling_group(GROUP, &with_hook("deployinator-drain", Duration::from_secs(300)))
@@ -111,7 +111,7 @@ async fn a_group_is_found_by_the_tags_in_its_instances_metadata_without_asking_e
 
 #[tokio::test]
 async fn what_of_a_group_works_against_the_fleet_is_said_with_what_to_do() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let (id, session) = on_instance(&stage, false).await;
     stage
         .control
@@ -152,7 +152,7 @@ async fn what_of_a_group_works_against_the_fleet_is_said_with_what_to_do() {
 
 #[tokio::test]
 async fn the_api_of_a_group_is_found_in_every_partition() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let tags = [(SCALING_TAG.to_owned(), GROUP.to_owned())].into();
     let new = NewInstance { tags, tags_in_metadata: true, ..NewInstance::default() };
     let id = stage.control.launch(&new).await.expect("launch").id;

@@ -8,11 +8,11 @@ use futures_util::future::join_all;
 use ports::{Balancer as _, FaultKind, Secret};
 use tokio::time::Instant;
 
-use crate::stage::{DEADLINE, Service, Stage, quick, target_of, wait_for};
+use crate::stage::{DEADLINE, Service, TestAccount, fast_options, target_of, wait_for};
 
 const READ: &str = "ssm:GetParameter";
 
-async fn parameters(stage: &Stage, count: usize) -> BTreeSet<Secret> {
+async fn parameters(stage: &TestAccount, count: usize) -> BTreeSet<Secret> {
     let mut all = BTreeSet::new();
     for number in 0..count {
         stage.control.put_object("ssm", &format!("/web/{number}"), b"value".to_vec()).await.expect("put");
@@ -23,10 +23,10 @@ async fn parameters(stage: &Stage, count: usize) -> BTreeSet<Secret> {
 
 #[tokio::test]
 async fn load_balancer_calls_do_not_wait_behind_secrets() {
-    let stage = Stage::with(Settings::default()).await;
+    let stage = TestAccount::with(Settings::default()).await;
     let all = parameters(&stage, 200).await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Ip)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
     let session = Session::new(stage.config());
     let (balancer, target) = target_of(&session, &[&group], "h1", service.address);
     let secrets = session.secrets();
@@ -44,7 +44,7 @@ async fn load_balancer_calls_do_not_wait_behind_secrets() {
 
 #[tokio::test]
 async fn a_throttled_read_delays_the_next_ones_of_all_services() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let secret = parameters(&stage, 1).await.pop_first().expect("one");
     stage.control.add_fault(&Fault::of(READ, Cause::Throttle).calls(2)).await.expect("add a fault");
     let (session, began) = (stage.session(), Instant::now());
@@ -57,7 +57,7 @@ async fn a_throttled_read_delays_the_next_ones_of_all_services() {
 
 #[tokio::test]
 async fn a_check_of_two_hundred_reports_only_the_missing_one() {
-    let stage = Stage::with(Settings::default()).await;
+    let stage = TestAccount::with(Settings::default()).await;
     let mut all = parameters(&stage, 199).await;
     let missing: Secret = "ssm:/web/missing".parse().expect("an address");
     all.insert(missing.clone());
@@ -68,7 +68,7 @@ async fn a_check_of_two_hundred_reports_only_the_missing_one() {
 
 #[tokio::test]
 async fn a_check_counts_the_secrets_that_it_has_no_time_for() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let all = parameters(&stage, 3).await;
     stage.control.add_fault(&Fault::of(READ, Cause::Throttle)).await.expect("add a fault");
     assert_eq!(stage.session().check_secrets(&all, Duration::from_millis(300)).await, (vec![], 3));

@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use aws::{Group, Session, TargetGroups, pace::Bucket};
+use aws::{Group, Session, TargetGroups, rate_limit::Bucket};
 use aws_config::{BehaviorVersion, Region, SdkConfig};
 use aws_credential_types::{Credentials, provider::SharedCredentialsProvider};
 use fakeaws::{
@@ -29,12 +29,12 @@ pub(crate) const REGION: &str = "eu-central-1";
 pub(crate) const TAG: (&str, &str) = ("deployinator:cluster", "prod");
 
 /// A `fakeaws` server and its control client.
-pub(crate) struct Stage {
+pub(crate) struct TestAccount {
     pub(crate) server: Server,
     pub(crate) control: Control,
 }
 
-impl Stage {
+impl TestAccount {
     /// Disables AWS's rate limits, which polling tests would exceed.
     pub(crate) async fn new() -> Self {
         Self::with(Settings { rates: vec![], ..Settings::default() }).await
@@ -61,7 +61,7 @@ impl Stage {
 
     /// A session with practically no rate limit, to keep up with the fake's short timers.
     pub(crate) fn session(&self) -> Session {
-        Session::new(self.config()).paced_by(Bucket::new(1_000_000, 1_000_000))
+        Session::new(self.config()).with_rate_limit(Bucket::new(1_000_000, 1_000_000))
     }
 
     /// Creates a target group behind a load balancer. Also returns the listener's address.
@@ -104,7 +104,7 @@ pub(crate) struct Service {
 impl Service {
     /// Listens on an address that no other test uses.
     pub(crate) async fn new(port: u16) -> Self {
-        let address = SocketAddr::new(fresh().into(), port);
+        let address = SocketAddr::new(unique_ip().into(), port);
         let listener = TcpListener::bind(address).await.expect("bind a service");
         let address = listener.local_addr().expect("it is bound");
         let healthy = Arc::new(AtomicBool::new(true));
@@ -153,7 +153,7 @@ async fn answer(
 }
 
 /// A loopback address that is unique within this process.
-pub(crate) fn fresh() -> Ipv4Addr {
+pub(crate) fn unique_ip() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     let [a, b] = u16::try_from(std::process::id() % 60_000).expect("it is small").to_be_bytes();
     let next = u8::try_from(NEXT.fetch_add(1, Ordering::Relaxed)).expect("few addresses");
@@ -161,16 +161,16 @@ pub(crate) fn fresh() -> Ipv4Addr {
 }
 
 /// Polls until the condition holds. Panics after [`DEADLINE`].
-pub(crate) async fn wait_for(what: &str, mut so: impl AsyncFnMut() -> bool) {
+pub(crate) async fn wait_for(what: &str, mut condition: impl AsyncFnMut() -> bool) {
     let until = Instant::now() + DEADLINE;
-    while !so().await {
+    while !condition().await {
         assert!(Instant::now() < until, "deadline has elapsed: waited {DEADLINE:?} for {what}");
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
 /// Group options with fast health checks and a short drain.
-pub(crate) fn quick(target_type: TargetType) -> GroupOptions {
+pub(crate) fn fast_options(target_type: TargetType) -> GroupOptions {
     GroupOptions {
         target_type,
         check_by: CheckBy::Http,

@@ -6,26 +6,26 @@ use aws::{Group, Standings};
 use aws_sdk_elasticloadbalancingv2::{Client, types::TargetDescription};
 use fakeaws::{Fault, FaultKind as Cause, GroupOptions, GroupView, Settings, TargetType};
 use futures_util::future::join_all;
-use ports::{Balancer as _, Fault as Told, FaultKind, Target, TargetHealth};
+use ports::{Balancer as _, Fault as PortFault, FaultKind, Target, TargetHealth};
 
-use crate::stage::{REGION, Service, Stage, quick, target_of, wait_for};
+use crate::stage::{REGION, Service, TestAccount, fast_options, target_of, wait_for};
 
 const HEALTH: &str = "elasticloadbalancing:DescribeTargetHealth";
 /// Maximum age of a cached result for a steady host.
-const AT_REST: Duration = Duration::from_secs(9);
+const MAX_AGE: Duration = Duration::from_secs(9);
 
 async fn ask(
     standings: &Standings,
     group: &GroupView,
     target: &Target,
     age: Duration,
-) -> Result<TargetHealth, Told> {
+) -> Result<TargetHealth, PortFault> {
     let group = Group { arn: group.arn.clone(), name: group.name.clone(), port: 0 };
     standings.of(REGION, &group, target, age).await.map(|(standing, _)| standing)
 }
 
 /// Registers 100 targets on one IP address. Only the first one responds.
-async fn hundred(stage: &Stage, group: &GroupView, first: SocketAddr) -> Vec<Target> {
+async fn register_hundred(stage: &TestAccount, group: &GroupView, first: SocketAddr) -> Vec<Target> {
     let target = |past| Target {
         host: format!("h{past}").parse().expect("a name"),
         address: SocketAddr::new(first.ip(), first.port() - past),
@@ -43,11 +43,11 @@ async fn hundred(stage: &Stage, group: &GroupView, first: SocketAddr) -> Vec<Tar
 #[tokio::test]
 async fn a_hundred_hosts_at_rest_take_one_call_of_what_the_account_may_make() {
     // Use AWS's default rate limits.
-    let stage = Stage::with(Settings::default()).await;
+    let stage = TestAccount::with(Settings::default()).await;
     let service = Service::new(0).await;
-    let slow = GroupOptions { health_interval: Duration::from_secs(600), ..quick(TargetType::Ip) };
+    let slow = GroupOptions { health_interval: Duration::from_secs(600), ..fast_options(TargetType::Ip) };
     let (group, _) = stage.group("web", &slow).await;
-    let targets = hundred(&stage, &group, service.address).await;
+    let targets = register_hundred(&stage, &group, service.address).await;
     let session = stage.session();
     let (balancer, first) = target_of(&session, &[&group], "h0", service.address);
     wait_for("one to be healthy", async || {
@@ -57,7 +57,7 @@ async fn a_hundred_hosts_at_rest_take_one_call_of_what_the_account_may_make() {
     stage.control.reset_calls().await.unwrap();
     let standings = session.standings();
     for _ in 0..5 {
-        let all = join_all(targets.iter().map(|target| ask(&standings, &group, target, AT_REST))).await;
+        let all = join_all(targets.iter().map(|target| ask(&standings, &group, target, MAX_AGE))).await;
         let all: Vec<TargetHealth> = all.into_iter().map(|standing| standing.expect("an answer")).collect();
         assert_eq!((&all[0], &all[1]), (&TargetHealth::InService, &TargetHealth::Initial));
     }
@@ -68,10 +68,10 @@ async fn a_hundred_hosts_at_rest_take_one_call_of_what_the_account_may_make() {
 
 #[tokio::test]
 async fn a_host_is_told_what_it_would_be_told_itself() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let session = stage.session();
     let ((balancer, target), standings) =
         (target_of(&session, &[&group], &id, service.address), session.standings());
@@ -89,7 +89,7 @@ async fn a_host_is_told_what_it_would_be_told_itself() {
     .await;
     assert_eq!(both().await, TargetHealth::InService);
     let shifted_zones = vec![format!("{REGION}a")];
-    let shifted = GroupOptions { shifted_zones, ..quick(TargetType::Instance) };
+    let shifted = GroupOptions { shifted_zones, ..fast_options(TargetType::Instance) };
     stage.control.put_group("web", &shifted).await.expect("evacuate its zone");
     let standing = both().await;
     assert_eq!(standing, TargetHealth::Unused { reason: "healthy: zonal_shift_active".into() });
@@ -97,22 +97,22 @@ async fn a_host_is_told_what_it_would_be_told_itself() {
     let standing = both().await;
     assert!(matches!(&standing, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse")));
     let other = Target { host: "h1".parse().expect("a name"), ..target.clone() };
-    let fault = ask(&standings, &group, &other, AT_REST).await.expect_err("no instance is called so");
+    let fault = ask(&standings, &group, &other, MAX_AGE).await.expect_err("no instance is called so");
     assert_eq!(fault.kind, FaultKind::Permanent);
 }
 
 #[tokio::test]
 async fn a_group_that_throttles_is_not_asked_for_each_host() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Ip)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
     stage.control.add_fault(&Fault::of(HEALTH, Cause::Throttle)).await.unwrap();
     let standings = stage.session().standings();
     let (_, target) = target_of(&stage.session(), &[&group], "h1", service.address);
-    for told in join_all((0..50).map(|_| ask(&standings, &group, &target, AT_REST))).await {
+    for told in join_all((0..50).map(|_| ask(&standings, &group, &target, MAX_AGE))).await {
         assert_eq!(told.expect_err("it is told to slow down").kind, FaultKind::Throttled);
     }
     assert_eq!(stage.calls(HEALTH).await, 1);
     stage.control.clear_faults().await.unwrap();
-    wait_for("it to be asked again", async || ask(&standings, &group, &target, AT_REST).await.is_ok()).await;
+    wait_for("it to be asked again", async || ask(&standings, &group, &target, MAX_AGE).await.is_ok()).await;
 }

@@ -19,28 +19,28 @@ use fakeaws::{
 };
 use ports::{Balancer as _, FaultKind, TargetHealth, fault::Chain};
 
-use crate::stage::{REGION, Service, Stage, quick, target_of, wait_for};
+use crate::stage::{REGION, Service, TestAccount, fast_options, target_of, wait_for};
 
 #[tokio::test]
 async fn a_host_that_gets_nothing_is_unused_and_not_unhealthy() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Instance)).await;
+    let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
     balancer.join(&target).await.expect("join");
     let standing = async || balancer.health(&target).await.expect("standing");
     wait_for("it to be in service", async || standing().await == TargetHealth::InService).await;
 
     let shifted_zones = vec![format!("{REGION}a")];
-    let shifted = GroupOptions { shifted_zones, ..quick(TargetType::Instance) };
+    let shifted = GroupOptions { shifted_zones, ..fast_options(TargetType::Instance) };
     stage.control.put_group("web", &shifted).await.expect("evacuate its zone");
     let fault = balancer.check(&target).await.expect_err("a rollout waits for the end of it");
     assert_eq!(fault.kind, FaultKind::Permanent);
     for words in [format!("{:?}", standing().await), Chain(&fault).to_string()] {
         assert!(words.contains("healthy: zonal_shift_active"), "{words}");
     }
-    stage.control.put_group("web", &quick(TargetType::Instance)).await.expect("end the shift");
+    stage.control.put_group("web", &fast_options(TargetType::Instance)).await.expect("end the shift");
     assert_eq!(standing().await, TargetHealth::InService);
 
     stage.control.detach("web").await.expect("take the listener away");
@@ -57,9 +57,9 @@ async fn a_target_is_registered_again_as_it_was() {
 
 /// With `restarted`, the agent restarts while the target is deregistered.
 async fn registers_again_as_it_was(restarted: bool) {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
-    let outside = GroupOptions { outside: true, ..quick(TargetType::Ip) };
+    let outside = GroupOptions { outside: true, ..fast_options(TargetType::Ip) };
     let (group, _) = stage.group("web", &outside).await;
     let client = Client::new(&stage.config());
     let (ip, port) = (service.ip().to_string(), i32::from(service.address.port()));
@@ -84,8 +84,9 @@ async fn registers_again_as_it_was(restarted: bool) {
 }
 
 /// A group behind an NLB.
-async fn behind_nlb(stage: &Stage) -> GroupView {
-    let group = stage.control.put_group("web", &quick(TargetType::Instance)).await.expect("make a group");
+async fn behind_nlb(stage: &TestAccount) -> GroupView {
+    let group =
+        stage.control.put_group("web", &fast_options(TargetType::Instance)).await.expect("make a group");
     let balancer =
         NewBalancer { name: "net".to_owned(), kind: BalancerKind::Network, ..NewBalancer::default() };
     stage.control.make_balancer(&balancer).await.expect("make a load balancer");
@@ -97,7 +98,7 @@ async fn behind_nlb(stage: &Stage) -> GroupView {
 #[tokio::test]
 async fn the_drain_of_an_nlb_goes_on_while_the_agent_is_restarted() {
     let drain = Duration::from_secs(3_600);
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
     let group = behind_nlb(&stage).await;
@@ -121,7 +122,7 @@ async fn the_drain_of_an_nlb_goes_on_while_the_agent_is_restarted() {
 #[tokio::test]
 async fn behind_an_nlb_a_target_drains_for_longer_than_its_group_says() {
     let drain = Duration::from_millis(2_500);
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
     let id = stage.instance(service.ip()).await;
     let group = behind_nlb(&stage).await;
@@ -152,9 +153,9 @@ async fn behind_an_nlb_a_target_drains_for_longer_than_its_group_says() {
 
 /// A credentials provider that counts its calls.
 #[derive(Debug, Clone, Default)]
-struct Purse(Arc<AtomicU32>);
+struct CountingProvider(Arc<AtomicU32>);
 
-impl ProvideCredentials for Purse {
+impl ProvideCredentials for CountingProvider {
     fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
     where
         Self: 'a,
@@ -166,18 +167,18 @@ impl ProvideCredentials for Purse {
 
 #[tokio::test]
 async fn credentials_that_are_refused_are_asked_for_again_and_not_with_every_call() {
-    let stage = Stage::new().await;
+    let stage = TestAccount::new().await;
     let service = Service::new(0).await;
-    let (group, _) = stage.group("web", &quick(TargetType::Ip)).await;
-    let purse = Purse::default();
-    let provider = SharedCredentialsProvider::new(purse.clone());
+    let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
+    let counter = CountingProvider::default();
+    let provider = SharedCredentialsProvider::new(counter.clone());
     let config = stage.config().into_builder().credentials_provider(provider).build();
     let (balancer, target) = target_of(&Session::new(config), &[&group], "h1", service.address);
     stage.control.add_fault(&Fault::of("elasticloadbalancing:*", Cause::Invalid).calls(3)).await.unwrap();
     for asked in [1, 2, 2] {
         let fault = balancer.health(&target).await.expect_err("its key is gone");
         assert!(fault.source.to_string().starts_with("the credentials are invalid"), "{}", Chain(&fault));
-        assert_eq!(purse.0.load(Ordering::Acquire), asked);
+        assert_eq!(counter.0.load(Ordering::Acquire), asked);
     }
     balancer.health(&target).await.expect("the new ones are good");
 }

@@ -16,15 +16,15 @@ use tokio::{
 };
 
 use super::{Archive, hex};
-use crate::trouble::Trouble;
+use crate::error::StoreError;
 
 /// A connection that delivers no data for this long is reopened.
-const SILENCE: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// A download that makes no progress for this long fails.
-const PATIENCE: Duration = Duration::from_secs(60);
-const PAUSE: Duration = Duration::from_millis(200);
+const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// If unpacking fails with at most this much left, the download finishes anyway: a digest mismatch is a clearer error.
-const FEW_BYTES: u64 = 8 << 20;
+const MAX_DRAIN_BYTES: u64 = 8 << 20;
 
 pub(super) struct Download<'a> {
     origin: &'a dyn Origin,
@@ -33,9 +33,9 @@ pub(super) struct Download<'a> {
     body: Box<dyn Body>,
     read: u64,
     /// Bytes to discard because the server resumed before the requested offset.
-    known: u64,
+    skip: u64,
     /// When new data last arrived.
-    came: Instant,
+    last_progress: Instant,
     /// Whether the ETag changed on resume, because of another mirror or a replaced archive.
     is_retagged: bool,
     /// Whether the digest matched.
@@ -43,7 +43,7 @@ pub(super) struct Download<'a> {
 }
 
 impl<'a> Download<'a> {
-    pub(super) async fn begin(origin: &'a dyn Origin, archive: &'a Archive) -> Result<Self, Trouble> {
+    pub(super) async fn begin(origin: &'a dyn Origin, archive: &'a Archive) -> Result<Self, StoreError> {
         let opened = origin.open(&archive.address, None).await?;
         Ok(Self {
             origin,
@@ -51,8 +51,8 @@ impl<'a> Download<'a> {
             head: opened.head,
             body: opened.body,
             read: 0,
-            known: 0,
-            came: Instant::now(),
+            skip: 0,
+            last_progress: Instant::now(),
             is_retagged: false,
             is_verified: false,
         })
@@ -69,15 +69,19 @@ impl<'a> Download<'a> {
     }
 
     /// Streams the archive to `into` and verifies its digest. `on_progress` receives the number of bytes so far.
-    pub(super) async fn feed(&mut self, into: Sender<Bytes>, hears: impl Fn(u64)) -> Result<(), Trouble> {
+    pub(super) async fn feed(
+        &mut self,
+        into: Sender<Bytes>,
+        on_progress: impl Fn(u64),
+    ) -> Result<(), StoreError> {
         let mut hash = Sha256::new();
         let mut is_wanted = true;
         while let Some(bytes) = self.next().await? {
             hash.update(&bytes);
-            hears(self.read);
+            on_progress(self.read);
             is_wanted = is_wanted && into.send(bytes).await.is_ok();
             let left = self.length().map_or(u64::MAX, |length| length.saturating_sub(self.read));
-            if !is_wanted && FEW_BYTES < left {
+            if !is_wanted && MAX_DRAIN_BYTES < left {
                 return Ok(());
             }
         }
@@ -86,7 +90,7 @@ impl<'a> Download<'a> {
         if self.is_verified {
             return Ok(());
         }
-        Err(Trouble::Unfit(format!(
+        Err(StoreError::InvalidRelease(format!(
             "its SHA-256 is {}, expected {}: the upload is incomplete, or it is a different archive",
             hex(&found),
             hex(&self.archive.sha256)
@@ -94,63 +98,69 @@ impl<'a> Download<'a> {
     }
 
     /// Attributes a content error to a changed ETag or a `Content-Encoding`, unless the digest matched.
-    pub(super) fn explain(&self, trouble: Trouble) -> Trouble {
-        match (trouble, &self.head.encoding) {
-            (trouble, _) if self.is_verified => trouble,
-            (Trouble::Unfit(_), _) if self.is_retagged => Trouble::Unfit(REPLACED.to_owned()),
-            (Trouble::Unfit(problem), Some(encoding)) => Trouble::Unfit(format!(
+    pub(super) fn explain(&self, error: StoreError) -> StoreError {
+        match (error, &self.head.encoding) {
+            (error, _) if self.is_verified => error,
+            (StoreError::InvalidRelease(_), _) if self.is_retagged => {
+                StoreError::InvalidRelease(REPLACED.to_owned())
+            }
+            (StoreError::InvalidRelease(problem), Some(encoding)) => StoreError::InvalidRelease(format!(
                 "{problem}. The server sent it with Content-Encoding {encoding:?}: if the server compresses it, turn that off for this file"
             )),
-            (trouble, _) => trouble,
+            (error, _) => error,
         }
     }
 
     /// Returns the next chunk, reconnecting if necessary. `None` at the end.
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         loop {
-            match self.arrives().await {
+            match self.next_chunk().await {
                 Ok(Some(mut bytes)) => {
-                    let known =
-                        bytes.split_to(bytes.len().min(usize::try_from(self.known).unwrap_or(usize::MAX)));
-                    self.known -= known.len() as u64;
+                    let skip =
+                        bytes.split_to(bytes.len().min(usize::try_from(self.skip).unwrap_or(usize::MAX)));
+                    self.skip -= skip.len() as u64;
                     if !bytes.is_empty() {
                         self.read += bytes.len() as u64;
-                        self.came = Instant::now();
+                        self.last_progress = Instant::now();
                         return Ok(Some(bytes));
                     }
                 }
                 Ok(None) => return Ok(None),
-                Err(cut) => self.go_on(cut).await?,
+                Err(cut) => self.reconnect(cut).await?,
             }
         }
     }
 
-    async fn arrives(&mut self) -> Result<Option<Bytes>, Fault> {
-        let bytes = timeout(SILENCE, self.body.next()).await;
-        let late =
-            |_| self.fault(FaultKind::Transient, format!("no data received for {} s", SILENCE.as_secs()));
-        let bytes = bytes.map_err(late)??;
+    async fn next_chunk(&mut self) -> Result<Option<Bytes>, Fault> {
+        let bytes = timeout(IDLE_TIMEOUT, self.body.next()).await;
+        let timed_out = |_| {
+            self.fault(FaultKind::Transient, format!("no data received for {} s", IDLE_TIMEOUT.as_secs()))
+        };
+        let bytes = bytes.map_err(timed_out)??;
         match self.head.length {
             Some(length) if bytes.is_none() && self.read < length => {
-                let words = format!("the download ended after {} of {length} bytes", self.read);
-                Err(self.fault(FaultKind::Transient, words))
+                let message = format!("the download ended after {} of {length} bytes", self.read);
+                Err(self.fault(FaultKind::Transient, message))
             }
             _ => Ok(bytes),
         }
     }
 
     /// Reopens the download at the current offset. Returns the last fault if it is permanent, or after [`STALL_TIMEOUT`].
-    async fn go_on(&mut self, mut fault: Fault) -> Result<(), Fault> {
+    async fn reconnect(&mut self, mut fault: Fault) -> Result<(), Fault> {
         let resume = Resume { from: self.read, tag: self.head.tag.clone() };
-        while 0 < self.read && fault.kind != FaultKind::Permanent && self.came.elapsed() < PATIENCE {
+        while 0 < self.read
+            && fault.kind != FaultKind::Permanent
+            && self.last_progress.elapsed() < STALL_TIMEOUT
+        {
             tracing::debug!(archive = %self.archive.address, bytes = self.read, "resuming an interrupted download: {}", Chain(&fault));
-            sleep(PAUSE).await;
+            sleep(RETRY_INTERVAL).await;
             match self.origin.open(&self.archive.address, Some(&resume)).await {
                 Ok(opened) => {
                     let continues = opened.head.continues(&self.head, self.read);
-                    continues.map_err(|words| self.fault(FaultKind::Permanent, words.to_owned()))?;
+                    continues.map_err(|message| self.fault(FaultKind::Permanent, message.to_owned()))?;
                     self.is_retagged |= opened.head.tag.is_some() && opened.head.tag != self.head.tag;
-                    (self.body, self.known) = (opened.body, self.read - opened.head.from);
+                    (self.body, self.skip) = (opened.body, self.read - opened.head.from);
                     return Ok(());
                 }
                 Err(later) => fault = later,
@@ -159,7 +169,7 @@ impl<'a> Download<'a> {
         Err(fault)
     }
 
-    fn fault(&self, kind: FaultKind, words: String) -> Fault {
-        Fault::new(kind, format!("read {}", self.archive.address), words)
+    fn fault(&self, kind: FaultKind, message: String) -> Fault {
+        Fault::new(kind, format!("read {}", self.archive.address), message)
     }
 }

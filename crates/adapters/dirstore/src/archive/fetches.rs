@@ -16,23 +16,23 @@ use model::{ReleaseId, StageProgress};
 use tokio::sync::watch;
 
 use super::{Archive, Digest};
-use crate::{listing::Listing, summary::Summary, trouble::Trouble, write};
+use crate::{error::StoreError, listing::Listing, summary::Summary, write};
 
 /// How long an unpacked archive is kept. If it is not staged by then, this host does not need it.
-pub(super) const KEPT: Duration = Duration::from_secs(600);
+pub(super) const COPY_TTL: Duration = Duration::from_secs(600);
 /// How long a failure is kept for a caller to collect.
-const FAILURE_KEPT: Duration = Duration::from_secs(10);
+const FAILURE_TTL: Duration = Duration::from_secs(10);
 
 /// Maximum number of unpacked copies, finished or not, that pushes and dry runs may create.
-const COPIES: usize = 4;
+const MAX_COPIES: usize = 4;
 /// Maximum number of cached archive-to-release mappings.
-const KNOWN: usize = 256;
+const MAX_KNOWN_ARCHIVES: usize = 256;
 
 /// A directory that is removed on drop, unless it has been renamed into the store.
 #[derive(Debug)]
-pub(super) struct Folder(pub(super) PathBuf);
+pub(super) struct TempFolder(pub(super) PathBuf);
 
-impl Drop for Folder {
+impl Drop for TempFolder {
     fn drop(&mut self) {
         // Leftovers are removed when the agent next starts.
         let _ = write::remove(&self.0);
@@ -42,7 +42,7 @@ impl Drop for Folder {
 /// An unpacked and verified archive.
 #[derive(Debug)]
 pub(super) struct Fetched {
-    pub(super) folder: Folder,
+    pub(super) folder: TempFolder,
     pub(super) listing: Listing,
     pub(super) summary: Summary,
     /// Size of the archive.
@@ -50,35 +50,35 @@ pub(super) struct Fetched {
 }
 
 /// The result of a fetch, shared by all waiters.
-pub(super) type Ended = Result<Arc<Fetched>, Arc<Trouble>>;
+pub(super) type FetchResult = Result<Arc<Fetched>, Arc<StoreError>>;
 
 #[derive(Debug, Clone)]
 pub(super) enum State {
-    Begun(StageProgress),
-    Ended(Instant, Ended),
+    Running(StageProgress),
+    Finished(Instant, FetchResult),
 }
 
 impl State {
     fn ended_at(&self) -> Option<Instant> {
-        if let Self::Ended(at, _) = self { Some(*at) } else { None }
+        if let Self::Finished(at, _) = self { Some(*at) } else { None }
     }
 
     fn fetched(&self) -> Option<Arc<Fetched>> {
-        if let Self::Ended(_, Ok(fetched)) = self { Some(fetched.clone()) } else { None }
+        if let Self::Finished(_, Ok(fetched)) = self { Some(fetched.clone()) } else { None }
     }
 
-    fn is_old(&self) -> bool {
+    fn is_expired(&self) -> bool {
         match self {
-            Self::Begun(_) => false,
-            Self::Ended(at, Ok(_)) => KEPT < at.elapsed(),
-            Self::Ended(at, Err(_)) => FAILURE_KEPT < at.elapsed(),
+            Self::Running(_) => false,
+            Self::Finished(at, Ok(_)) => COPY_TTL < at.elapsed(),
+            Self::Finished(at, Err(_)) => FAILURE_TTL < at.elapsed(),
         }
     }
 }
 
 /// Cached metadata of a previously fetched archive.
 #[derive(Debug, Clone)]
-pub(super) struct Known {
+pub(super) struct ArchiveInfo {
     pub(super) release: ReleaseId,
     pub(super) summary: Summary,
     /// Size of the archive.
@@ -86,20 +86,20 @@ pub(super) struct Known {
 }
 
 /// Keyed by digest and address. Digests are public, so a digest alone must not give access to a release.
-type Releases = HashMap<(Digest, String), Known>;
+type Releases = HashMap<(Digest, String), ArchiveInfo>;
 
 #[derive(Debug, Default)]
 pub(super) struct Fetches {
-    under_way: Mutex<HashMap<String, watch::Receiver<State>>>,
+    by_source: Mutex<HashMap<String, watch::Receiver<State>>>,
     /// The results of earlier fetches.
     releases: Mutex<Releases>,
-    begun: AtomicU64,
+    next_number: AtomicU64,
 }
 
 impl Fetches {
     /// Allocates a unique fetch number.
     pub(super) fn number(&self) -> u64 {
-        self.begun.fetch_add(1, Ordering::Relaxed)
+        self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Subscribes to the fetch of `source`, calling `begin` if there is none. Returns `None` if `needs_room` is set and too
@@ -111,41 +111,41 @@ impl Fetches {
         begin: impl FnOnce() -> watch::Receiver<State>,
     ) -> Option<watch::Receiver<State>> {
         self.sweep();
-        let mut under_way = self.under_way();
-        while !under_way.contains_key(source) && COPIES <= under_way.len() {
+        let mut by_source = self.by_source();
+        while !by_source.contains_key(source) && MAX_COPIES <= by_source.len() {
             let ended =
-                under_way.iter().filter_map(|(source, fetch)| Some((fetch.borrow().ended_at()?, source)));
+                by_source.iter().filter_map(|(source, fetch)| Some((fetch.borrow().ended_at()?, source)));
             match ended.min().map(|(_, oldest)| oldest.clone()) {
-                Some(oldest) => discard(under_way.remove(&oldest).into_iter().collect()),
+                Some(oldest) => discard(by_source.remove(&oldest).into_iter().collect()),
                 None if needs_room => return None,
                 None => break,
             }
         }
-        Some(under_way.entry(source.to_owned()).or_insert_with(begin).clone())
+        Some(by_source.entry(source.to_owned()).or_insert_with(begin).clone())
     }
 
     /// Keeps an imported release like a finished fetch, until it is staged or expires.
     pub(super) fn keep(self: &Arc<Self>, source: &str, fetched: Fetched) {
         self.discard_source(source);
-        let ended = State::Ended(Instant::now(), Ok(Arc::new(fetched)));
+        let ended = State::Finished(Instant::now(), Ok(Arc::new(fetched)));
         self.join(source, false, || watch::channel(ended).1);
         tokio::spawn(self.clone().sweep_later());
     }
 
     /// Sweeps once a new copy has expired, because there may be no later fetch to trigger the sweep.
     pub(super) async fn sweep_later(self: Arc<Self>) {
-        tokio::time::sleep(KEPT + Duration::from_secs(1)).await;
+        tokio::time::sleep(COPY_TTL + Duration::from_secs(1)).await;
         self.sweep();
     }
 
     /// The unpacked copy from this source.
     pub(super) fn finished(&self, source: &str) -> Option<Arc<Fetched>> {
-        self.under_way().get(source)?.borrow().fetched()
+        self.by_source().get(source)?.borrow().fetched()
     }
 
     /// All unpacked copies.
     pub(super) fn all_finished(&self) -> Vec<Arc<Fetched>> {
-        self.under_way().values().filter_map(|fetch| fetch.borrow().fetched()).collect()
+        self.by_source().values().filter_map(|fetch| fetch.borrow().fetched()).collect()
     }
 
     pub(super) fn discard_source(&self, source: &str) {
@@ -154,7 +154,7 @@ impl Fetches {
 
     /// Removes expired results.
     pub(super) fn sweep(&self) {
-        self.discard_if(|_, state| state.is_old());
+        self.discard_if(|_, state| state.is_expired());
     }
 
     /// Removes finished copies of this archive, before one from another address takes their place.
@@ -166,7 +166,7 @@ impl Fetches {
 
     fn discard_if(&self, picks: impl Fn(&str, &State) -> bool) {
         discard(
-            self.under_way()
+            self.by_source()
                 .extract_if(|source, fetch| picks(source, &fetch.borrow()))
                 .map(|(_, fetch)| fetch)
                 .collect(),
@@ -175,36 +175,36 @@ impl Fetches {
 
     /// The progress of a running fetch.
     pub(super) fn so_far(&self, source: &str) -> Option<StageProgress> {
-        match &*self.under_way().get(source)?.borrow() {
-            State::Begun(so_far) => Some(*so_far),
-            State::Ended(..) => None,
+        match &*self.by_source().get(source)?.borrow() {
+            State::Running(so_far) => Some(*so_far),
+            State::Finished(..) => None,
         }
     }
 
     /// Drops a finished result, so that the next request fetches again. A running fetch is unaffected.
     pub(super) fn forget(&self, source: &str) {
-        let mut under_way = self.under_way();
-        let is_over = |fetch: &watch::Receiver<State>| matches!(&*fetch.borrow(), State::Ended(..));
-        if under_way.get(source).is_some_and(is_over) {
-            under_way.remove(source);
+        let mut by_source = self.by_source();
+        let is_over = |fetch: &watch::Receiver<State>| matches!(&*fetch.borrow(), State::Finished(..));
+        if by_source.get(source).is_some_and(is_over) {
+            by_source.remove(source);
         }
     }
 
-    pub(super) fn learn(&self, archive: &Archive, known: Known) {
+    pub(super) fn cache_info(&self, archive: &Archive, known: ArchiveInfo) {
         let mut releases = self.releases();
-        if KNOWN <= releases.len() {
+        if MAX_KNOWN_ARCHIVES <= releases.len() {
             releases.clear();
         }
         releases.insert((archive.sha256, archive.address.to_string()), known);
     }
 
-    pub(super) fn known(&self, archive: &Archive) -> Option<Known> {
+    pub(super) fn known(&self, archive: &Archive) -> Option<ArchiveInfo> {
         self.releases().get(&(archive.sha256, archive.address.to_string())).cloned()
     }
 
     /// Ignores poisoning, because a panic cannot leave the map inconsistent.
-    fn under_way(&self) -> MutexGuard<'_, HashMap<String, watch::Receiver<State>>> {
-        self.under_way.lock().unwrap_or_else(PoisonError::into_inner)
+    fn by_source(&self) -> MutexGuard<'_, HashMap<String, watch::Receiver<State>>> {
+        self.by_source.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn releases(&self) -> MutexGuard<'_, Releases> {

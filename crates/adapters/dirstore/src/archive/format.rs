@@ -4,7 +4,7 @@ use std::io::{self, Read};
 
 use flate2::bufread::GzDecoder;
 
-use super::arriving::Arriving;
+use super::chunk_reader::ChunkReader;
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
 /// The longest header of a zstd frame.
@@ -18,24 +18,24 @@ pub(super) enum Content {
         bytes: Option<u64>,
     },
     /// A program or a script.
-    Executable(Arriving),
+    Executable(ChunkReader),
 }
 
-pub(super) fn detect(mut arriving: Arriving) -> io::Result<Content> {
-    Ok(match arriving.peek(HEADER_BYTES) {
-        [0x7f, b'E', b'L', b'F', ..] | [b'#', b'!', ..] => Content::Executable(arriving),
+pub(super) fn detect(mut chunks: ChunkReader) -> io::Result<Content> {
+    Ok(match chunks.peek(HEADER_BYTES) {
+        [0x7f, b'E', b'L', b'F', ..] | [b'#', b'!', ..] => Content::Executable(chunks),
         start if start.starts_with(&GZIP) => {
-            Content::Tar { stream: Box::new(Gunzip(Some(GzDecoder::new(arriving)))), bytes: None }
+            Content::Tar { stream: Box::new(Gunzip(Some(GzDecoder::new(chunks)))), bytes: None }
         }
         start => {
             let bytes = zstd::zstd_safe::get_frame_content_size(start).ok().flatten();
-            Content::Tar { stream: Box::new(zstd::Decoder::with_buffer(arriving)?), bytes }
+            Content::Tar { stream: Box::new(zstd::Decoder::with_buffer(chunks)?), bytes }
         }
     })
 }
 
 /// Reads all members of a gzip file, and ignores what follows them, as `gzip` does: bsdtar pads its output with zeros.
-struct Gunzip(Option<GzDecoder<Arriving>>);
+struct Gunzip(Option<GzDecoder<ChunkReader>>);
 
 impl Read for Gunzip {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {

@@ -22,18 +22,18 @@ use super::hex;
 use crate::{
     capabilities,
     content::{self, Entry, Kind},
+    error::StoreError,
     limits::Limits,
-    listing::{Listed, Listing},
+    listing::{Listing, ListingEntry},
     read,
-    trouble::Trouble,
 };
 
 /// zstd's default level, which is fast enough to keep up with a disk.
-const LEVEL: i32 = 3;
+const COMPRESSION_LEVEL: i32 = 3;
 /// The tar block size.
 const BLOCK_BYTES: u64 = 512;
 /// The modification time of all entries. Some programs treat 0 as unset.
-const TIME_SECS: u64 = 1;
+const MTIME_SECS: u64 = 1;
 
 /// The result of [`pack`].
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -49,53 +49,61 @@ pub struct Packed {
 ///
 /// # Errors
 /// `root` is not a valid release, or I/O fails.
-pub fn pack(root: &Path, to: impl Write, hears: impl FnMut(StageProgress)) -> Result<Packed, NotARelease> {
-    packed(root, to, hears).map_err(|trouble| match trouble {
-        Trouble::Unfit(problem) => NotARelease::Invalid {
+pub fn pack(
+    root: &Path,
+    to: impl Write,
+    on_progress: impl FnMut(StageProgress),
+) -> Result<Packed, NotARelease> {
+    write_archive(root, to, on_progress).map_err(|error| match error {
+        StoreError::InvalidRelease(problem) => NotARelease::Invalid {
             source_name: root.display().to_string(),
             problem,
             next: "pack a directory with an executable bin/serve, or bin/apply for a system".to_owned(),
         },
-        trouble => Fault::new(trouble.kind(), format!("pack {}", root.display()), trouble).into(),
+        error => Fault::new(error.kind(), format!("pack {}", root.display()), error).into(),
     })
 }
 
-fn packed(root: &Path, to: impl Write, mut hears: impl FnMut(StageProgress)) -> Result<Packed, Trouble> {
-    let unwritten = |error| Trouble::io("write", "the archive")(error);
+fn write_archive(
+    root: &Path,
+    to: impl Write,
+    mut on_progress: impl FnMut(StageProgress),
+) -> Result<Packed, StoreError> {
+    let write_error = |error| StoreError::io("write", "the archive")(error);
     let has = |target| root.join(content::entry_point(target)).symlink_metadata().is_ok();
     let target = if has(Target::System) && !has(Target::Service) { Target::System } else { Target::Service };
-    let entries = read::release_for_others(root, &Limits::default(), target)?;
+    let entries = read::release_for_upload(root, &Limits::default(), target)?;
     let way_out = "which an archive does not keep; remove them (setcap -r), or push the directory itself";
-    capabilities::none(root, &entries, way_out)?;
-    let mut encoder = Encoder::new(Hashing::new(to), LEVEL).map_err(unwritten)?;
+    capabilities::reject_any(root, &entries, way_out)?;
+    let mut encoder = Encoder::new(Hashing::new(to), COMPRESSION_LEVEL).map_err(write_error)?;
     // The size in the frame header lets a host check its disk space before downloading the rest.
-    encoder.set_pledged_src_size(Some(length(&entries).map_err(unwritten)?)).map_err(unwritten)?;
-    encoder.include_checksum(true).map_err(unwritten)?;
+    encoder.set_pledged_src_size(Some(length(&entries).map_err(write_error)?)).map_err(write_error)?;
+    encoder.include_checksum(true).map_err(write_error)?;
     let mut tar = Builder::new(encoder);
     let mut so_far = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
     let mut listing = Listing::default();
     for entry in &entries {
-        head(&mut tar, entry).map_err(unwritten)?;
+        write_header(&mut tar, entry).map_err(write_error)?;
         let mut content = [0; 32];
         if let Kind::File { bytes, .. } = entry.kind {
             content = read::file(root, entry, |part| {
                 so_far.bytes_done += part.len() as u64;
-                hears(so_far);
-                tar.get_mut().write_all(part).map_err(unwritten)
+                on_progress(so_far);
+                tar.get_mut().write_all(part).map_err(write_error)
             })?;
             let padding = [0; BLOCK_BYTES as usize];
-            tar.get_mut().write_all(&padding[..padding_after(bytes) as usize]).map_err(unwritten)?;
+            tar.get_mut().write_all(&padding[..padding_after(bytes) as usize]).map_err(write_error)?;
         }
-        listing.0.push(Listed::new(entry, content));
+        listing.0.push(ListingEntry::new(entry, content));
     }
-    let mut written = tar.into_inner().and_then(Encoder::finish).map_err(unwritten)?;
-    written.flush().map_err(unwritten)?;
+    let mut written = tar.into_inner().and_then(Encoder::finish).map_err(write_error)?;
+    written.flush().map_err(write_error)?;
     Ok(Packed { sha256: hex(&written.hash.finalize().into()), bytes: written.bytes, release: listing.id() })
 }
 
-fn head(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
+fn write_header(tar: &mut Builder<impl Write>, entry: &Entry) -> io::Result<()> {
     let mut header = Header::new_gnu();
-    header.set_mtime(TIME_SECS);
+    header.set_mtime(MTIME_SECS);
     header.set_uid(0);
     header.set_gid(0);
     header.set_size(0);
@@ -129,7 +137,7 @@ fn length(entries: &[Entry]) -> io::Result<u64> {
     let mut tar = Builder::new(Hashing::new(io::sink()));
     let mut content = 0;
     for entry in entries {
-        head(&mut tar, entry)?;
+        write_header(&mut tar, entry)?;
         if let Kind::File { bytes, .. } = entry.kind {
             content += bytes + padding_after(bytes);
         }

@@ -23,17 +23,17 @@ use tokio::{
 use super::{
     Archive,
     download::Download,
-    fetches::{Ended, Fetched, Fetches, Folder, Known, State},
+    fetches::{ArchiveInfo, FetchResult, Fetched, Fetches, State, TempFolder},
     unpack::unpack,
 };
-use crate::{Store, shelf::Shelf, summary::Summary, trouble::Trouble};
+use crate::{Store, error::StoreError, release_dir::ReleaseDir, summary::Summary};
 
 /// The number of chunks buffered between the download and the unpacker.
-const QUEUE: usize = 32;
+const QUEUE_CHUNKS: usize = 32;
 /// Timeout for checking that an already staged archive still exists on its server.
 const PRESENCE_TIMEOUT: Duration = Duration::from_secs(7);
 /// The poll interval while too many fetches are running.
-const ROOM_INTERVAL: Duration = Duration::from_millis(100);
+const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A release store for local directories and for archives downloaded from an [`Origin`].
 #[derive(Clone)]
@@ -55,25 +55,25 @@ impl Archives {
     }
 
     /// Fetches an archive, or joins a running fetch. Staging, which passes `progress`, bypasses the concurrency limit.
-    async fn fetch(&self, source: &str, progress: Option<&Progress>) -> Ended {
-        let archive = Archive::read(source).map_err(|why| Arc::new(Trouble::Unfit(why)))?;
+    async fn fetch(&self, source: &str, progress: Option<&Progress>) -> FetchResult {
+        let archive = Archive::read(source).map_err(|why| Arc::new(StoreError::InvalidRelease(why)))?;
         let mut fetch = loop {
             match self.fetches.join(source, progress.is_none(), || self.begin(archive.clone())) {
                 Some(fetch) => break fetch,
-                None => sleep(ROOM_INTERVAL).await,
+                None => sleep(CAPACITY_POLL_INTERVAL).await,
             }
         };
-        let unheard = Progress::ignored();
-        let progress = progress.unwrap_or(&unheard);
+        let no_progress = Progress::ignored();
+        let progress = progress.unwrap_or(&no_progress);
         let ended = loop {
             let state = fetch.borrow_and_update().clone();
             match state {
-                State::Begun(so_far) => progress.report(so_far),
-                State::Ended(_, ended) => break ended,
+                State::Running(so_far) => progress.report(so_far),
+                State::Finished(_, ended) => break ended,
             }
             if fetch.changed().await.is_err() {
                 let gone = io::Error::other("the download task exited unexpectedly");
-                break Err(Arc::new(Trouble::io("fetch", source)(gone)));
+                break Err(Arc::new(StoreError::io("fetch", source)(gone)));
             }
         };
         match &ended {
@@ -84,21 +84,21 @@ impl Archives {
     }
 
     fn begin(&self, archive: Archive) -> watch::Receiver<State> {
-        let (state, fetch) = watch::channel(State::Begun(StageProgress::default()));
-        let (shelf, origin) = (self.directories.shelf.clone(), self.origin.clone());
+        let (state, fetch) = watch::channel(State::Running(StageProgress::default()));
+        let (release_dir, origin) = (self.directories.release_dir.clone(), self.origin.clone());
         let fetches = self.fetches.clone();
-        let folder = Folder(shelf.unnamed(fetches.number()));
+        let folder = TempFolder(release_dir.unpack_dir(fetches.number()));
         tokio::spawn(async move {
-            let ended = fetched(&*origin, shelf, &archive, folder, &state).await;
+            let ended = download_and_unpack(&*origin, release_dir, &archive, folder, &state).await;
             if let Ok(Fetched { listing, summary, bytes, .. }) = &ended {
-                let known = Known { release: listing.id(), summary: summary.clone(), bytes: *bytes };
-                fetches.learn(&archive, known);
+                let known = ArchiveInfo { release: listing.id(), summary: summary.clone(), bytes: *bytes };
+                fetches.cache_info(&archive, known);
                 fetches.discard_copies(&archive.sha256);
             }
-            if let Err(trouble) = &ended {
-                tracing::warn!(archive = %archive.address, "fetch: {}", Chain(trouble));
+            if let Err(error) = &ended {
+                tracing::warn!(archive = %archive.address, "fetch: {}", Chain(error));
             }
-            state.send_replace(State::Ended(Instant::now(), ended.map(Arc::new).map_err(Arc::new)));
+            state.send_replace(State::Finished(Instant::now(), ended.map(Arc::new).map_err(Arc::new)));
             drop(state);
             fetches.sweep_later().await;
         });
@@ -106,20 +106,20 @@ impl Archives {
     }
 
     /// The cached metadata for `source`, if its release is already staged.
-    async fn known(&self, source: &str) -> Option<(Archive, Known)> {
+    async fn known(&self, source: &str) -> Option<(Archive, ArchiveInfo)> {
         let archive = Archive::read(source).ok()?;
         let known = self.fetches.known(&archive)?;
         self.directories.staged().await.ok()?.contains(&known.release).then_some((archive, known))
     }
 
     /// Checks that an already staged archive is still available to other hosts, including future ones.
-    async fn check_there(&self, archive: &Archive, known: &Known) -> Result<(), Trouble> {
+    async fn check_available(&self, archive: &Archive, known: &ArchiveInfo) -> Result<(), StoreError> {
         // The push cannot wait for a slow server. Hosts that need the archive report their own failures.
         let Ok(opened) = timeout(PRESENCE_TIMEOUT, self.origin.open(&archive.address, None)).await else {
             return Ok(());
         };
         match opened?.head.length {
-            Some(length) if length != known.bytes => Err(Trouble::Unfit(format!(
+            Some(length) if length != known.bytes => Err(StoreError::InvalidRelease(format!(
                 "it has {length} bytes, expected {}: the upload is incomplete, or it is a different archive",
                 known.bytes
             ))),
@@ -133,57 +133,53 @@ fn so_far(bytes_done: u64, bytes: Option<u64>) -> StageProgress {
 }
 
 /// Downloads and unpacks concurrently. Leaves no files behind on failure.
-async fn fetched(
+async fn download_and_unpack(
     origin: &dyn Origin,
-    shelf: Arc<Shelf>,
+    release_dir: Arc<ReleaseDir>,
     archive: &Archive,
-    folder: Folder,
+    folder: TempFolder,
     state: &watch::Sender<State>,
-) -> Result<Fetched, Trouble> {
+) -> Result<Fetched, StoreError> {
     let mut download = Download::begin(origin, archive).await?;
     let length = download.length();
-    let (into, arriving) = mpsc::channel(QUEUE);
+    let (into, chunks) = mpsc::channel(QUEUE_CHUNKS);
     let unpacking = spawn_blocking(move || {
-        let (listing, migrates) = unpack(Some(&shelf), shelf.target, arriving, length, &folder.0)?;
-        Ok::<_, Trouble>(Fetched {
-            summary: Summary::read(&folder.0, migrates, shelf.target),
+        let (listing, migrates) = unpack(Some(&release_dir), release_dir.target, chunks, length, &folder.0)?;
+        Ok::<_, StoreError>(Fetched {
+            summary: Summary::read(&folder.0, migrates, release_dir.target),
             folder,
             listing,
             bytes: 0,
         })
     });
-    let hears = |read| drop(state.send_replace(State::Begun(so_far(read, length))));
-    let fed = download.feed(into, hears).await;
+    let on_progress = |read| drop(state.send_replace(State::Running(so_far(read, length))));
+    let fed = download.feed(into, on_progress).await;
     let unpacked = unpacking.await.unwrap_or_else(|ended| {
-        Err(Trouble::io("unpack", archive.address.to_string())(io::Error::other(ended)))
+        Err(StoreError::io("unpack", archive.address.to_string())(io::Error::other(ended)))
     });
     let fetched = match fed {
         Ok(()) => unpacked.map(|unpacked| Fetched { bytes: download.read(), ..unpacked }),
-        Err(trouble) => {
+        Err(error) => {
             // Dropping removes the unpacked files, which can be slow.
             let _ = spawn_blocking(move || drop(unpacked)).await;
-            Err(trouble)
+            Err(error)
         }
     };
-    fetched.map_err(|trouble| download.explain(trouble))
+    fetched.map_err(|error| download.explain(error))
 }
 
 /// Distinguishes an invalid archive or address from an infrastructure fault.
-fn refusal(source: &str, trouble: Arc<Trouble>) -> NotARelease {
-    let is_to_blame = match &*trouble {
-        Trouble::Unfit(_) => true,
-        Trouble::Origin(fault) => fault.kind == ports::FaultKind::Permanent,
+fn refusal(source: &str, error: Arc<StoreError>) -> NotARelease {
+    let is_invalid = match &*error {
+        StoreError::InvalidRelease(_) => true,
+        StoreError::Origin(fault) => fault.kind == ports::FaultKind::Permanent,
         _ => false,
     };
-    if !is_to_blame {
-        return Fault::new(trouble.kind(), format!("fetch {source}"), trouble).into();
+    if !is_invalid {
+        return Fault::new(error.kind(), format!("fetch {source}"), error).into();
     }
     let next = "create the archive with `deployinator pack DIR`, upload it unchanged, and push its address";
-    NotARelease::Invalid {
-        source_name: source.to_owned(),
-        problem: trouble.to_string(),
-        next: next.to_owned(),
-    }
+    NotARelease::Invalid { source_name: source.to_owned(), problem: error.to_string(), next: next.to_owned() }
 }
 
 #[ports::async_trait]
@@ -193,22 +189,22 @@ impl ReleaseStore for Archives {
             return self.directories.resolve(source).await;
         }
         if let Some((archive, known)) = self.known(source).await {
-            let there = self.check_there(&archive, &known).await;
-            there.map_err(|trouble| refusal(source, Arc::new(trouble)))?;
+            let available = self.check_available(&archive, &known).await;
+            available.map_err(|error| refusal(source, Arc::new(error)))?;
             return known.summary.release(known.release, source);
         }
         let fetched = self.fetch(source, None).await;
-        let fetched = fetched.map_err(|trouble| refusal(source, trouble))?;
+        let fetched = fetched.map_err(|error| refusal(source, error))?;
         fetched.summary.release(fetched.listing.id(), source)
     }
 
-    async fn prepare(&self, source: &str, patience: Duration) -> Result<Option<StageProgress>, NotARelease> {
+    async fn prepare(&self, source: &str, max_wait: Duration) -> Result<Option<StageProgress>, NotARelease> {
         if !Archive::is_named(source) || self.known(source).await.is_some() {
             return Ok(None);
         }
-        match timeout(patience, self.fetch(source, None)).await {
+        match timeout(max_wait, self.fetch(source, None)).await {
             Ok(Ok(_)) => Ok(None),
-            Ok(Err(trouble)) => Err(refusal(source, trouble)),
+            Ok(Err(error)) => Err(refusal(source, error)),
             Err(_) => Ok(Some(self.fetches.so_far(source).unwrap_or_default())),
         }
     }
@@ -221,7 +217,11 @@ impl ReleaseStore for Archives {
         }
         let attempted = format!("stage {} from {}", release.id, release.source);
         let id = release.id.clone();
-        if self.directories.change(attempted.clone(), move |shelf| shelf.stands(&id)).await? {
+        if self
+            .directories
+            .change(attempted.clone(), move |release_dir| release_dir.touch_if_staged(&id))
+            .await?
+        {
             drop(imported);
             self.fetches.discard_source(&upload);
             return Ok(());
@@ -229,21 +229,22 @@ impl ReleaseStore for Archives {
         let fetched = match imported {
             Some(imported) => Ok(imported),
             None if release.is_uploaded() => {
-                Err(Trouble::NotStaged(self.directories.shelf.place(&release.id)).into())
+                Err(StoreError::NotStaged(self.directories.release_dir.root_of(&release.id)).into())
             }
             None => self.fetch(&release.source, Some(progress)).await,
         };
-        let fetched = fetched.map_err(|trouble| Fault::new(trouble.kind(), &attempted, trouble))?;
+        let fetched = fetched.map_err(|error| Fault::new(error.kind(), &attempted, error))?;
         let (id, unpacked) = (release.id.clone(), fetched.clone());
-        let adopt = move |shelf: &Shelf| shelf.adopt(&id, &unpacked.listing, &unpacked.folder.0);
+        let adopt =
+            move |release_dir: &ReleaseDir| release_dir.adopt(&id, &unpacked.listing, &unpacked.folder.0);
         self.directories.change(attempted, adopt).await?;
         self.fetches.forget(&release.source);
         self.fetches.forget(&upload);
         let (id, directories) = (release.id.clone(), self.directories.clone());
         // Make the repair copies in the background, so that they do not delay the service's start.
         tokio::spawn(async move {
-            let keep = move |shelf: &Shelf| {
-                shelf.keep_originals(&id, &fetched.listing);
+            let keep = move |release_dir: &ReleaseDir| {
+                release_dir.keep_originals(&id, &fetched.listing);
                 Ok(())
             };
             directories.change("keep a copy".to_owned(), keep).await

@@ -37,35 +37,35 @@ mod parcels;
 
 const KEEP: usize = 3;
 /// The chunk size of responses.
-const PART_BYTES: usize = 1000;
+const CHUNK_BYTES: usize = 1000;
 
 /// The fake origin's content and fault settings.
 #[derive(Default)]
-struct Lying {
+struct OriginState {
     archives: BTreeMap<String, Bytes>,
     /// For each upcoming connection, the number of bytes after which it is cut.
     cuts: VecDeque<usize>,
     /// Ignore range requests.
     no_ranges: bool,
     /// Stall all responses while set.
-    holds: bool,
+    is_stalled: bool,
     /// Omit the content length.
     no_length: bool,
     /// Replaces every archive after the next request.
-    then: Option<Bytes>,
+    replacement: Option<Bytes>,
     /// Return a different ETag in each response.
     has_mirrors: bool,
     /// The `Content-Encoding` header.
     encoding: Option<String>,
     /// The start offset of each request so far.
-    asked: Vec<u64>,
+    offsets: Vec<u64>,
 }
 
 #[derive(Clone, Default)]
-struct Place(Arc<Mutex<Lying>>);
+struct FakeOrigin(Arc<Mutex<OriginState>>);
 
-impl Place {
-    fn lock(&self) -> MutexGuard<'_, Lying> {
+impl FakeOrigin {
+    fn lock(&self) -> MutexGuard<'_, OriginState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -78,55 +78,55 @@ impl Place {
 }
 
 /// A response body: the remaining bytes, whether it ends with an error, and its origin.
-struct Sent(Bytes, bool, Place);
+struct FakeBody(Bytes, bool, FakeOrigin);
 
 #[ports::async_trait]
-impl Body for Sent {
+impl Body for FakeBody {
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
-        while self.2.lock().holds {
+        while self.2.lock().is_stalled {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         if self.0.is_empty() {
             let cut = || Fault::new(FaultKind::Transient, "read", "cut off");
             return if self.1 { Err(cut()) } else { Ok(None) };
         }
-        let part = self.0.len().min(PART_BYTES);
+        let part = self.0.len().min(CHUNK_BYTES);
         Ok(Some(self.0.split_to(part)))
     }
 }
 
 #[ports::async_trait]
-impl Origin for Place {
+impl Origin for FakeOrigin {
     async fn open(&self, address: &Address, resume: Option<&Resume>) -> Result<Opened, Fault> {
-        let mut lying = self.lock();
-        lying.asked.push(resume.map_or(0, |resume| resume.from));
+        let mut state = self.lock();
+        state.offsets.push(resume.map_or(0, |resume| resume.from));
         let gone = || Fault::new(FaultKind::Permanent, "read", "it answered 404");
-        let whole = lying.archives.get(&address.to_string()).cloned().ok_or_else(gone)?;
-        let from = resume.map_or(0, |resume| resume.from).min(if lying.no_ranges { 0 } else { u64::MAX });
-        if let Some(then) = lying.then.take() {
-            lying.archives.values_mut().for_each(|archive| *archive = then.clone());
+        let whole = state.archives.get(&address.to_string()).cloned().ok_or_else(gone)?;
+        let from = resume.map_or(0, |resume| resume.from).min(if state.no_ranges { 0 } else { u64::MAX });
+        if let Some(replacement) = state.replacement.take() {
+            state.archives.values_mut().for_each(|archive| *archive = replacement.clone());
         }
-        let tag = Some(if lying.has_mirrors {
-            lying.asked.len().to_string()
+        let tag = Some(if state.has_mirrors {
+            state.offsets.len().to_string()
         } else {
             hex(&Sha256::digest(&whole).into())
         });
-        let length = Some(whole.len() as u64).filter(|_| !lying.no_length);
+        let length = Some(whole.len() as u64).filter(|_| !state.no_length);
         let rest = whole.slice(usize::try_from(from).unwrap()..);
-        let cut = lying.cuts.pop_front().filter(|cut| *cut < rest.len());
-        let body = Sent(rest.slice(..cut.unwrap_or(rest.len())), cut.is_some(), self.clone());
-        Ok(Opened { head: Head { from, length, tag, encoding: lying.encoding.clone() }, body }.boxed())
+        let cut = state.cuts.pop_front().filter(|cut| *cut < rest.len());
+        let body = FakeBody(rest.slice(..cut.unwrap_or(rest.len())), cut.is_some(), self.clone());
+        Ok(Opened { head: Head { from, length, tag, encoding: state.encoding.clone() }, body }.boxed())
     }
 }
 
-struct Around {
+struct TestStore {
     folder: TempDir,
-    place: Place,
+    origin: FakeOrigin,
     store: Archives,
     made: AtomicUsize,
 }
 
-impl Around {
+impl TestStore {
     fn new() -> Self {
         Self::with_limits(Limits { reserve_bytes: 0, copies_leave_percent: 0, ..Limits::default() })
     }
@@ -134,9 +134,9 @@ impl Around {
     fn with_limits(limits: Limits) -> Self {
         let folder = tempfile::tempdir().expect("a temporary folder");
         let store = Store::with_limits(folder.path().join("state/releases"), KEEP, limits);
-        let place = Place::default();
-        let store = Archives::new(store.expect("a new state directory is opened"), Arc::new(place.clone()));
-        Self { folder, place, store, made: AtomicUsize::new(0) }
+        let origin = FakeOrigin::default();
+        let store = Archives::new(store.expect("a new state directory is opened"), Arc::new(origin.clone()));
+        Self { folder, origin, store, made: AtomicUsize::new(0) }
     }
 
     /// Creates a release directory with unique content.
@@ -190,7 +190,7 @@ fn packed(root: &Path) -> Vec<u8> {
     archive
 }
 
-impl Fixture for Around {
+impl Fixture for TestStore {
     type Store = Archives;
     fn store(&self) -> &Self::Store {
         &self.store
@@ -203,13 +203,13 @@ impl Fixture for Around {
         if migrates {
             write(&root, "bin/migrate", "#!/bin/sh\n", 0o755);
         }
-        self.place.put(packed(&root))
+        self.origin.put(packed(&root))
     }
     async fn not_a_release(&self) -> String {
-        self.place.put(b"<html>".to_vec())
+        self.origin.put(b"<html>".to_vec())
     }
     async fn withdraw(&self, source: &str) {
-        self.place.lock().archives.remove(source);
+        self.origin.lock().archives.remove(source);
         // Also drop the unpacked copy that `resolve` cached.
         self.store.fetches.forget(source);
     }
@@ -233,21 +233,21 @@ impl Fixture for Around {
 
 #[tokio::test]
 async fn obeys_the_contract() {
-    contract::check(&Around::new()).await;
+    contract::check(&TestStore::new()).await;
 }
 
 #[tokio::test]
 async fn an_archive_is_the_release_that_its_directory_is_and_is_staged_as_that() {
-    let around = Around::new();
-    let root = around.release();
+    let fixture = TestStore::new();
+    let root = fixture.release();
     fs::create_dir_all(root.join("share/empty")).unwrap();
     write(&root, "share/key", "secret", 0o600);
     symlink("../share//./key", root.join("bin/key")).unwrap();
-    let source = around.place.put(packed(&root));
-    let release = around.resolve(&source).await;
-    assert_eq!(release.id, around.resolve(root.to_str().unwrap()).await.id);
-    around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-    let copy = around.store.verify(&release.id).await.expect("it is whole");
+    let source = fixture.origin.put(packed(&root));
+    let release = fixture.resolve(&source).await;
+    assert_eq!(release.id, fixture.resolve(root.to_str().unwrap()).await.id);
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+    let copy = fixture.store.verify(&release.id).await.expect("it is whole");
     for (path, expected) in
         [("", 0o555), ("bin/serve", 0o555), ("noise", 0o444), ("share/empty", 0o555), ("share/key", 0o400)]
     {
@@ -256,68 +256,68 @@ async fn an_archive_is_the_release_that_its_directory_is_and_is_staged_as_that()
     }
     assert_eq!(fs::read_link(copy.join("bin/key")).unwrap(), Path::new("../share//./key"));
     assert_eq!(fs::read(copy.join("noise")).unwrap(), fs::read(root.join("noise")).unwrap());
-    assert_eq!(around.unfinished(), [""; 0]);
+    assert_eq!(fixture.unfinished(), [""; 0]);
     // The archive was downloaded once. A second push only checks that it still exists.
-    assert_eq!(around.place.lock().asked, [0]);
-    assert_eq!(around.resolve(&source).await, release);
-    assert_eq!(around.place.lock().asked, [0, 0]);
-    around.place.lock().archives.insert(source.clone(), Bytes::from_static(b"half"));
-    let said = around.refusal(&source).await;
+    assert_eq!(fixture.origin.lock().offsets, [0]);
+    assert_eq!(fixture.resolve(&source).await, release);
+    assert_eq!(fixture.origin.lock().offsets, [0, 0]);
+    fixture.origin.lock().archives.insert(source.clone(), Bytes::from_static(b"half"));
+    let said = fixture.refusal(&source).await;
     assert!(said.starts_with("it has 4 bytes, expected "), "{said}");
-    around.place.lock().archives.clear();
-    assert_eq!(around.refusal(&source).await, "it answered 404", "no other host could fetch it");
+    fixture.origin.lock().archives.clear();
+    assert_eq!(fixture.refusal(&source).await, "it answered 404", "no other host could fetch it");
 }
 
 #[tokio::test]
 async fn what_is_cut_off_is_read_on_and_not_begun_again() {
     for (no_ranges, no_length) in [(false, false), (true, false), (false, true)] {
-        let around = Around::new();
-        let source = around.place.put(packed(&around.release()));
-        around.place.lock().no_ranges = no_ranges;
-        around.place.lock().no_length = no_length;
-        around.place.lock().cuts = [2500, 3000].into();
-        let release = around.resolve(&source).await;
+        let fixture = TestStore::new();
+        let source = fixture.origin.put(packed(&fixture.release()));
+        fixture.origin.lock().no_ranges = no_ranges;
+        fixture.origin.lock().no_length = no_length;
+        fixture.origin.lock().cuts = [2500, 3000].into();
+        let release = fixture.resolve(&source).await;
         let second = if no_ranges { 3000 } else { 5500 };
-        assert_eq!(around.place.lock().asked, [0, 2500, second], "{no_ranges} {no_length}");
-        around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+        assert_eq!(fixture.origin.lock().offsets, [0, 2500, second], "{no_ranges} {no_length}");
+        fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
     }
 }
 
 #[tokio::test]
 async fn what_was_replaced_meanwhile_is_not_read_on() {
-    let around = Around::new();
-    let source = around.place.put(packed(&around.release()));
-    around.place.lock().then = Some(packed(&around.release()).into());
-    around.place.lock().cuts = [2500].into();
-    let said = around.refusal(&source).await;
+    let fixture = TestStore::new();
+    let source = fixture.origin.put(packed(&fixture.release()));
+    fixture.origin.lock().replacement = Some(packed(&fixture.release()).into());
+    fixture.origin.lock().cuts = [2500].into();
+    let said = fixture.refusal(&source).await;
     assert!(said.contains("replaced during the download"), "{said}");
-    assert_eq!(around.unfinished(), [""; 0]);
+    assert_eq!(fixture.unfinished(), [""; 0]);
 }
 
 #[tokio::test]
 async fn who_does_not_wait_is_told_how_far_it_is_and_finds_it_later() {
-    let around = Around::new();
-    let source = around.place.put(packed(&around.release()));
+    let fixture = TestStore::new();
+    let source = fixture.origin.put(packed(&fixture.release()));
     assert_eq!(
-        around.store.prepare("/srv/release", Duration::ZERO).await.unwrap(),
+        fixture.store.prepare("/srv/release", Duration::ZERO).await.unwrap(),
         None,
         "there is nothing to fetch"
     );
-    around.place.lock().holds = true;
-    assert_eq!(around.store.prepare(&source, Duration::ZERO).await.unwrap(), Some(StageProgress::default()));
-    around.place.lock().holds = false;
-    while around.store.prepare(&source, Duration::from_millis(20)).await.unwrap().is_some() {}
-    around.resolve(&source).await;
-    assert_eq!(around.place.lock().asked, [0], "it went on by itself");
+    fixture.origin.lock().is_stalled = true;
+    assert_eq!(fixture.store.prepare(&source, Duration::ZERO).await.unwrap(), Some(StageProgress::default()));
+    fixture.origin.lock().is_stalled = false;
+    while fixture.store.prepare(&source, Duration::from_millis(20)).await.unwrap().is_some() {}
+    fixture.resolve(&source).await;
+    assert_eq!(fixture.origin.lock().offsets, [0], "it went on by itself");
 }
 
 #[tokio::test]
 async fn a_full_disk_is_found_before_anything_is_unpacked() {
-    let around = Around::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() });
-    let source = around.place.put(packed(&around.release()));
-    let Err(NotARelease::Fault(fault)) = around.store.resolve(&source).await else { panic!("it has room") };
+    let fixture = TestStore::with_limits(Limits { reserve_bytes: u64::MAX, ..Limits::default() });
+    let source = fixture.origin.put(packed(&fixture.release()));
+    let Err(NotARelease::Fault(fault)) = fixture.store.resolve(&source).await else { panic!("it has room") };
     assert_eq!(fault.kind, FaultKind::Transient);
     assert!(Chain(&fault).to_string().contains("of free space, "), "{}", Chain(&fault));
-    assert_eq!(around.unfinished(), [""; 0]);
-    assert!(Disk::of(&around.releases()).unwrap().free > 0);
+    assert_eq!(fixture.unfinished(), [""; 0]);
+    assert!(Disk::of(&fixture.releases()).unwrap().free > 0);
 }

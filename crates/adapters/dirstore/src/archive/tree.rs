@@ -18,11 +18,11 @@ use sha2::{Digest as _, Sha256};
 
 use crate::{
     content::{self, Entry, Kind},
+    error::StoreError,
     links,
-    listing::{FileHash, Listed, Listing, Mark},
+    listing::{EntryTag, FileHash, Listing, ListingEntry},
     read,
-    shelf::Shelf,
-    trouble::Trouble,
+    release_dir::ReleaseDir,
     write,
 };
 
@@ -32,21 +32,21 @@ const PATH_BYTES: usize = 4096;
 /// Maximum number of path components.
 const DEPTH: usize = 256;
 /// Bytes written between background flushes and free space checks.
-const STEP_BYTES: u64 = 32 << 20;
+const FLUSH_INTERVAL_BYTES: u64 = 32 << 20;
 
 /// Limits on an unpacked tree.
 pub(super) trait Bounds {
     /// The limit that a tree of this size exceeds, if any. `name_bytes` counts paths and the targets of links.
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String>;
     /// The store that receives the tree. `None` on a client, which unpacks a release only to upload it.
-    fn shelf(&self) -> Option<&Shelf>;
+    fn release_dir(&self) -> Option<&ReleaseDir>;
     /// The target of the release: a service or the system.
     fn target(&self) -> Target {
-        self.shelf().map_or(Target::Service, |shelf| shelf.target)
+        self.release_dir().map_or(Target::Service, |release_dir| release_dir.target)
     }
     /// Ensures that `bytes` more fit on the disk.
-    fn check_room(&self, bytes: u64) -> Result<(), Trouble> {
-        self.shelf().map_or(Ok(()), |shelf| shelf.make_room(0, bytes))
+    fn check_room(&self, bytes: u64) -> Result<(), StoreError> {
+        self.release_dir().map_or(Ok(()), |release_dir| release_dir.make_room(0, bytes))
     }
 }
 
@@ -57,35 +57,35 @@ pub(super) struct Tree<'a> {
     found: HashMap<PathBuf, (Entry, FileHash)>,
     bytes: u64,
     name_bytes: u64,
-    disk: Flushing,
+    flusher: Flusher,
     buffer: Vec<u8>,
 }
 
 impl<'a> Tree<'a> {
     /// Creates `root`, which must not exist.
-    pub(super) fn new(root: &'a Path, bounds: &'a dyn Bounds) -> Result<Self, Trouble> {
-        fs::create_dir(root).map_err(Trouble::io("create", root))?;
-        let disk = Flushing::begin(root)?;
+    pub(super) fn new(root: &'a Path, bounds: &'a dyn Bounds) -> Result<Self, StoreError> {
+        fs::create_dir(root).map_err(StoreError::io("create", root))?;
+        let flusher = Flusher::begin(root)?;
         let (found, buffer) = (HashMap::new(), vec![0; BUFFER_BYTES]);
-        Ok(Self { root, bounds, found, bytes: 0, name_bytes: 0, disk, buffer })
+        Ok(Self { root, bounds, found, bytes: 0, name_bytes: 0, flusher, buffer })
     }
 
-    pub(super) fn folder(&mut self, path: &Path, mode: u32) -> Result<(), Trouble> {
+    pub(super) fn folder(&mut self, path: &Path, mode: u32) -> Result<(), StoreError> {
         if path.as_os_str().is_empty() {
             return Ok(());
         }
         let known = self.found.get(path).is_some_and(|(entry, _)| entry.kind == Kind::Directory);
         if !known {
-            self.make_way(path)?;
+            self.create_parents(path)?;
             self.make_folder(path)?;
         }
         // This also sets the mode of a directory that an earlier entry created implicitly.
-        self.note(path, Kind::Directory, mode, [0; 32])
+        self.record(path, Kind::Directory, mode, [0; 32])
     }
 
-    fn make_folder(&self, path: &Path) -> Result<(), Trouble> {
+    fn make_folder(&self, path: &Path) -> Result<(), StoreError> {
         let target = self.root.join(path);
-        fs::create_dir(&target).map_err(Trouble::io("create", target))
+        fs::create_dir(&target).map_err(StoreError::io("create", target))
     }
 
     /// Writes a file, and checks its size against `length` if given.
@@ -95,8 +95,8 @@ impl<'a> Tree<'a> {
         mode: u32,
         length: Option<u64>,
         mut from: impl Read,
-    ) -> Result<FileHash, Trouble> {
-        self.make_way(path)?;
+    ) -> Result<FileHash, StoreError> {
+        self.create_parents(path)?;
         let target = self.root.join(path);
         let mut file = write::create(&target, 0o600)?;
         let (mut hash, mut bytes) = (Sha256::new(), 0);
@@ -105,46 +105,46 @@ impl<'a> Tree<'a> {
                 Ok(0) => break,
                 Ok(count) => count,
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
-                Err(error) => return Err(broken(&error)),
+                Err(error) => return Err(read_error(&error)),
             };
             bytes += count as u64;
             self.grow(count as u64)?;
             hash.update(&self.buffer[..count]);
-            file.write_all(&self.buffer[..count]).map_err(Trouble::io("write", &target))?;
+            file.write_all(&self.buffer[..count]).map_err(StoreError::io("write", &target))?;
         }
         if length.is_some_and(|length| length != bytes) {
-            return Err(Trouble::Unfit(format!("it is truncated in {}", path.display())));
+            return Err(StoreError::InvalidRelease(format!("it is truncated in {}", path.display())));
         }
         let hash = hash.finalize().into();
         self.finish(path, &file, mode, bytes, hash).map(|()| hash)
     }
 
     /// Unpacks a hard link as a copy of the earlier file `first`.
-    pub(super) fn same(&mut self, path: &Path, first: &Path) -> Result<(), Trouble> {
+    pub(super) fn hard_link(&mut self, path: &Path, first: &Path) -> Result<(), StoreError> {
         let Some((Entry { kind: Kind::File { executable, bytes }, others, .. }, hash)) =
             self.found.get(first)
         else {
             let (path, first) = (path.display(), first.display());
-            return Err(Trouble::Unfit(format!(
+            return Err(StoreError::InvalidRelease(format!(
                 "{path} is a hard link to {first}, which is not an earlier file in the archive"
             )));
         };
         // Use the permissions of the original.
         let mode = 0o600 | u32::from(*others) | if *executable { 0o100 } else { 0 };
         let (bytes, hash) = (*bytes, *hash);
-        self.make_way(path)?;
+        self.create_parents(path)?;
         self.grow(bytes)?;
         let target = self.root.join(path);
-        fs::copy(self.root.join(first), &target).map_err(Trouble::io("write", &target))?;
-        let file = File::open(&target).map_err(Trouble::io("open", &target))?;
+        fs::copy(self.root.join(first), &target).map_err(StoreError::io("write", &target))?;
+        let file = File::open(&target).map_err(StoreError::io("open", &target))?;
         self.finish(path, &file, mode, bytes, hash)
     }
 
-    pub(super) fn link(&mut self, path: &Path, target: &Path) -> Result<(), Trouble> {
-        self.make_way(path)?;
+    pub(super) fn link(&mut self, path: &Path, target: &Path) -> Result<(), StoreError> {
+        self.create_parents(path)?;
         let link = self.root.join(path);
-        symlink(target, &link).map_err(Trouble::io("create the link", link))?;
-        self.note(path, Kind::Link { target: target.to_owned() }, 0o777, [0; 32])
+        symlink(target, &link).map_err(StoreError::io("create the link", link))?;
+        self.record(path, Kind::Link { target: target.to_owned() }, 0o777, [0; 32])
     }
 
     fn finish(
@@ -154,14 +154,14 @@ impl<'a> Tree<'a> {
         mode: u32,
         bytes: u64,
         hash: FileHash,
-    ) -> Result<(), Trouble> {
-        self.note(path, Kind::File { executable: mode & 0o100 != 0, bytes }, mode, hash)?;
-        let mode = self.found.get(path).map_or(0, |(entry, hash)| Listed::new(entry, *hash).mode());
+    ) -> Result<(), StoreError> {
+        self.record(path, Kind::File { executable: mode & 0o100 != 0, bytes }, mode, hash)?;
+        let mode = self.found.get(path).map_or(0, |(entry, hash)| ListingEntry::new(entry, *hash).mode());
         let closed = file.set_permissions(Permissions::from_mode(mode));
-        closed.map_err(Trouble::io("make read-only", self.root.join(path)))
+        closed.map_err(StoreError::io("make read-only", self.root.join(path)))
     }
 
-    fn note(&mut self, path: &Path, kind: Kind, mode: u32, hash: FileHash) -> Result<(), Trouble> {
+    fn record(&mut self, path: &Path, kind: Kind, mode: u32, hash: FileHash) -> Result<(), StoreError> {
         let others = read::others(&kind, mode);
         let target = if let Kind::Link { target } = &kind { target.as_os_str().len() } else { 0 };
         self.name_bytes += (path.as_os_str().len() + target) as u64;
@@ -169,27 +169,27 @@ impl<'a> Tree<'a> {
         self.check()
     }
 
-    fn grow(&mut self, bytes: u64) -> Result<(), Trouble> {
-        let steps = self.bytes / STEP_BYTES;
+    fn grow(&mut self, bytes: u64) -> Result<(), StoreError> {
+        let steps = self.bytes / FLUSH_INTERVAL_BYTES;
         self.bytes = self.bytes.saturating_add(bytes);
         self.check()?;
-        if steps < self.bytes / STEP_BYTES {
-            self.disk.go_on();
+        if steps < self.bytes / FLUSH_INTERVAL_BYTES {
+            self.flusher.request_flush();
             self.bounds.check_room(0)?;
         }
         Ok(())
     }
 
-    fn check(&self) -> Result<(), Trouble> {
+    fn check(&self) -> Result<(), StoreError> {
         self.bounds
             .problem(self.found.len(), self.bytes, self.name_bytes)
-            .map_or(Ok(()), |problem| Err(Trouble::Unfit(problem)))
+            .map_or(Ok(()), |problem| Err(StoreError::InvalidRelease(problem)))
     }
 
     /// Creates the missing parents of a new entry. Rejects duplicates, and parents that are symlinks or files.
-    fn make_way(&mut self, path: &Path) -> Result<(), Trouble> {
+    fn create_parents(&mut self, path: &Path) -> Result<(), StoreError> {
         if self.found.contains_key(path) {
-            return Err(Trouble::Unfit(format!("{} appears twice", path.display())));
+            return Err(StoreError::InvalidRelease(format!("{} appears twice", path.display())));
         }
         let mut missing = Vec::new();
         for around in path.ancestors().skip(1).filter(|around| !around.as_os_str().is_empty()) {
@@ -197,7 +197,7 @@ impl<'a> Tree<'a> {
                 Some((Entry { kind: Kind::Directory, .. }, _)) => break,
                 Some(_) => {
                     let (path, around) = (path.display(), around.display());
-                    return Err(Trouble::Unfit(format!(
+                    return Err(StoreError::InvalidRelease(format!(
                         "{path} is below {around}, which is not a directory"
                     )));
                 }
@@ -206,53 +206,60 @@ impl<'a> Tree<'a> {
         }
         for folder in missing.into_iter().rev() {
             self.make_folder(folder)?;
-            self.note(folder, Kind::Directory, 0o755, [0; 32])?;
+            self.record(folder, Kind::Directory, 0o755, [0; 32])?;
         }
         Ok(())
     }
 
     /// Validates the tree, makes it read-only and flushes it. Returns the listing, and whether the release has a migration.
-    pub(super) fn end(self) -> Result<(Listing, bool), Trouble> {
+    pub(super) fn end(self) -> Result<(Listing, bool), StoreError> {
         let mut found: Vec<(Entry, FileHash)> = self.found.into_values().collect();
         found.sort_unstable_by(|(one, _), (other, _)| content::order(&one.path, &other.path));
-        let listing = Listing(found.iter().map(|(entry, hash)| Listed::new(entry, *hash)).collect());
+        let listing = Listing(found.iter().map(|(entry, hash)| ListingEntry::new(entry, *hash)).collect());
         let entries: Vec<Entry> = found.into_iter().map(|(entry, _)| entry).collect();
-        let check_links = if self.bounds.shelf().is_some() { links::check } else { links::check_for_others };
-        check_links(self.root, &entries).map_err(Trouble::Unfit)?;
-        let migrates = content::migrates(&entries, self.bounds.target()).map_err(Trouble::Unfit)?;
-        for listed in listing.0.iter().rev().filter(|listed| listed.mark == Mark::Directory) {
-            write::close(&self.root.join(&listed.path), listed.mode())?;
+        let check_links =
+            if self.bounds.release_dir().is_some() { links::check } else { links::check_for_upload };
+        check_links(self.root, &entries).map_err(StoreError::InvalidRelease)?;
+        let migrates =
+            content::migrates(&entries, self.bounds.target()).map_err(StoreError::InvalidRelease)?;
+        for listed in listing.0.iter().rev().filter(|listed| listed.mark == EntryTag::Directory) {
+            write::make_read_only(&self.root.join(&listed.path), listed.mode())?;
         }
-        write::close(self.root, write::READ_ONLY)?;
-        self.disk.end().map_err(Trouble::io("flush", self.root))?;
+        write::make_read_only(self.root, write::READ_ONLY)?;
+        self.flusher.end().map_err(StoreError::io("flush", self.root))?;
         Ok((listing, migrates))
     }
 }
 
 /// Normalizes an entry's path, and rejects paths that escape the root. An empty result is the root itself.
-pub(super) fn below(path: &Path) -> Result<PathBuf, Trouble> {
+pub(super) fn relative_path(path: &Path) -> Result<PathBuf, StoreError> {
     if PATH_BYTES < path.as_os_str().len() {
-        return Err(Trouble::Unfit(format!("it has a path of more than {PATH_BYTES} bytes")));
+        return Err(StoreError::InvalidRelease(format!("it has a path of more than {PATH_BYTES} bytes")));
     }
     if DEPTH < path.components().count() {
-        return Err(Trouble::Unfit(format!("it has a path that is more than {DEPTH} levels deep")));
+        return Err(StoreError::InvalidRelease(format!(
+            "it has a path that is more than {DEPTH} levels deep"
+        )));
     }
-    let mut below = PathBuf::new();
+    let mut relative_path = PathBuf::new();
     for component in path.components() {
         match component {
-            Component::Normal(name) => below.push(name),
+            Component::Normal(name) => relative_path.push(name),
             Component::CurDir => (),
             Component::ParentDir | Component::RootDir | Component::Prefix(_) => {
-                return Err(Trouble::Unfit(format!("{} points outside the archive", path.display())));
+                return Err(StoreError::InvalidRelease(format!(
+                    "{} points outside the archive",
+                    path.display()
+                )));
             }
         }
     }
-    Ok(below)
+    Ok(relative_path)
 }
 
 /// Converts a read error into an invalid-archive error.
-pub(super) fn broken(error: &std::io::Error) -> Trouble {
-    Trouble::Unfit(match error.kind() {
+pub(super) fn read_error(error: &std::io::Error) -> StoreError {
+    StoreError::InvalidRelease(match error.kind() {
         ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
         _ => format!("it is damaged or not a .tar.zst, a .tar.gz or a Linux executable ({error})"),
     })
@@ -269,14 +276,14 @@ fn flush(folder: &File) -> std::io::Result<()> {
 
 /// Flushes in the background during the download, so that the final flush is short. It syncs the whole file system,
 /// because an fsync per file would take minutes for many small files.
-struct Flushing {
+struct Flusher {
     steps: SyncSender<()>,
     thread: JoinHandle<std::io::Result<()>>,
 }
 
-impl Flushing {
-    fn begin(root: &Path) -> Result<Self, Trouble> {
-        let folder = File::open(root).map_err(Trouble::io("open", root))?;
+impl Flusher {
+    fn begin(root: &Path) -> Result<Self, StoreError> {
+        let folder = File::open(root).map_err(StoreError::io("open", root))?;
         let (steps, taken) = sync_channel(1);
         let thread =
             std::thread::Builder::new().name("flush".into()).spawn(move || -> std::io::Result<()> {
@@ -285,11 +292,11 @@ impl Flushing {
                 }
                 flush(&folder)
             });
-        Ok(Self { steps, thread: thread.map_err(Trouble::io("flush", root))? })
+        Ok(Self { steps, thread: thread.map_err(StoreError::io("flush", root))? })
     }
 
     /// Requests a flush, unless one is already queued.
-    fn go_on(&self) {
+    fn request_flush(&self) {
         let _ = self.steps.try_send(());
     }
 

@@ -22,8 +22,8 @@ const DAMAGE: [(&str, Change); 7] = [
 ];
 
 /// Creates a release with the files that [`DAMAGE`] modifies.
-fn with_data(around: &Around) -> PathBuf {
-    let root = around.release();
+fn with_data(fixture: &TestStore) -> PathBuf {
+    let root = fixture.release();
     write(&root, "data", "data", 0o644);
     symlink("data", root.join("link")).unwrap();
     root
@@ -42,28 +42,28 @@ fn make_writable(copy: &Path) {
 #[tokio::test]
 async fn what_was_changed_is_put_back_though_the_source_is_gone() {
     for (what, damage) in DAMAGE {
-        let around = Around::new().await;
-        let (release, copy) = around.staged(&with_data(&around)).await;
+        let fixture = TestStore::new().await;
+        let (release, copy) = fixture.staged(&with_data(&fixture)).await;
         make_writable(&copy);
         damage(&copy);
-        assert_eq!(around.begin(&release).await, copy, "{what}");
+        assert_eq!(fixture.begin(&release).await, copy, "{what}");
         fs::remove_dir_all(copy.join("sbin")).ok();
-        assert_eq!(around.resolve(&copy).await.id, release.id, "{what}: it is what was staged");
-        assert!(around.names().iter().all(|name| !name.starts_with(".tmp-")), "{what} left something");
+        assert_eq!(fixture.resolve(&copy).await.id, release.id, "{what}: it is what was staged");
+        assert!(fixture.names().iter().all(|name| !name.starts_with(".tmp-")), "{what} left something");
     }
 }
 
 #[tokio::test]
 async fn what_a_service_wrote_over_a_staged_file_is_moved_aside() {
-    let around = Around::new().await;
-    let (release, copy) = around.staged(&with_data(&around)).await;
+    let fixture = TestStore::new().await;
+    let (release, copy) = fixture.staged(&with_data(&fixture)).await;
     for text in ["all that the shop has sold", "and since"] {
         make_writable(&copy);
         fs::write(copy.join("data"), text).unwrap();
-        around.store.verify(&release.id).await.expect("it can be put back");
+        fixture.store.verify(&release.id).await.expect("it can be put back");
         assert_eq!(fs::read_to_string(copy.join("data")).unwrap(), text, "the service may be running");
-        around.begin(&release).await;
-        let aside = around.releases().join(".originals/changed").join(release.id.as_str());
+        fixture.begin(&release).await;
+        let aside = fixture.releases().join(".originals/changed").join(release.id.as_str());
         let kept: Vec<_> =
             fs::read_dir(aside).unwrap().map(|entry| entry.unwrap().path().join("data")).collect();
         let [kept] = &kept[..] else { panic!("{kept:?}") };
@@ -74,35 +74,35 @@ async fn what_a_service_wrote_over_a_staged_file_is_moved_aside() {
 #[tokio::test]
 async fn without_a_copy_every_damage_is_found_and_nothing_is_removed_before_there_is_another() {
     for (what, damage) in DAMAGE {
-        let around = Around::new().await;
-        let root = with_data(&around);
-        let release = around.resolve(&root).await;
-        around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-        let copy = around.store.verify(&release.id).await.expect("it is whole");
+        let fixture = TestStore::new().await;
+        let root = with_data(&fixture);
+        let release = fixture.resolve(&root).await;
+        fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+        let copy = fixture.store.verify(&release.id).await.expect("it is whole");
         make_writable(&copy);
-        around.store.verify(&release.id).await.expect("permission to write is no content");
-        around.lose_copies();
+        fixture.store.verify(&release.id).await.expect("permission to write is no content");
+        fixture.delete_copies();
         damage(&copy);
         fs::write(copy.join("uploaded"), "by a user").unwrap();
-        let fault = around.store.verify(&release.id).await.expect_err(what);
+        let fault = fixture.store.verify(&release.id).await.expect_err(what);
         assert_eq!(fault.kind, FaultKind::Permanent, "{what}");
         let words = Chain(&fault).to_string();
         assert!(words.contains("was changed after it was staged: "), "{what}: {words}");
-        let staged = around.store.staged().await.expect("the folder can be listed");
+        let staged = fixture.store.staged().await.expect("the folder can be listed");
         assert!(!staged.contains(&release.id), "{what}: whoever needs it stages it again");
 
         let hidden = root.with_extension("hidden");
         fs::rename(&root, &hidden).unwrap();
-        let fault = around.store.stage(&release, &Progress::ignored()).await.expect_err(what);
+        let fault = fixture.store.stage(&release, &Progress::ignored()).await.expect_err(what);
         let words = Chain(&fault).to_string();
         assert!(words.contains("it cannot be staged again: there is no directory"), "{what}: {words}");
         assert!(copy.join("uploaded").exists(), "{what}: the only copy was removed");
 
         fs::rename(&hidden, &root).unwrap();
-        around.store.stage(&release, &Progress::ignored()).await.expect(what);
-        around.begin(&release).await;
+        fixture.store.stage(&release, &Progress::ignored()).await.expect(what);
+        fixture.begin(&release).await;
         assert!(copy.join("uploaded").exists(), "{what}: what was added is nobody's to remove");
-        assert!(around.store.staged().await.unwrap().contains(&release.id), "{what}");
+        assert!(fixture.store.staged().await.unwrap().contains(&release.id), "{what}");
     }
 }
 
@@ -128,7 +128,7 @@ fn a_file_that_changes_between_looking_and_reading_is_noticed() {
         let entries = read::scan(folder.path(), &Limits::default()).expect("it is readable");
         change(&folder.path().join("file"));
         let trouble = read::list(folder.path(), &entries).expect_err(what);
-        assert!(matches!(trouble, Trouble::Changing(_)), "{what}: {trouble:?}");
+        assert!(matches!(trouble, StoreError::ChangedDuringRead(_)), "{what}: {trouble:?}");
         assert_eq!(trouble.kind(), FaultKind::Transient, "{what}");
     }
 }
@@ -136,11 +136,11 @@ fn a_file_that_changes_between_looking_and_reading_is_noticed() {
 #[tokio::test]
 async fn copies_leave_services_their_share_of_the_disk() {
     for (copies_leave_percent, kept) in [(0, 1), (100, 0)] {
-        let around = Around::with_limits(Limits { copies_leave_percent, ..Limits::default() }).await;
-        let (release, _) = around.staged(&around.release()).await;
-        let copies = || fs::read_dir(around.releases().join(".originals/files")).unwrap().count();
+        let fixture = TestStore::with_limits(Limits { copies_leave_percent, ..Limits::default() }).await;
+        let (release, _) = fixture.staged(&fixture.release()).await;
+        let copies = || fs::read_dir(fixture.releases().join(".originals/files")).unwrap().count();
         assert_eq!(copies(), kept, "bin/serve, where there is room");
-        around.store.collect(&[release.id].into()).await.expect("it is tidied up");
+        fixture.store.collect(&[release.id].into()).await.expect("it is tidied up");
         assert_eq!(copies(), kept);
     }
 }

@@ -8,8 +8,8 @@ use super::*;
 
 #[tokio::test]
 async fn what_a_service_adds_to_its_release_does_no_harm() {
-    let around = Around::new().await;
-    let (release, copy) = around.staged(&around.release()).await;
+    let fixture = TestStore::new().await;
+    let (release, copy) = fixture.staged(&fixture.release()).await;
     fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(copy.join("__pycache__")).unwrap();
     write(&copy, "__pycache__/shop.pyc", "compiled", 0o444);
@@ -18,18 +18,18 @@ async fn what_a_service_adds_to_its_release_does_no_harm() {
     let _socket = UnixListener::bind(copy.join("socket")).unwrap();
     let names = |copy: &Path| fs::read_dir(copy).unwrap().count();
     let before = names(&copy);
-    assert_eq!(around.store.verify(&release.id).await.expect("all that was staged is there"), copy);
-    around.store.stage(&release, &Progress::ignored()).await.expect("nothing has to be fetched");
-    assert!(around.store.staged().await.unwrap().contains(&release.id));
+    assert_eq!(fixture.store.verify(&release.id).await.expect("all that was staged is there"), copy);
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("nothing has to be fetched");
+    assert!(fixture.store.staged().await.unwrap().contains(&release.id));
     assert_eq!(names(&copy), before, "what was added is the service's own");
 }
 
 #[tokio::test]
 async fn a_release_that_an_older_agent_has_staged_is_recognised_and_mended_from_then_on() {
-    let around = Around::new().await;
-    let (release, copy) = around.staged(&around.release()).await;
-    fs::remove_dir_all(around.releases().join(".originals")).unwrap();
-    let store = Store::open(around.releases(), KEEP).expect("it is opened");
+    let fixture = TestStore::new().await;
+    let (release, copy) = fixture.staged(&fixture.release()).await;
+    fs::remove_dir_all(fixture.releases().join(".originals")).unwrap();
+    let store = Store::open(fixture.releases(), KEEP).expect("it is opened");
     store.verify(&release.id).await.expect("it is what was staged");
     fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();
     fs::create_dir(copy.join("__pycache__")).unwrap();
@@ -37,31 +37,31 @@ async fn a_release_that_an_older_agent_has_staged_is_recognised_and_mended_from_
     store.verify(&release.id).await.expect("what can be written to was added");
     store.collect(&BTreeSet::new()).await.expect("after a change");
     fs::remove_file(copy.join("bin/serve")).unwrap();
-    around.begin(&release).await;
+    fixture.begin(&release).await;
     assert!(copy.join("bin/serve").exists() && copy.join("__pycache__/shop.pyc").exists());
 }
 
 #[tokio::test]
 async fn what_only_removed_releases_needed_is_removed() {
-    let around = Around::new().await;
-    let files = || fs::read_dir(around.releases().join(".originals/files")).unwrap().count();
+    let fixture = TestStore::new().await;
+    let files = || fs::read_dir(fixture.releases().join(".originals/files")).unwrap().count();
     for _ in 0..KEEP + 2 {
-        around.staged(&around.release()).await;
+        fixture.staged(&fixture.release()).await;
     }
     assert_eq!(files(), KEEP + 2, "each has a bin/serve of its own");
-    around.store.collect(&BTreeSet::new()).await.expect("collecting");
+    fixture.store.collect(&BTreeSet::new()).await.expect("collecting");
     assert_eq!(files(), KEEP);
-    around.lose_copies();
-    around.store.collect(&BTreeSet::new()).await.expect("collecting");
+    fixture.delete_copies();
+    fixture.store.collect(&BTreeSet::new()).await.expect("collecting");
     assert_eq!(files(), KEEP, "what was given up for want of room is copied again");
-    assert_eq!(fs::read_dir(around.releases().join(".originals/lists")).unwrap().count(), KEEP);
+    assert_eq!(fs::read_dir(fixture.releases().join(".originals/lists")).unwrap().count(), KEEP);
 }
 
 /// The id must match the one that the first version computed. Otherwise the release's migration would run again.
 #[tokio::test]
 async fn an_id_is_the_one_that_was_released() {
-    let around = Around::new().await;
-    let root = around.folder.path().join("r");
+    let fixture = TestStore::new().await;
+    let root = fixture.folder.path().join("r");
     for folder in ["bin", "public/empty", "a"] {
         fs::create_dir_all(root.join(folder)).unwrap();
     }
@@ -74,46 +74,46 @@ async fn an_id_is_the_one_that_was_released() {
     write(&root, "a.empty", "", 0o644);
     symlink("../a/key", root.join("public/key")).unwrap();
     symlink("bin/serve", root.join("run")).unwrap();
-    let release = around.resolve(&root).await;
+    let release = fixture.resolve(&root).await;
     assert_eq!(release.id.as_str(), "dir-2230bbeec8588a3bf7a1795f7cde3e73f68bcd06");
     assert!(release.migrates);
 }
 
 #[tokio::test]
 async fn a_link_to_what_is_on_the_host_is_staged_as_it_is() {
-    let around = Around::new().await;
-    let (root, uploads) = (around.release(), around.folder.path().join("uploads"));
+    let fixture = TestStore::new().await;
+    let (root, uploads) = (fixture.release(), fixture.folder.path().join("uploads"));
     fs::create_dir(&uploads).unwrap();
     symlink(&uploads, root.join("uploads")).unwrap();
-    let release = around.resolve(&root).await;
+    let release = fixture.resolve(&root).await;
     fs::remove_dir(&uploads).unwrap();
-    let (_, words) = around.stage_fault(&release).await;
+    let (_, words) = fixture.stage_fault(&release).await;
     assert!(
         words.contains("uploads is a link to ") && words.contains("which is not on this host"),
         "{words}"
     );
     fs::create_dir(&uploads).unwrap();
-    let (_, copy) = around.staged(&root).await;
+    let (_, copy) = fixture.staged(&root).await;
     assert_eq!(fs::read_link(copy.join("uploads")).unwrap(), uploads);
 }
 
 #[tokio::test]
 async fn whoever_has_seen_a_page_of_another_release_is_sent_the_present_one() {
-    let around = Around::new().await;
+    let fixture = TestStore::new().await;
     let (web, api): (ServiceName, ServiceName) = ("web".parse().unwrap(), "api".parse().unwrap());
-    let (good, good_copy) = around.staged(&around.release()).await;
-    let (bad, bad_copy) = around.staged(&around.release()).await;
+    let (good, good_copy) = fixture.staged(&fixture.release()).await;
+    let (bad, bad_copy) = fixture.staged(&fixture.release()).await;
     let time = |copy: &Path| fs::metadata(copy.join("bin/serve")).unwrap().mtime();
     let mut last = i64::MIN;
     for (release, copy) in [(&good, &good_copy), (&bad, &bad_copy), (&good, &good_copy)] {
-        around.store.begin(&release.id, &web, None).await.expect("it is dated");
+        fixture.store.begin(&release.id, &web, None).await.expect("it is dated");
         assert!(last < time(copy), "{} after {last}", time(copy));
         last = time(copy);
     }
-    around.store.begin(&good.id, &web, None).await.expect("it is started again");
+    fixture.store.begin(&good.id, &web, None).await.expect("it is started again");
     assert_eq!(time(&good_copy), last, "what caches have is still good");
-    around.store.begin(&bad.id, &api, None).await.expect("another service runs it");
-    around.store.begin(&good.id, &web, None).await.expect("it is started again");
+    fixture.store.begin(&bad.id, &api, None).await.expect("another service runs it");
+    fixture.store.begin(&good.id, &web, None).await.expect("it is started again");
     assert_eq!(time(&good_copy), last, "services do not disturb each other");
-    around.store.verify(&good.id).await.expect("times are no content");
+    fixture.store.verify(&good.id).await.expect("times are no content");
 }

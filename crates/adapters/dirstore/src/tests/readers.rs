@@ -20,24 +20,24 @@ fn service(name: &str) -> ServiceName {
 }
 
 /// Stages a release with a private file, directory and executable, and one public file.
-async fn with_secrets(around: &Around) -> (Release, PathBuf) {
-    let root = around.release();
+async fn with_secrets(fixture: &TestStore) -> (Release, PathBuf) {
+    let root = fixture.release();
     fs::create_dir(root.join("keys")).unwrap();
     write(&root, "keys/customer", "of the customer", 0o644);
     fs::set_permissions(root.join("keys"), Permissions::from_mode(0o750)).unwrap();
     write(&root, "master.key", "of the shop", 0o600);
     write(&root, "bin/serve", "#!/bin/sh\n# password\n", 0o700);
     write(&root, "page", "for all", 0o644);
-    fs::set_permissions(around.folder.path(), Permissions::from_mode(0o755)).unwrap();
-    around.staged(&root).await
+    fs::set_permissions(fixture.folder.path(), Permissions::from_mode(0o755)).unwrap();
+    fixture.staged(&root).await
 }
 
 const SECRETS: [&str; 3] = ["master.key", "keys/customer", "bin/serve"];
 
 #[tokio::test]
 async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else() {
-    let around = Around::new().await;
-    let (release, copy) = with_secrets(&around).await;
+    let fixture = TestStore::new().await;
+    let (release, copy) = with_secrets(&fixture).await;
     assert_eq!(
         ["master.key", "keys", "bin/serve", "page"].map(|path| mode(&copy.join(path))),
         [0o400, 0o500, 0o500, 0o444]
@@ -59,7 +59,7 @@ async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else
     };
     check(&[], "before any service uses it");
     let lend =
-        async |name, user| around.store.lend(&release.id, &service(name), user).await.expect("it is lent");
+        async |name, user| fixture.store.lend(&release.id, &service(name), user).await.expect("it is lent");
     lend("web", Some(WWW)).await;
     check(&[WWW], "when one does");
     lend("api", Some(API)).await;
@@ -73,13 +73,13 @@ async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else
 
 #[tokio::test]
 async fn what_is_put_back_is_as_private_as_it_was() {
-    let around = Around::new().await;
-    let (release, copy) = with_secrets(&around).await;
+    let fixture = TestStore::new().await;
+    let (release, copy) = with_secrets(&fixture).await;
     fs::remove_file(copy.join("master.key")).unwrap();
     fs::remove_dir_all(copy.join("keys")).unwrap();
-    around.begin(&release).await;
+    fixture.begin(&release).await;
     assert_eq!(["master.key", "keys", "page"].map(|path| mode(&copy.join(path))), [0o400, 0o500, 0o444]);
-    assert_eq!(mode(&around.releases().join(".originals")), 0o700, "its copy is private, too");
+    assert_eq!(mode(&fixture.releases().join(".originals")), 0o700, "its copy is private, too");
 }
 
 #[tokio::test]
@@ -87,19 +87,19 @@ async fn file_capabilities_are_kept() {
     if !rustix::process::geteuid().is_root() {
         return eprintln!("skipped: it needs root");
     }
-    let around = Around::new().await;
-    let root = around.release();
+    let fixture = TestStore::new().await;
+    let root = fixture.release();
     write(&root, "bin/web", "a program", 0o755);
     let name = "security.capability";
     let port_80 = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     rustix::fs::setxattr(root.join("bin/web"), name, &port_80, rustix::fs::XattrFlags::empty()).unwrap();
-    let (release, copy) = around.staged(&root).await;
+    let (release, copy) = fixture.staged(&root).await;
     let of = |path: &Path| {
         let mut value = [0; 64];
         rustix::fs::getxattr(path, name, &mut value).map(|length| value[..length].to_vec())
     };
     assert_eq!(of(&copy.join("bin/web")).unwrap(), port_80);
     fs::remove_file(copy.join("bin/web")).unwrap();
-    around.begin(&release).await;
+    fixture.begin(&release).await;
     assert_eq!(of(&copy.join("bin/web")).unwrap(), port_80);
 }

@@ -8,9 +8,9 @@ fn target(port: u16) -> Target {
 fn group(in_service: &[u16]) -> Group {
     let mut group = Group::new(GroupOptions::default());
     for port in in_service {
-        let stay = group.register(target(*port)).unwrap();
-        group.checked(stay, Ok(()));
-        group.checked(stay, Ok(()));
+        let epoch = group.register(target(*port)).unwrap();
+        group.record_check(epoch, Ok(()));
+        group.record_check(epoch, Ok(()));
     }
     group.reset_counters();
     group
@@ -28,9 +28,9 @@ fn failed() -> Result<(), String> {
 fn requests_go_round_robin_to_targets_in_service_only() {
     let mut group = group(&[1, 2, 3]);
     group.register(target(4));
-    let stay = group.register(target(5)).unwrap();
-    group.checked(stay, failed());
-    group.checked(stay, failed());
+    let epoch = group.register(target(5)).unwrap();
+    group.record_check(epoch, failed());
+    group.record_check(epoch, failed());
     let mut ports: Vec<u16> = (0..6).map(|_| group.pick().unwrap().way.address.port()).collect();
     assert_eq!(ports[..3], ports[3..]);
     ports.sort_unstable();
@@ -48,7 +48,7 @@ fn nobody_in_service_is_a_failure_that_counts() {
 #[test]
 fn thresholds_count_checks_in_a_row() {
     let mut group = Group::new(GroupOptions::default());
-    let stay = group.register(target(1)).unwrap();
+    let epoch = group.register(target(1)).unwrap();
     let table = [
         (Ok(()), TargetState::Initial),
         (failed(), TargetState::Initial),
@@ -64,7 +64,7 @@ fn thresholds_count_checks_in_a_row() {
         (Ok(()), TargetState::InService),
     ];
     for (row, (outcome, after)) in table.into_iter().enumerate() {
-        group.checked(stay, outcome);
+        group.record_check(epoch, outcome);
         assert_eq!(state(&group, 1), after, "row {row}");
     }
 }
@@ -76,9 +76,9 @@ fn a_drain_lasts_until_the_last_request_has_ended() {
     assert!(group.deregister(&target(1)).is_some());
     assert!(group.deregister(&target(1)).is_none(), "leaving twice started a second delay");
     assert!(group.pick().is_none(), "a draining target was picked");
-    group.ended(first.member, End::Completed);
+    group.finish_request(first.member, End::Completed);
     assert_eq!(state(&group, 1), TargetState::Draining);
-    group.ended(second.member, End::BrokenAnswer);
+    group.finish_request(second.member, End::BrokenAnswer);
     assert_eq!(state(&group, 1), TargetState::Absent);
     assert!(!second.way.cut.is_cancelled());
     assert_eq!((group.counters().completed, group.counters().broken_answer), (1, 1));
@@ -88,12 +88,12 @@ fn a_drain_lasts_until_the_last_request_has_ended() {
 fn a_delay_that_is_over_cuts_what_is_in_flight() {
     let mut group = group(&[1]);
     let pick = group.pick().unwrap();
-    let stay = group.deregister(&target(1)).unwrap();
+    let epoch = group.deregister(&target(1)).unwrap();
     assert!(!pick.way.cut.is_cancelled());
-    group.expire(stay);
+    group.expire(epoch);
     assert!(pick.way.cut.is_cancelled());
     assert_eq!(state(&group, 1), TargetState::Absent);
-    group.ended(pick.member, End::Cut);
+    group.finish_request(pick.member, End::Cut);
     assert_eq!(group.counters().cut, 1);
 }
 
@@ -102,15 +102,15 @@ fn checks_and_delays_of_an_earlier_stay_change_nothing() {
     let mut group = group(&[1]);
     let pick = group.pick().unwrap();
     let old_delay = group.deregister(&target(1)).unwrap();
-    group.checked(old_delay, Ok(()));
-    group.checked(old_delay, Ok(()));
+    group.record_check(old_delay, Ok(()));
+    group.record_check(old_delay, Ok(()));
     assert_eq!(state(&group, 1), TargetState::Draining, "a check made a draining target healthy");
-    let stay = group.register(target(1)).unwrap();
+    let epoch = group.register(target(1)).unwrap();
     assert_eq!(state(&group, 1), TargetState::Initial);
     group.expire(old_delay);
     assert_eq!(state(&group, 1), TargetState::Initial, "an ended drain's delay removed the target");
-    assert!(group.checks(stay) && !group.checks(old_delay));
-    group.ended(pick.member, End::Completed);
+    assert!(group.should_check(epoch) && !group.should_check(old_delay));
+    group.finish_request(pick.member, End::Completed);
     assert_eq!(state(&group, 1), TargetState::Initial);
 }
 
@@ -128,9 +128,9 @@ fn removal_without_a_drain_cuts_at_once() {
 fn the_minimum_in_service_is_kept_until_it_is_reset() {
     let mut group = group(&[1, 2, 3]);
     group.deregister(&target(2));
-    let stay = group.register(target(2)).unwrap();
-    group.checked(stay, Ok(()));
-    group.checked(stay, Ok(()));
+    let epoch = group.register(target(2)).unwrap();
+    group.record_check(epoch, Ok(()));
+    group.record_check(epoch, Ok(()));
     assert_eq!((group.counters().in_service, group.counters().in_service_min), (3, 2));
     group.reset_counters();
     assert_eq!((group.counters().in_service, group.counters().in_service_min), (3, 3));
@@ -145,7 +145,7 @@ fn every_change_of_a_target_is_kept_with_its_time() {
     let pick = group.pick().unwrap();
     group.deregister(&target(1)).unwrap();
     group.stamp(at(2));
-    group.ended(pick.member, End::Completed);
+    group.finish_request(pick.member, End::Completed);
     group.stamp(at(3));
     let kept: Vec<_> = group.changes().into_iter().map(|change| (change.at, change.state)).collect();
     let expected = [

@@ -2,7 +2,7 @@
 
 use std::{sync::Mutex, time::Duration};
 
-use crate::support::{self, Backend, Seen};
+use crate::support::{self, Backend, FullResponse};
 use localbalancer::{Client, Faults, Server};
 use ports::{
     FaultKind, Target,
@@ -14,7 +14,7 @@ struct World {
     server: Server,
     client: Client,
     backends: [Backend; 2],
-    held: Mutex<Option<JoinHandle<Result<Seen, hyper::Error>>>>,
+    held: Mutex<Option<JoinHandle<Result<FullResponse, hyper::Error>>>>,
 }
 
 impl World {
@@ -46,7 +46,7 @@ impl Fixture for World {
     }
 
     async fn end_request(&self, target: &Target) {
-        self.backend(target).let_go();
+        self.backend(target).release_one();
         let held = self.held.lock().unwrap().take().expect("a request was begun");
         let seen = held.await.unwrap().expect("a request in flight survives a drain");
         assert_eq!((seen.status.as_u16(), seen.text.as_str()), (200, target.host.as_str()));

@@ -59,11 +59,11 @@ pub(crate) async fn start(deregistration_delay: Duration) -> (Server, Client) {
 /// Registers the target and waits until it is in service.
 pub(crate) async fn admit(client: &Client, target: &Target) {
     client.join(target).await.unwrap();
-    until_standing(client, target, &TargetHealth::InService).await;
+    wait_for_health(client, target, &TargetHealth::InService).await;
 }
 
 /// Waits until the target's health is `wanted`.
-pub(crate) async fn until_standing(client: &Client, target: &Target, wanted: &TargetHealth) {
+pub(crate) async fn wait_for_health(client: &Client, target: &Target, wanted: &TargetHealth) {
     wait_for(&format!("{} to be {wanted:?}", target.host), || async {
         client.health(target).await.unwrap() == *wanted
     })
@@ -72,25 +72,28 @@ pub(crate) async fn until_standing(client: &Client, target: &Target, wanted: &Ta
 
 /// A fully read response.
 #[derive(Debug)]
-pub(crate) struct Seen {
+pub(crate) struct FullResponse {
     pub(crate) status: StatusCode,
     pub(crate) text: String,
 }
 
 /// Sends a GET over a new connection. Fails if the response is incomplete.
-pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<Seen, hyper::Error> {
+pub(crate) async fn get(address: SocketAddr, path: &str) -> Result<FullResponse, hyper::Error> {
     send(address, Request::get(path).header("host", "test").body(Full::default()).unwrap()).await
 }
 
 /// Sends a request over a new connection.
-pub(crate) async fn send(address: SocketAddr, request: Request<Full<Bytes>>) -> Result<Seen, hyper::Error> {
+pub(crate) async fn send(
+    address: SocketAddr,
+    request: Request<Full<Bytes>>,
+) -> Result<FullResponse, hyper::Error> {
     let stream = TcpStream::connect(address).await.expect("the balancer listens");
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
     tokio::spawn(connection);
     let response = sender.send_request(request).await?;
     let status = response.status();
     let text = String::from_utf8(response.into_body().collect().await?.to_bytes().to_vec()).unwrap();
-    Ok(Seen { status, text })
+    Ok(FullResponse { status, text })
 }
 
 /// A test target with these routes:
@@ -147,7 +150,7 @@ impl Backend {
     }
 
     /// Releases one held request.
-    pub(crate) fn let_go(&self) {
+    pub(crate) fn release_one(&self) {
         self.shared.gate.add_permits(1);
     }
 

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use crate::support::{Backend, GROUP, Seen, admit, get, send, start, until_standing, wait_for};
+use crate::support::{Backend, FullResponse, GROUP, admit, get, send, start, wait_for, wait_for_health};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, StatusCode};
@@ -17,7 +17,7 @@ async fn hold(
     data: SocketAddr,
     path: &'static str,
     backend: &Backend,
-) -> JoinHandle<Result<Seen, hyper::Error>> {
+) -> JoinHandle<Result<FullResponse, hyper::Error>> {
     let before = backend.requests();
     let held = tokio::spawn(get(data, path));
     wait_for("the held request to arrive", || async { backend.requests() == before + 1 }).await;
@@ -68,11 +68,11 @@ async fn a_draining_target_finishes_what_it_has_and_gets_nothing_new() {
     }
     let view = client.describe(&leaving.target).await.unwrap();
     assert_eq!((view.state, view.in_flight), (TargetState::Draining, 2));
-    leaving.let_go();
-    leaving.let_go();
+    leaving.release_one();
+    leaving.release_one();
     assert_eq!(before_answer.await.unwrap().unwrap().text, "h1");
     assert_eq!(in_answer.await.unwrap().unwrap().text, "begin end");
-    until_standing(&client, &leaving.target, &TargetHealth::Absent).await;
+    wait_for_health(&client, &leaving.target, &TargetHealth::Absent).await;
     let counters = client.counters().await.unwrap();
     assert_eq!((counters.requests, counters.completed, counters.failed()), (12, 12, 0));
     server.shutdown().await;
@@ -87,7 +87,7 @@ async fn requests_are_cut_when_the_deregistration_delay_is_over() {
     let before_answer = hold(data, "/hold", &backend).await;
     let in_answer = hold(data, "/hold-body", &backend).await;
     client.leave(&backend.target).await.unwrap();
-    until_standing(&client, &backend.target, &TargetHealth::Absent).await;
+    wait_for_health(&client, &backend.target, &TargetHealth::Absent).await;
     assert_eq!(before_answer.await.unwrap().unwrap().status, StatusCode::BAD_GATEWAY);
     assert!(in_answer.await.unwrap().is_err(), "half an answer looked like a whole one");
     let counters = client.counters().await.unwrap();
@@ -141,7 +141,7 @@ async fn a_caller_that_breaks_off_frees_the_target() {
     assert_eq!(client.health(&backend.target).await.unwrap(), TargetHealth::Draining);
     // Aborting the request also ends its connection task, which closes the socket.
     held.abort();
-    until_standing(&client, &backend.target, &TargetHealth::Absent).await;
+    wait_for_health(&client, &backend.target, &TargetHealth::Absent).await;
     let counters = client.counters().await.unwrap();
     assert_eq!((counters.caller_gone, counters.failed()), (1, 0));
     server.shutdown().await;

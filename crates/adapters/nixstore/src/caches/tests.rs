@@ -6,7 +6,7 @@ use ports::{ReleaseStore as _, fault::Chain, store::NotARelease};
 
 use crate::{
     Store,
-    standin::{self, NAME},
+    fake_nix::{self, NAME},
 };
 
 const NOT_HERE: &str = "*--check-validity*) echo \"error: path '/s/x' is not valid\" >&2; exit 1 ;;";
@@ -18,7 +18,7 @@ fn store(folder: &Path, arms: &str) -> (Store, String) {
     let settings = r#"{"substituters":{"value":["https://cache.invalid"]}}"#;
     let arms =
         format!("*show-config*) echo '{settings}' ;;\n{}", arms.replace("INFO", &format!("echo '{info}'")));
-    (standin::open(standin::options(folder, NOT_HERE, &arms)), path)
+    (fake_nix::open(fake_nix::options(folder, NOT_HERE, &arms)), path)
 }
 
 #[tokio::test]
@@ -40,7 +40,7 @@ async fn the_format_of_path_infos_is_asked_for_where_nix_knows_formats() {
         assert!(
             release.is_ok_and(|release| !release.migrates),
             "{version}: {}",
-            standin::asked(folder.path())
+            fake_nix::invocations(folder.path())
         );
     }
 }
@@ -66,5 +66,9 @@ async fn two_pushes_at_once_do_not_fetch_listings_into_the_same_folder() {
     let (store, path) = store(folder.path(), &format!("{fetch}\n*path-info*) INFO ;;\n*) exit 1 ;;"));
     let _ = tokio::join!(store.resolve(&path), store.resolve(&path));
     let made = ["listing-0", "listing-1"].map(|name| folder.path().join(name).exists());
-    assert!(made == [true; 2] && !folder.path().join("clash").exists(), "{}", standin::asked(folder.path()));
+    assert!(
+        made == [true; 2] && !folder.path().join("clash").exists(),
+        "{}",
+        fake_nix::invocations(folder.path())
+    );
 }

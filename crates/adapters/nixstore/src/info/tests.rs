@@ -35,7 +35,7 @@ fn who_is_trusted() {
     assert!(key("lab").trusts("file:///c?trusted=yes", &signed));
     assert!(!key("lab").trusts("file:///c?trusted=false", &signed));
     assert!(key("lab").trusts("file:///c", &Info { content_addressed: true, ..signed.clone() }));
-    assert!(Settings { takes_unsigned: true, ..key("lab") }.trusts("file:///c", &Info::default()));
+    assert!(Settings { accepts_unsigned: true, ..key("lab") }.trusts("file:///c", &Info::default()));
     assert!(!key("lab").trusts("file:///c", &Info::default()));
 }
 
@@ -44,11 +44,11 @@ fn settings_are_lists_or_texts() {
     let list = r#"{"substituters":{"value":["a","b"]},"trusted-public-keys":{"value":["k:1"]},"require-sigs":{"value":true}}"#;
     let text = r#"{"substituters":{"value":"a b"},"trusted-public-keys":{"value":"k:1"}}"#;
     let expected =
-        Settings { caches: vec!["a".into(), "b".into()], keys: vec!["k:1".into()], takes_unsigned: false };
+        Settings { caches: vec!["a".into(), "b".into()], keys: vec!["k:1".into()], accepts_unsigned: false };
     assert_eq!(Settings::read(list), Ok(expected.clone()));
     assert_eq!(Settings::read(text), Ok(expected));
     let loose = Settings::read(r#"{"require-sigs":{"value":false}}"#).unwrap();
-    assert!(loose.takes_unsigned && loose.caches.is_empty());
+    assert!(loose.accepts_unsigned && loose.caches.is_empty());
 }
 
 #[test]
@@ -80,11 +80,11 @@ this path will be fetched (0.00 MiB download, 0.00 MiB unpacked):
   /nix/store/a";
     let plan = Plan::read(&lines(said));
     assert_eq!(
-        (plan.silent.as_slice(), plan.fetched.len()),
+        (plan.unreachable.as_slice(), plan.fetched.len()),
         (&["http://b:1/x/nix-cache-info".to_owned()][..], 1)
     );
     let caches = lines("http://a:1\nhttp://b:1/x/?priority=1\nhttp://b:1/xy\nfile:///c");
-    assert_eq!(plan.answering(&caches), lines("http://a:1\nhttp://b:1/xy\nfile:///c"));
+    assert_eq!(plan.reachable_caches(&caches), lines("http://a:1\nhttp://b:1/xy\nfile:///c"));
 }
 
 #[test]
@@ -97,8 +97,8 @@ fn a_silent_cache_is_known_by_the_address_that_nix_says() {
         ("s3://mine?endpoint=b:9000&scheme=http", "http://b:9000/mine/nix-cache-info"),
         ("s3://mine", "s3://mine/nix-cache-info"),
     ] {
-        let plan = Plan { silent: vec![said.to_owned()], ..Plan::default() };
+        let plan = Plan { unreachable: vec![said.to_owned()], ..Plan::default() };
         let others = ["https://a/xy", "https://b.example/x", "s3://min", "s3://other"].map(str::to_owned);
-        assert_eq!(plan.answering(&[&[cache.to_owned()][..], &others].concat()), others, "{cache}");
+        assert_eq!(plan.reachable_caches(&[&[cache.to_owned()][..], &others].concat()), others, "{cache}");
     }
 }

@@ -7,8 +7,8 @@ fn directory(entries: &str) -> String {
     format!(r#"{{"type":"directory","entries":{{{entries}}}}}"#)
 }
 
-fn place(text: &str) -> Place {
-    let bin = Place::new(
+fn place(text: &str) -> Location {
+    let bin = Location::new(
         &StorePath::parse(Path::new("/nix/store"), &format!("/nix/store/{HASH}-web")).unwrap(),
         "bin",
     );
@@ -17,8 +17,8 @@ fn place(text: &str) -> Place {
 
 #[test]
 fn programs_are_read_from_what_is_said_of_bin() {
-    let read = |json: &str| programs(&serde_json::from_str(json).unwrap());
-    let here = |serve, migrate| Ok(Programs::Here { serve, migrate, contract: false, switch: false });
+    let read = |json: &str| parse_node(&serde_json::from_str(json).unwrap());
+    let here = |serve, migrate| Ok(Node::Directory { serve, migrate, contract: false, switch: false });
     assert_eq!(read(&directory(&format!("\"serve\":{RUN},\"migrate\":{RUN}"))), here(true, true));
     assert_eq!(read(&directory(&format!("\"serve\":{RUN}"))), here(true, false));
     let link = r#""serve":{"type":"symlink","target":"../libexec/x"}"#;
@@ -26,9 +26,9 @@ fn programs_are_read_from_what_is_said_of_bin() {
     assert_eq!(read(&directory(r#""serve":{"type":"regular","size":3}"#)), here(false, false));
     assert_eq!(
         read(r#"{"type":"symlink","target":"/nix/store/x/bin"}"#),
-        Ok(Programs::Elsewhere("/nix/store/x/bin".into()))
+        Ok(Node::Symlink("/nix/store/x/bin".into()))
     );
-    assert_eq!(read(r#"{"type":"regular","size":3}"#), Ok(Programs::Nowhere));
+    assert_eq!(read(r#"{"type":"regular","size":3}"#), Ok(Node::File));
     assert!(read(r#"{"type":"symlink"}"#).is_err());
 }
 
@@ -37,15 +37,15 @@ fn one_place_is_read_from_the_listing_of_a_whole_path() {
     let bin = directory(&format!("\"serve\":{RUN}"));
     let lib = directory(&format!("\"bin\":{bin},\"other\":{RUN}"));
     let whole = format!(r#"{{"root":{},"version":1}}"#, directory(&format!("\"bin\":{bin},\"lib\":{lib}")));
-    let here = Ok(Programs::Here { serve: true, migrate: false, contract: false, switch: false });
-    assert_eq!(programs_at(&place("bin"), &whole), here);
-    assert_eq!(programs_at(&place("lib/../lib/./bin"), &whole), here);
-    assert_eq!(programs_at(&place("lib/other"), &whole), Ok(Programs::Nowhere));
+    let here = Ok(Node::Directory { serve: true, migrate: false, contract: false, switch: false });
+    assert_eq!(node_at(&place("bin"), &whole), here);
+    assert_eq!(node_at(&place("lib/../lib/./bin"), &whole), here);
+    assert_eq!(node_at(&place("lib/other"), &whole), Ok(Node::File));
     for missing in ["sbin", "lib/sbin", "lib/other/bin"] {
-        assert_eq!(programs_at(&place(missing), &whole), Ok(Programs::Missing), "{missing}");
+        assert_eq!(node_at(&place(missing), &whole), Ok(Node::Missing), "{missing}");
     }
     for unreadable in [&whole[..whole.len() / 2], "", "<html>", "[]", r#"{"error":"no such file"}"#] {
-        assert!(programs_at(&place("bin"), unreadable).is_err(), "{unreadable}");
+        assert!(node_at(&place("bin"), unreadable).is_err(), "{unreadable}");
     }
 }
 

@@ -7,10 +7,10 @@ use ports::{Fault, parcels::ClosurePath, store::Progress};
 
 use super::format::PathInfo;
 use crate::{
-    Index, Options, READ_ALL,
-    command::{Ask, Nix},
+    Index, Options, READ_CLOSURE_TIMEOUT,
+    command::{Invocation, Nix},
+    error::StoreError,
     path::StorePath,
-    trouble::Trouble,
 };
 
 /// A store path to upload, with its dependencies.
@@ -27,14 +27,19 @@ impl LocalClosure {
     /// Nix is not installed, the path is not in its store, or the key is unusable.
     pub async fn open(path: &str, key: Option<&Path>, scratch: &Path) -> Result<Self, Fault> {
         let store_dir = Path::new(path).parent().unwrap_or(Path::new("/")).to_owned();
-        let fault =
-            |verb: &'static str| move |trouble: Trouble| trouble.into_fault(&format!("{verb} {path}"));
-        let root = StorePath::parse(&store_dir, path).map_err(Trouble::NotAPath).map_err(fault("read"))?;
+        let fault = |verb: &'static str| move |error: StoreError| error.into_fault(&format!("{verb} {path}"));
+        let root = StorePath::parse(&store_dir, path).map_err(StoreError::NotAPath).map_err(fault("read"))?;
         let nix = Nix::new(Options { store_dir, ..Options::of(scratch) });
         if let Some(key) = key {
-            let sign =
-                Ask::nix(READ_ALL).args(["store", "sign", "--offline", "--recursive", path, "--key-file"]);
-            nix.answer(sign.args([key])).await.map_err(fault("sign"))?;
+            let sign = Invocation::nix(READ_CLOSURE_TIMEOUT).args([
+                "store",
+                "sign",
+                "--offline",
+                "--recursive",
+                path,
+                "--key-file",
+            ]);
+            nix.output(sign.args([key])).await.map_err(fault("sign"))?;
         }
         let paths = nix.closure_info(&root).await.map_err(fault("read"))?;
         Ok(Self { nix, root, paths })
@@ -50,7 +55,7 @@ impl LocalClosure {
     /// # Errors
     /// The index is invalid.
     pub fn index(&self) -> Result<Option<Index>, Fault> {
-        Index::read(&self.root).map_err(|trouble| trouble.into_fault("read the index"))
+        Index::read(&self.root).map_err(|error| error.into_fault("read the index"))
     }
 
     /// All paths of the closure.
@@ -72,6 +77,6 @@ impl LocalClosure {
         let missing: BTreeSet<&String> = missing.iter().collect();
         let paths = self.paths.iter().filter(|info| missing.contains(&info.path)).cloned().collect();
         let written = self.nix.write_parcel(paths, to, progress).await;
-        written.map_err(|trouble| trouble.into_fault(&format!("upload {}", self.root)))
+        written.map_err(|error| error.into_fault(&format!("upload {}", self.root)))
     }
 }

@@ -14,14 +14,19 @@ use ports::store::Progress;
 
 use self::format::PathInfo;
 pub use self::local::LocalClosure;
-use crate::{LOCAL, caches::unreadable, command::Nix, info, path::StorePath, trouble::Trouble};
+use crate::{LOCAL_TIMEOUT, caches::unreadable, command::Nix, error::StoreError, info, path::StorePath};
 
 impl Nix {
     /// The closure of a valid path, sorted.
-    async fn closure_info(&self, root: &StorePath) -> Result<Vec<PathInfo>, Trouble> {
-        let json = self.path_info(LOCAL, |ask| ask.args(["--offline", "--recursive", root.as_str()])).await?;
-        let parse =
-            |item: &serde_json::Value| serde_json::from_value(item.clone()).map_err(|it| it.to_string());
+    async fn closure_info(&self, root: &StorePath) -> Result<Vec<PathInfo>, StoreError> {
+        let json = self
+            .path_info(LOCAL_TIMEOUT, |invocation| {
+                invocation.args(["--offline", "--recursive", root.as_str()])
+            })
+            .await?;
+        let parse = |item: &serde_json::Value| {
+            serde_json::from_value(item.clone()).map_err(|error| error.to_string())
+        };
         let infos = info::by_path(&json, parse).map_err(|why| unreadable("list the closure", why))?;
         Ok(infos.into_iter().map(|(path, info)| PathInfo { path, ..info }).collect())
     }
@@ -31,18 +36,18 @@ impl Nix {
         paths: Vec<PathInfo>,
         to: Box<dyn Write + Send>,
         progress: Progress,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), StoreError> {
         let dump = self.dumper().await?;
         blocking(move || {
-            format::write(&paths, dump, to, &progress).map_err(Trouble::io("pack", "the closure"))
+            format::write(&paths, dump, to, &progress).map_err(StoreError::io("pack", "the closure"))
         })
         .await
     }
 }
 
 pub(crate) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, Trouble> + Send + 'static,
-) -> Result<T, Trouble> {
+    work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, StoreError> {
     let joined = tokio::task::spawn_blocking(work).await;
-    joined.unwrap_or_else(|error| Err(Trouble::io("transfer", "the closure")(error.into())))
+    joined.unwrap_or_else(|error| Err(StoreError::io("transfer", "the closure")(error.into())))
 }

@@ -21,67 +21,71 @@ use super::{
     format::{PathInfo, Reader, total_bytes},
 };
 use crate::{
-    Inner, LOCAL, Store,
+    Inner, LOCAL_TIMEOUT, Store,
     caches::unreadable,
-    command::Ask,
+    command::Invocation,
     content,
+    error::StoreError,
     info::{Info, Settings, path_infos},
     path::StorePath,
-    staging::FETCH,
-    trouble::Trouble,
+    staging::FETCH_TIMEOUT,
 };
 
 /// The temporary cache. Its name is fixed, so that a daemon's `trusted-substituters` can list it.
 const INCOMING: &str = "incoming";
 
 impl Inner {
-    pub(crate) fn path_of(&self, release: &ReleaseId) -> Result<StorePath, Trouble> {
-        StorePath::of(&self.options.store_dir, release).map_err(Trouble::NotAPath)
+    pub(crate) fn path_of(&self, release: &ReleaseId) -> Result<StorePath, StoreError> {
+        StorePath::of(&self.options.store_dir, release).map_err(StoreError::NotAPath)
     }
 
     /// The paths that are not in this host's store.
-    async fn absent<'a>(&self, paths: &'a [ClosurePath]) -> Result<Vec<&'a ClosurePath>, Trouble> {
-        let mut ask = Ask::store(LOCAL).args(["--check-validity", "--print-invalid"]);
-        for one in paths {
-            ask = ask.args([StorePath::parse(&self.options.store_dir, &one.path)
-                .map_err(Trouble::NotAPath)?
+    async fn absent<'a>(&self, paths: &'a [ClosurePath]) -> Result<Vec<&'a ClosurePath>, StoreError> {
+        let mut invocation = Invocation::store(LOCAL_TIMEOUT).args(["--check-validity", "--print-invalid"]);
+        for entry in paths {
+            invocation = invocation.args([StorePath::parse(&self.options.store_dir, &entry.path)
+                .map_err(StoreError::NotAPath)?
                 .as_str()]);
         }
-        let printed = self.nix.answer(ask).await?;
+        let printed = self.nix.output(invocation).await?;
         let absent: BTreeSet<&str> = printed.lines().collect();
-        Ok(paths.iter().filter(|one| absent.contains(one.path.as_str())).collect())
+        Ok(paths.iter().filter(|entry| absent.contains(entry.path.as_str())).collect())
     }
 
     /// The paths that Nix would fetch for these arguments, and the URLs that failed to download.
     async fn cached(&self, args: &[&str]) -> (BTreeSet<String>, Vec<String>) {
-        let _turn = self.turn.lock().await;
+        let _guard = self.nix_lock.lock().await;
         let (plan, _) = self.dry_run(args).await;
-        (plan.fetched.into_iter().collect(), plan.silent)
+        (plan.fetched.into_iter().collect(), plan.unreachable)
     }
 
-    async fn missing(&self, release: &ReleaseId, closure: &[ClosurePath]) -> Result<Vec<String>, Trouble> {
+    async fn missing(&self, release: &ReleaseId, closure: &[ClosurePath]) -> Result<Vec<String>, StoreError> {
         let (settings, root) = (self.settings().await?, self.path_of(release)?);
         let mut missing = self.absent(closure).await?;
         let present =
-            closure.iter().filter(|one| !missing.contains(one) && is_trusted(&settings, &root, one));
-        let unsigned = self.unsigned_here(&settings, present.map(|one| one.path.as_str()).collect()).await?;
-        let (cached, silent) =
-            self.cached(&missing.iter().map(|one| one.path.as_str()).collect::<Vec<_>>()).await;
-        missing.retain(|one| !cached.contains(&one.path));
+            closure.iter().filter(|entry| !missing.contains(entry) && is_trusted(&settings, &root, entry));
+        let unsigned =
+            self.unsigned_here(&settings, present.map(|entry| entry.path.as_str()).collect()).await?;
+        let (cached, unreachable) =
+            self.cached(&missing.iter().map(|entry| entry.path.as_str()).collect::<Vec<_>>()).await;
+        missing.retain(|entry| !cached.contains(&entry.path));
         if let Err(not_signed) = check_signers(&settings, &root, &missing) {
             // The signed copy may be in a cache that is down.
-            let outage = if silent.is_empty() { None } else { self.find(&root, &settings).await.err() };
+            let outage = if unreachable.is_empty() { None } else { self.find(&root, &settings).await.err() };
             return Err(outage.unwrap_or(not_signed));
         }
-        Ok(missing.into_iter().map(|one| one.path.clone()).chain(unsigned).collect())
+        Ok(missing.into_iter().map(|entry| entry.path.clone()).chain(unsigned).collect())
     }
 
     /// The valid `paths` whose local copy has no trusted signature. Other hosts would reject that copy.
-    async fn unsigned_here(&self, settings: &Settings, paths: Vec<&str>) -> Result<Vec<String>, Trouble> {
+    async fn unsigned_here(&self, settings: &Settings, paths: Vec<&str>) -> Result<Vec<String>, StoreError> {
         if paths.is_empty() {
             return Ok(Vec::new());
         }
-        let json = self.nix.path_info(LOCAL, |ask| ask.args(["--offline"]).args(&paths)).await?;
+        let json = self
+            .nix
+            .path_info(LOCAL_TIMEOUT, |invocation| invocation.args(["--offline"]).args(&paths))
+            .await?;
         let infos = path_infos(&json).map_err(|why| unreadable("read the signatures", why))?;
         let is_signed = |info: Info| settings.trusts("", &Info { content_addressed: false, ..info });
         Ok(infos
@@ -94,9 +98,9 @@ impl Inner {
         self: &Arc<Self>,
         release: &ReleaseId,
         parcel: Box<dyn Read + Send>,
-    ) -> Result<StorePath, Trouble> {
+    ) -> Result<StorePath, StoreError> {
         let (root, folder) = (self.path_of(release)?, self.options.cache_dir.join(INCOMING));
-        let _turn = self.turn.lock().await;
+        let _guard = self.nix_lock.lock().await;
         let unpack = {
             let (store, root, folder) = (self.clone(), root.clone(), folder.clone());
             move || store.unpack(&root, parcel, &folder)
@@ -116,16 +120,18 @@ impl Inner {
         root: &StorePath,
         parcel: Box<dyn Read + Send>,
         to: &Path,
-    ) -> Result<Vec<ClosurePath>, Trouble> {
+    ) -> Result<Vec<ClosurePath>, StoreError> {
         let _ = fs::remove_dir_all(to);
-        let unfit =
-            |error: std::io::Error| Trouble::Unfit { path: root.to_string(), problem: error.to_string() };
-        let mut reader = Reader::open(parcel).map_err(unfit)?;
+        let invalid = |error: std::io::Error| StoreError::InvalidRelease {
+            path: root.to_string(),
+            problem: error.to_string(),
+        };
+        let mut reader = Reader::open(parcel).map_err(invalid)?;
         let bytes = total_bytes(&reader.paths);
         self.check_space(to, bytes)?;
         reader.unpack(&self.options.store_dir, root, to).map_err(|error| match error.raw_os_error() {
-            Some(_) => Trouble::io("write", to)(error),
-            None => unfit(error),
+            Some(_) => StoreError::io("write", to)(error),
+            None => invalid(error),
         })?;
         self.check_space(&self.options.store_dir, bytes)?;
         Ok(reader.paths.iter().map(PathInfo::summary).collect())
@@ -136,19 +142,23 @@ impl Inner {
         root: &StorePath,
         received: &[ClosurePath],
         folder: &Path,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), StoreError> {
         let (settings, absent) = (self.settings().await?, self.absent(received).await?);
         check_signers(&settings, root, &absent)?;
         let cache = format!("file://{}", folder.display());
         let caches = [std::slice::from_ref(&cache), &settings.caches].concat();
-        let realise = Ask::store(FETCH).args(["--realise", root.as_str()]);
-        match self.nix.answer(self.fetching_from(realise, Some(&caches))).await {
-            Err(Trouble::Nix { source, .. }) if source.says("ignoring untrusted substituter") => {
-                return Err(Trouble::MayNotImport { cache });
+        let realise = Invocation::store(FETCH_TIMEOUT).args(["--realise", root.as_str()]);
+        match self.nix.output(self.with_fetch_options_from(realise, Some(&caches))).await {
+            Err(StoreError::Nix { source, .. })
+                if source.stderr_contains("ignoring untrusted substituter") =>
+            {
+                return Err(StoreError::MayNotImport { cache });
             }
-            Err(Trouble::Nix { source, .. }) if source.says("not signed by any of the keys") => {
+            Err(StoreError::Nix { source, .. })
+                if source.stderr_contains("not signed by any of the keys") =>
+            {
                 let signatures = vec!["a different key with the same name as a trusted key".to_owned()];
-                return Err(Trouble::NotSigned {
+                return Err(StoreError::NotSigned {
                     path: root.to_string(),
                     signatures,
                     keys: settings.key_names(),
@@ -156,17 +166,18 @@ impl Inner {
             }
             realised => realised?,
         };
-        let present = received.iter().filter(|one| !absent.contains(one)).map(|one| one.path.clone());
+        let present = received.iter().filter(|entry| !absent.contains(entry)).map(|entry| entry.path.clone());
         let present: Vec<String> = present.collect();
-        let copy_signatures =
-            Ask::nix(LOCAL).args(["store", "copy-sigs", "--substituter", &cache]).args(&present);
+        let copy_signatures = Invocation::nix(LOCAL_TIMEOUT)
+            .args(["store", "copy-sigs", "--substituter", &cache])
+            .args(&present);
         if !present.is_empty()
-            && let Err(trouble) = self.nix.answer(copy_signatures).await
+            && let Err(error) = self.nix.output(copy_signatures).await
         {
-            tracing::warn!("cannot add signatures to store paths that this host has: {}", Chain(&trouble));
+            tracing::warn!("cannot add signatures to store paths that this host has: {}", Chain(&error));
         }
         // An uploaded path is in no cache, so a parcel is the only way to repair it.
-        self.mend(&present, Some(&caches)).await
+        self.repair(&present, Some(&caches)).await
     }
 
     async fn export(
@@ -174,7 +185,7 @@ impl Inner {
         release: &ReleaseId,
         extent: Extent,
         to: Box<dyn Write + Send>,
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), StoreError> {
         let mut paths = self.nix.closure_info(&self.path_of(release)?).await?;
         if let Extent::Since(base) = extent {
             if let Some(base) = base {
@@ -193,34 +204,34 @@ impl Inner {
 }
 
 /// Compares the names of keys, for an early and clear error. Nix verifies the signatures themselves.
-fn check_signers(settings: &Settings, root: &StorePath, paths: &[&ClosurePath]) -> Result<(), Trouble> {
-    let Some(one) = paths.iter().find(|one| !is_trusted(settings, root, one)) else { return Ok(()) };
-    Err(Trouble::NotSigned {
-        path: one.path.clone(),
-        signatures: one.signed_by.clone(),
+fn check_signers(settings: &Settings, root: &StorePath, paths: &[&ClosurePath]) -> Result<(), StoreError> {
+    let Some(entry) = paths.iter().find(|entry| !is_trusted(settings, root, entry)) else { return Ok(()) };
+    Err(StoreError::NotSigned {
+        path: entry.path.clone(),
+        signatures: entry.signed_by.clone(),
         keys: settings.key_names(),
     })
 }
 
-fn is_trusted(settings: &Settings, root: &StorePath, one: &ClosurePath) -> bool {
-    let content_addressed = one.is_content_addressed && one.path != root.as_str();
-    settings.trusts("", &Info { signed_by: one.signed_by.clone(), content_addressed })
+fn is_trusted(settings: &Settings, root: &StorePath, entry: &ClosurePath) -> bool {
+    let content_addressed = entry.is_content_addressed && entry.path != root.as_str();
+    settings.trusts("", &Info { signed_by: entry.signed_by.clone(), content_addressed })
 }
 
-fn refusal(release: &ReleaseId, trouble: Trouble) -> NotARelease {
-    let next = match trouble {
-        Trouble::NotSigned { .. } => {
+fn refusal(release: &ReleaseId, error: StoreError) -> NotARelease {
+    let next = match error {
+        StoreError::NotSigned { .. } => {
             Some("push again with `--nix-key FILE`, where FILE has the secret key of a trusted key")
         }
-        _ => trouble.next_of_push(),
+        _ => error.push_advice(),
     };
     match next {
         Some(next) => NotARelease::Invalid {
             source_name: release.to_string(),
-            problem: trouble.to_string(),
+            problem: error.to_string(),
             next: next.into(),
         },
-        None => trouble.into_fault(&format!("import {release}")).into(),
+        None => error.into_fault(&format!("import {release}")).into(),
     }
 }
 
@@ -228,9 +239,9 @@ fn refusal(release: &ReleaseId, trouble: Trouble) -> NotARelease {
 impl Parcels for Store {
     async fn is_available(&self, release: &ReleaseId, _source: &str) -> bool {
         let Ok(path) = self.inner.path_of(release) else { return false };
-        let _turn = self.inner.turn.lock().await;
-        let (plan, ran) = self.inner.dry_run(&[path.as_str()]).await;
-        ran.is_ok() && plan.unknown.is_empty()
+        let _guard = self.inner.nix_lock.lock().await;
+        let (plan, result) = self.inner.dry_run(&[path.as_str()]).await;
+        result.is_ok() && plan.unknown.is_empty()
     }
 
     async fn missing(
@@ -242,8 +253,7 @@ impl Parcels for Store {
         if closure.is_empty() {
             return Ok(None);
         }
-        let missing =
-            self.inner.missing(release, closure).await.map_err(|trouble| refusal(release, trouble))?;
+        let missing = self.inner.missing(release, closure).await.map_err(|error| refusal(release, error))?;
         Ok(Some(Missing::StorePaths(missing)))
     }
 
@@ -253,9 +263,9 @@ impl Parcels for Store {
         _bases: &[ReleaseId],
         parcel: Box<dyn Read + Send>,
     ) -> Result<Imported, NotARelease> {
-        let path = self.inner.import(release, parcel).await.map_err(|trouble| refusal(release, trouble))?;
+        let path = self.inner.import(release, parcel).await.map_err(|error| refusal(release, error))?;
         let uploaded =
-            content::release(&path, self.inner.options.target).map_err(|trouble| refusal(release, trouble));
+            content::release(&path, self.inner.options.target).map_err(|error| refusal(release, error));
         let release = uploaded.map(|it| Release { source: release.upload_source(), ..it });
         // This store may have paths that other hosts lack.
         Ok(Imported { release, suits_other_hosts: false })
@@ -268,6 +278,6 @@ impl Parcels for Store {
         to: Box<dyn Write + Send>,
     ) -> Result<(), Fault> {
         let exported = self.inner.export(release, extent, to).await;
-        exported.map_err(|trouble| trouble.into_fault(&format!("export {release}")))
+        exported.map_err(|error| error.into_fault(&format!("export {release}")))
     }
 }

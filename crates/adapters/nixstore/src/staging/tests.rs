@@ -7,7 +7,7 @@ use ports::{FaultKind, ReleaseStore as _, fault::Chain};
 use super::*;
 use crate::{
     Store,
-    standin::{self, NAME},
+    fake_nix::{self, NAME},
 };
 
 /// A store with one release. The fake runs the given shell code for `--verify-path`.
@@ -15,14 +15,14 @@ fn store(folder: &Path, about_it: &str) -> (Store, Release) {
     let path = folder.join("nix/store").join(NAME);
     fs::create_dir_all(path.join("bin")).unwrap();
     fs::write(path.join("bin/serve"), "").unwrap();
-    standin::make_executable(&path.join("bin/serve"));
+    fake_nix::make_executable(&path.join("bin/serve"));
     let source = path.display().to_string();
     let arms = format!(
         "*--requisites*) echo {source} ;;\n*--add-root*) ln -sfn {source} {}/roots/{NAME} ;;\n*--verify-path*) {about_it} ;;",
         folder.display(),
     );
     let release = Release { id: NAME.parse().unwrap(), source, migrates: false, schema: None };
-    (standin::open(standin::options(folder, &arms, "")), release)
+    (fake_nix::open(fake_nix::options(folder, &arms, "")), release)
 }
 
 #[tokio::test]
@@ -30,7 +30,7 @@ async fn a_cache_that_is_down_does_not_end_the_search() {
     let folder = tempfile::tempdir().unwrap();
     let (store, release) = store(folder.path(), "true");
     store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-    let asked = standin::asked(folder.path());
+    let asked = fake_nix::invocations(folder.path());
     let fetches: Vec<&str> = asked.lines().filter(|line| line.contains("--realise")).collect();
     assert!(!fetches.is_empty(), "{asked}");
     for fetch in fetches {
@@ -82,10 +82,10 @@ async fn only_caches_and_keys_that_were_refused_are_told_as_such() {
     ] {
         let folder = tempfile::tempdir().unwrap();
         let arms = format!("*--realise*) {}; echo 'error: it broke' >&2; exit 1 ;;", warning(setting));
-        let options = Options { trusted_public_keys: keys, ..standin::options(folder.path(), &arms, "") };
+        let options = Options { trusted_public_keys: keys, ..fake_nix::options(folder.path(), &arms, "") };
         let source = folder.path().join("nix/store").join(NAME).display().to_string();
         let release = Release { id: NAME.parse().unwrap(), source, migrates: false, schema: None };
-        let fault = standin::open(options).stage(&release, &Progress::ignored()).await.expect_err(setting);
+        let fault = fake_nix::open(options).stage(&release, &Progress::ignored()).await.expect_err(setting);
         let text = Chain(&fault).to_string();
         assert_eq!(text.contains("trusted-users"), is_blamed, "{setting}: {text}");
         assert_eq!(fault.kind == FaultKind::Permanent, is_blamed, "{setting}: {text}");

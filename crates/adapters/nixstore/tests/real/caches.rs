@@ -40,11 +40,11 @@ pub(crate) struct Cache {
 
 /// Starts a cache; returns its address.
 pub(crate) fn start(manner: Manner) -> String {
-    start_watched(manner).address
+    start_with_handle(manner).address
 }
 
 /// Starts a cache and returns its handle.
-pub(crate) fn start_watched(manner: Manner) -> Cache {
+pub(crate) fn start_with_handle(manner: Manner) -> Cache {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback");
     let address = format!("http://{}", listener.local_addr().expect("it is bound"));
     let cache = Cache { address, ..Cache::default() };

@@ -11,12 +11,12 @@ use crate::{
     world::{self, KEEP},
 };
 
-struct Around {
+struct TestStore {
     nixery: Nixery,
     store: Store,
 }
 
-impl Fixture for Around {
+impl Fixture for TestStore {
     type Store = Store;
     fn store(&self) -> &Store {
         &self.store
@@ -48,5 +48,5 @@ impl Fixture for Around {
 async fn obeys_the_contract() {
     let nixery = Nixery::new();
     let store = world::store(&nixery);
-    contract::check(&Around { nixery, store }).await;
+    contract::check(&TestStore { nixery, store }).await;
 }

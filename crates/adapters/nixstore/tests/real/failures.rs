@@ -45,7 +45,7 @@ fn with(nixery: &Nixery, change: impl FnOnce(&mut Options)) -> Store {
     Store::open(options).expect("its own folders")
 }
 
-fn assert_says(text: &str, words: &[&str]) {
+fn assert_contains(text: &str, words: &[&str]) {
     for word in words {
         assert!(text.contains(word), "{word:?} is not in {text:?}");
     }
@@ -67,12 +67,12 @@ async fn what_no_cache_has_is_told_with_the_caches_and_comes_once_it_is_publishe
         .unwrap();
 
     let (problem, next) = refusal(&store, &path).await;
-    assert_says(&problem, &["is not in any cache that this host uses", &nixery.cache(), &second]);
+    assert_contains(&problem, &["is not in any cache that this host uses", &nixery.cache(), &second]);
     assert!(!problem.contains(&path), "it is named before: {problem}");
-    assert_says(&next, &["nix copy"]);
+    assert_contains(&next, &["nix copy"]);
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
-    assert_says(&text, &["is not in any cache that this host uses", &nixery.cache(), &second, "publish"]);
+    assert_contains(&text, &["is not in any cache that this host uses", &nixery.cache(), &second, "publish"]);
 
     // The miss is not cached, so the path is found right after it is published.
     nixery.run("nix", &["copy", "--from", &kept_cache, "--no-check-sigs", &path]);
@@ -97,7 +97,7 @@ async fn what_is_needed_and_in_no_cache_is_named() {
     assert_eq!(found, release(&path));
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
-    assert_says(&text, &[&format!("{dependency} is not in any cache")]);
+    assert_contains(&text, &[&format!("{dependency} is not in any cache")]);
 }
 
 #[tokio::test]
@@ -107,22 +107,22 @@ async fn unsigned_and_signed_by_a_stranger_are_told_apart() {
     let unsigned = nixery.build(&Recipe::default());
     nixery.publish(&unsigned);
     let (problem, next) = refusal_of_missing(&nixery, &store, &unsigned).await;
-    assert_says(
+    assert_contains(
         &problem,
         &["is not signed by a key that this host trusts: it has no signature", "trusts cache-1"],
     );
-    assert_says(&next, &["nix store sign"]);
+    assert_contains(&next, &["nix store sign"]);
 
     nixery.new_key("stranger-1");
     let strange = nixery.build(&Recipe::default());
     nixery.sign(&strange, "stranger-1");
     nixery.publish(&strange);
     let (problem, _) = refusal_of_missing(&nixery, &store, &strange).await;
-    assert_says(&problem, &["it is signed by stranger-1", "trusts cache-1"]);
+    assert_contains(&problem, &["it is signed by stranger-1", "trusts cache-1"]);
     for path in [&unsigned, &strange] {
         let (kind, text) = fault(&store, path).await;
         assert_eq!(kind, FaultKind::Permanent, "{text}");
-        assert_says(
+        assert_contains(
             &text,
             &[path, "is not signed by a key that this host trusts", "store.trusted_public_keys"],
         );
@@ -143,7 +143,7 @@ async fn a_signature_by_another_key_of_the_same_name_is_not_taken() {
     let path = nixery.offer(&Recipe::default());
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
-    assert_says(
+    assert_contains(
         &text,
         &[
             &path,
@@ -161,13 +161,13 @@ async fn a_cache_that_refuses_and_one_that_is_dark_are_named() {
         let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
         match store.resolve(&path).await {
             Err(NotARelease::Fault(fault)) => {
-                assert_says(&Chain(&fault).to_string(), &["is not in any reachable cache", &cache]);
+                assert_contains(&Chain(&fault).to_string(), &["is not in any reachable cache", &cache]);
             }
             other => panic!("{cache} gave {other:?}"),
         }
         let (kind, text) = fault(&store, &path).await;
         assert_eq!(kind, FaultKind::Transient, "{text}");
-        assert_says(&text, &["is not in any reachable cache", &cache, why]);
+        assert_contains(&text, &["is not in any reachable cache", &cache, why]);
     }
     // One reachable cache is enough.
     let both = vec![caches::closed(), nixery.cache()];
@@ -179,7 +179,7 @@ async fn a_cache_that_refuses_and_one_that_is_dark_are_named() {
 async fn one_dark_cache_of_two_is_waited_for_once() {
     let nixery = Nixery::new();
     let path = nixery.offer(&Recipe::default());
-    let dark = caches::start_watched(Manner::Dark);
+    let dark = caches::start_with_handle(Manner::Dark);
     let both = vec![dark.address.clone(), nixery.cache()];
     let store = with(&nixery, |options| options.substituters = Some(both));
     store.stage(&release(&path), &Progress::ignored()).await.expect("the second cache has it");
@@ -190,7 +190,7 @@ async fn one_dark_cache_of_two_is_waited_for_once() {
 #[tokio::test]
 async fn a_known_cache_that_goes_down_does_not_hold_up_staging() {
     let nixery = Nixery::new();
-    let first = caches::start_watched(Manner::Serves(nixery.path("cache")));
+    let first = caches::start_with_handle(Manner::Serves(nixery.path("cache")));
     let both = vec![first.address.clone(), nixery.cache()];
     let store = with(&nixery, |options| options.substituters = Some(both));
     let (one, two) = (nixery.offer(&Recipe::default()), nixery.offer(&Recipe::default()));
@@ -207,7 +207,7 @@ async fn a_cache_that_denies_access_is_thought_of_where_nothing_is_found() {
     let cache = caches::start(Manner::Denies(nixery.path("cache")));
     let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
     let (_, text) = fault(&store, &path).await;
-    assert_says(&text, &["is not in any cache that this host uses", &cache, "has access to the cache"]);
+    assert_contains(&text, &["is not in any cache that this host uses", &cache, "has access to the cache"]);
 }
 
 #[tokio::test]
@@ -219,7 +219,7 @@ async fn a_cache_that_goes_dark_in_the_middle_is_given_up_and_the_next_attempt_w
     let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
-    assert_says(&text, &["was interrupted", "unable to download", &cache]);
+    assert_contains(&text, &["was interrupted", "unable to download", &cache]);
     let store = world::store(&nixery);
     store.stage(&release(&path), &Progress::ignored()).await.expect("a half-done attempt is no harm");
     store.verify(&release(&path).id).await.expect("it is whole");
@@ -232,7 +232,7 @@ async fn too_little_space_is_told_before_anything_is_fetched() {
     let store = with(&nixery, |options| options.reserve_bytes = u64::MAX / 2);
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");
-    assert_says(&text, &["of free space", "is left", "nix-collect-garbage"]);
+    assert_contains(&text, &["of free space", "is left", "nix-collect-garbage"]);
     assert!(!nixery.is_valid(&path), "it was fetched");
 }
 
@@ -245,17 +245,17 @@ async fn no_nix_and_an_old_one_are_told_with_what_to_do() {
     let store = with(&nixery, |options| options.nix_bin = Some(bin.clone()));
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
-    assert_says(&text, &["there is no nix-store in", bin.to_str().unwrap(), "store.nix_bin"]);
+    assert_contains(&text, &["there is no nix-store in", bin.to_str().unwrap(), "store.nix_bin"]);
     let told = nixstore::obstacle(Some(&bin)).expect("there is none");
-    assert_says(&told, &["there is no nix-store in"]);
+    assert_contains(&told, &["there is no nix-store in"]);
 
     let program = bin.join("nix-store");
     fs::write(&program, "#!/bin/sh\necho 'nix-store (Nix) 2.3.16'\n").unwrap();
     fs::set_permissions(&program, std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
-    assert_says(&text, &["is Nix 2.3.16", "2.8"]);
-    assert_says(&nixstore::obstacle(Some(&bin)).expect("it is too old"), &["is Nix 2.3.16"]);
+    assert_contains(&text, &["is Nix 2.3.16", "2.8"]);
+    assert_contains(&nixstore::obstacle(Some(&bin)).expect("it is too old"), &["is Nix 2.3.16"]);
     assert_eq!(nixstore::obstacle(None), None, "the one that these tests run");
 }
 
@@ -272,13 +272,13 @@ async fn what_is_no_release_is_refused_at_the_push_and_another_story_when_it_is_
             nixery.forget();
         }
         let (problem, next) = refusal(&store, &plain).await;
-        assert_says(&problem, &["is not a release", "bin"]);
-        assert_says(&next, &["bin/serve"]);
+        assert_contains(&problem, &["is not a release", "bin"]);
+        assert_contains(&next, &["bin/serve"]);
     }
     let path = nixery.offer(&Recipe { migrate: "true".into(), ..Recipe::default() });
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Permanent, "{text}");
-    assert_says(&text, &["has a bin/migrate", "without one", "push it again"]);
+    assert_contains(&text, &["has a bin/migrate", "without one", "push it again"]);
     let found = store.resolve(&path).await.expect("it is a release");
     assert!(found.migrates);
     store.stage(&found, &Progress::ignored()).await.expect("this is its story");

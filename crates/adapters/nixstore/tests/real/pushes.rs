@@ -17,7 +17,7 @@ async fn a_small_listing_is_read_in_place_of_the_release() {
     let nixery = Nixery::new();
     let path = nixery.offer(&Recipe { migrate: "true".into(), pad: 50, ..Recipe::default() });
     let listing = nixery.path(&format!("cache/{}.ls", nixery::hash(&path)));
-    let cache = caches::start_watched(Manner::Serves(nixery.path("cache")));
+    let cache = caches::start_with_handle(Manner::Serves(nixery.path("cache")));
     let caches = Some(vec![format!("{}/?priority=10", cache.address)]);
     let store = Store::open(Options { substituters: caches, ..world::options(&nixery) }).unwrap();
     let sent = async || {

@@ -62,9 +62,9 @@ async fn what_nix_has_already_is_staged_without_a_cache_and_checked() {
     let store = Store::open(options).unwrap();
     let path = nixery.build(&Recipe::default());
     staged(&store, &path).await;
-    let spoilt = nixery.build(&Recipe::default());
-    nixery.tamper(&spoilt);
-    let release = store.resolve(&spoilt).await.unwrap();
+    let damaged = nixery.build(&Recipe::default());
+    nixery.tamper(&damaged);
+    let release = store.resolve(&damaged).await.unwrap();
     let fault = store.stage(&release, &Progress::ignored()).await.expect_err("it is not what Nix has built");
     assert_eq!(fault.kind, FaultKind::Permanent);
     let text = Chain(&fault).to_string();
@@ -154,13 +154,13 @@ async fn attempts_at_once_do_not_trip_over_each_other() {
     });
     let theirs = theirs.unwrap();
     let (first, second) = (mine.resolve(&one).await.unwrap(), theirs.resolve(&two).await.unwrap());
-    let unheard = Progress::ignored();
+    let no_progress = Progress::ignored();
     let done = tokio::join!(
-        mine.stage(&first, &unheard),
-        theirs.stage(&first, &unheard),
-        mine.stage(&second, &unheard),
-        theirs.stage(&second, &unheard),
-        mine.stage(&first, &unheard),
+        mine.stage(&first, &no_progress),
+        theirs.stage(&first, &no_progress),
+        mine.stage(&second, &no_progress),
+        theirs.stage(&second, &no_progress),
+        mine.stage(&first, &no_progress),
     );
     for result in [done.0, done.1, done.2, done.3, done.4] {
         result.expect("each of them works");

@@ -11,13 +11,13 @@ use super::*;
 use crate::{Answer, Binding, Book, Notary, OwnKey, Proof, Purpose, Sources};
 
 /// Accepts any proof of the form `NAME BINDING`, unless the name is `liar`.
-struct Gullible {
+struct FakeNotary {
     name: &'static str,
     book: Book,
     proofs: Arc<Mutex<Vec<&'static str>>>,
 }
 
-impl Notary for Gullible {
+impl Notary for FakeNotary {
     fn book(&self) -> &Book {
         &self.book
     }
@@ -59,10 +59,10 @@ impl World {
     }
 
     /// Loads the named peer's credentials from disk, as after a restart.
-    fn end(&self, name: &'static str) -> Credentials {
+    fn credentials(&self, name: &'static str) -> Credentials {
         let (file, is_host) = (self.dir.path().join(format!("{name}.key")), name != "job");
         let book = Book::open(&file.with_extension("json"), "prod");
-        let notary = Arc::new(Gullible { name, book, proofs: self.proofs.clone() });
+        let notary = Arc::new(FakeNotary { name, book, proofs: self.proofs.clone() });
         let name =
             format!("spiffe://prod/{}/{name}", if is_host { "host" } else { "person" }).parse().unwrap();
         let own = OwnKey { file, name, ca: is_host.then(|| self.dir.path().join("ca/ca.crt")) };
@@ -71,8 +71,8 @@ impl World {
 
     async fn call(&self, caller: Credentials, agent: &'static str) -> Result<Identity, String> {
         self.proofs.lock().unwrap().clear();
-        let (address, served) = serve(self.end(agent)).await;
-        hear(Connector::new(caller), address).await?;
+        let (address, served) = serve(self.credentials(agent)).await;
+        read_greeting(Connector::new(caller), address).await?;
         served.await.unwrap().unwrap().map_err(|distrust| distrust.to_string())
     }
 }
@@ -80,7 +80,7 @@ impl World {
 #[tokio::test]
 async fn keys_are_proven_once_and_no_stranger_is_shown_a_proof_or_a_token() {
     let world = World::new();
-    for (caller, agent, proofs, says) in [
+    for (caller, agent, proofs, expected) in [
         ("h2", "h1", &["h2", "h1"][..], "owner: Host"),
         ("h2", "h1", &[], "owner: Host"),
         ("liar", "h1", &["liar"], "it lies"),
@@ -88,8 +88,8 @@ async fn keys_are_proven_once_and_no_stranger_is_shown_a_proof_or_a_token() {
         ("job", "liar", &["liar"], "it lies"),
         ("h2", "job", &["h2", "job"], "not of a host"),
     ] {
-        let ended = format!("{:?}", world.call(world.end(caller), agent).await);
-        assert!(ended.contains(says), "{caller} calls {agent}: {ended}");
+        let ended = format!("{:?}", world.call(world.credentials(caller), agent).await);
+        assert!(ended.contains(expected), "{caller} calls {agent}: {ended}");
         assert_eq!(*world.proofs.lock().unwrap(), proofs, "{caller} calls {agent}");
     }
 }
@@ -97,7 +97,7 @@ async fn keys_are_proven_once_and_no_stranger_is_shown_a_proof_or_a_token() {
 #[tokio::test]
 async fn a_ca_beside_keys_names_people_and_no_hosts() {
     let world = World::new();
-    let key = world.end("h1").own_key().unwrap();
+    let key = world.credentials("h1").own_key().unwrap();
     let ann = issue(&world.ca, Kind::Person, "ann", world.dir.path());
     assert!(world.call(ann.clone(), "h1").await.unwrap_err().contains(&format!("--agent-key {key}")));
     assert_eq!(world.call(ann.clone().trusting(vec![key]), "h1").await, Ok(Identity::Certified(ann.name())));
@@ -108,10 +108,10 @@ async fn a_ca_beside_keys_names_people_and_no_hosts() {
 #[tokio::test]
 async fn a_new_key_waits_until_others_know_it_and_is_signed_by_the_old_one() {
     let world = World::new();
-    let (h1, mut announced) = (world.end("h1"), Vec::new());
+    let (h1, mut announced) = (world.credentials("h1"), Vec::new());
     let old = h1.own_key();
     for is_known in [false, true] {
-        assert_eq!(world.end("h1").own_key(), old);
+        assert_eq!(world.credentials("h1").own_key(), old);
         let announce = |renewal| {
             announced.push(renewal);
             async move { is_known }
@@ -119,7 +119,7 @@ async fn a_new_key_waits_until_others_know_it_and_is_signed_by_the_old_one() {
         assert_eq!(h1.renew(announce).await.unwrap(), is_known);
     }
     assert!(announced.iter().all(|renewal| renewal.keys().unwrap().map(Some) == [old, h1.own_key()]));
-    assert_eq!(world.end("h1").own_key(), h1.own_key());
+    assert_eq!(world.credentials("h1").own_key(), h1.own_key());
     announced[0].keys[1].0[0] ^= 1;
     assert_eq!(announced[0].keys(), None);
 
@@ -131,7 +131,7 @@ async fn a_new_key_waits_until_others_know_it_and_is_signed_by_the_old_one() {
 #[tokio::test]
 async fn an_agent_whose_key_the_user_names_needs_no_proof() {
     let world = World::new();
-    let job = world.end("job").trusting(world.end("h1").own_key().into_iter().collect());
+    let job = world.credentials("job").trusting(world.credentials("h1").own_key().into_iter().collect());
     world.call(job.clone(), "h1").await.unwrap();
     assert_eq!(*world.proofs.lock().unwrap(), ["job"]);
     assert!(world.call(job, "liar").await.unwrap_err().contains("it lies"));
@@ -147,12 +147,12 @@ async fn a_ca_beside_keys_that_is_of_no_use_is_warned_of_and_stops_no_host() {
     assert_eq!(warning("prod", 14), None);
     assert_eq!(warning("web", 14).unwrap(), "belongs to the fleet prod, not to web");
     assert_eq!(warning("prod", 40_000).unwrap(), "expires within 40000 days");
-    for (year, says) in [(2001, Some("has expired")), (3001, None)] {
+    for (year, expected) in [(2001, Some("has expired")), (3001, None)] {
         let mut ca = rcgen::CertificateParams::default();
         ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         [ca.not_before, ca.not_after] = [year, year + 1].map(|year| rcgen::date_time_ymd(year, 1, 1));
         std::fs::write(&file, ca.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap().pem()).unwrap();
-        assert_eq!(warning("prod", 14).as_deref(), says);
-        world.call(world.end("h2"), "h1").await.unwrap();
+        assert_eq!(warning("prod", 14).as_deref(), expected);
+        world.call(world.credentials("h2"), "h1").await.unwrap();
     }
 }

@@ -7,7 +7,7 @@ use ports::{
 
 use super::Object;
 use crate::{
-    object::{self, Arriving},
+    object::{self, ArchiveBody},
     permissions::Action,
 };
 
@@ -16,7 +16,7 @@ impl Object {
     ///
     /// # Errors
     /// S3 times out, denies access, or does not return the archive.
-    pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<Arriving>, Fault> {
+    pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<ArchiveBody>, Fault> {
         let mut headers = Vec::new();
         if let Some(resume) = resume {
             headers.push(("range", resume.range()));
@@ -30,16 +30,16 @@ impl Object {
                 _ => self.refusal(response).await.map(Err),
             }
         };
-        let response = match self.inner.api.within(Action::GetObject, call).await {
+        let response = match self.inner.api.rate_limited(Action::GetObject, call).await {
             Ok(Ok(response)) => response,
-            Ok(Err((trouble, region))) => {
-                let words = object::words(&trouble, region.as_deref());
-                return Err(Fault::new(object::kind(&trouble), self.attempted(), words));
+            Ok(Err((error, region))) => {
+                let message = object::message(&error, region.as_deref());
+                return Err(Fault::new(object::kind(&error), self.attempted(), message));
             }
-            Err(trouble) => return Err(trouble.into_fault(Action::GetObject, self.attempted())),
+            Err(error) => return Err(error.into_fault(Action::GetObject, self.attempted())),
         };
         let head = Head::read(response.status().as_u16(), |name| response.header(name));
-        let head = head.map_err(|(kind, words)| Fault::new(kind, self.attempted(), words))?;
-        Ok(Opened { head, body: Arriving::new(response, &self.inner.address) })
+        let head = head.map_err(|(kind, message)| Fault::new(kind, self.attempted(), message))?;
+        Ok(Opened { head, body: ArchiveBody::new(response, &self.inner.address) })
     }
 }

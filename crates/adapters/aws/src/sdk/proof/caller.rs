@@ -48,7 +48,7 @@ impl fmt::Display for Principal {
 
 /// The reason why a caller is not the expected instance.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Stranger {
+pub enum IdentityMismatch {
     /// The caller is in another account.
     #[error("it is in account {theirs}, but this host is in {ours}")]
     Account { theirs: String, ours: String },
@@ -81,31 +81,31 @@ impl Caller {
     ///
     /// # Errors
     /// The identity does not match.
-    pub fn must_be(&self, expected: &HostId, own: &Self) -> Result<(), Stranger> {
+    pub fn must_be(&self, expected: &HostId, own: &Self) -> Result<(), IdentityMismatch> {
         if (&self.partition, &self.account) != (&own.partition, &own.account) {
             let account = |of: &Self| format!("{} in {}", of.account, of.partition);
-            return Err(Stranger::Account { theirs: account(self), ours: account(own) });
+            return Err(IdentityMismatch::Account { theirs: account(self), ours: account(own) });
         }
         let session = match (&self.principal, &own.principal) {
             (Principal::Role { id, session, .. }, Principal::Role { id: ours, .. }) if id == ours => session,
             (theirs, ours) => {
-                return Err(Stranger::Role { theirs: theirs.to_string(), ours: ours.to_string() });
+                return Err(IdentityMismatch::Role { theirs: theirs.to_string(), ours: ours.to_string() });
             }
         };
         if !is_instance(session) {
-            return Err(Stranger::Session(session.clone()));
+            return Err(IdentityMismatch::Session(session.clone()));
         }
         if session != expected.as_str() {
-            return Err(Stranger::Instance { theirs: session.clone(), expected: expected.clone() });
+            return Err(IdentityMismatch::Instance { theirs: session.clone(), expected: expected.clone() });
         }
         Ok(())
     }
 
     /// Parses an STS response. Returns `None` if it is malformed, and an error if the caller is neither a user nor a role.
     pub(super) fn read(answer: &[u8], partition: &str) -> Option<Result<Self, Refusal>> {
-        let Answer { response: Response { result, metadata } } = serde_json::from_slice(answer).ok()?;
+        let Envelope { response: Response { result, metadata } } = serde_json::from_slice(answer).ok()?;
         tracing::debug!(request = metadata.request_id, "STS says who signed a proof");
-        let Said { account, arn, user_id } = result;
+        let CallerIdentity { account, arn, user_id } = result;
         let is_account = account.len() == 12 && account.bytes().all(|byte| byte.is_ascii_digit());
         let (service, resource) = arn.strip_prefix(&format!("arn:{partition}:"))?.split_once("::")?;
         let resource = resource.strip_prefix(&account)?.strip_prefix(':').filter(|_| is_account)?;
@@ -120,9 +120,9 @@ impl Caller {
 
 fn role(names: &str, user_id: &str) -> Option<Principal> {
     let (name, session) = names.split_once('/')?;
-    let (id, again) = user_id.split_once(':')?;
-    let is_whole = is_name(name) && is_name(session) && session == again && is_id(id, "AROA");
-    is_whole.then(|| Principal::Role { name: name.into(), id: id.into(), session: session.into() })
+    let (id, id_session) = user_id.split_once(':')?;
+    let is_valid = is_name(name) && is_name(session) && session == id_session && is_id(id, "AROA");
+    is_valid.then(|| Principal::Role { name: name.into(), id: id.into(), session: session.into() })
 }
 
 fn user(path: &str, id: &str) -> Option<Principal> {
@@ -132,27 +132,27 @@ fn user(path: &str, id: &str) -> Option<Principal> {
 
 /// Whether `text` is a valid IAM name.
 fn is_name(text: &str) -> bool {
-    let is_fit = |byte: u8| byte.is_ascii_alphanumeric() || b"_+=,.@-".contains(&byte);
-    (1..=64).contains(&text.len()) && text.bytes().all(is_fit)
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_+=,.@-".contains(&byte);
+    (1..=64).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 fn is_id(text: &str, kind: &str) -> bool {
-    let is_fit = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
-    text.starts_with(kind) && (16..=128).contains(&text.len()) && text.bytes().all(is_fit)
+    let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
+    text.starts_with(kind) && (16..=128).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 /// Matches `^i-[0-9a-f]{8,17}$`. Stricter than [`crate::is_instance_id`], because session names are untrusted.
 fn is_instance(session: &str) -> bool {
-    let is_fit = |rest: &str| {
+    let is_allowed = |rest: &str| {
         (8..=17).contains(&rest.len()) && rest.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
     };
-    session.strip_prefix("i-").is_some_and(is_fit)
+    session.strip_prefix("i-").is_some_and(is_allowed)
 }
 
 // Missing and duplicate fields are errors. Unknown fields are ignored, because AWS adds them without a new API version.
 
 #[derive(Deserialize)]
-struct Answer {
+struct Envelope {
     #[serde(rename = "GetCallerIdentityResponse")]
     response: Response,
 }
@@ -160,14 +160,14 @@ struct Answer {
 #[derive(Deserialize)]
 struct Response {
     #[serde(rename = "GetCallerIdentityResult")]
-    result: Said,
+    result: CallerIdentity,
     #[serde(rename = "ResponseMetadata")]
     metadata: Metadata,
 }
 
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Said {
+struct CallerIdentity {
     account: String,
     arn: String,
     user_id: String,

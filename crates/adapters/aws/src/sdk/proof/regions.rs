@@ -69,7 +69,7 @@ const PARTITIONS: [Partition; 8] = [
 /// The partition that a region is in.
 pub(super) fn find(region: &str) -> Result<&'static Partition, Refusal> {
     let found = PARTITIONS.iter().find(|partition| partition.regions.contains(&region));
-    found.ok_or_else(|| Refusal::Region(super::claim::short(region)))
+    found.ok_or_else(|| Refusal::Region(super::validate::truncate(region)))
 }
 
 impl Partition {

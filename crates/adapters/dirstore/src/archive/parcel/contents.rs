@@ -10,11 +10,11 @@ use std::{
 use model::ReleaseId;
 
 use crate::{
-    listing::{FileHash, Listed, Listing},
+    error::StoreError,
+    listing::{FileHash, Listing, ListingEntry},
     originals::Originals,
     read,
-    shelf::Shelf,
-    trouble::Trouble,
+    release_dir::ReleaseDir,
 };
 
 /// A release on this machine.
@@ -26,32 +26,36 @@ pub(super) struct Contents<'a> {
 }
 
 impl<'a> Contents<'a> {
-    pub(super) fn staged(shelf: &'a Shelf, id: &ReleaseId) -> Result<Self, Trouble> {
-        Ok(Self { root: shelf.place(id), listing: shelf.listing(id)?, originals: Some(&shelf.originals) })
+    pub(super) fn staged(release_dir: &'a ReleaseDir, id: &ReleaseId) -> Result<Self, StoreError> {
+        Ok(Self {
+            root: release_dir.root_of(id),
+            listing: release_dir.listing(id)?,
+            originals: Some(&release_dir.originals),
+        })
     }
 
-    fn original(&self, listed: &Listed) -> Option<PathBuf> {
+    fn original(&self, listed: &ListingEntry) -> Option<PathBuf> {
         Some(self.originals?.file(&listed.content)).filter(|copy| copy.exists())
     }
 
     /// Opens a file, and returns its length too.
-    pub(super) fn open(&self, listed: &Listed) -> Result<(File, u64), Trouble> {
+    pub(super) fn open(&self, listed: &ListingEntry) -> Result<(File, u64), StoreError> {
         let path = self.original(listed).unwrap_or_else(|| self.root.join(&listed.path));
         let (file, found) = read::open(&path)?;
-        if found.is_file() { Ok((file, found.len())) } else { Err(Trouble::Changing(path)) }
+        if found.is_file() { Ok((file, found.len())) } else { Err(StoreError::ChangedDuringRead(path)) }
     }
 
-    pub(super) fn link_target(&self, listed: &Listed) -> Result<PathBuf, Trouble> {
+    pub(super) fn link_target(&self, listed: &ListingEntry) -> Result<PathBuf, StoreError> {
         let link = self.root.join(&listed.path);
         let target = match self.original(listed) {
             Some(copy) => fs::read(copy).map(|bytes| OsString::from_vec(bytes).into()),
             None => fs::read_link(&link),
         };
-        target.map_err(Trouble::io("read the link", link))
+        target.map_err(StoreError::io("read the link", link))
     }
 
     /// Checks the hash of the content that was read for an entry.
-    pub(super) fn check(&self, listed: &Listed, found: FileHash) -> Result<(), Trouble> {
+    pub(super) fn check(&self, listed: &ListingEntry, found: FileHash) -> Result<(), StoreError> {
         if found == listed.content {
             return Ok(());
         }
@@ -59,6 +63,6 @@ impl<'a> Contents<'a> {
             // This removes a damaged copy, so the next attempt reads the staged file.
             originals.has(listed)?;
         }
-        Err(Trouble::Changing(self.root.join(&listed.path)))
+        Err(StoreError::ChangedDuringRead(self.root.join(&listed.path)))
     }
 }

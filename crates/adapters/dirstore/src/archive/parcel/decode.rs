@@ -12,71 +12,71 @@ use model::ReleaseId;
 use super::{BASE_FILE, DIRECTORY, FILE, LINK, MAGIC, contents::Contents};
 use crate::{
     archive::{
-        tree::{Bounds, Tree, below},
-        unpack::{ALL_NAMES_BYTES, blame_names},
+        tree::{Bounds, Tree, relative_path},
+        unpack::{MAX_TOTAL_NAME_BYTES, reject_invalid_name},
     },
-    limits::shown,
-    listing::{Listed, Listing},
-    shelf::Shelf,
-    trouble::Trouble,
+    error::StoreError,
+    limits::format_bytes,
+    listing::{Listing, ListingEntry},
+    release_dir::ReleaseDir,
 };
 
 /// Unpacks into the new folder `to`. Returns the listing, and whether the release has a migration.
 pub(super) fn decode(
-    shelf: &Shelf,
+    release_dir: &ReleaseDir,
     bases: &[ReleaseId],
     parcel: impl Read,
     to: &Path,
-) -> Result<(Listing, bool), Trouble> {
+) -> Result<(Listing, bool), StoreError> {
     let mut input = Input(BufReader::new(zstd::Decoder::new(parcel).map_err(damaged)?));
     if input.array::<{ MAGIC.len() }>()? != MAGIC {
         return Err(damaged("unknown format"));
     }
-    let base = open_base(shelf, bases, &input.text()?)?;
+    let base = open_base(release_dir, bases, &input.text()?)?;
     let entries = usize::try_from(u64::from_le_bytes(input.array()?)).unwrap_or(usize::MAX);
     let bytes = u64::from_le_bytes(input.array()?);
-    if let Some(problem) = shelf.limits.problem(entries, bytes) {
-        return Err(Trouble::Unfit(problem));
+    if let Some(problem) = release_dir.limits.problem(entries, bytes) {
+        return Err(StoreError::InvalidRelease(problem));
     }
-    shelf.make_room(entries, bytes)?;
-    let bounds = Announced { shelf, entries, bytes };
+    release_dir.make_room(entries, bytes)?;
+    let bounds = Announced { release_dir, entries, bytes };
     let base_files =
         base.iter().flat_map(|base| base.listing.files().map(move |file| (base, file))).collect();
     let mut decoder = Decoder { input, tree: Tree::new(to, &bounds)?, base_files, next_base_file: 0 };
     for _ in 0..entries {
-        decoder.entry().map_err(blame_names)?;
+        decoder.entry().map_err(reject_invalid_name)?;
     }
     decoder.tree.end()
 }
 
 /// Release ids are public, so a free choice of the base would expose the files of other services.
 fn open_base<'a>(
-    shelf: &'a Shelf,
+    release_dir: &'a ReleaseDir,
     bases: &[ReleaseId],
     named: &Path,
-) -> Result<Option<Contents<'a>>, Trouble> {
+) -> Result<Option<Contents<'a>>, StoreError> {
     match bases.iter().find(|base| named.as_os_str() == base.as_str()) {
-        Some(base) => Contents::staged(shelf, base).map(Some),
+        Some(base) => Contents::staged(release_dir, base).map(Some),
         None if named.as_os_str().is_empty() => Ok(None),
-        None => {
-            Err(Trouble::Unfit(format!("it uses files of {named:?}, which is not a release of this service")))
-        }
+        None => Err(StoreError::InvalidRelease(format!(
+            "it uses files of {named:?}, which is not a release of this service"
+        ))),
     }
 }
 
-fn damaged(why: impl std::fmt::Display) -> Trouble {
-    Trouble::Unfit(format!("the received data is damaged: {why}"))
+fn damaged(why: impl std::fmt::Display) -> StoreError {
+    StoreError::InvalidRelease(format!("the received data is damaged: {why}"))
 }
 
 struct Input<R>(R);
 
 impl<R: Read> Input<R> {
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], Trouble> {
+    fn array<const N: usize>(&mut self) -> Result<[u8; N], StoreError> {
         let mut bytes = [0; N];
         self.0.read_exact(&mut bytes).map(|()| bytes).map_err(damaged)
     }
 
-    fn text(&mut self) -> Result<PathBuf, Trouble> {
+    fn text(&mut self) -> Result<PathBuf, StoreError> {
         let mut bytes = vec![0; u16::from_le_bytes(self.array()?).into()];
         self.0.read_exact(&mut bytes).map_err(damaged)?;
         Ok(OsString::from_vec(bytes).into())
@@ -86,15 +86,15 @@ impl<R: Read> Input<R> {
 struct Decoder<'a, R> {
     input: Input<R>,
     tree: Tree<'a>,
-    base_files: Vec<(&'a Contents<'a>, &'a Listed)>,
+    base_files: Vec<(&'a Contents<'a>, &'a ListingEntry)>,
     next_base_file: i64,
 }
 
 impl<R: Read> Decoder<'_, R> {
-    fn entry(&mut self) -> Result<(), Trouble> {
+    fn entry(&mut self) -> Result<(), StoreError> {
         let [tag] = self.input.array()?;
         let mode = u16::from_le_bytes(self.input.array()?).into();
-        let path = below(&self.input.text()?)?;
+        let path = relative_path(&self.input.text()?)?;
         match tag {
             _ if path.as_os_str().is_empty() => Err(damaged("an entry has no name")),
             DIRECTORY => self.tree.folder(&path, mode),
@@ -117,20 +117,23 @@ impl<R: Read> Decoder<'_, R> {
 
 /// Limits a parcel to the size in its header, which was checked against the limits and the disk space.
 struct Announced<'a> {
-    shelf: &'a Shelf,
+    release_dir: &'a ReleaseDir,
     entries: usize,
     bytes: u64,
 }
 
 impl Bounds for Announced<'_> {
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String> {
-        if ALL_NAMES_BYTES < name_bytes {
-            return Some(format!("its file names add up to more than {}", shown(ALL_NAMES_BYTES)));
+        if MAX_TOTAL_NAME_BYTES < name_bytes {
+            return Some(format!(
+                "its file names add up to more than {}",
+                format_bytes(MAX_TOTAL_NAME_BYTES)
+            ));
         }
         (self.entries < entries || self.bytes < bytes).then(|| "it is larger than announced".to_owned())
     }
 
-    fn shelf(&self) -> Option<&Shelf> {
-        Some(self.shelf)
+    fn release_dir(&self) -> Option<&ReleaseDir> {
+        Some(self.release_dir)
     }
 }

@@ -13,8 +13,8 @@ use sha2::{Digest as _, Sha256};
 use super::{BASE_FILE, DIRECTORY, FILE, LINK, MAGIC, SHORT_HASH_BYTES, contents::Contents};
 use crate::{
     capabilities,
-    listing::{Listed, Mark, hash_of},
-    trouble::Trouble,
+    error::StoreError,
+    listing::{EntryTag, ListingEntry, hash_of},
 };
 
 const BUFFER_BYTES: usize = 128 << 10;
@@ -26,7 +26,7 @@ pub(super) fn encode(
     base: Option<&Base>,
     to: impl Write,
     progress: &mut dyn FnMut(StageProgress),
-) -> Result<usize, Trouble> {
+) -> Result<usize, StoreError> {
     let mut index = BaseIndex::new(base);
     let (mut unpacked_bytes, mut so_far) = (0, StageProgress::default());
     for file in release.listing.files() {
@@ -34,7 +34,7 @@ pub(super) fn encode(
         unpacked_bytes += bytes;
         so_far.bytes += if index.contains(file) { 0 } else { bytes };
         let path = release.root.join(&file.path);
-        if file.mark == Mark::Program && path.exists() {
+        if file.mark == EntryTag::Program && path.exists() {
             capabilities::refuse(&path, &file.path, CAPABILITIES_ADVICE)?;
         }
     }
@@ -46,18 +46,18 @@ pub(super) fn encode(
     let mut included = 0;
     for listed in &release.listing.0 {
         match listed.mark {
-            Mark::Directory => out.entry(DIRECTORY, listed)?,
-            Mark::Link => {
+            EntryTag::Directory => out.entry(DIRECTORY, listed)?,
+            EntryTag::Link => {
                 let target = release.link_target(listed)?;
                 release.check(listed, hash_of(&target))?;
                 out.entry(LINK, listed)?;
                 out.text(target.as_os_str().as_bytes())?;
             }
-            Mark::File | Mark::Program if let Some(skip) = index.advance_to(listed) => {
+            EntryTag::File | EntryTag::Program if let Some(skip) = index.advance_to(listed) => {
                 out.entry(BASE_FILE, listed)?;
                 out.bytes(&skip.to_le_bytes())?;
             }
-            Mark::File | Mark::Program => {
+            EntryTag::File | EntryTag::Program => {
                 included += 1;
                 out.file(release, listed, |bytes| {
                     so_far.bytes_done += bytes;
@@ -70,24 +70,25 @@ pub(super) fn encode(
     Ok(included)
 }
 
-fn write_error(error: io::Error) -> Trouble {
-    Trouble::io("write", "the packed release")(error)
+fn write_error(error: io::Error) -> StoreError {
+    StoreError::io("write", "the packed release")(error)
 }
 
 struct Output<W>(W);
 
 impl<W: Write> Output<W> {
-    fn bytes(&mut self, bytes: &[u8]) -> Result<(), Trouble> {
+    fn bytes(&mut self, bytes: &[u8]) -> Result<(), StoreError> {
         self.0.write_all(bytes).map_err(write_error)
     }
 
-    fn text(&mut self, text: &[u8]) -> Result<(), Trouble> {
-        let length = u16::try_from(text.len()).map_err(|_| Trouble::Unfit("a path is too long".into()))?;
+    fn text(&mut self, text: &[u8]) -> Result<(), StoreError> {
+        let length =
+            u16::try_from(text.len()).map_err(|_| StoreError::InvalidRelease("a path is too long".into()))?;
         self.bytes(&length.to_le_bytes())?;
         self.bytes(text)
     }
 
-    fn entry(&mut self, tag: u8, listed: &Listed) -> Result<(), Trouble> {
+    fn entry(&mut self, tag: u8, listed: &ListingEntry) -> Result<(), StoreError> {
         self.bytes(&[tag])?;
         self.bytes(&(listed.mode() as u16).to_le_bytes())?;
         self.text(listed.path.as_os_str().as_bytes())
@@ -96,9 +97,9 @@ impl<W: Write> Output<W> {
     fn file(
         &mut self,
         release: &Contents<'_>,
-        listed: &Listed,
+        listed: &ListingEntry,
         mut count: impl FnMut(u64),
-    ) -> Result<(), Trouble> {
+    ) -> Result<(), StoreError> {
         let (mut file, mut left) = release.open(listed)?;
         self.entry(FILE, listed)?;
         self.bytes(&left.to_le_bytes())?;
@@ -106,8 +107,10 @@ impl<W: Write> Output<W> {
         while 0 < left {
             buffer.resize(left.min(BUFFER_BYTES as u64) as usize, 0);
             file.read_exact(&mut buffer).map_err(|error| match error.kind() {
-                io::ErrorKind::UnexpectedEof => Trouble::Changing(release.root.join(&listed.path)),
-                _ => Trouble::io("read", release.root.join(&listed.path))(error),
+                io::ErrorKind::UnexpectedEof => {
+                    StoreError::ChangedDuringRead(release.root.join(&listed.path))
+                }
+                _ => StoreError::io("read", release.root.join(&listed.path))(error),
             })?;
             hash.update(&buffer);
             self.bytes(&buffer)?;
@@ -132,12 +135,12 @@ impl<'a> BaseIndex<'a> {
         Self { positions: hashes.iter().copied().zip(0..).collect(), hashes, next: 0 }
     }
 
-    fn contains(&self, file: &Listed) -> bool {
+    fn contains(&self, file: &ListingEntry) -> bool {
         self.positions.contains_key(&file.content[..SHORT_HASH_BYTES])
     }
 
     /// Moves past a file with this content, and returns how many files were skipped.
-    fn advance_to(&mut self, file: &Listed) -> Option<i64> {
+    fn advance_to(&mut self, file: &ListingEntry) -> Option<i64> {
         let hash = &file.content[..SHORT_HASH_BYTES];
         let is_next = self.hashes.get(self.next) == Some(&hash);
         let position = if is_next { self.next } else { *self.positions.get(hash)? };

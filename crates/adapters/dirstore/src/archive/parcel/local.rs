@@ -21,11 +21,11 @@ use super::{
 };
 use crate::{
     Limits,
-    archive::{fetches::Folder, unpack::unpack},
+    archive::{fetches::TempFolder, unpack::unpack},
     capabilities, content,
+    error::StoreError,
     listing::Listing,
     read,
-    trouble::Trouble,
 };
 
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -35,7 +35,7 @@ pub struct LocalRelease {
     name: String,
     contents: Contents<'static>,
     /// Removes the unpacked copy of a file when dropped.
-    _unpacked: Option<Folder>,
+    _unpacked: Option<TempFolder>,
 }
 
 impl LocalRelease {
@@ -50,12 +50,12 @@ impl LocalRelease {
         mut progress: impl FnMut(StageProgress),
     ) -> Result<Self, NotARelease> {
         let name = path.display().to_string();
-        let unpacked = path.is_file().then(|| Folder(scratch.join("release")));
+        let unpacked = path.is_file().then(|| TempFolder(scratch.join("release")));
         let (root, listing) = match &unpacked {
-            Some(Folder(root)) => (root.clone(), unpack_file(path, target, root, &mut progress)),
+            Some(TempFolder(root)) => (root.clone(), unpack_file(path, target, root, &mut progress)),
             None => (path.to_owned(), list_directory(path, target, &mut progress)),
         };
-        let listing = listing.map_err(|trouble| refusal("read", &name, trouble))?;
+        let listing = listing.map_err(|error| refusal("read", &name, error))?;
         Ok(Self { name, contents: Contents { root, listing, originals: None }, _unpacked: unpacked })
     }
 
@@ -80,8 +80,7 @@ impl LocalRelease {
         to: impl Write,
         mut progress: impl FnMut(StageProgress),
     ) -> Result<usize, NotARelease> {
-        encode(&self.contents, base, to, &mut progress)
-            .map_err(|trouble| refusal("pack", &self.name, trouble))
+        encode(&self.contents, base, to, &mut progress).map_err(|error| refusal("pack", &self.name, error))
     }
 }
 
@@ -89,8 +88,8 @@ fn list_directory(
     root: &Path,
     target: Target,
     progress: &mut dyn FnMut(StageProgress),
-) -> Result<Listing, Trouble> {
-    let entries = read::release_for_others(root, &Limits::default(), target)?;
+) -> Result<Listing, StoreError> {
+    let entries = read::release_for_upload(root, &Limits::default(), target)?;
     let mut so_far = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
     read::list_counting(root, &entries, |bytes| {
         so_far.bytes_done += bytes;
@@ -103,7 +102,7 @@ fn unpack_file(
     target: Target,
     to: &Path,
     progress: &mut dyn FnMut(StageProgress),
-) -> Result<Listing, Trouble> {
+) -> Result<Listing, StoreError> {
     capabilities::refuse(path, Path::new("bin/serve"), CAPABILITIES_ADVICE)?;
     let (file, before) = read::open(path)?;
     let (sender, receiver) = mpsc::channel(4);
@@ -115,9 +114,9 @@ fn unpack_file(
         (fed, unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
     // An executable has no checksum that would reveal a concurrent write.
-    let after = fed.and_then(|()| file.metadata()).map_err(Trouble::io("read", path))?;
+    let after = fed.and_then(|()| file.metadata()).map_err(StoreError::io("read", path))?;
     if (after.len(), after.modified().ok()) != (length, before.modified().ok()) {
-        return Err(Trouble::Changing(path.to_owned()));
+        return Err(StoreError::ChangedDuringRead(path.to_owned()));
     }
     Ok(unpacked?.0)
 }

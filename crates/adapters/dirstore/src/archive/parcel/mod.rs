@@ -18,7 +18,7 @@ mod store;
 use ports::{parcels::Base, store::NotARelease};
 
 pub use self::local::LocalRelease;
-use crate::{listing::Listing, trouble::Trouble};
+use crate::{error::StoreError, listing::Listing};
 
 const MAGIC: &[u8] = b"deployinator directory parcel 1\n";
 
@@ -39,13 +39,13 @@ fn base_of(listing: &Listing) -> Base {
 }
 
 /// Separates errors in the release from failures of this machine.
-fn refusal(verb: &str, name: &str, trouble: Trouble) -> NotARelease {
-    let next = match trouble {
-        Trouble::Unfit(_) => {
+fn refusal(verb: &str, name: &str, error: StoreError) -> NotARelease {
+    let next = match error {
+        StoreError::InvalidRelease(_) => {
             "correct the release and push it again; it must have an executable bin/serve, or bin/apply for a system"
         }
-        Trouble::Changing(_) => "push again when nothing is writing to the release",
-        _ => return trouble.into_fault(&format!("{verb} {name}")).into(),
+        StoreError::ChangedDuringRead(_) => "push again when nothing is writing to the release",
+        _ => return error.into_fault(&format!("{verb} {name}")).into(),
     };
-    NotARelease::Invalid { source_name: name.to_owned(), problem: trouble.to_string(), next: next.to_owned() }
+    NotARelease::Invalid { source_name: name.to_owned(), problem: error.to_string(), next: next.to_owned() }
 }

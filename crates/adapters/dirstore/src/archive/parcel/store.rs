@@ -12,10 +12,10 @@ use ports::{
 use super::{base_of, contents::Contents, decode::decode, encode::encode, refusal};
 use crate::{
     Archives,
-    archive::fetches::{Fetched, Folder},
+    archive::fetches::{Fetched, TempFolder},
     blocking,
+    error::StoreError,
     summary::Summary,
-    trouble::Trouble,
 };
 
 #[ports::async_trait]
@@ -36,10 +36,11 @@ impl Parcels for Archives {
         if !closure.is_empty() {
             return Ok(None);
         }
-        let (shelf, bases) = (self.directories().shelf.clone(), bases.to_vec());
+        let (release_dir, bases) = (self.directories().release_dir.clone(), bases.to_vec());
         let find = move || {
-            let intact =
-                bases.iter().find_map(|base| shelf.verify(base).and_then(|_| shelf.listing(base)).ok());
+            let intact = bases
+                .iter()
+                .find_map(|base| release_dir.verify(base).and_then(|_| release_dir.listing(base)).ok());
             Ok(intact.as_ref().map(base_of))
         };
         Ok(Some(Missing::Files(blocking("list the files of the last release", find).await?)))
@@ -51,22 +52,25 @@ impl Parcels for Archives {
         bases: &[ReleaseId],
         parcel: Box<dyn Read + Send>,
     ) -> Result<Imported, NotARelease> {
-        let (shelf, id, bases) = (self.directories().shelf.clone(), release.clone(), bases.to_vec());
-        let folder = Folder(shelf.unnamed(self.fetches.number()));
+        let (release_dir, id, bases) =
+            (self.directories().release_dir.clone(), release.clone(), bases.to_vec());
+        let folder = TempFolder(release_dir.unpack_dir(self.fetches.number()));
         let unpack = move || {
-            let (listing, migrates) = decode(&shelf, &bases, parcel, &folder.0)?;
+            let (listing, migrates) = decode(&release_dir, &bases, parcel, &folder.0)?;
             if listing.id() != id {
-                return Err(Trouble::Unfit("the received files do not match the release id".into()));
+                return Err(StoreError::InvalidRelease(
+                    "the received files do not match the release id".into(),
+                ));
             }
             Ok(Fetched {
-                summary: Summary::read(&folder.0, migrates, shelf.target),
+                summary: Summary::read(&folder.0, migrates, release_dir.target),
                 folder,
                 listing,
                 bytes: 0,
             })
         };
         let fetched = blocking("unpack the release", move || Ok(unpack())).await?;
-        let fetched = fetched.map_err(|trouble| refusal("unpack", release.as_str(), trouble))?;
+        let fetched = fetched.map_err(|error| refusal("unpack", release.as_str(), error))?;
         let source = release.upload_source();
         let imported =
             Imported { release: fetched.summary.release(release.clone(), &source), suits_other_hosts: true };
@@ -80,16 +84,16 @@ impl Parcels for Archives {
         extent: Extent,
         to: Box<dyn Write + Send>,
     ) -> Result<(), Fault> {
-        let (shelf, id, unstaged) =
-            (self.directories().shelf.clone(), release.clone(), self.fetches.all_finished());
+        let (release_dir, id, unstaged) =
+            (self.directories().release_dir.clone(), release.clone(), self.fetches.all_finished());
         let pack = move || {
-            let contents = Contents::staged(&shelf, &id).or_else(|trouble| {
-                let fetched = unstaged.iter().find(|fetched| fetched.listing.id() == id).ok_or(trouble)?;
+            let contents = Contents::staged(&release_dir, &id).or_else(|error| {
+                let fetched = unstaged.iter().find(|fetched| fetched.listing.id() == id).ok_or(error)?;
                 let (root, listing) = (fetched.folder.0.clone(), fetched.listing.clone());
-                Ok::<_, Trouble>(Contents { root, listing, originals: None })
+                Ok::<_, StoreError>(Contents { root, listing, originals: None })
             })?;
             let base = match extent {
-                Extent::Since(Some(base)) => shelf.listing(&base).ok().as_ref().map(base_of),
+                Extent::Since(Some(base)) => release_dir.listing(&base).ok().as_ref().map(base_of),
                 Extent::Since(None) | Extent::Whole => None,
             };
             encode(&contents, base.as_ref(), to, &mut drop).map(drop)

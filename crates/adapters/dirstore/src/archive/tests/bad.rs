@@ -29,8 +29,8 @@ pub(super) fn with(more: impl FnOnce(&mut Tar)) -> Vec<u8> {
 #[tokio::test]
 async fn what_leads_out_or_is_no_content_is_refused_and_nothing_is_written_anywhere() {
     use EntryType::{Block, Fifo, Link, Regular, Symlink};
-    let around = Around::new();
-    let outside = around.folder.path().join("outside");
+    let fixture = TestStore::new();
+    let outside = fixture.folder.path().join("outside");
     let absolute = outside.to_str().unwrap();
     type Entry<'a> = (&'a str, EntryType, &'a str);
     let cases: [(&[Entry], &str); 10] = [
@@ -51,34 +51,34 @@ async fn what_leads_out_or_is_no_content_is_refused_and_nothing_is_written_anywh
     for (entries, expected) in cases {
         let archive =
             with(|tar| entries.iter().for_each(|(path, kind, target)| add(tar, path, *kind, target, b"")));
-        let said = around.refusal(&around.place.put(archive)).await;
+        let said = fixture.refusal(&fixture.origin.put(archive)).await;
         assert!(said.contains(expected), "{said}, and not {expected}");
-        assert_eq!(around.unfinished(), [""; 0], "{expected}");
+        assert_eq!(fixture.unfinished(), [""; 0], "{expected}");
     }
     let left: Vec<_> =
-        fs::read_dir(around.folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
+        fs::read_dir(fixture.folder.path()).unwrap().map(|entry| entry.unwrap().file_name()).collect();
     assert_eq!(left, ["state"], "something was written outside");
 }
 
 #[tokio::test]
 async fn a_second_name_is_a_copy() {
-    let around = Around::new();
+    let fixture = TestStore::new();
     let archive = with(|tar| add(tar, "bin/migrate", EntryType::Link, "bin/serve", b""));
-    let release = around.resolve(&around.place.put(archive)).await;
+    let release = fixture.resolve(&fixture.origin.put(archive)).await;
     assert!(release.migrates);
-    around.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
-    around.store.verify(&release.id).await.expect("it is whole");
+    fixture.store.stage(&release, &Progress::ignored()).await.expect("it is staged");
+    fixture.store.verify(&release.id).await.expect("it is whole");
 }
 
 #[tokio::test]
 async fn what_would_fill_the_disk_or_the_memory_is_refused_early() {
-    let around = Around::new();
+    let fixture = TestStore::new();
     let zeros = vec![0; 20 << 20];
     let archive = with(|tar| add(tar, "zeros", EntryType::Regular, "", &zeros));
-    let source = around.place.put(archive.clone());
+    let source = fixture.origin.put(archive.clone());
     for no_length in [false, true] {
-        around.place.lock().no_length = no_length;
-        let said = around.refusal(&source).await;
+        fixture.origin.lock().no_length = no_length;
+        let said = fixture.refusal(&source).await;
         assert!(
             said.contains("unpacks to more than 100 times that size, which could fill the disk"),
             "{said}"
@@ -86,37 +86,38 @@ async fn what_would_fill_the_disk_or_the_memory_is_refused_early() {
     }
     // A 20 MiB file name.
     let archive = with(|tar| add(tar, "name", EntryType::GNULongName, "", &zeros));
-    let said = around.refusal(&around.place.put(archive)).await;
+    let said = fixture.refusal(&fixture.origin.put(archive)).await;
     assert!(said.contains("too much metadata between two files"), "{said}");
-    assert_eq!(around.unfinished(), [""; 0]);
+    assert_eq!(fixture.unfinished(), [""; 0]);
     let few = Limits { entries: 3, reserve_bytes: 0, ..Limits::default() };
-    let around = Around::with_limits(few);
+    let fixture = TestStore::with_limits(few);
     let archive = with(|tar| ["a", "b"].iter().for_each(|path| add(tar, path, EntryType::Regular, "", b"")));
-    let said = around.refusal(&around.place.put(archive)).await;
+    let said = fixture.refusal(&fixture.origin.put(archive)).await;
     assert_eq!(said, "contains more than 3 files and directories");
 }
 
 #[tokio::test]
 async fn what_is_not_whole_or_another_one_says_so() {
-    let around = Around::new();
-    let whole = packed(&around.release());
-    let source = around.place.put(whole.clone());
-    let put = |bytes: &[u8]| drop(around.place.lock().archives.insert(source.clone(), bytes.to_vec().into()));
+    let fixture = TestStore::new();
+    let whole = packed(&fixture.release());
+    let source = fixture.origin.put(whole.clone());
+    let put =
+        |bytes: &[u8]| drop(fixture.origin.lock().archives.insert(source.clone(), bytes.to_vec().into()));
     put(&whole[..whole.len() / 2]);
-    let said = around.refusal(&source).await;
+    let said = fixture.refusal(&source).await;
     assert!(said.starts_with("its SHA-256 is ") && said.contains("the upload is incomplete"), "{said}");
-    put(&packed(&around.release()));
-    let said = around.refusal(&source).await;
+    put(&packed(&fixture.release()));
+    let said = fixture.refusal(&source).await;
     assert!(said.contains("or it is a different archive"), "{said}");
     // The digest matches, because the archive was truncated before it was hashed.
-    let said = around.refusal(&around.place.put(whole[..whole.len() / 2].to_vec())).await;
+    let said = fixture.refusal(&fixture.origin.put(whole[..whole.len() / 2].to_vec())).await;
     assert_eq!(said, "it is truncated");
-    let said = around.refusal(&around.place.put(b"<html>no such page</html>".to_vec())).await;
+    let said = fixture.refusal(&fixture.origin.put(b"<html>no such page</html>".to_vec())).await;
     assert!(said.starts_with("it is damaged or not a .tar.zst"), "{said}");
-    let said = around.refusal("https://releases.example/web.tar.zst").await;
+    let said = fixture.refusal("https://releases.example/web.tar.zst").await;
     assert!(said.starts_with("its SHA-256 is unknown"), "{said}");
     let digest = "0".repeat(64);
-    let said = around.refusal(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
+    let said = fixture.refusal(&format!("https://releases.example/web-{digest}?X-Amz-Signature=abc")).await;
     assert!(said.starts_with("its address contains a signature"), "{said}");
-    assert_eq!(around.unfinished(), [""; 0]);
+    assert_eq!(fixture.unfinished(), [""; 0]);
 }

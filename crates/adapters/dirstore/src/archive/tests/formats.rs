@@ -18,55 +18,55 @@ fn tar_of(root: &Path) -> Vec<u8> {
 
 #[tokio::test]
 async fn a_gzip_archive_is_the_release_that_its_directory_is() {
-    let around = Around::new();
-    let root = around.release();
-    let (id, tar) = (around.resolve(root.to_str().unwrap()).await.id, tar_of(&root));
+    let fixture = TestStore::new();
+    let root = fixture.release();
+    let (id, tar) = (fixture.resolve(root.to_str().unwrap()).await.id, tar_of(&root));
     let in_members = tar.chunks(3000).flat_map(gzip).collect();
     let padded = [gzip(&tar), vec![0; 10240]].concat();
     for archive in [gzip(&tar), in_members, padded] {
-        assert_eq!(around.resolve(&around.place.put(archive)).await.id, id);
+        assert_eq!(fixture.resolve(&fixture.origin.put(archive)).await.id, id);
     }
 }
 
 #[tokio::test]
 async fn a_gzip_archive_is_held_to_its_checksum_its_digest_and_the_limits() {
-    let around = Around::new();
-    let root = around.release();
+    let fixture = TestStore::new();
+    let root = fixture.release();
     let whole = gzip(&tar_of(&root));
     let mut wrong_checksum = whole.clone();
     wrong_checksum[whole.len() - 8] ^= 1;
-    assert!(around.refusal(&around.place.put(wrong_checksum)).await.starts_with("it is damaged"));
-    assert!(around.refusal(&around.place.put(whole[..5000].to_vec())).await.contains("truncated"));
+    assert!(fixture.refusal(&fixture.origin.put(wrong_checksum)).await.starts_with("it is damaged"));
+    assert!(fixture.refusal(&fixture.origin.put(whole[..5000].to_vec())).await.contains("truncated"));
 
     // Trailing data must not bypass the digest check.
-    let source = around.place.put(whole.clone());
-    let swapped = [gzip(&tar_of(&around.release())), vec![0; 9 << 20]].concat();
-    around.place.lock().archives.insert(source.clone(), swapped.into());
-    assert!(around.refusal(&source).await.starts_with("its SHA-256 is"));
+    let source = fixture.origin.put(whole.clone());
+    let swapped = [gzip(&tar_of(&fixture.release())), vec![0; 9 << 20]].concat();
+    fixture.origin.lock().archives.insert(source.clone(), swapped.into());
+    assert!(fixture.refusal(&source).await.starts_with("its SHA-256 is"));
 
     fs::write(root.join("zeros"), vec![0; 16 << 20]).unwrap();
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
     encoder.write_all(&tar_of(&root)).unwrap();
-    assert!(around.refusal(&around.place.put(encoder.finish().unwrap())).await.contains("100 times"));
-    assert_eq!(around.unfinished(), [""; 0]);
+    assert!(fixture.refusal(&fixture.origin.put(encoder.finish().unwrap())).await.contains("100 times"));
+    assert_eq!(fixture.unfinished(), [""; 0]);
 }
 
 #[tokio::test]
 async fn a_single_executable_becomes_bin_serve() {
-    let around = Around::new();
+    let fixture = TestStore::new();
     for program in [fs::read("/bin/sh").unwrap(), b"#!/bin/sh\nexec sleep 9\n".to_vec()] {
-        let root = around.release();
+        let root = fixture.release();
         fs::remove_file(root.join("noise")).unwrap();
         fs::write(root.join("bin/serve"), &program).unwrap();
         // Deliver the magic bytes one at a time.
-        around.place.lock().cuts = [1, 1, 1].into();
-        let release = around.resolve(&around.place.put(program.clone())).await;
+        fixture.origin.lock().cuts = [1, 1, 1].into();
+        let release = fixture.resolve(&fixture.origin.put(program.clone())).await;
         assert_eq!(
             (&release.id, release.migrates),
-            (&around.resolve(root.to_str().unwrap()).await.id, false)
+            (&fixture.resolve(root.to_str().unwrap()).await.id, false)
         );
-        around.store.stage(&release, &Progress::ignored()).await.unwrap();
-        let serve = around.store.verify(&release.id).await.unwrap().join("bin/serve");
+        fixture.store.stage(&release, &Progress::ignored()).await.unwrap();
+        let serve = fixture.store.verify(&release.id).await.unwrap().join("bin/serve");
         assert_eq!(fs::read(&serve).unwrap(), program);
         assert_eq!(fs::metadata(&serve).unwrap().permissions().mode() & 0o777, 0o555);
     }
@@ -74,32 +74,32 @@ async fn a_single_executable_becomes_bin_serve() {
 
 #[tokio::test]
 async fn a_download_continues_at_a_mirror_with_another_tag() {
-    let around = Around::new();
-    let source = around.place.put(packed(&around.release()));
-    around.place.lock().has_mirrors = true;
-    around.place.lock().cuts = [2500].into();
-    around.resolve(&source).await;
-    assert_eq!(around.place.lock().asked, [0, 2500]);
+    let fixture = TestStore::new();
+    let source = fixture.origin.put(packed(&fixture.release()));
+    fixture.origin.lock().has_mirrors = true;
+    fixture.origin.lock().cuts = [2500].into();
+    fixture.resolve(&source).await;
+    assert_eq!(fixture.origin.lock().offsets, [0, 2500]);
 }
 
 #[tokio::test]
 async fn a_replacement_of_the_same_size_is_found_by_the_digest() {
-    let around = Around::new();
+    let fixture = TestStore::new();
     let program = |filler| [&b"#!"[..], &[filler; 5000]].concat();
-    let source = around.place.put(program(b'a'));
-    around.place.lock().then = Some(program(b'b').into());
-    around.place.lock().cuts = [2500].into();
-    assert!(around.refusal(&source).await.contains("replaced during the download"));
+    let source = fixture.origin.put(program(b'a'));
+    fixture.origin.lock().replacement = Some(program(b'b').into());
+    fixture.origin.lock().cuts = [2500].into();
+    assert!(fixture.refusal(&source).await.contains("replaced during the download"));
 }
 
 #[tokio::test]
 async fn an_encoding_is_named_only_if_the_content_is_wrong() {
-    let around = Around::new();
-    around.place.lock().encoding = Some("gzip".into());
-    around.resolve(&around.place.put(gzip(&tar_of(&around.release())))).await;
-    assert!(!around.refusal(&around.place.put(gzip(b"no tar"))).await.contains("Content-Encoding"));
-    let archive = packed(&around.release());
-    let source = around.place.put(archive.clone());
-    around.place.lock().archives.insert(source.clone(), gzip(&archive).into());
-    assert!(around.refusal(&source).await.contains("Content-Encoding \"gzip\""));
+    let fixture = TestStore::new();
+    fixture.origin.lock().encoding = Some("gzip".into());
+    fixture.resolve(&fixture.origin.put(gzip(&tar_of(&fixture.release())))).await;
+    assert!(!fixture.refusal(&fixture.origin.put(gzip(b"no tar"))).await.contains("Content-Encoding"));
+    let archive = packed(&fixture.release());
+    let source = fixture.origin.put(archive.clone());
+    fixture.origin.lock().archives.insert(source.clone(), gzip(&archive).into());
+    assert!(fixture.refusal(&source).await.contains("Content-Encoding \"gzip\""));
 }

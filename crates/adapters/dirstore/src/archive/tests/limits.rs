@@ -18,23 +18,23 @@ fn empty_files(paths: impl IntoIterator<Item = String>) -> Vec<u8> {
 
 #[tokio::test]
 async fn depth_and_names_are_limited() {
-    let around = Around::new();
-    around.resolve(&around.place.put(empty_files(["a/".repeat(255) + "f"]))).await;
-    let deep = around.refusal(&around.place.put(empty_files(["a/".repeat(1900) + "f"]))).await;
+    let fixture = TestStore::new();
+    fixture.resolve(&fixture.origin.put(empty_files(["a/".repeat(255) + "f"]))).await;
+    let deep = fixture.refusal(&fixture.origin.put(empty_files(["a/".repeat(1900) + "f"]))).await;
     assert!(deep.contains("more than 256 levels deep"), "{deep}");
     for name in ["a".repeat(300), format!("{}/", "a".repeat(254)).repeat(16)] {
-        let refusal = around.refusal(&around.place.put(empty_files([name]))).await;
+        let refusal = fixture.refusal(&fixture.origin.put(empty_files([name]))).await;
         assert!(refusal.contains("that the file system rejects"), "{refusal}");
     }
     let folder = format!("{}/", "a".repeat(250)).repeat(14);
     let long =
-        around.refusal(&around.place.put(empty_files((0..2000).map(|n| format!("{folder}{n}"))))).await;
+        fixture.refusal(&fixture.origin.put(empty_files((0..2000).map(|n| format!("{folder}{n}"))))).await;
     assert!(long.contains("file names add up to more than"), "{long}");
 }
 
-async fn copies_go_down_to(around: &Around, most: usize) {
+async fn copies_go_down_to(fixture: &TestStore, most: usize) {
     let waited = async {
-        while most < around.unfinished().len() {
+        while most < fixture.unfinished().len() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
@@ -43,39 +43,39 @@ async fn copies_go_down_to(around: &Around, most: usize) {
 
 #[tokio::test]
 async fn few_unpacked_copies_are_kept_and_one_of_each_archive() {
-    let around = Around::new();
+    let fixture = TestStore::new();
     let same = empty_files([]);
     for number in 0..3 {
-        let address = format!("{}?build={number}", around.place.put(same.clone()));
-        around.place.lock().archives.insert(address.clone(), same.clone().into());
-        around.resolve(&address).await;
+        let address = format!("{}?build={number}", fixture.origin.put(same.clone()));
+        fixture.origin.lock().archives.insert(address.clone(), same.clone().into());
+        fixture.resolve(&address).await;
     }
-    copies_go_down_to(&around, 1).await;
+    copies_go_down_to(&fixture, 1).await;
     for number in 0..8 {
-        around.resolve(&around.place.put(empty_files([number.to_string()]))).await;
+        fixture.resolve(&fixture.origin.put(empty_files([number.to_string()]))).await;
     }
-    copies_go_down_to(&around, 4).await;
+    copies_go_down_to(&fixture, 4).await;
 
-    around.place.lock().holds = true;
-    let before = around.place.lock().asked.len();
+    fixture.origin.lock().is_stalled = true;
+    let before = fixture.origin.lock().offsets.len();
     for number in 10..16 {
-        let source = around.place.put(empty_files([number.to_string()]));
-        let begun = around.store.prepare(&source, Duration::from_millis(10)).await;
+        let source = fixture.origin.put(empty_files([number.to_string()]));
+        let begun = fixture.store.prepare(&source, Duration::from_millis(10)).await;
         assert!(matches!(begun, Ok(Some(_))), "{begun:?}");
     }
-    assert_eq!(around.place.lock().asked.len() - before, 4, "the others wait");
-    around.place.lock().holds = false;
+    assert_eq!(fixture.origin.lock().offsets.len() - before, 4, "the others wait");
+    fixture.origin.lock().is_stalled = false;
 }
 
 #[tokio::test]
 async fn the_digest_of_a_staged_archive_does_not_stand_in_for_its_content() {
-    let around = Around::new();
+    let fixture = TestStore::new();
     let archive = empty_files([]);
-    let source = around.place.put(archive.clone());
-    around.store.stage(&around.resolve(&source).await, &Progress::ignored()).await.unwrap();
+    let source = fixture.origin.put(archive.clone());
+    fixture.store.stage(&fixture.resolve(&source).await, &Progress::ignored()).await.unwrap();
     let forged = source.replace("/web-", "/api-");
-    around.place.lock().archives.insert(forged.clone(), vec![0; archive.len()].into());
-    assert!(around.refusal(&forged).await.contains("its SHA-256 is"));
+    fixture.origin.lock().archives.insert(forged.clone(), vec![0; archive.len()].into());
+    assert!(fixture.refusal(&forged).await.contains("its SHA-256 is"));
 }
 
 fn fuzzed(fuzzer: &mut Fuzzer) -> Vec<u8> {
@@ -106,7 +106,7 @@ fn fuzzed(fuzzer: &mut Fuzzer) -> Vec<u8> {
         header.set_size(content.len() as u64);
         let old = header.as_old_mut();
         for field in [&mut old.name, &mut old.linkname] {
-            field.iter_mut().zip(path(fuzzer)).for_each(|(place, byte)| *place = byte);
+            field.iter_mut().zip(path(fuzzer)).for_each(|(slot, byte)| *slot = byte);
         }
         for _ in 0..fuzzer.below(8).saturating_sub(5) {
             header.as_mut_bytes()[fuzzer.below(512)] = fuzzer.byte();
@@ -122,12 +122,12 @@ fn fuzzed(fuzzer: &mut Fuzzer) -> Vec<u8> {
 fn fuzzed_archives_are_staged_whole_or_refused_as_invalid() {
     Fuzzer::run(100, |fuzzer| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        let around = Around::new();
+        let fixture = TestStore::new();
         runtime.block_on(async {
-            match around.store.resolve(&around.place.put(fuzzed(fuzzer))).await {
+            match fixture.store.resolve(&fixture.origin.put(fuzzed(fuzzer))).await {
                 Ok(release) => {
-                    around.store.stage(&release, &Progress::ignored()).await.unwrap();
-                    around.store.verify(&release.id).await.unwrap();
+                    fixture.store.stage(&release, &Progress::ignored()).await.unwrap();
+                    fixture.store.verify(&release.id).await.unwrap();
                 }
                 // A fault would be retried indefinitely and attributed to the host.
                 Err(refusal) => {
@@ -136,7 +136,7 @@ fn fuzzed_archives_are_staged_whole_or_refused_as_invalid() {
             }
         });
         assert_eq!(
-            fs::read_dir(around.folder.path()).unwrap().count(),
+            fs::read_dir(fixture.folder.path()).unwrap().count(),
             1,
             "nothing is written beside the store"
         );

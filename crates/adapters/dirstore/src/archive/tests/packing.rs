@@ -3,9 +3,9 @@
 use super::*;
 
 /// Two copies of a release that differ in location, creation order and group permissions.
-fn twins(around: &Around) -> [PathBuf; 2] {
+fn twins(fixture: &TestStore) -> [PathBuf; 2] {
     let make = |name: &str, paths: &[&str], mode: u32| {
-        let root = around.folder.path().join(name);
+        let root = fixture.folder.path().join(name);
         fs::create_dir_all(root.join("bin")).unwrap();
         for path in paths {
             fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
@@ -21,8 +21,8 @@ fn twins(around: &Around) -> [PathBuf; 2] {
 
 #[tokio::test]
 async fn the_same_content_is_packed_to_the_same_bytes() {
-    let around = Around::new();
-    let [one, two] = twins(&around);
+    let fixture = TestStore::new();
+    let [one, two] = twins(&fixture);
     let later = fs::File::open(two.join("a")).unwrap();
     later.set_modified(std::time::SystemTime::UNIX_EPOCH + Duration::from_secs(77)).unwrap();
     assert_eq!(packed(&one), packed(&two));
@@ -32,14 +32,14 @@ async fn the_same_content_is_packed_to_the_same_bytes() {
 
 #[tokio::test]
 async fn an_archive_says_what_is_in_it_and_how_far_it_is() {
-    let around = Around::new();
-    let [root, _] = twins(&around);
+    let fixture = TestStore::new();
+    let [root, _] = twins(&fixture);
     let (mut archive, mut told) = (Vec::new(), StageProgress::default());
     let said = pack(&root, &mut archive, |so_far| told = so_far).unwrap();
     assert_eq!((told.bytes_done, told.bytes), (34, 34));
     assert_eq!(said.bytes, archive.len() as u64);
     assert_eq!(said.sha256, hex(&Sha256::digest(&archive).into()));
-    assert_eq!(said.release, around.resolve(root.to_str().unwrap()).await.id);
+    assert_eq!(said.release, fixture.resolve(root.to_str().unwrap()).await.id);
     // The output is standard zstd, with the uncompressed size in its header.
     let length = zstd::zstd_safe::get_frame_content_size(&archive).unwrap();
     assert_eq!(length, Some(zstd::decode_all(&*archive).unwrap().len() as u64));
@@ -47,8 +47,8 @@ async fn an_archive_says_what_is_in_it_and_how_far_it_is() {
 
 #[test]
 fn what_is_no_release_is_not_packed() {
-    let around = Around::new();
-    let root = around.release();
+    let fixture = TestStore::new();
+    let root = fixture.release();
     symlink("../../other", root.join("bin/other")).unwrap();
     let Err(NotARelease::Invalid { problem, .. }) = pack(&root, Vec::new(), drop) else {
         panic!("it was packed")

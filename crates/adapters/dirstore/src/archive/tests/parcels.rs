@@ -20,7 +20,7 @@ fn parcel(release: &LocalRelease, base: Option<&Base>) -> (Vec<u8>, usize) {
     (bytes, files)
 }
 
-impl Around {
+impl TestStore {
     async fn receive(&self, id: &ReleaseId, bases: &[ReleaseId], parcel: Vec<u8>) -> Result<PathBuf, String> {
         let imported = self.store.import(id, bases, Box::new(Cursor::new(parcel))).await;
         let release = imported.and_then(|it| it.release).map_err(|error| Chain(&error).to_string())?;
@@ -41,7 +41,7 @@ impl Around {
 
 #[tokio::test]
 async fn only_new_contents_travel_and_the_id_and_modes_are_those_of_the_directory() {
-    let host = Around::new();
+    let host = TestStore::new();
     let root = host.release();
     let base = host.base(&root).await;
     fs::rename(root.join("noise"), root.join("a-renamed")).unwrap();
@@ -59,7 +59,7 @@ async fn only_new_contents_travel_and_the_id_and_modes_are_those_of_the_director
 
 #[tokio::test]
 async fn an_export_has_the_original_of_a_file_that_the_service_changed() {
-    let (holder, joiner) = (Around::new(), Around::new());
+    let (holder, joiner) = (TestStore::new(), TestStore::new());
     let id = holder.base(&holder.release()).await.release;
     let changed = holder.releases().join(id.as_str()).join("noise");
     fs::set_permissions(&changed, Permissions::from_mode(0o644)).unwrap();
@@ -71,7 +71,7 @@ async fn an_export_has_the_original_of_a_file_that_the_service_changed() {
 
 #[test]
 fn a_file_that_changes_after_it_was_hashed_fails_the_upload() {
-    let client = Around::new();
+    let client = TestStore::new();
     let root = client.release();
     let release = open(&root);
     write(&root, "bin/serve", "#!/bin/sh\necho 9\n", 0o755);
@@ -81,7 +81,7 @@ fn a_file_that_changes_after_it_was_hashed_fails_the_upload() {
 
 #[test]
 fn file_capabilities_fail_the_upload() {
-    let client = Around::new();
+    let client = TestStore::new();
     let root = client.release();
     let net_bind_service = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
     let flags = rustix::fs::XattrFlags::empty();
@@ -111,7 +111,7 @@ async fn a_parcel_beyond_the_limits_or_the_disk_is_refused() {
         (Limits { bytes: 1024, ..usual }, "more than 1.0 KiB"),
         (Limits { reserve_bytes: u64::MAX, ..usual }, "of free space"),
     ] {
-        let host = Around::with_limits(limits);
+        let host = TestStore::with_limits(limits);
         let release = open(&host.release());
         let error = host.receive(&release.id(), &[], parcel(&release, None).0).await.unwrap_err();
         assert!(error.contains(words) && host.unfinished().is_empty(), "{error}");
@@ -120,7 +120,7 @@ async fn a_parcel_beyond_the_limits_or_the_disk_is_refused() {
 
 #[tokio::test]
 async fn a_forged_or_truncated_parcel_leaves_nothing() {
-    let host = Around::new();
+    let host = TestStore::new();
     let release = open(&host.release());
     let plain = zstd::decode_all(&parcel(&release, None).0[..]).unwrap();
     let replaced = |old: &[u8], new: &[u8]| {

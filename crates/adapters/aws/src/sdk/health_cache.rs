@@ -17,40 +17,40 @@ use super::{
     Session,
     targets::{TargetGroups, health_of},
 };
-use crate::{Group, health::Unsaid, pace::Bucket, permissions::Action};
+use crate::{Group, health::UnknownHealth, permissions::Action, rate_limit::Bucket};
 
 /// How long a failed request is cached.
-const REFUSED: Duration = Duration::from_secs(2);
+const ERROR_TTL: Duration = Duration::from_secs(2);
 
 /// The cached health of all targets in the queried groups. Clones share the cache.
 #[derive(Debug, Clone)]
 pub struct Standings {
     session: Session,
     /// Keyed by ARN.
-    groups: Arc<Mutex<BTreeMap<String, Arc<Asked>>>>,
+    groups: Arc<Mutex<BTreeMap<String, Arc<GroupCache>>>>,
 }
 
 #[derive(Debug)]
-struct Asked {
+struct GroupCache {
     group: TargetGroups,
     /// Locked during a request, so that concurrent callers share its response.
-    last: tokio::sync::Mutex<Option<Answer>>,
+    last: tokio::sync::Mutex<Option<Snapshot>>,
 }
 
 #[derive(Debug)]
-struct Answer {
-    asked: Instant,
-    said: Result<Said, (FaultKind, String)>,
+struct Snapshot {
+    fetched_at: Instant,
+    health: Result<HealthByTarget, (FaultKind, String)>,
 }
 
 /// Keyed by target id and port.
-type Said = BTreeMap<(String, i32), Result<TargetHealth, Unsaid>>;
+type HealthByTarget = BTreeMap<(String, i32), Result<TargetHealth, UnknownHealth>>;
 
 impl Session {
     /// Creates a cache with a separate rate limit, so that queries for other hosts do not delay this host's own calls.
     #[must_use]
     pub fn standings(&self) -> Standings {
-        Standings { session: self.clone().paced_by(Bucket::default()), groups: Arc::default() }
+        Standings { session: self.clone().with_rate_limit(Bucket::default()), groups: Arc::default() }
     }
 }
 
@@ -67,80 +67,81 @@ impl Standings {
         target: &Target,
         age: Duration,
     ) -> Result<(TargetHealth, Duration), Fault> {
-        let asked = self.asked(region, group);
+        let cache = self.group_cache(region, group);
         let wanted = target.clone();
         // Spawn the request, so that it continues for other waiters if this caller is cancelled.
-        let told = tokio::spawn(async move { asked.of(&wanted, age).await }).await;
+        let joined = tokio::spawn(async move { cache.of(&wanted, age).await }).await;
         let attempted = || format!("ask target group {} about all its targets", group.name);
-        told.unwrap_or_else(|ended| Err(Fault::new(FaultKind::Transient, attempted(), ended)))
+        joined.unwrap_or_else(|join_error| Err(Fault::new(FaultKind::Transient, attempted(), join_error)))
     }
 
-    fn asked(&self, region: &str, group: &Group) -> Arc<Asked> {
+    fn group_cache(&self, region: &str, group: &Group) -> Arc<GroupCache> {
         let mut groups = self.groups.lock().unwrap_or_else(PoisonError::into_inner);
-        let asked = groups.entry(group.arn.clone()).or_insert_with(|| {
+        let cache = groups.entry(group.arn.clone()).or_insert_with(|| {
             let group = Group { port: 0, ..group.clone() };
             let group = self.session.target_groups(region, vec![group], 0);
-            Arc::new(Asked { group, last: tokio::sync::Mutex::default() })
+            Arc::new(GroupCache { group, last: tokio::sync::Mutex::default() })
         });
-        asked.clone()
+        cache.clone()
     }
 }
 
-impl Asked {
+impl GroupCache {
     async fn of(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let member = &self.group.groups[0];
         let attempted = || format!("ask target group {} about {}", member.group.name, target.host);
         let mut last = self.last.lock().await;
-        let answer = match last.take().filter(|answer| answer.is_within(age)) {
-            Some(answer) => last.insert(answer),
+        let snapshot = match last.take().filter(|snapshot| snapshot.is_within(age)) {
+            Some(snapshot) => last.insert(snapshot),
             None => {
-                let asked = Instant::now();
-                let said = self.ask().await.map_err(|fault| (fault.kind, Chain(&fault).to_string()));
+                let fetched_at = Instant::now();
+                let health = self.fetch().await.map_err(|fault| (fault.kind, Chain(&fault).to_string()));
                 // Date a failure from its end, so that all waiters share it even if the request was slow.
-                let asked = if said.is_ok() { asked } else { Instant::now() };
-                last.insert(Answer { asked, said })
+                let fetched_at = if health.is_ok() { fetched_at } else { Instant::now() };
+                last.insert(Snapshot { fetched_at, health })
             }
         };
-        let said = match &answer.said {
-            Ok(said) => said,
+        let health = match &snapshot.health {
+            Ok(health) => health,
             Err((kind, why)) => return Err(Fault::new(*kind, attempted(), why.clone())),
         };
-        let named = self.group.named(member, target).await?;
-        let key = (named.id.unwrap_or_default(), named.port.unwrap_or_default());
+        let description = self.group.target_description(member, target).await?;
+        let key = (description.id.unwrap_or_default(), description.port.unwrap_or_default());
         // The response lists only registered targets.
-        let standing = said.get(&key).cloned().unwrap_or(Ok(TargetHealth::Absent));
-        let standing = standing.map_err(|unsaid| Fault::new(FaultKind::Transient, attempted(), unsaid))?;
-        Ok((standing, answer.asked.elapsed()))
+        let target_health = health.get(&key).cloned().unwrap_or(Ok(TargetHealth::Absent));
+        let target_health =
+            target_health.map_err(|unknown| Fault::new(FaultKind::Transient, attempted(), unknown))?;
+        Ok((target_health, snapshot.fetched_at.elapsed()))
     }
 
-    async fn ask(&self) -> Result<Said, Fault> {
+    async fn fetch(&self) -> Result<HealthByTarget, Fault> {
         let member = &self.group.groups[0];
         let is_network = self.group.kind(member).await?.is_network;
         let found = self.group.all(&member.group).await?;
-        let said = found.iter().filter_map(|found| {
+        let health = found.iter().filter_map(|found| {
             let target = found.target()?;
             let key = (target.id.clone()?, target.port?);
-            Some((key, health_of(found, is_network).standing()))
+            Some((key, health_of(found, is_network).target_health()))
         });
-        Ok(said.collect())
+        Ok(health.collect())
     }
 }
 
-impl Answer {
+impl Snapshot {
     fn is_within(&self, age: Duration) -> bool {
-        let age = if self.said.is_ok() { age } else { age.min(REFUSED) };
-        self.asked.elapsed() <= age
+        let age = if self.health.is_ok() { age } else { age.min(ERROR_TTL) };
+        self.fetched_at.elapsed() <= age
     }
 }
 
 impl TargetGroups {
     /// Lists all targets in the group.
     pub(super) async fn all(&self, group: &Group) -> Result<Vec<TargetHealthDescription>, Fault> {
-        let question = self.client.describe_target_health().target_group_arn(&group.arn);
-        let answer = self.api.call(Action::DescribeTargetHealth, question.send()).await;
+        let request = self.client.describe_target_health().target_group_arn(&group.arn);
+        let response = self.api.call(Action::DescribeTargetHealth, request.send()).await;
         let attempted = || format!("list the targets of target group {}", group.name);
-        let answer =
-            answer.map_err(|trouble| trouble.into_fault(Action::DescribeTargetHealth, attempted()))?;
-        Ok(answer.target_health_descriptions.unwrap_or_default())
+        let response =
+            response.map_err(|error| error.into_fault(Action::DescribeTargetHealth, attempted()))?;
+        Ok(response.target_health_descriptions.unwrap_or_default())
     }
 }

@@ -45,13 +45,13 @@ impl Limiter {
     }
 
     /// Pauses all reads. `jitter`, from 0 to 1, spreads out hosts that were throttled together.
-    pub fn throttled(&mut self, now: Duration, chance: f64) {
+    pub fn throttled(&mut self, now: Duration, jitter: f64) {
         // Reads that were in flight together count once.
         if now < self.paused_until {
             return;
         }
         let backoff = BACKOFF.pause(self.doublings);
-        self.paused_until = now + backoff.mul_f64(0.5 + 0.5 * chance.clamp(0.0, 1.0));
+        self.paused_until = now + backoff.mul_f64(0.5 + 0.5 * jitter.clamp(0.0, 1.0));
         self.doublings = (self.doublings + 1).min(MAX_DOUBLINGS);
         // A burst after the pause would be throttled again.
         self.bucket.empty_until(self.paused_until);
@@ -85,10 +85,10 @@ mod tests {
     #[test]
     fn throttling_doubles_the_pause_and_success_halves_it() {
         let (mut limiter, mut now) = (Limiter::new(1000), Duration::ZERO);
-        let mut pause = |limiter: &mut Limiter, chance| {
+        let mut pause = |limiter: &mut Limiter, jitter| {
             let began = now;
-            limiter.throttled(now, chance);
-            limiter.throttled(now, chance);
+            limiter.throttled(now, jitter);
+            limiter.throttled(now, jitter);
             (read(limiter, &mut now) - began).as_millis()
         };
         let pauses: Vec<u128> = (0..6).map(|_| pause(&mut limiter, 1.0)).collect();

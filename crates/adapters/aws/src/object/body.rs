@@ -8,19 +8,19 @@ use ports::{
 
 /// An archive that is being downloaded.
 #[derive(Debug)]
-pub struct Arriving {
+pub struct ArchiveBody {
     response: Box<Response>,
     address: String,
 }
 
-impl Arriving {
+impl ArchiveBody {
     pub(crate) fn new(response: Response, address: &str) -> Self {
         Self { response: Box::new(response), address: address.to_owned() }
     }
 }
 
 #[ports::async_trait]
-impl Body for Arriving {
+impl Body for ArchiveBody {
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         let chunk = self.response.chunk().await;
         chunk.map_err(|error| Fault::new(FaultKind::Transient, format!("read {}", self.address), error))

@@ -7,11 +7,11 @@ use aws_smithy_types::date_time::{DateTime, Format};
 use super::{Proof, regions};
 
 /// Maximum clock skew. STS allows 15 minutes, which would give a former holder of the credentials more time.
-const WINDOW: Duration = Duration::from_secs(5 * 60);
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 /// Maximum session token size. AWS documents no limit; tokens are typically about 1 KB.
 const TOKEN_LIMIT_BYTES: usize = 16 * 1024;
 /// The exact list of signed headers, in order. An unsigned header would not bind the proof.
-const SIGNED: &str = "accept;content-type;host;x-amz-date;x-amz-security-token;x-deployinator-cluster;x-deployinator-key;\
+const SIGNED_HEADERS: &str = "accept;content-type;host;x-amz-date;x-amz-security-token;x-deployinator-cluster;x-deployinator-key;\
                       x-deployinator-nonce";
 
 /// The reason why a proof is rejected.
@@ -32,7 +32,7 @@ pub enum Refusal {
     /// The timestamp is outside the allowed clock skew.
     #[error(
         "the proof was signed {} min {} now by this host's clock, and {} min are allowed: synchronise both clocks \
-         (`timedatectl set-ntp true`)", apart.as_secs() / 60, if *ahead { "after" } else { "before" }, WINDOW.as_secs() / 60
+         (`timedatectl set-ntp true`)", apart.as_secs() / 60, if *ahead { "after" } else { "before" }, MAX_CLOCK_SKEW.as_secs() / 60
     )]
     Clock {
         apart: Duration,
@@ -57,7 +57,7 @@ impl Proof {
     /// See [`Refusal`].
     pub fn check(&self, now: SystemTime) -> Result<(), Refusal> {
         regions::find(&self.region)?;
-        let signed = moment(&self.date).ok_or(Refusal::Malformed("x-amz-date"))?;
+        let signed = parse_timestamp(&self.date).ok_or(Refusal::Malformed("x-amz-date"))?;
         let is_token = |token: &String| {
             (1..=TOKEN_LIMIT_BYTES).contains(&token.len())
                 && token.bytes().all(|byte| byte.is_ascii_graphic())
@@ -70,33 +70,33 @@ impl Proof {
             Ok(apart) => (apart, false),
             Err(error) => (error.duration(), true),
         };
-        if WINDOW < apart { Err(Refusal::Clock { apart, ahead }) } else { Ok(()) }
+        if MAX_CLOCK_SKEW < apart { Err(Refusal::Clock { apart, ahead }) } else { Ok(()) }
     }
 
     /// `AWS4-HMAC-SHA256 Credential=KEY/DAY/REGION/sts/aws4_request, SignedHeaders=…, Signature=…`
     fn check_authorization(&self) -> Result<(), Refusal> {
         let parts = || {
-            let said = self.authorization.strip_prefix("AWS4-HMAC-SHA256 Credential=")?;
-            let (credential, said) = said.split_once(", SignedHeaders=")?;
-            let (headers, signature) = said.split_once(", Signature=")?;
+            let rest = self.authorization.strip_prefix("AWS4-HMAC-SHA256 Credential=")?;
+            let (credential, rest) = rest.split_once(", SignedHeaders=")?;
+            let (headers, signature) = rest.split_once(", Signature=")?;
             let (key, scope) = credential.split_once('/')?;
             (is_access_key(key) && is_signature(signature)).then_some((scope, headers))
         };
         let (scope, headers) = parts().ok_or(Refusal::Malformed("authorization"))?;
         let day = self.date.get(..8).unwrap_or_default();
         if scope != format!("{day}/{}/sts/aws4_request", self.region) {
-            return Err(Refusal::Scope(short(scope)));
+            return Err(Refusal::Scope(truncate(scope)));
         }
         let is_expected = match self.token {
-            Some(_) => headers == SIGNED,
-            None => headers == SIGNED.replace("x-amz-security-token;", ""),
+            Some(_) => headers == SIGNED_HEADERS,
+            None => headers == SIGNED_HEADERS.replace("x-amz-security-token;", ""),
         };
-        if is_expected { Ok(()) } else { Err(Refusal::Headers(short(headers))) }
+        if is_expected { Ok(()) } else { Err(Refusal::Headers(truncate(headers))) }
     }
 }
 
 /// Parses a timestamp such as `20261123T094500Z`.
-fn moment(text: &str) -> Option<SystemTime> {
+fn parse_timestamp(text: &str) -> Option<SystemTime> {
     let is_basic = text.len() == 16
         && text.bytes().enumerate().all(|(at, byte)| match at {
             8 => byte == b'T',
@@ -107,13 +107,13 @@ fn moment(text: &str) -> Option<SystemTime> {
     let (year, month, day) = (text.get(..4)?, part(4)?, part(6)?);
     let (hour, minute, second) = (part(9)?, part(11)?, part(13)?);
     let text = format!("{year}-{month}-{day}T{hour}:{minute}:{second}Z");
-    let moment = is_basic.then(|| DateTime::from_str(&text, Format::DateTime).ok())??;
-    moment.try_into().ok()
+    let timestamp = is_basic.then(|| DateTime::from_str(&text, Format::DateTime).ok())??;
+    timestamp.try_into().ok()
 }
 
 fn is_access_key(text: &str) -> bool {
-    let is_fit = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
-    (16..=128).contains(&text.len()) && text.bytes().all(is_fit)
+    let is_allowed = |byte: u8| byte.is_ascii_uppercase() || byte.is_ascii_digit();
+    (16..=128).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
 fn is_signature(text: &str) -> bool {
@@ -121,6 +121,6 @@ fn is_signature(text: &str) -> bool {
 }
 
 /// Truncates untrusted text for use in an error message.
-pub(super) fn short(text: &str) -> String {
+pub(super) fn truncate(text: &str) -> String {
     text.chars().take(200).collect()
 }

@@ -12,7 +12,7 @@ pub const CALLS_PER_SECOND: u32 = 5;
 /// The number of calls allowed at once after an idle period.
 pub const BURST: u32 = 20;
 /// A call that would wait longer than this for a token is rejected, and the caller retries later.
-pub const LONGEST_WAIT: Duration = Duration::from_secs(3);
+pub const MAX_WAIT: Duration = Duration::from_secs(3);
 
 /// A token bucket. The caller supplies the time.
 #[derive(Debug)]
@@ -20,9 +20,9 @@ pub struct Bucket {
     /// The time at which the bucket is full again.
     due: Duration,
     /// The time to refill one token.
-    every: Duration,
+    refill_interval: Duration,
     /// The time to refill a whole burst.
-    slack: Duration,
+    burst_window: Duration,
 }
 
 impl Default for Bucket {
@@ -35,76 +35,76 @@ impl Bucket {
     /// Arguments of 0 are treated as 1.
     #[must_use]
     pub fn new(calls_per_second: u32, burst: u32) -> Self {
-        let every = Duration::from_secs(1) / calls_per_second.max(1);
-        Self { due: Duration::ZERO, every, slack: every * burst.max(1) }
+        let refill_interval = Duration::from_secs(1) / calls_per_second.max(1);
+        Self { due: Duration::ZERO, refill_interval, burst_window: refill_interval * burst.max(1) }
     }
 
     /// Reserves a token and returns how long to wait for it. Returns `None` and reserves nothing if the wait would exceed
     /// [`MAX_WAIT`]. `now` must be monotonic.
     pub fn take(&mut self, now: Duration) -> Option<Duration> {
         let wait = self.wait(now);
-        if LONGEST_WAIT < wait {
+        if MAX_WAIT < wait {
             return None;
         }
-        self.due = self.due.max(now) + self.every;
+        self.due = self.due.max(now) + self.refill_interval;
         Some(wait)
     }
 
     /// The time until the next token is available.
     fn wait(&self, now: Duration) -> Duration {
         // Add the burst window to `now`, because subtracting it from `due` could underflow.
-        (self.due.max(now) + self.every).saturating_sub(now + self.slack)
+        (self.due.max(now) + self.refill_interval).saturating_sub(now + self.burst_window)
     }
 
     /// Discards the burst, so that no token is available before `time`.
     fn empty_until(&mut self, time: Duration) {
-        self.due = self.due.max(time + self.slack - self.every);
+        self.due = self.due.max(time + self.burst_window - self.refill_interval);
     }
 }
 
 /// The poll interval right after a change, for example while a fleet is starting.
-const QUICK: Duration = Duration::from_secs(2);
-const SLOW: Duration = Duration::from_secs(300);
+const MIN_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const MAX_BACKOFF: Duration = Duration::from_secs(300);
 /// Extra delay per listed host when each agent polls on its own. It keeps the combined rate below one call per second
 /// at any fleet size.
-const SHARE: Duration = Duration::from_millis(1250);
+const DELAY_PER_POLLER: Duration = Duration::from_millis(1250);
 
 /// Computes the delay between inventory polls.
 #[derive(Debug)]
-pub struct Rhythm {
+pub struct PollSchedule {
     poll: Duration,
     pause: Duration,
     failures: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Went {
+pub enum PollOutcome {
     Changed,
     Same,
     Failed,
 }
 
-impl Rhythm {
+impl PollSchedule {
     /// `poll` is the interval while the listing is unchanged.
     #[must_use]
     pub fn new(poll: Duration) -> Self {
-        Self { poll, pause: QUICK.min(poll), failures: 0 }
+        Self { poll, pause: MIN_POLL_INTERVAL.min(poll), failures: 0 }
     }
 
     /// The delay until the next poll: short after a change, then increasing. `pollers` is the number of hosts that poll on
     /// their own. `jitter`, from 0 to 1, varies the delay by ±20% to spread out hosts that started together.
-    pub fn next(&mut self, went: Went, alike: usize, chance: f64) -> Duration {
-        match went {
-            Went::Failed => self.failures = self.failures.saturating_add(1),
-            Went::Changed => (self.failures, self.pause) = (0, QUICK.min(self.poll)),
-            Went::Same => (self.failures, self.pause) = (0, (self.pause * 3 / 2).min(self.poll)),
+    pub fn next(&mut self, outcome: PollOutcome, pollers: usize, jitter: f64) -> Duration {
+        match outcome {
+            PollOutcome::Failed => self.failures = self.failures.saturating_add(1),
+            PollOutcome::Changed => (self.failures, self.pause) = (0, MIN_POLL_INTERVAL.min(self.poll)),
+            PollOutcome::Same => (self.failures, self.pause) = (0, (self.pause * 3 / 2).min(self.poll)),
         }
         let backoff = match self.failures {
             0 => self.pause,
-            failures => (QUICK * 2_u32.saturating_pow(failures.min(16))).min(SLOW),
+            failures => (MIN_POLL_INTERVAL * 2_u32.saturating_pow(failures.min(16))).min(MAX_BACKOFF),
         };
-        let share = SHARE * u32::try_from(alike).unwrap_or(u32::MAX);
-        (backoff + share).mul_f64(0.8 + 0.4 * chance.clamp(0.0, 1.0))
+        let share = DELAY_PER_POLLER * u32::try_from(pollers).unwrap_or(u32::MAX);
+        (backoff + share).mul_f64(0.8 + 0.4 * jitter.clamp(0.0, 1.0))
     }
 }
 
@@ -154,42 +154,42 @@ mod tests {
 
     #[test]
     fn after_a_change_it_asks_soon_and_then_ever_less_often() {
-        let mut rhythm = Rhythm::new(Duration::from_secs(30));
-        let mut last = rhythm.next(Went::Changed, 0, 0.5);
+        let mut schedule = PollSchedule::new(Duration::from_secs(30));
+        let mut last = schedule.next(PollOutcome::Changed, 0, 0.5);
         assert_eq!(last, Duration::from_secs(2));
         for _ in 0..20 {
-            let next = rhythm.next(Went::Same, 0, 0.5);
+            let next = schedule.next(PollOutcome::Same, 0, 0.5);
             assert!(last <= next && next <= Duration::from_secs(30), "{next:?}");
             last = next;
         }
         assert_eq!(last, Duration::from_secs(30));
-        assert_eq!(rhythm.next(Went::Changed, 0, 0.5), Duration::from_secs(2));
+        assert_eq!(schedule.next(PollOutcome::Changed, 0, 0.5), Duration::from_secs(2));
     }
 
     #[test]
     fn failures_make_it_patient_and_an_answer_ends_that() {
-        let mut rhythm = Rhythm::new(Duration::from_secs(30));
-        let pauses: Vec<u64> = (0..9).map(|_| rhythm.next(Went::Failed, 0, 0.5).as_secs()).collect();
+        let mut schedule = PollSchedule::new(Duration::from_secs(30));
+        let pauses: Vec<u64> = (0..9).map(|_| schedule.next(PollOutcome::Failed, 0, 0.5).as_secs()).collect();
         assert_eq!(pauses, [4, 8, 16, 32, 64, 128, 256, 300, 300]);
-        assert_eq!(rhythm.next(Went::Same, 0, 0.5), Duration::from_secs(3));
+        assert_eq!(schedule.next(PollOutcome::Same, 0, 0.5), Duration::from_secs(3));
     }
 
     #[test]
     fn hosts_that_were_started_together_do_not_ask_together() {
-        let pause = |chance| Rhythm::new(Duration::from_secs(10)).next(Went::Changed, 0, chance);
+        let pause = |jitter| PollSchedule::new(Duration::from_secs(10)).next(PollOutcome::Changed, 0, jitter);
         assert_eq!((pause(0.0), pause(1.0)), (ms(1600), ms(2400)));
     }
 
     #[test]
     fn a_fleet_makes_less_than_one_call_a_second_whether_its_leader_asks_for_all_or_each_host_for_itself() {
         let poll = Duration::from_secs(30);
-        let least = |went, alike| Rhythm::new(poll).next(went, alike, 0.0).as_secs_f64();
+        let least = |went, pollers| PollSchedule::new(poll).next(went, pollers, 0.0).as_secs_f64();
         for hosts in [1, 3, 40, 500, 5_000] {
-            for went in [Went::Changed, Went::Same, Went::Failed] {
+            for went in [PollOutcome::Changed, PollOutcome::Same, PollOutcome::Failed] {
                 let together = hosts as f64 / least(went, hosts);
                 assert!(together < 1.0, "{hosts} hosts make {together} calls a second: {went:?}");
             }
         }
-        assert!(1.0 / least(Went::Changed, 0) < 1.0, "the leader, at its fastest");
+        assert!(1.0 / least(PollOutcome::Changed, 0) < 1.0, "the leader, at its fastest");
     }
 }

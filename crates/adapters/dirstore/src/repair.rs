@@ -11,59 +11,62 @@ use std::{
 };
 
 use crate::{
-    listing::{Listed, Listing, Mark, hash_of},
+    error::StoreError,
+    listing::{EntryTag, Listing, ListingEntry, hash_of},
     originals::Originals,
-    read,
-    trouble::Trouble,
-    write,
+    read, write,
 };
 
 /// Whether any entry was modified. Fails if a modified entry has no repair copy.
-pub(crate) fn is_worn(place: &Path, listing: &Listing, originals: &Originals) -> Result<bool, Trouble> {
-    let mut worn = false;
+pub(crate) fn needs_repair(
+    root: &Path,
+    listing: &Listing,
+    originals: &Originals,
+) -> Result<bool, StoreError> {
+    let mut modified = false;
     // Entries below a replaced directory count as modified, even if they look intact through a symlink.
     let mut gone: Vec<&Path> = Vec::new();
     for listed in &listing.0 {
         let is_within = gone.iter().any(|folder| listed.path.starts_with(folder));
-        if !is_within && is_whole(place, listed)? {
+        if !is_within && is_intact(root, listed)? {
             continue;
         }
         if !originals.has(listed)? {
-            return Err(lost(place, listed));
+            return Err(tampered(root, listed));
         }
-        if !is_within && listed.mark == Mark::Directory {
+        if !is_within && listed.mark == EntryTag::Directory {
             gone.push(&listed.path);
         }
-        worn = true;
+        modified = true;
     }
-    Ok(worn)
+    Ok(modified)
 }
 
-fn lost(place: &Path, listed: &Listed) -> Trouble {
+fn tampered(root: &Path, listed: &ListingEntry) -> StoreError {
     let why = format!("{} was modified", listed.path.display());
-    Trouble::Tampered { path: place.to_owned(), why }
+    StoreError::Tampered { path: root.to_owned(), why }
 }
 
-fn is_whole(place: &Path, listed: &Listed) -> Result<bool, Trouble> {
-    let path = place.join(&listed.path);
+fn is_intact(root: &Path, listed: &ListingEntry) -> Result<bool, StoreError> {
+    let path = root.join(&listed.path);
     let found = match fs::symlink_metadata(&path) {
         Ok(found) => found,
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
             return Ok(false);
         }
-        Err(error) => return Err(Trouble::io("inspect", path)(error)),
+        Err(error) => return Err(StoreError::io("inspect", path)(error)),
     };
     Ok(match listed.mark {
-        Mark::Directory => found.is_dir(),
-        Mark::Link if !found.is_symlink() => false,
-        Mark::Link => {
-            let target = fs::read_link(&path).map_err(Trouble::io("read the link", path))?;
+        EntryTag::Directory => found.is_dir(),
+        EntryTag::Link if !found.is_symlink() => false,
+        EntryTag::Link => {
+            let target = fs::read_link(&path).map_err(StoreError::io("read the link", path))?;
             hash_of(&target) == listed.content
         }
-        Mark::File | Mark::Program => {
+        EntryTag::File | EntryTag::Program => {
             let executable = found.permissions().mode() & 0o100 != 0;
             found.is_file()
-                && executable == (listed.mark == Mark::Program)
+                && executable == (listed.mark == EntryTag::Program)
                 && read::content(&path)? == Some(listed.content)
         }
     })
@@ -71,33 +74,33 @@ fn is_whole(place: &Path, listed: &Listed) -> Result<bool, Trouble> {
 
 /// Restores all modified entries of the release, and returns their paths. The modified versions are moved to `aside`.
 /// `temp_path` is an unused path on the same file system.
-pub(crate) fn mend(
-    place: &Path,
+pub(crate) fn repair(
+    root: &Path,
     listing: &Listing,
     originals: &Originals,
     aside: &Path,
-    beside: &Path,
-) -> Result<Vec<PathBuf>, Trouble> {
+    temp_path: &Path,
+) -> Result<Vec<PathBuf>, StoreError> {
     let mut mended = Vec::new();
     // The listing order restores a directory before its contents.
     for listed in &listing.0 {
-        if is_whole(place, listed)? {
+        if is_intact(root, listed)? {
             continue;
         }
-        write::remove(beside)?;
+        write::remove(temp_path)?;
         if !originals.has(listed)? {
-            return Err(lost(place, listed));
+            return Err(tampered(root, listed));
         }
-        originals.put(listed, beside)?;
-        let target = place.join(&listed.path);
-        let folder = target.parent().unwrap_or(place);
+        originals.put(listed, temp_path)?;
+        let target = root.join(&listed.path);
+        let folder = target.parent().unwrap_or(root);
         while_writable(folder, || {
             set_aside(&target, aside, listed)?;
-            fs::rename(beside, &target).map_err(Trouble::io("restore", &target))
+            fs::rename(temp_path, &target).map_err(StoreError::io("restore", &target))
         })?;
-        if listed.mark != Mark::Link {
+        if listed.mark != EntryTag::Link {
             let mode = Permissions::from_mode(listed.mode());
-            fs::set_permissions(&target, mode).map_err(Trouble::io("make read-only", &target))?;
+            fs::set_permissions(&target, mode).map_err(StoreError::io("make read-only", &target))?;
         }
         write::flush_folder(folder)?;
         mended.push(listed.path.clone());
@@ -106,30 +109,30 @@ pub(crate) fn mend(
 }
 
 /// Keeps only the latest version of each path, so that a file modified on every start does not fill the disk.
-fn set_aside(target: &Path, aside: &Path, listed: &Listed) -> Result<(), Trouble> {
+fn set_aside(target: &Path, aside: &Path, listed: &ListingEntry) -> Result<(), StoreError> {
     match fs::symlink_metadata(target) {
         // Only root can move a read-only directory.
         Ok(found) if found.is_dir() => fs::set_permissions(target, Permissions::from_mode(0o700))
-            .map_err(Trouble::io("make writable", target))?,
+            .map_err(StoreError::io("make writable", target))?,
         Ok(_) => (),
         Err(_) => return Ok(()),
     }
     let number: String = hash_of(&listed.path)[..8].iter().map(|byte| format!("{byte:02x}")).collect();
     let folder = aside.join(number);
     write::remove(&folder)?;
-    fs::create_dir_all(&folder).map_err(Trouble::io("create", &folder))?;
+    fs::create_dir_all(&folder).map_err(StoreError::io("create", &folder))?;
     let to = folder.join(target.file_name().unwrap_or_default());
-    fs::rename(target, &to).map_err(Trouble::io("move aside", target))?;
+    fs::rename(target, &to).map_err(StoreError::io("move aside", target))?;
     tracing::warn!(from = %target.display(), to = %to.display(), "moved a modified file out of a staged release");
     Ok(())
 }
 
 /// Makes `folder` writable during `work`, which a non-root agent needs.
-fn while_writable(folder: &Path, work: impl FnOnce() -> Result<(), Trouble>) -> Result<(), Trouble> {
-    let before = fs::metadata(folder).map_err(Trouble::io("inspect", folder))?.permissions();
+fn while_writable(folder: &Path, work: impl FnOnce() -> Result<(), StoreError>) -> Result<(), StoreError> {
+    let before = fs::metadata(folder).map_err(StoreError::io("inspect", folder))?.permissions();
     let writable = Permissions::from_mode(before.mode() | 0o700);
-    fs::set_permissions(folder, writable).map_err(Trouble::io("make writable", folder))?;
+    fs::set_permissions(folder, writable).map_err(StoreError::io("make writable", folder))?;
     let done = work();
-    fs::set_permissions(folder, before).map_err(Trouble::io("make read-only", folder))?;
+    fs::set_permissions(folder, before).map_err(StoreError::io("make read-only", folder))?;
     done
 }

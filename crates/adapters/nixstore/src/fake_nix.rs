@@ -29,7 +29,7 @@ pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
 }
 
 /// The logged invocations, one per line.
-pub(crate) fn asked(folder: &Path) -> String {
+pub(crate) fn invocations(folder: &Path) -> String {
     fs::read_to_string(folder.join("asked")).expect("it was asked")
 }
 

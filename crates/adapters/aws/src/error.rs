@@ -8,7 +8,7 @@ use crate::permissions::Action;
 
 /// A failed AWS call.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Trouble {
+pub enum CallError {
     /// AWS returned an error response.
     Refused {
         /// The error code, such as `Throttling`.
@@ -22,17 +22,17 @@ pub enum Trouble {
         /// The HTTP status.
         status: u16,
     },
-    Late,
+    Timeout,
     /// The request could not be sent, or the response was incomplete.
-    Cut {
-        words: String,
+    Transport {
+        message: String,
     },
     /// No credentials are available to sign the request.
     NoCredentials {
-        words: String,
+        message: String,
     },
     /// The agent's own rate limit rejected the call.
-    Paced,
+    RateLimited,
 }
 
 /// Error codes for throttling.
@@ -58,7 +58,7 @@ const DENIED: [&str; 5] =
 /// Error codes for expired credentials. Role credentials are renewed automatically.
 const EXPIRED: [&str; 3] = ["ExpiredToken", "ExpiredTokenException", "RequestExpired"];
 /// Error codes for invalid credentials or signatures.
-const NOT_GOOD: [&str; 8] = [
+const INVALID_CREDENTIALS: [&str; 8] = [
     "AuthFailure",
     "IncompleteSignature",
     "InvalidAccessKeyId",
@@ -69,7 +69,7 @@ const NOT_GOOD: [&str; 8] = [
     "UnrecognizedClientException",
 ];
 /// Error codes for missing resources and invalid requests, which a retry cannot fix.
-const WRONG: [&str; 18] = [
+const INVALID_REQUEST: [&str; 18] = [
     "DecryptionFailure",
     "InvalidConfigurationRequest",
     "InvalidParameterCombination",
@@ -93,17 +93,17 @@ const WRONG: [&str; 18] = [
 /// The error code for a target that is not in the group or cannot be registered.
 pub const INVALID_TARGET: &str = "InvalidTarget";
 
-impl Trouble {
+impl CallError {
     /// Parses an error response in XML (S3 and the Query APIs) or in either JSON format.
     #[must_use]
     pub fn read(status: u16, body: &str) -> Self {
-        if let Ok(said) = serde_json::from_str::<serde_json::Value>(body) {
-            let said = said.get("Error").unwrap_or(&said);
-            if let Some(code) = said["__type"].as_str().or(said["Code"].as_str()) {
+        if let Ok(json) = serde_json::from_str::<serde_json::Value>(body) {
+            let json = json.get("Error").unwrap_or(&json);
+            if let Some(code) = json["__type"].as_str().or(json["Code"].as_str()) {
                 // Some codes have a namespace prefix.
                 let code = code.rsplit('#').next().unwrap_or(code).to_owned();
                 let message =
-                    said["message"].as_str().or(said["Message"].as_str()).unwrap_or_default().to_owned();
+                    json["message"].as_str().or(json["Message"].as_str()).unwrap_or_default().to_owned();
                 return Self::Refused { code, message, status };
             }
         }
@@ -125,14 +125,14 @@ impl Trouble {
                 let is = |codes: &[&str]| codes.contains(&code.as_str());
                 if is(&THROTTLED) || *status == 429 {
                     FaultKind::Throttled
-                } else if is(&DENIED) || is(&NOT_GOOD) || is(&WRONG) {
+                } else if is(&DENIED) || is(&INVALID_CREDENTIALS) || is(&INVALID_REQUEST) {
                     FaultKind::Permanent
                 } else {
                     FaultKind::Transient
                 }
             }
-            Self::Unreadable { status: 429 } | Self::Paced => FaultKind::Throttled,
-            Self::Unreadable { .. } | Self::Late | Self::Cut { .. } | Self::NoCredentials { .. } => {
+            Self::Unreadable { status: 429 } | Self::RateLimited => FaultKind::Throttled,
+            Self::Unreadable { .. } | Self::Timeout | Self::Transport { .. } | Self::NoCredentials { .. } => {
                 FaultKind::Transient
             }
         }
@@ -140,49 +140,49 @@ impl Trouble {
 
     /// The error message for a failed `action`, with a suggested fix.
     #[must_use]
-    pub fn words(&self, action: Action) -> String {
+    pub fn message(&self, action: Action) -> String {
         let permission = action.permission();
         match self {
             Self::Refused { code, message, .. } if DENIED.contains(&code.as_str()) => format!(
                 "this host's role may not {permission}: allow it in the policy of the role ({code}: {})",
-                tidy(message)
+                single_line(message)
             ),
             Self::Refused { code, message, .. } if EXPIRED.contains(&code.as_str()) => format!(
                 "the credentials have expired: those of an instance's role renew themselves, others must be \
                  renewed; or this host's clock is wrong, which `timedatectl set-ntp true` fixes ({code}: {})",
-                tidy(message)
+                single_line(message)
             ),
-            Self::Refused { code, message, .. } if NOT_GOOD.contains(&code.as_str()) => format!(
+            Self::Refused { code, message, .. } if INVALID_CREDENTIALS.contains(&code.as_str()) => format!(
                 "the credentials are invalid: check the instance's role, AWS_* in the agent's environment, \
                  and this host's clock ({code}: {})",
-                tidy(message)
+                single_line(message)
             ),
-            trouble => trouble.plain(),
+            error => error.summary(),
         }
     }
 
     /// The error message, without advice on permissions or rejected credentials.
     #[must_use]
-    pub fn plain(&self) -> String {
+    pub fn summary(&self) -> String {
         match self {
             Self::Refused { code, message, .. } if message.is_empty() => code.clone(),
-            Self::Refused { code, message, .. } => format!("{code}: {}", tidy(message)),
+            Self::Refused { code, message, .. } => format!("{code}: {}", single_line(message)),
             Self::Unreadable { status } => format!("answered {status}, which is not an AWS response"),
-            Self::Late => "no answer in time".to_owned(),
-            Self::Cut { words } => words.clone(),
-            Self::NoCredentials { words } => format!(
+            Self::Timeout => "no answer in time".to_owned(),
+            Self::Transport { message } => message.clone(),
+            Self::NoCredentials { message: words } => format!(
                 "there are no credentials: give the instance a role that may do what the agent needs ({words})"
             ),
-            Self::Paced => format!(
+            Self::RateLimited => format!(
                 "this agent makes at most {} calls a second to AWS, and has reached that limit",
-                crate::pace::CALLS_PER_SECOND
+                crate::rate_limit::CALLS_PER_SECOND
             ),
         }
     }
 
     #[must_use]
     pub fn into_fault(self, action: Action, attempted: impl Into<String>) -> Fault {
-        Fault::new(self.kind(), attempted, self.words(action))
+        Fault::new(self.kind(), attempted, self.message(action))
     }
 
     /// Whether this is a server-side failure, such as EC2 returns for region-wide queries during a zone outage.
@@ -194,8 +194,8 @@ impl Trouble {
 
     /// Whether AWS rejected the signature or the credentials.
     #[must_use]
-    pub fn blames_the_signer(&self) -> bool {
-        self.is_one_of(&EXPIRED) || self.is_one_of(&NOT_GOOD)
+    pub fn is_auth_failure(&self) -> bool {
+        self.is_one_of(&EXPIRED) || self.is_one_of(&INVALID_CREDENTIALS)
     }
 
     fn is_one_of(&self, codes: &[&str]) -> bool {
@@ -216,17 +216,17 @@ pub struct Renewal {
 }
 
 /// Minimum interval between reloads of invalid credentials, which may be permanently wrong.
-const RENEWAL_PAUSE: Duration = Duration::from_secs(60);
+const MIN_RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Renewal {
     /// Whether this error should trigger a reload. `now` must be monotonic.
-    pub fn is_due(&mut self, trouble: &Trouble, now: Duration) -> bool {
-        if trouble.is_one_of(&EXPIRED) {
+    pub fn is_due(&mut self, error: &CallError, now: Duration) -> bool {
+        if error.is_one_of(&EXPIRED) {
             return true;
         }
         // A reload helps if the role was deleted and recreated, because the instance then has new credentials.
-        let due = trouble.is_one_of(&NOT_GOOD)
-            && self.last.is_none_or(|last| RENEWAL_PAUSE <= now.saturating_sub(last));
+        let due = error.is_one_of(&INVALID_CREDENTIALS)
+            && self.last.is_none_or(|last| MIN_RENEWAL_INTERVAL <= now.saturating_sub(last));
         if due {
             self.last = Some(now);
         }
@@ -235,7 +235,7 @@ impl Renewal {
 }
 
 /// Collapses a message to one line without a trailing period.
-fn tidy(message: &str) -> String {
+fn single_line(message: &str) -> String {
     let line = message.split_whitespace().collect::<Vec<_>>().join(" ");
     line.trim_end_matches('.').to_owned()
 }
@@ -244,8 +244,8 @@ fn tidy(message: &str) -> String {
 mod tests {
     use super::*;
 
-    fn refused(code: &str, status: u16) -> Trouble {
-        Trouble::Refused { code: code.into(), message: "Because.\n".into(), status }
+    fn refused(code: &str, status: u16) -> CallError {
+        CallError::Refused { code: code.into(), message: "Because.\n".into(), status }
     }
 
     #[test]
@@ -273,17 +273,17 @@ mod tests {
         for (code, status, kind) in table {
             assert_eq!(refused(code, status).kind(), kind, "{code}");
         }
-        assert_eq!(Trouble::Unreadable { status: 502 }.kind(), Transient);
-        assert_eq!(Trouble::Unreadable { status: 429 }.kind(), Throttled);
-        assert_eq!(Trouble::Late.kind(), Transient);
-        assert_eq!(Trouble::Paced.kind(), Throttled);
-        assert_eq!(Trouble::NoCredentials { words: String::new() }.kind(), Transient);
+        assert_eq!(CallError::Unreadable { status: 502 }.kind(), Transient);
+        assert_eq!(CallError::Unreadable { status: 429 }.kind(), Throttled);
+        assert_eq!(CallError::Timeout.kind(), Transient);
+        assert_eq!(CallError::RateLimited.kind(), Throttled);
+        assert_eq!(CallError::NoCredentials { message: String::new() }.kind(), Transient);
     }
 
     #[test]
     fn errors_are_read_in_xml_and_in_json() {
-        let code = |body: &str| match Trouble::read(400, body) {
-            Trouble::Refused { code, message, status: 400 } => (code, message),
+        let code = |body: &str| match CallError::read(400, body) {
+            CallError::Refused { code, message, status: 400 } => (code, message),
             other => panic!("{other:?}"),
         };
         let expected = ("ParameterNotFound".to_owned(), "none".to_owned());
@@ -295,7 +295,7 @@ mod tests {
         ] {
             assert_eq!(code(body), expected, "{body}");
         }
-        assert_eq!(Trouble::read(502, "<html>"), Trouble::Unreadable { status: 502 });
+        assert_eq!(CallError::read(502, "<html>"), CallError::Unreadable { status: 502 });
     }
 
     #[test]
@@ -309,12 +309,13 @@ mod tests {
         ] {
             assert_eq!(refused(code, status).is_outage(), is_outage, "{code}");
         }
-        assert!(Trouble::Unreadable { status: 502 }.is_outage() && !Trouble::Late.is_outage());
+        assert!(CallError::Unreadable { status: 502 }.is_outage() && !CallError::Timeout.is_outage());
     }
 
     #[test]
     fn no_code_is_of_two_kinds() {
-        let mut all: Vec<&str> = [&THROTTLED[..], &DENIED, &EXPIRED, &NOT_GOOD, &WRONG].concat();
+        let mut all: Vec<&str> =
+            [&THROTTLED[..], &DENIED, &EXPIRED, &INVALID_CREDENTIALS, &INVALID_REQUEST].concat();
         let count = all.len();
         all.sort_unstable();
         all.dedup();
@@ -335,21 +336,21 @@ mod tests {
 
     #[test]
     fn what_is_missing_is_named() {
-        let words = refused("AccessDenied", 403).words(Action::RegisterTargets);
+        let words = refused("AccessDenied", 403).message(Action::RegisterTargets);
         assert!(
             words.contains("elasticloadbalancing:RegisterTargets")
                 && words.contains("in the policy of the role"),
             "{words}"
         );
         assert!(words.ends_with("(AccessDenied: Because)"), "{words}");
-        let words = refused("ExpiredToken", 403).words(Action::DescribeInstances);
+        let words = refused("ExpiredToken", 403).message(Action::DescribeInstances);
         assert!(words.starts_with("the credentials have expired"), "{words}");
-        assert_eq!(refused("InvalidTarget", 400).words(Action::RegisterTargets), "InvalidTarget: Because");
+        assert_eq!(refused("InvalidTarget", 400).message(Action::RegisterTargets), "InvalidTarget: Because");
     }
 
     #[test]
     fn a_fault_says_what_was_attempted() {
-        let fault = Trouble::Late.into_fault(Action::DescribeTargetHealth, "ask web about i-1");
+        let fault = CallError::Timeout.into_fault(Action::DescribeTargetHealth, "ask web about i-1");
         assert_eq!(ports::fault::Chain(&fault).to_string(), "ask web about i-1: no answer in time");
     }
 }

@@ -10,17 +10,17 @@ use ports::Target;
 use tokio::time::timeout;
 
 use super::{
-    member::Names,
-    targets::{DELAY_WAIT, TargetGroups},
+    group_state::TargetType,
+    targets::{LOOKUP_TIMEOUT, TargetGroups},
 };
 use crate::{Before, Registered};
 
 /// When a previous agent process deregistered the targets. Cleared on registration.
 #[derive(Debug, Default)]
-pub(super) struct LeftBefore(Mutex<Option<Instant>>);
+pub(super) struct PriorDeregistration(Mutex<Option<Instant>>);
 
-impl LeftBefore {
-    pub(super) fn is_so(&self) -> bool {
+impl PriorDeregistration {
+    pub(super) fn is_set(&self) -> bool {
         self.get().is_some()
     }
 
@@ -45,16 +45,18 @@ impl TargetGroups {
         let mut registered = Vec::new();
         for member in &*self.groups {
             // Deregistration needs the same lookups, and will report the error.
-            let (Ok(kind), Ok(named)) = (self.kind(member).await, self.named(member, target).await) else {
+            let (Ok(kind), Ok(description)) =
+                (self.kind(member).await, self.target_description(member, target).await)
+            else {
                 continue;
             };
-            if !kind.is_network && kind.names == Names::Instance {
+            if !kind.is_network && kind.target_type == TargetType::Instance {
                 continue;
             }
             // Refresh, because an operator may have re-registered the target. On failure, use the cached parameters.
-            let _ = timeout(DELAY_WAIT, self.health(member, target)).await;
+            let _ = timeout(LOOKUP_TIMEOUT, self.health(member, target)).await;
             let TargetDescription { id, port, availability_zone: zone, quic_server_id, .. } =
-                member.as_before(named);
+                member.with_saved_parameters(description);
             if kind.is_network || zone.is_some() {
                 let (id, port) = (id.unwrap_or_default(), port.unwrap_or_default());
                 let group = member.group.arn.clone();
@@ -67,7 +69,7 @@ impl TargetGroups {
     /// Restores the state saved by a previous agent process.
     #[must_use]
     pub fn recalling(self, before: &Before) -> Self {
-        self.left_before.set(before.left.and_then(|ago| Instant::now().checked_sub(ago)));
+        self.prior_deregistration.set(before.left.and_then(|ago| Instant::now().checked_sub(ago)));
         for member in &*self.groups {
             for target in before.targets.iter().filter(|target| target.group == member.group.arn) {
                 let described = TargetDescription::builder()
@@ -75,7 +77,7 @@ impl TargetGroups {
                     .port(target.port)
                     .set_availability_zone(target.zone.clone())
                     .set_quic_server_id(target.quic_server_id.clone());
-                member.learn(&TargetHealthDescription::builder().target(described.build()).build());
+                member.save_parameters(&TargetHealthDescription::builder().target(described.build()).build());
             }
         }
         self

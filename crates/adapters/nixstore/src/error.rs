@@ -7,24 +7,24 @@ use std::{
 
 use ports::{Fault, FaultKind, store::Target};
 
-use crate::{command::Failed, words};
+use crate::{command::CommandError, display};
 
 /// A cache whose query failed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Silent {
+pub(crate) struct CacheFailure {
     pub(crate) cache: String,
     /// Nix's error message.
     pub(crate) why: String,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Trouble {
+pub(crate) enum StoreError {
     /// The source is not a store path.
     #[error("{0}")]
     NotAPath(String),
     /// The store path is not a valid release.
     #[error("{path} is not a release: {problem}")]
-    Unfit { path: String, problem: String },
+    InvalidRelease { path: String, problem: String },
     /// A path pushed to `@system` is neither a NixOS system nor an index.
     #[error("{path} is not a system release: {problem}")]
     NotASystem { path: String, problem: String },
@@ -33,7 +33,7 @@ pub(crate) enum Trouble {
         Target::Service => "a service's release, not a system: it has bin/serve, and no bin/switch-to-configuration",
         Target::System => "a system release, not a service's: it has no bin/serve",
     })]
-    OtherTarget { path: String, actual: Target },
+    WrongTarget { path: String, actual: Target },
     /// The release's `deployinator.toml` is invalid.
     #[error("{}: {}", manifest::FILE, .0.problem)]
     Manifest(manifest::Error),
@@ -43,11 +43,11 @@ pub(crate) enum Trouble {
         if *.migrates { "has a bin/migrate" } else { "has no bin/migrate" },
         if *.migrates { "without one" } else { "with one" }
     )]
-    OtherStory { path: String, migrates: bool },
+    MigrationMismatch { path: String, migrates: bool },
     /// All caches responded, and none has the path.
     #[error(
         "{path} is not in any cache that this host uses ({}): publish it there with its closure; if it is already there, check that this host has access to the cache",
-        words::list(asked)
+        display::list(asked)
     )]
     NotInCache { path: String, asked: Vec<String> },
     #[error(
@@ -55,10 +55,10 @@ pub(crate) enum Trouble {
     )]
     NoCaches { path: String },
     /// Some caches are unreachable, and the others lack the path.
-    #[error("{path} is not in any reachable cache, and {}", silences(silent))]
-    Unreachable { path: String, silent: Vec<Silent> },
+    #[error("{path} is not in any reachable cache, and {}", describe_failures(unreachable))]
+    Unreachable { path: String, unreachable: Vec<CacheFailure> },
     #[error("the download of {path} was interrupted: {why}")]
-    CutShort { path: String, why: String },
+    DownloadInterrupted { path: String, why: String },
     /// The path has no signature from a trusted key.
     #[error(
         "{path} is not signed by a key that this host trusts: {}; this host trusts {}: sign it with one of those, or add the key to store.trusted_public_keys",
@@ -70,12 +70,12 @@ pub(crate) enum Trouble {
     #[error(
         "inspect {place} in {cache}, which has no listing for it: publish with `write-nar-listing=true` to avoid downloading the whole release"
     )]
-    NotListed { place: String, cache: String, source: Failed },
+    NotListed { place: String, cache: String, source: CommandError },
     /// The daemon has cached an earlier miss.
     #[error(
         "{path} is in a cache now, but the Nix daemon remembers a failed lookup for up to an hour: add the agent's user to trusted-users in the daemon's nix.conf, or set narinfo-cache-negative-ttl = 0 there"
     )]
-    Remembered { path: String },
+    CachedMiss { path: String },
     /// The daemon ignores cache and key overrides from untrusted users.
     #[error(
         "the Nix daemon ignores store.substituters and store.trusted_public_keys from the agent's user: add that user to trusted-users in the daemon's nix.conf, or configure caches and keys there ({said})"
@@ -100,20 +100,22 @@ pub(crate) enum Trouble {
     NotStaged(String),
     #[error(
         "there is no nix-store in {}: install Nix 2.8 or later, or set store.nix_bin to the directory it is in",
-        words::list(looked)
+        display::list(looked)
     )]
     NixMissing { looked: Vec<String> },
     #[error("{} is Nix {found}; 2.8 or later is required", program.display())]
     NixTooOld { program: PathBuf, found: String },
     /// A Nix command failed, and no more specific cause was found.
     #[error("{doing}")]
-    Nix { doing: String, source: Failed },
+    Nix { doing: String, source: CommandError },
     #[error("{doing} {}", path.display())]
     Io { doing: &'static str, path: PathBuf, source: io::Error },
 }
 
-fn silences(silent: &[Silent]) -> String {
-    let each = silent.iter().map(|silent| format!("{} did not answer ({})", silent.cache, silent.why));
+fn describe_failures(unreachable: &[CacheFailure]) -> String {
+    let each = unreachable
+        .iter()
+        .map(|unreachable| format!("{} did not answer ({})", unreachable.cache, unreachable.why));
     each.collect::<Vec<_>>().join(", ")
 }
 
@@ -121,14 +123,14 @@ fn signed_by(signatures: &[String]) -> String {
     if signatures.is_empty() {
         return "it has no signature".to_owned();
     }
-    format!("it is signed by {}", words::list(signatures))
+    format!("it is signed by {}", display::list(signatures))
 }
 
 fn trusted(keys: &[String]) -> String {
-    if keys.is_empty() { "none".to_owned() } else { words::list(keys) }
+    if keys.is_empty() { "none".to_owned() } else { display::list(keys) }
 }
 
-impl Trouble {
+impl StoreError {
     /// Returns a `map_err` closure that adds the operation and the path.
     pub(crate) fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
@@ -136,7 +138,7 @@ impl Trouble {
     }
 
     /// Returns a `map_err` closure that adds the operation.
-    pub(crate) fn nix(doing: impl Into<String>) -> impl FnOnce(Failed) -> Self {
+    pub(crate) fn nix(doing: impl Into<String>) -> impl FnOnce(CommandError) -> Self {
         let doing = doing.into();
         move |source| Self::Nix { doing, source }
     }
@@ -150,9 +152,9 @@ impl Trouble {
             // A retry can succeed once the path is published, space is freed, or the cache recovers.
             Self::NotInCache { .. }
             | Self::Unreachable { .. }
-            | Self::CutShort { .. }
+            | Self::DownloadInterrupted { .. }
             | Self::NotListed { .. }
-            | Self::Remembered { .. }
+            | Self::CachedMiss { .. }
             | Self::NoSpace { .. }
             | Self::Nix { .. } => FaultKind::Transient,
             Self::Io { source, .. } => match source.kind() {
@@ -160,11 +162,11 @@ impl Trouble {
                 _ => FaultKind::Transient,
             },
             Self::NotAPath(_)
-            | Self::Unfit { .. }
+            | Self::InvalidRelease { .. }
             | Self::NotASystem { .. }
-            | Self::OtherTarget { .. }
+            | Self::WrongTarget { .. }
             | Self::Manifest(_)
-            | Self::OtherStory { .. }
+            | Self::MigrationMismatch { .. }
             | Self::NoCaches { .. }
             | Self::NotSigned { .. }
             | Self::NotATrustedUser { .. }
@@ -178,15 +180,15 @@ impl Trouble {
     }
 
     /// Advice for the user if the push itself is invalid. `None` for host and infrastructure failures.
-    pub(crate) fn next_of_push(&self) -> Option<&'static str> {
+    pub(crate) fn push_advice(&self) -> Option<&'static str> {
         match self {
             Self::NotAPath(_) => Some("push a store path, or a link to one such as ./result"),
-            Self::Unfit { .. } => Some("push a store path with an executable bin/serve"),
+            Self::InvalidRelease { .. } => Some("push a store path with an executable bin/serve"),
             Self::NotASystem { .. } => Some(
                 "push a NixOS configuration's system.build.toplevel, or an index from `deployinator system pack NAME=PATH`",
             ),
-            Self::OtherTarget { actual: Target::Service, .. } => Some("push it with `deployinator push`"),
-            Self::OtherTarget { actual: Target::System, .. } => {
+            Self::WrongTarget { actual: Target::Service, .. } => Some("push it with `deployinator push`"),
+            Self::WrongTarget { actual: Target::System, .. } => {
                 Some("push it with `deployinator system push PATH`")
             }
             Self::Manifest(error) => Some(error.next),

@@ -13,63 +13,63 @@ use aws_sdk_elasticloadbalancingv2::types::{
 use ports::{Fault, FaultKind};
 use tokio::sync::OnceCell;
 
-use super::preflight::Look;
+use super::preflight::PreflightProgress;
 use crate::Group;
 
 /// Protocols of target groups that are behind an NLB.
-const OF_NETWORK: [&str; 6] = ["TCP", "TLS", "UDP", "TCP_UDP", "QUIC", "TCP_QUIC"];
+const NLB_PROTOCOLS: [&str; 6] = ["TCP", "TLS", "UDP", "TCP_UDP", "QUIC", "TCP_QUIC"];
 
 #[derive(Debug)]
-pub(super) struct Member {
+pub(super) struct GroupState {
     pub(super) group: Group,
     pub(super) kind: OnceCell<Kind>,
     /// The cached drain time and when it was fetched. The lock prevents concurrent fetches.
     pub(super) drain: tokio::sync::Mutex<Option<(Instant, Duration)>>,
-    pub(super) look: tokio::sync::Mutex<Look>,
+    pub(super) progress: tokio::sync::Mutex<PreflightProgress>,
     /// Keyed by target id and port.
-    places: Mutex<BTreeMap<(String, i32), Place>>,
+    records: Mutex<BTreeMap<(String, i32), TargetRecord>>,
 }
 
 /// The immutable properties of a target group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Kind {
-    pub(super) names: Names,
+    pub(super) target_type: TargetType,
     /// The load balancer is an NLB.
     pub(super) is_network: bool,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Names {
+pub(super) enum TargetType {
     Instance,
     Ip,
 }
 
 #[derive(Debug, Default)]
-struct Place {
+struct TargetRecord {
     /// The last observed registration parameters.
     registered: Option<TargetDescription>,
     /// When this agent deregistered the target. Cleared on registration.
     left: Option<Instant>,
 }
 
-impl Member {
+impl GroupState {
     pub(super) fn new(group: Group) -> Self {
         Self {
             group,
             kind: OnceCell::new(),
             drain: tokio::sync::Mutex::default(),
-            look: tokio::sync::Mutex::default(),
-            places: Mutex::default(),
+            progress: tokio::sync::Mutex::default(),
+            records: Mutex::default(),
         }
     }
 
-    fn places(&self) -> MutexGuard<'_, BTreeMap<(String, i32), Place>> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    fn records(&self) -> MutexGuard<'_, BTreeMap<(String, i32), TargetRecord>> {
+        self.records.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Records a target's zone and QUIC server id. The group discards them on deregistration, but may require them to
     /// register the target again.
-    pub(super) fn learn(&self, found: &TargetHealthDescription) {
+    pub(super) fn save_parameters(&self, found: &TargetHealthDescription) {
         let Some(target) = found.target() else { return };
         // Only IP targets accept a zone.
         let is_address = target.id().is_some_and(|id| id.parse::<IpAddr>().is_ok());
@@ -81,29 +81,29 @@ impl Member {
                 .set_availability_zone(zone.map(str::to_owned))
                 .set_quic_server_id(target.quic_server_id.clone())
                 .build();
-            self.places().entry(key(target)).or_default().registered = Some(registered);
+            self.records().entry(key(target)).or_default().registered = Some(registered);
         }
     }
 
     /// Adds the recorded zone and QUIC server id to the target, if there are any.
-    pub(super) fn as_before(&self, named: TargetDescription) -> TargetDescription {
-        let known = self.places().get(&key(&named)).and_then(|place| place.registered.clone());
-        known.unwrap_or(named)
+    pub(super) fn with_saved_parameters(&self, description: TargetDescription) -> TargetDescription {
+        let known = self.records().get(&key(&description)).and_then(|record| record.registered.clone());
+        known.unwrap_or(description)
     }
 
-    pub(super) fn has_joined(&self, named: &TargetDescription) {
-        if let Some(place) = self.places().get_mut(&key(named)) {
-            place.left = None;
+    pub(super) fn mark_registered(&self, description: &TargetDescription) {
+        if let Some(record) = self.records().get_mut(&key(description)) {
+            record.left = None;
         }
     }
 
-    pub(super) fn has_left(&self, named: &TargetDescription) {
-        self.places().entry(key(named)).or_default().left = Some(Instant::now());
+    pub(super) fn mark_deregistered(&self, description: &TargetDescription) {
+        self.records().entry(key(description)).or_default().left = Some(Instant::now());
     }
 
     /// Whether this agent deregistered the target within the last `time`.
-    pub(super) fn left_within(&self, named: &TargetDescription, time: Duration) -> bool {
-        let left = self.places().get(&key(named)).and_then(|place| place.left);
+    pub(super) fn deregistered_within(&self, description: &TargetDescription, time: Duration) -> bool {
+        let left = self.records().get(&key(description)).and_then(|record| record.left);
         left.is_some_and(|left| left.elapsed() < time)
     }
 }
@@ -114,19 +114,20 @@ fn key(target: &TargetDescription) -> (String, i32) {
 
 /// Fails if the group's target type is unsupported.
 pub(super) fn kind_of(group: &Group, found: &TargetGroup) -> Result<Kind, Fault> {
-    let names = match found.target_type() {
-        Some(TargetTypeEnum::Instance) => Names::Instance,
-        Some(TargetTypeEnum::Ip) => Names::Ip,
+    let target_type = match found.target_type() {
+        Some(TargetTypeEnum::Instance) => TargetType::Instance,
+        Some(TargetTypeEnum::Ip) => TargetType::Ip,
         other => {
             let of = other.map_or("nothing", |other| other.as_str());
-            let words = format!("its targets are of type {of}; only the types instance and ip are supported");
+            let message =
+                format!("its targets are of type {of}; only the types instance and ip are supported");
             return Err(Fault::new(
                 FaultKind::Permanent,
                 format!("describe target group {}", group.name),
-                words,
+                message,
             ));
         }
     };
-    let is_network = found.protocol().is_some_and(|protocol| OF_NETWORK.contains(&protocol.as_str()));
-    Ok(Kind { names, is_network })
+    let is_network = found.protocol().is_some_and(|protocol| NLB_PROTOCOLS.contains(&protocol.as_str()));
+    Ok(Kind { target_type, is_network })
 }

@@ -6,16 +6,16 @@ use model::ReleaseId;
 use ports::{Fault, FaultKind, fault::Chain};
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Trouble {
+pub(crate) enum StoreError {
     /// The source is not a valid release.
     #[error("{0}")]
-    Unfit(String),
+    InvalidRelease(String),
     /// A file changed after it was scanned.
     #[error("{} changed while it was read", .0.display())]
-    Changing(PathBuf),
+    ChangedDuringRead(PathBuf),
     /// The source no longer matches the release id that was resolved, possibly on another host.
     #[error("{} now contains {found}: it was changed since the push, or differs on this host", path.display())]
-    Other { path: PathBuf, found: ReleaseId },
+    SourceMismatch { path: PathBuf, found: ReleaseId },
     /// A new copy differs from its source.
     #[error("the copy in {} differs from its source: its content hash is {found}", path.display())]
     BadCopy { path: PathBuf, found: ReleaseId },
@@ -24,13 +24,13 @@ pub(crate) enum Trouble {
     Tampered { path: PathBuf, why: String },
     /// A modified release cannot be staged again. It is left in place, because it is the only copy.
     #[error("{changed}; it cannot be staged again")]
-    Unmended { changed: Box<Trouble>, source: Box<Trouble> },
+    Unrepairable { changed: Box<StoreError>, source: Box<StoreError> },
     /// The file system lacks the ACL support needed to share a private file.
     #[error(
         "{} is private, and user {user} cannot be given read access because the file system does not support ACLs; make the file world-readable in the pushed directory, or move agent.state_dir to ext4, XFS or Btrfs",
         path.display()
     )]
-    NoAccessLists { path: PathBuf, user: u32 },
+    AclUnsupported { path: PathBuf, user: u32 },
     #[error("{} does not exist: it is not staged on this host", .0.display())]
     NotStaged(PathBuf),
     #[error("{}: {problem}", path.display())]
@@ -42,13 +42,13 @@ pub(crate) enum Trouble {
     Io { doing: &'static str, path: PathBuf, source: io::Error },
 }
 
-impl From<Fault> for Trouble {
+impl From<Fault> for StoreError {
     fn from(fault: Fault) -> Self {
         Self::Origin(fault)
     }
 }
 
-impl Trouble {
+impl StoreError {
     /// Returns a `map_err` closure that adds the operation and the path.
     pub(crate) fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {
         let path = path.into();
@@ -57,14 +57,14 @@ impl Trouble {
 
     pub(crate) fn kind(&self) -> FaultKind {
         match self {
-            Self::Changing(_) | Self::BadCopy { .. } | Self::NoSpace { .. } => FaultKind::Transient,
-            Self::Unmended { source, .. } => source.kind(),
+            Self::ChangedDuringRead(_) | Self::BadCopy { .. } | Self::NoSpace { .. } => FaultKind::Transient,
+            Self::Unrepairable { source, .. } => source.kind(),
             Self::Origin(fault) => fault.kind,
-            Self::Unfit(_)
-            | Self::Other { .. }
+            Self::InvalidRelease(_)
+            | Self::SourceMismatch { .. }
             | Self::Tampered { .. }
             | Self::NotStaged(_)
-            | Self::NoAccessLists { .. } => FaultKind::Permanent,
+            | Self::AclUnsupported { .. } => FaultKind::Permanent,
             Self::Io { source, .. } => match source.kind() {
                 io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem => FaultKind::Permanent,
                 _ => FaultKind::Transient,
