@@ -8,7 +8,7 @@ use crate::{
     fleet::{EventKind, Outcome, Reply, Request, RolloutPhase},
     planner::{
         Preview,
-        preview::{End, MigrationAhead, Push, Start, Turn, preview, within},
+        preview::{End, MigrationAhead, Push, Start, Turn, preview, preview_with_limit},
     },
 };
 
