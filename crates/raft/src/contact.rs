@@ -12,25 +12,25 @@ use crate::{Machine, Node, Role};
 /// The time of the last accepted message from a leader.
 pub(crate) struct Contact {
     opened: Instant,
-    heard: Mutex<Option<Instant>>,
+    last_contact: Mutex<Option<Instant>>,
 }
 
 impl Contact {
     pub(crate) fn new() -> Self {
-        Self { opened: Instant::now(), heard: Mutex::default() }
+        Self { opened: Instant::now(), last_contact: Mutex::default() }
     }
 
     /// Records an accepted message from a leader.
-    pub(crate) fn heard(&self) {
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    pub(crate) fn record(&self) {
+        *self.last_contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
     fn last(&self) -> Option<Instant> {
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last_contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The time since the last contact. Startup counts as contact, which gives a new node a grace period.
-    fn quiet_for(&self) -> Duration {
+    fn elapsed(&self) -> Duration {
         self.last().unwrap_or(self.opened).elapsed()
     }
 }
@@ -57,7 +57,7 @@ impl<M: Machine> Node<M> {
             Role::Stopped => false,
             Role::Leader if now.voters.len() == 1 => true,
             Role::Leader if now.quorum_contact.is_some_and(|at| at.elapsed() < limit) => true,
-            _ => self.inner.contact.quiet_for() < limit,
+            _ => self.inner.contact.elapsed() < limit,
         }
     }
 }

@@ -13,7 +13,7 @@ use crate::{Machine, NodeId, types::Types};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// Rejected, because this node is not the leader. Retry on the leader.
-    #[error("propose: this node is not the leader; {}", whereabouts(leader.as_ref()))]
+    #[error("propose: this node is not the leader; {}", describe_leader(leader.as_ref()))]
     NotLeader {
         /// The leader, if this node knows it.
         leader: Option<(NodeId, SocketAddr)>,
@@ -24,19 +24,13 @@ pub enum ProposeError {
     /// The command was submitted, and may or may not commit. To be sure, the caller must retry with a command that the
     /// state machine deduplicates.
     #[error("propose: not confirmed within {within:?}, but it may still commit")]
-    Unknown {
-        within: Duration,
-    },
+    Unknown { within: Duration },
     /// Rejected, because this node had already stopped.
     #[error("propose: this node has stopped ({reason})")]
-    Stopped {
-        reason: String,
-    },
+    Stopped { reason: String },
     /// This node stopped during the call. The command may have been replicated, and may still commit.
     #[error("propose: this node stopped during the proposal ({reason}), but it may still commit")]
-    StoppedMeanwhile {
-        reason: String,
-    },
+    StoppedMeanwhile { reason: String },
 }
 
 impl ProposeError {
@@ -50,7 +44,7 @@ impl ProposeError {
     }
 }
 
-fn whereabouts(leader: Option<&(NodeId, SocketAddr)>) -> String {
+fn describe_leader(leader: Option<&(NodeId, SocketAddr)>) -> String {
     leader.map_or("no leader is known".to_owned(), |(node, address)| {
         format!("the leader is {node} at {address}")
     })
@@ -69,14 +63,10 @@ pub enum ChangeError {
     NoVoters,
     /// Only members can be made voters. Add them as learners first.
     #[error("change members: not a member yet: {}", list(nodes))]
-    NotMembers {
-        nodes: BTreeSet<NodeId>,
-    },
+    NotMembers { nodes: BTreeSet<NodeId> },
     /// Voters must be removed with `set_voters`, which preserves the quorum.
     #[error("remove learner {node}: it is a voter")]
-    IsVoter {
-        node: NodeId,
-    },
+    IsVoter { node: NodeId },
     /// A new voter did not catch up in time. The membership is unchanged.
     #[error("make {node} a voter: it was still {lag} entries behind after {within:?}")]
     NotCaughtUp {
@@ -98,13 +88,9 @@ pub enum BootstrapError {
     #[error("bootstrap: this node is already in a cluster")]
     Initialised,
     #[error("bootstrap: the list of members does not include this node, {node}")]
-    NotAMember {
-        node: NodeId,
-    },
+    NotAMember { node: NodeId },
     #[error("bootstrap: this node has stopped ({reason})")]
-    Stopped {
-        reason: String,
-    },
+    Stopped { reason: String },
 }
 
 /// Why a leadership transfer failed.
@@ -123,13 +109,11 @@ pub enum TransferError {
         within: Duration,
     },
     #[error("hand over leadership: this node has stopped ({reason})")]
-    Stopped {
-        reason: String,
-    },
+    Stopped { reason: String },
 }
 
 /// The classification of a failed openraft write.
-pub(crate) enum Refused {
+pub(crate) enum WriteError {
     /// Retryable: the leader has no current lease from a quorum.
     NoLease,
     /// Not retryable on this node.
@@ -142,39 +126,41 @@ pub(crate) fn refused<M: Machine>(
     me: &NodeId,
     within: Duration,
     error: RaftError<Types<M>, ClientWriteError<Types<M>>>,
-) -> Refused {
+) -> WriteError {
     match error {
         RaftError::Fatal(fatal) => {
-            Refused::Propose(ProposeError::StoppedMeanwhile { reason: reason(&fatal) })
+            WriteError::Propose(ProposeError::StoppedMeanwhile { reason: reason(&fatal) })
         }
         RaftError::APIError(ClientWriteError::ForwardToLeader(forward)) => forwarded(me, forward),
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
-            Refused::Propose(ProposeError::Unknown { within })
+            WriteError::Propose(ProposeError::Unknown { within })
         }
-        RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => Refused::Change(match error {
-            ChangeMembershipError::EmptyMembership(_) => ChangeError::NoVoters,
-            ChangeMembershipError::LearnerNotFound(error) => {
-                ChangeError::NotMembers { nodes: BTreeSet::from([error.node_id]) }
-            }
-            ChangeMembershipError::InProgress(_)
-            | ChangeMembershipError::UncommittedLeaderLog(_)
-            | ChangeMembershipError::UnsupportedMembershipTransition(_)
-            | ChangeMembershipError::NodeMetadataChanged(_) => ChangeError::InProgress,
-        }),
+        RaftError::APIError(ClientWriteError::ChangeMembershipError(error)) => {
+            WriteError::Change(match error {
+                ChangeMembershipError::EmptyMembership(_) => ChangeError::NoVoters,
+                ChangeMembershipError::LearnerNotFound(error) => {
+                    ChangeError::NotMembers { nodes: BTreeSet::from([error.node_id]) }
+                }
+                ChangeMembershipError::InProgress(_)
+                | ChangeMembershipError::UncommittedLeaderLog(_)
+                | ChangeMembershipError::UnsupportedMembershipTransition(_)
+                | ChangeMembershipError::NodeMetadataChanged(_) => ChangeError::InProgress,
+            })
+        }
         // The membership changed concurrently, either before this change or between its two steps.
         RaftError::APIError(ClientWriteError::PreconditionFailed(_)) => {
-            Refused::Change(ChangeError::InProgress)
+            WriteError::Change(ChangeError::InProgress)
         }
     }
 }
 
-fn forwarded<M: Machine>(me: &NodeId, forward: ForwardToLeader<Types<M>>) -> Refused {
-    let leader = forward.leader_id.zip(forward.leader_node.map(|place| place.address));
+fn forwarded<M: Machine>(me: &NodeId, forward: ForwardToLeader<Types<M>>) -> WriteError {
+    let leader = forward.leader_id.zip(forward.leader_node.map(|info| info.address));
     match forward.reason {
-        ForwardReason::LeaseExpired => Refused::NoLease,
+        ForwardReason::LeaseExpired => WriteError::NoLease,
         ForwardReason::NotLeader | ForwardReason::LeadershipTransfer => match leader {
-            Some((node, _)) if node == *me => Refused::NoLease,
-            leader => Refused::Propose(ProposeError::NotLeader { leader }),
+            Some((node, _)) if node == *me => WriteError::NoLease,
+            leader => WriteError::Propose(ProposeError::NotLeader { leader }),
         },
     }
 }

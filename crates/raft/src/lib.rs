@@ -37,7 +37,7 @@
 //! machine must stay well below that size.
 
 mod applier;
-mod carry;
+mod checksum;
 mod contact;
 mod error;
 mod fleet;
@@ -58,21 +58,21 @@ mod silence;
 mod simulated;
 mod status;
 mod store;
-mod sum;
 #[cfg(test)]
 mod testing;
+mod transport;
 mod types;
 mod wire;
 
-pub use carry::{Dial, Waits, plaintext};
 pub use error::{BootstrapError, ChangeError, ProposeError, TransferError};
 pub use id::{InvalidNodeId, NodeId};
 pub use machine::Machine;
 pub use node::Node;
 pub use options::{Compaction, Options, Timers};
+pub use transport::{ConfigureEndpoint, Dial, plaintext};
 
-pub use rebuild::{Held, Salvaged, found, salvage};
+pub use checksum::Checksum;
+pub use rebuild::{LogPosition, Salvaged, found, salvage};
 pub use service::PeerService;
-pub use status::{PeerStanding, RaftStatus, Role};
+pub use status::{PeerProgress, RaftStatus, Role};
 pub use store::OpenError;
-pub use sum::Checksum;

@@ -12,9 +12,9 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::{
     ChangeError, Machine, Node, NodeId, ProposeError, RaftStatus, Role, TransferError,
-    error::{Refused, reason, refused},
-    node::{Patience, after},
-    types::{Place, Types},
+    error::{WriteError, reason, refused},
+    node::{LeaseRetry, deadline_after},
+    types::{NodeInfo, Types},
 };
 
 impl<M: Machine> Node<M> {
@@ -30,15 +30,15 @@ impl<M: Machine> Node<M> {
         within: Duration,
     ) -> Result<Revision, ChangeError> {
         let known = self.inner.status.borrow().address(&node);
-        let (deadline, added) = (after(within), node.clone());
-        let place = BTreeMap::from([(node, Place { address })]);
+        let (deadline, added) = (deadline_after(within), node.clone());
+        let info = BTreeMap::from([(node, NodeInfo { address })]);
         let change = match known {
-            Some(known) if known != address => ChangeMembers::SetNodes(place),
-            Some(_) | None => ChangeMembers::AddNodes(place),
+            Some(known) if known != address => ChangeMembers::SetNodes(info),
+            Some(_) | None => ChangeMembers::AddNodes(info),
         };
         let revision = self.change(change, within).await?;
         // The status is published shortly after the commit. Wait for it, so that the caller sees the new member.
-        let _ = self.wait(deadline, |now| now.address(&added) == Some(address)).await;
+        let _ = self.wait(deadline, |current| current.address(&added) == Some(address)).await;
         Ok(revision)
     }
 
@@ -69,42 +69,44 @@ impl<M: Machine> Node<M> {
         if voters.is_empty() {
             return Err(ChangeError::NoVoters);
         }
-        let deadline = after(within);
-        self.caught_up(&voters, deadline, within).await?;
+        let deadline = deadline_after(within);
+        self.wait_for_catch_up(&voters, deadline, within).await?;
         let remaining = || deadline.saturating_duration_since(Instant::now());
         let quorums = self.inner.status.borrow().quorums.clone();
-        if let [_, under_way] = quorums.as_slice()
-            && *under_way != voters
+        if let [_, in_progress] = quorums.as_slice()
+            && *in_progress != voters
         {
-            self.change(ChangeMembers::ReplaceAllVoters(under_way.clone()), remaining()).await?;
+            self.change(ChangeMembers::ReplaceAllVoters(in_progress.clone()), remaining()).await?;
         }
         self.change(ChangeMembers::ReplaceAllVoters(voters), remaining()).await
     }
 
     /// Waits until all new voters have replicated the current log.
-    async fn caught_up(
+    async fn wait_for_catch_up(
         &self,
         voters: &BTreeSet<NodeId>,
         deadline: Instant,
         within: Duration,
     ) -> Result<(), ChangeError> {
         let (new, goal) = {
-            let now = self.inner.status.borrow();
-            let strangers: BTreeSet<_> =
-                voters.iter().filter(|node| now.address(node).is_none()).cloned().collect();
-            if !strangers.is_empty() {
-                return Err(ChangeError::NotMembers { nodes: strangers });
+            let current = self.inner.status.borrow();
+            let non_members: BTreeSet<_> =
+                voters.iter().filter(|node| current.address(node).is_none()).cloned().collect();
+            if !non_members.is_empty() {
+                return Err(ChangeError::NotMembers { nodes: non_members });
             }
-            let new: Vec<_> = voters.iter().filter(|node| !now.voters.contains_key(*node)).cloned().collect();
-            (new, now.last_log)
+            let new: Vec<_> =
+                voters.iter().filter(|node| !current.voters.contains_key(*node)).cloned().collect();
+            (new, current.last_log)
         };
         for node in new {
-            let holds = |now: &RaftStatus| now.peers.get(&node).is_some_and(|peer| peer.matched >= goal);
-            match self.wait(deadline, |now| now.role != Role::Leader || holds(now)).await {
-                Ok(now) if now.role == Role::Leader => {}
-                Ok(now) => return Err(not_leader(&now).into()),
-                Err(now) => {
-                    let lag = now.peers.get(&node).map_or(goal.map_or(0, |goal| goal.0), |peer| peer.lag);
+            let holds =
+                |current: &RaftStatus| current.peers.get(&node).is_some_and(|peer| peer.matched >= goal);
+            match self.wait(deadline, |current| current.role != Role::Leader || holds(current)).await {
+                Ok(current) if current.role == Role::Leader => {}
+                Ok(current) => return Err(not_leader(&current).into()),
+                Err(current) => {
+                    let lag = current.peers.get(&node).map_or(goal.map_or(0, |goal| goal.0), |peer| peer.lag);
                     return Err(ChangeError::NotCaughtUp { node, lag, within });
                 }
             }
@@ -121,9 +123,9 @@ impl<M: Machine> Node<M> {
         let mut status = self.inner.status.clone();
         let reached = async {
             loop {
-                let now = status.borrow_and_update().clone();
-                if wanted(&now) || now.role == Role::Stopped || status.changed().await.is_err() {
-                    return now;
+                let current = status.borrow_and_update().clone();
+                if wanted(&current) || current.role == Role::Stopped || status.changed().await.is_err() {
+                    return current;
                 }
             }
         };
@@ -133,18 +135,18 @@ impl<M: Machine> Node<M> {
     /// Commits one membership change.
     async fn change(
         &self,
-        change: ChangeMembers<NodeId, Place>,
+        change: ChangeMembers<NodeId, NodeInfo>,
         within: Duration,
     ) -> Result<Revision, ChangeError> {
-        let deadline = after(within);
-        let mut patience = Patience::new(deadline, self.inner.timers.heartbeat);
-        self.runs()?;
+        let deadline = deadline_after(within);
+        let mut retry = LeaseRetry::new(deadline, self.inner.timers.heartbeat);
+        self.check_running()?;
         loop {
             // Spawn a task, so that a timeout cannot cancel a voter change between its two steps.
             let (raft, step) = (self.inner.raft.clone(), change.clone());
-            let unless_changed = [self.unless_changed(&change)?];
+            let precondition = [self.precondition(&change)?];
             let attempt =
-                tokio::spawn(async move { raft.change_membership_if(step, false, unless_changed).await });
+                tokio::spawn(async move { raft.change_membership_if(step, false, precondition).await });
             let answer = match timeout_at(deadline, attempt).await {
                 Ok(Ok(answer)) => answer,
                 Ok(Err(lost)) => {
@@ -154,10 +156,10 @@ impl<M: Machine> Node<M> {
             };
             match answer.map_err(|error| refused(&self.inner.node, within, error)) {
                 Ok(done) => return Ok(Revision(done.log_id.index())),
-                Err(Refused::NoLease) if patience.wait().await => {}
-                Err(Refused::NoLease) => return Err(ProposeError::NoQuorum.into()),
-                Err(Refused::Propose(error)) => return Err(error.into()),
-                Err(Refused::Change(error)) => return Err(error),
+                Err(WriteError::NoLease) if retry.wait().await => {}
+                Err(WriteError::NoLease) => return Err(ProposeError::NoQuorum.into()),
+                Err(WriteError::Propose(error)) => return Err(error.into()),
+                Err(WriteError::Change(error)) => return Err(error),
             }
         }
     }
@@ -166,19 +168,19 @@ impl<M: Machine> Node<M> {
     ///
     /// An interrupted joint change must complete before another starts. Otherwise openraft would move straight to a new
     /// joint configuration, and this node would stop midway if it is a voter in neither half.
-    fn unless_changed(
+    fn precondition(
         &self,
-        change: &ChangeMembers<NodeId, Place>,
+        change: &ChangeMembers<NodeId, NodeInfo>,
     ) -> Result<Precondition<Types<M>>, ChangeError> {
         let metrics = self.inner.raft.metrics();
-        let now = metrics.borrow_watched();
-        let members = &now.membership_config;
+        let current = metrics.borrow_watched();
+        let members = &current.membership_config;
         if !members.membership().voter_ids().any(|voter| voter == self.inner.node) {
             return Err(not_leader(&self.inner.status.borrow()).into());
         }
         let sets = members.membership().get_joint_config();
-        if let (ChangeMembers::ReplaceAllVoters(voters), [_, under_way, ..]) = (change, sets.as_slice())
-            && voters != under_way
+        if let (ChangeMembers::ReplaceAllVoters(voters), [_, in_progress, ..]) = (change, sets.as_slice())
+            && voters != in_progress
         {
             return Err(ChangeError::InProgress);
         }
@@ -190,39 +192,41 @@ impl<M: Machine> Node<M> {
     /// # Errors
     /// This node is not the leader, no other voter is reachable, or the successor did not take over in time.
     pub async fn transfer_leadership(&self, within: Duration) -> Result<NodeId, TransferError> {
-        let now = self.inner.status.borrow().clone();
-        if now.role != Role::Leader {
+        let current = self.inner.status.borrow().clone();
+        if current.role != Role::Leader {
             return Err(TransferError::NotLeader);
         }
-        let lately = self.inner.timers.election_min + self.inner.timers.heartbeat;
-        let to = successor(&now, lately).ok_or(TransferError::NoSuccessor)?;
+        let max_silence = self.inner.timers.election_min + self.inner.timers.heartbeat;
+        let to = successor(&current, max_silence).ok_or(TransferError::NoSuccessor)?;
         let asked = self.inner.raft.trigger().transfer_leader(to.clone()).await;
         asked.map_err(|fatal| TransferError::Stopped { reason: reason(&fatal) })?;
         let me = &self.inner.node;
-        let taken = |now: &RaftStatus| now.leader.as_ref().is_some_and(|leader| leader != me);
-        match self.wait(after(within), taken).await {
-            Ok(now) if now.role == Role::Stopped => Err(TransferError::Stopped { reason: now.stop_reason() }),
-            Ok(now) => Ok(now.leader.unwrap_or(to)),
+        let taken = |current: &RaftStatus| current.leader.as_ref().is_some_and(|leader| leader != me);
+        match self.wait(deadline_after(within), taken).await {
+            Ok(current) if current.role == Role::Stopped => {
+                Err(TransferError::Stopped { reason: current.stop_reason() })
+            }
+            Ok(current) => Ok(current.leader.unwrap_or(to)),
             Err(_) => Err(TransferError::NotTaken { to, within }),
         }
     }
 }
 
 /// The error for a request to a node that is not the leader.
-fn not_leader(now: &RaftStatus) -> ProposeError {
-    if now.role == Role::Stopped {
-        return ProposeError::Stopped { reason: now.stop_reason() };
+fn not_leader(current: &RaftStatus) -> ProposeError {
+    if current.role == Role::Stopped {
+        return ProposeError::Stopped { reason: current.stop_reason() };
     }
-    let leader = now.leader.clone().filter(|leader| *leader != now.node);
+    let leader = current.leader.clone().filter(|leader| *leader != current.node);
     ProposeError::NotLeader {
-        leader: leader.and_then(|node| now.address(&node).map(|address| (node, address))),
+        leader: leader.and_then(|node| current.address(&node).map(|address| (node, address))),
     }
 }
 
 /// The most up-to-date voter among those that responded within `fresh`.
-fn successor(now: &RaftStatus, fresh: Duration) -> Option<NodeId> {
-    let able = now.peers.iter().filter(|(node, peer)| {
-        now.voters.contains_key(*node) && peer.last_contact.is_some_and(|at| at.elapsed() <= fresh)
+fn successor(current: &RaftStatus, fresh: Duration) -> Option<NodeId> {
+    let candidates = current.peers.iter().filter(|(node, peer)| {
+        current.voters.contains_key(*node) && peer.last_contact.is_some_and(|at| at.elapsed() <= fresh)
     });
-    able.max_by_key(|(_, peer)| (peer.matched, peer.last_contact)).map(|(node, _)| node.clone())
+    candidates.max_by_key(|(_, peer)| (peer.matched, peer.last_contact)).map(|(node, _)| node.clone())
 }

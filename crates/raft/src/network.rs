@@ -17,7 +17,7 @@ use openraft::{
 use crate::{
     Checksum, Machine, NodeId,
     peers::{CallError, Peers},
-    types::{Place, Types, Vote},
+    types::{NodeInfo, Types, Vote},
     wire::{
         Append, InstallSnapshot, Message, PART_BYTES, PartTaken, PreVote, RequestVote, SnapshotAnswer,
         SnapshotPart, TransferLeader,
@@ -28,29 +28,29 @@ use crate::{
 pub(crate) struct Network(pub(crate) Arc<Peers>);
 
 /// openraft's client for one peer.
-pub(crate) struct Line<M> {
+pub(crate) struct Connection<M> {
     peers: Arc<Peers>,
     target: NodeId,
-    place: Place,
+    info: NodeInfo,
     machine: PhantomData<fn() -> M>,
 }
 
 impl<M: Machine> RaftNetworkFactory<Types<M>> for Network {
-    type Network = Line<M>;
+    type Network = Connection<M>;
 
-    async fn new_client(&mut self, target: NodeId, place: &Place) -> Line<M> {
-        Line { peers: Arc::clone(&self.0), target, place: place.clone(), machine: PhantomData }
+    async fn new_client(&mut self, target: NodeId, info: &NodeInfo) -> Connection<M> {
+        Connection { peers: Arc::clone(&self.0), target, info: info.clone(), machine: PhantomData }
     }
 }
 
-impl<M: Machine> Line<M> {
+impl<M: Machine> Connection<M> {
     async fn call<T: Message>(
         &self,
         action: RPCTypes,
         message: &T,
         limit: Duration,
     ) -> Result<T::Answer, RPCError<Types<M>>> {
-        let answer = self.peers.call(&self.target, self.place.address, message, Bytes::new(), limit).await;
+        let answer = self.peers.call(&self.target, self.info.address, message, Bytes::new(), limit).await;
         answer.map_err(|error| self.classify(action, error))
     }
 
@@ -69,7 +69,7 @@ impl<M: Machine> Line<M> {
 }
 
 /// Fails while the leader must stay silent. openraft backs off briefly after this error.
-fn unsaid<M: Machine>(peers: &Peers) -> Result<(), Unreachable<Types<M>>> {
+fn check_not_silenced<M: Machine>(peers: &Peers) -> Result<(), Unreachable<Types<M>>> {
     if peers.leader_is_silent() {
         return Err(Unreachable::from_string(
             "not sent: this leader has lost its quorum and pauses so that the others can elect a new one",
@@ -89,7 +89,7 @@ fn chain(error: &dyn Error) -> String {
     text
 }
 
-impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
+impl<M: Machine> RaftNetworkV2<Types<M>> for Connection<M> {
     type SnapshotData = Bytes;
 
     async fn append_entries(
@@ -97,7 +97,7 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
         rpc: AppendEntriesRequest<Types<M>>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types<M>>, RPCError<Types<M>>> {
-        unsaid(&self.peers)?;
+        check_not_silenced(&self.peers)?;
         // Ignore openraft's timeout of three quarters of a heartbeat, which a slow disk could miss on every retry.
         // openraft times out heartbeats separately.
         let limit = self.peers.timers().election_min;
@@ -145,7 +145,7 @@ impl<M: Machine> RaftNetworkV2<Types<M>> for Line<M> {
     }
 }
 
-impl<M: Machine> Line<M> {
+impl<M: Machine> Connection<M> {
     /// Sends a snapshot in parts. `limit` is the timeout for each message.
     async fn send_snapshot(
         &self,
@@ -157,12 +157,12 @@ impl<M: Machine> Line<M> {
         let state_bytes = rest.len() as u64;
         let (mut sent, mut sum) = (0, Checksum::default());
         while PART_BYTES < rest.len() {
-            unsaid(&self.peers)?;
+            check_not_silenced(&self.peers)?;
             let part = rest.split_to(PART_BYTES);
             let (vote, upto) = (vote.clone().into(), meta.last_log_id.clone().map(Into::into));
             let message = SnapshotPart { vote, upto, offset_bytes: sent, state_bytes };
             (sent, sum) = (sent + part.len() as u64, sum.and(&part));
-            let taken = self.peers.call(&self.target, self.place.address, &message, part, limit).await;
+            let taken = self.peers.call(&self.target, self.info.address, &message, part, limit).await;
             let PartTaken { held_bytes, deposed_by } =
                 taken.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))?;
             if let Some(vote) = deposed_by {
@@ -172,12 +172,12 @@ impl<M: Machine> Line<M> {
                 return Err(Unreachable::from_string("another snapshot transfer has started").into());
             }
         }
-        unsaid(&self.peers)?;
+        check_not_silenced(&self.peers)?;
         let state_checksum = sum.and(&rest).to_string();
         let revision = meta.last_log_id.as_ref().map(|last| last.index());
         let (vote, meta) = (vote.into(), meta.into());
         let message = InstallSnapshot { vote, meta, before_bytes: sent, state_bytes, state_checksum };
-        let answer = self.peers.call(&self.target, self.place.address, &message, rest, limit).await;
+        let answer = self.peers.call(&self.target, self.info.address, &message, rest, limit).await;
         let SnapshotAnswer { vote } =
             answer.map_err(|error| self.classify(RPCTypes::InstallSnapshot, error))?;
         tracing::info!(peer = %self.target, revision, "sent a snapshot");

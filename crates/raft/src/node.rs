@@ -22,23 +22,23 @@ use tokio::{
 use crate::{
     BootstrapError, Machine, NodeId, OpenError, Options, PeerService, ProposeError, RaftStatus, Role, Timers,
     applier::Applier,
-    carry::{Carry, Channels},
     contact::Contact,
-    error::{Refused, bootstrap, reason, refused},
+    error::{WriteError, bootstrap, reason, refused},
     network::Network,
     options,
-    parts::Parts,
+    parts::SnapshotBuffer,
     peers::Peers,
     status,
     store::Store,
-    types::{Place, Proposal, Raft, Vote},
+    transport::{Channels, Transport},
+    types::{NodeInfo, Proposal, Raft, Vote},
 };
 
 /// The backoff for retrying a proposal while the leader has no lease yet.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(2), max: Duration::from_secs(1) };
 
 /// Replaces timeouts that would overflow `Instant`.
-const A_YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
+const FAR_FUTURE: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// A handle to one node of a replicated state machine. Cheap to clone.
 ///
@@ -58,12 +58,12 @@ pub(crate) struct Inner<M: Machine> {
     pub(crate) store: Store,
     stopping: AtomicBool,
     outgrown: Arc<OnceLock<String>>,
-    pub(crate) parts: Parts<Vote<M>>,
+    pub(crate) parts: SnapshotBuffer<Vote<M>>,
 }
 
 impl<M: Machine> Inner<M> {
     /// Stops the node because a received snapshot requires a newer release.
-    pub(crate) fn outgrow(&self, why: String) {
+    pub(crate) fn stop_as_outdated(&self, why: String) {
         let _ = self.outgrown.set(why);
         let raft = self.raft.clone();
         tokio::spawn(async move { raft.shutdown().await });
@@ -86,7 +86,7 @@ impl<M: Machine> Node<M> {
         let config = options::config(&options)
             .map_err(|problem| OpenError::Timers { node: options.node.clone(), problem })?;
         if options.had_file {
-            Store::is_there(&options.dir)?;
+            Store::check_exists(&options.dir)?;
         }
         let store = Store::open::<M>(&options.dir, &options.node, &options.cluster)?;
         let channels = Channels::new(options.dial.clone(), options.timers.clone());
@@ -98,13 +98,13 @@ impl<M: Machine> Node<M> {
         options: Options,
         config: openraft::Config,
         store: Store,
-        carry: Box<dyn Carry>,
+        transport: Box<dyn Transport>,
     ) -> Result<Self, OpenError> {
         let Options { node, cluster, timers, .. } = options;
         let (sender, state) = watch::channel(Arc::new(M::default()));
         let outgrown = Arc::new(OnceLock::new());
         let applier = Applier::new(store.clone(), sender, outgrown.clone());
-        let peers = Arc::new(Peers::new(node.clone(), cluster.clone(), carry, timers.clone()));
+        let peers = Arc::new(Peers::new(node.clone(), cluster.clone(), transport, timers.clone()));
         let network = Network(Arc::clone(&peers));
         let started = Raft::<M>::new(node.clone(), Arc::new(config), network, store.clone(), applier).await;
         let raft = started.map_err(|fatal| {
@@ -115,10 +115,10 @@ impl<M: Machine> Node<M> {
             }
         })?;
         let status = status::publish(&raft, peers);
-        tokio::spawn(beat(raft.clone(), status.clone(), timers.heartbeat));
+        tokio::spawn(send_heartbeats(raft.clone(), status.clone(), timers.heartbeat));
         tokio::spawn(tick(raft.clone(), status.clone()));
         let (contact, stopping) = (Contact::new(), AtomicBool::new(false));
-        let parts = Parts::new(timers.snapshot);
+        let parts = SnapshotBuffer::new(timers.snapshot);
         let inner =
             Inner { node, cluster, timers, raft, status, contact, state, store, stopping, outgrown, parts };
         Ok(Self { inner: Arc::new(inner) })
@@ -130,8 +130,8 @@ impl<M: Machine> Node<M> {
     /// # Errors
     /// This node is in a group already, is not in the list, or has stopped.
     pub async fn bootstrap(&self, members: BTreeMap<NodeId, SocketAddr>) -> Result<(), BootstrapError> {
-        let members: BTreeMap<NodeId, Place> =
-            members.into_iter().map(|(node, address)| (node, Place { address })).collect();
+        let members: BTreeMap<NodeId, NodeInfo> =
+            members.into_iter().map(|(node, address)| (node, NodeInfo { address })).collect();
         self.inner.raft.initialize(members).await.map_err(|error| bootstrap(&self.inner.node, error))
     }
 
@@ -155,9 +155,9 @@ impl<M: Machine> Node<M> {
         within: Duration,
     ) -> Result<(Revision, M::Reply), ProposeError> {
         let Inner { raft, node, .. } = &*self.inner;
-        let deadline = after(within);
-        let mut patience = Patience::new(deadline, self.inner.timers.heartbeat);
-        self.runs()?;
+        let deadline = deadline_after(within);
+        let mut retry = LeaseRetry::new(deadline, self.inner.timers.heartbeat);
+        self.check_running()?;
         loop {
             let attempt = raft.client_write(Proposal(command.clone()));
             let Ok(answer) = timeout_at(deadline, attempt).await else {
@@ -169,16 +169,16 @@ impl<M: Machine> Node<M> {
                     // Only entries without a command have no reply, and this one has a command.
                     return done.data.map(|reply| (revision, reply)).ok_or(ProposeError::Unknown { within });
                 }
-                Err(Refused::NoLease) if patience.wait().await => {}
-                Err(Refused::NoLease) => return Err(ProposeError::NoQuorum),
-                Err(Refused::Propose(error)) => return Err(error),
-                Err(Refused::Change(_)) => return Err(ProposeError::Unknown { within }),
+                Err(WriteError::NoLease) if retry.wait().await => {}
+                Err(WriteError::NoLease) => return Err(ProposeError::NoQuorum),
+                Err(WriteError::Propose(error)) => return Err(error),
+                Err(WriteError::Change(_)) => return Err(ProposeError::Unknown { within }),
             }
         }
     }
 
     /// Fails if the node has stopped.
-    pub(crate) fn runs(&self) -> Result<(), ProposeError> {
+    pub(crate) fn check_running(&self) -> Result<(), ProposeError> {
         let now = self.inner.status.borrow();
         match now.role {
             Role::Stopped => Err(ProposeError::Stopped { reason: now.stop_reason() }),
@@ -202,7 +202,7 @@ impl<M: Machine> Node<M> {
     /// acknowledged before the call. A stale leader returns false.
     pub async fn confirm_leader(&self, within: Duration) -> bool {
         let asked = self.inner.raft.ensure_linearizable(ReadPolicy::ReadIndex);
-        match timeout_at(after(within), asked).await {
+        match timeout_at(deadline_after(within), asked).await {
             Ok(Ok(_)) => true,
             Ok(Err(RaftError::APIError(_) | RaftError::Fatal(_))) | Err(_) => false,
         }
@@ -251,7 +251,11 @@ impl<M: Machine> Node<M> {
 }
 
 /// Sends heartbeats whenever this node is the leader, until it stops.
-async fn beat<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>, interval: Duration) {
+async fn send_heartbeats<M: Machine>(
+    raft: Raft<M>,
+    mut status: watch::Receiver<RaftStatus>,
+    interval: Duration,
+) {
     while status.wait_for(|now| now.role == Role::Leader).await.is_ok() {
         // This fails only if the node has stopped, which also ends the loop.
         let _ = raft.trigger().heartbeat().await;
@@ -274,21 +278,21 @@ async fn tick<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>
 }
 
 /// Converts a timeout to a deadline without overflowing.
-pub(crate) fn after(within: Duration) -> Instant {
+pub(crate) fn deadline_after(within: Duration) -> Instant {
     let now = Instant::now();
-    now.checked_add(within).unwrap_or(now + A_YEAR)
+    now.checked_add(within).unwrap_or(now + FAR_FUTURE)
 }
 
 /// Retries with backoff for one heartbeat interval, or until the deadline if that is earlier.
 ///
 /// A new leader rejects proposals for a few milliseconds, until a quorum first responds. A partitioned leader returns
 /// the same error indefinitely, so retries must be bounded.
-pub(crate) struct Patience {
+pub(crate) struct LeaseRetry {
     until: Instant,
     retries: u32,
 }
 
-impl Patience {
+impl LeaseRetry {
     pub(crate) fn new(deadline: Instant, heartbeat: Duration) -> Self {
         Self { until: deadline.min(Instant::now() + heartbeat), retries: 0 }
     }

@@ -104,10 +104,10 @@ pub(crate) fn config(options: &Options) -> Result<Config, String> {
     let Timers { heartbeat, election_min, election_max, snapshot, .. } = options.timers;
     // openraft also uses the heartbeat interval as the response timeout, so a leader with distant peers would never
     // reach a quorum. Give it a longer interval, and let `send_heartbeats` send them at the configured rate.
-    let answer = heartbeat.max(election_min * 3 / 4);
+    let response_timeout = heartbeat.max(election_min * 3 / 4);
     let config = Config {
         cluster_name: options.cluster.as_str().to_owned(),
-        heartbeat_interval: millis(answer),
+        heartbeat_interval: millis(response_timeout),
         enable_heartbeat: false,
         election_timeout_min: millis(election_min),
         election_timeout_max: millis(election_max),

@@ -17,7 +17,7 @@ const STATE_LIMIT_BYTES: u64 = 1 << 30;
 
 /// Identifies the transfer that a message belongs to.
 #[derive(Debug, Clone)]
-pub(crate) struct Announced<V> {
+pub(crate) struct TransferInfo<V> {
     /// The sender's vote.
     pub(crate) vote: V,
     /// The sender and the snapshot's last log id.
@@ -28,11 +28,11 @@ pub(crate) struct Announced<V> {
 
 /// Why a snapshot message was rejected.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum NotTaken {
+pub(crate) enum PartError {
     #[error("a state of {0} bytes is larger than any that is taken ({STATE_LIMIT_BYTES})")]
     TooLarge(u64),
     #[error("more of this state came than the {0} bytes that were announced")]
-    TooMuch(u64),
+    Overrun(u64),
     #[error("a newer leader sends another state")]
     Deposed,
     #[error("the parts of this state are not here")]
@@ -42,113 +42,114 @@ pub(crate) enum NotTaken {
 }
 
 /// The buffer for an incoming snapshot.
-pub(crate) struct Parts<V> {
-    place: Arc<Mutex<Place<V>>>,
+pub(crate) struct SnapshotBuffer<V> {
+    slot: Arc<Mutex<Slot<V>>>,
     /// A transfer expires after this long without progress.
-    patience: Duration,
+    idle_timeout: Duration,
 }
 
-struct Place<V> {
+struct Slot<V> {
     /// Incremented for each new transfer.
-    begun: u64,
-    arrived: Option<Arrived<V>>,
+    generation: u64,
+    transfer: Option<Transfer<V>>,
 }
 
-struct Arrived<V> {
-    announced: Announced<V>,
+struct Transfer<V> {
+    info: TransferInfo<V>,
     state: Vec<u8>,
     sum: Checksum,
-    touched: Instant,
+    last_progress: Instant,
 }
 
-impl<V> Arrived<V> {
-    fn is(&self, announced: &Announced<V>) -> bool {
-        (&self.announced.of, self.announced.bytes) == (&announced.of, announced.bytes)
+impl<V> Transfer<V> {
+    fn matches(&self, info: &TransferInfo<V>) -> bool {
+        (&self.info.of, self.info.bytes) == (&info.of, info.bytes)
     }
 }
 
-impl<V: PartialOrd + Clone + Send + 'static> Parts<V> {
-    pub(crate) fn new(patience: Duration) -> Self {
-        Self { place: Arc::new(Mutex::new(Place { begun: 0, arrived: None })), patience }
+impl<V: PartialOrd + Clone + Send + 'static> SnapshotBuffer<V> {
+    pub(crate) fn new(idle_timeout: Duration) -> Self {
+        Self { slot: Arc::new(Mutex::new(Slot { generation: 0, transfer: None })), idle_timeout }
     }
 
-    fn place(&self) -> MutexGuard<'_, Place<V>> {
-        self.place.lock().unwrap_or_else(PoisonError::into_inner)
+    fn slot(&self) -> MutexGuard<'_, Slot<V>> {
+        self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Appends a part if it is the next in order. Returns the number of bytes buffered for this transfer.
-    pub(crate) fn take(&self, announced: &Announced<V>, offset: u64, part: &[u8]) -> Result<u64, NotTaken> {
+    pub(crate) fn take(&self, info: &TransferInfo<V>, offset: u64, part: &[u8]) -> Result<u64, PartError> {
         let end = offset.saturating_add(part.len() as u64);
-        let mut place = self.place();
-        check(&place, announced, end)?;
+        let mut slot = self.slot();
+        check(&slot, info, end)?;
         if offset == 0 {
-            place.begun += 1;
-            let (state, sum, touched) = (Vec::new(), Checksum::default(), Instant::now());
-            place.arrived = Some(Arrived { announced: announced.clone(), state, sum, touched });
-            tokio::spawn(forget(Arc::downgrade(&self.place), place.begun, self.patience));
+            slot.generation += 1;
+            let (state, sum, last_progress) = (Vec::new(), Checksum::default(), Instant::now());
+            slot.transfer = Some(Transfer { info: info.clone(), state, sum, last_progress });
+            tokio::spawn(expire(Arc::downgrade(&self.slot), slot.generation, self.idle_timeout));
         }
-        let Some(arrived) = place.arrived.as_mut().filter(|arrived| arrived.is(announced)) else {
+        let Some(transfer) = slot.transfer.as_mut().filter(|transfer| transfer.matches(info)) else {
             return Ok(0);
         };
-        if arrived.state.len() as u64 == offset && !part.is_empty() {
-            arrived.state.extend_from_slice(part);
-            (arrived.sum, arrived.touched) = (arrived.sum.and(part), Instant::now());
+        if transfer.state.len() as u64 == offset && !part.is_empty() {
+            transfer.state.extend_from_slice(part);
+            (transfer.sum, transfer.last_progress) = (transfer.sum.and(part), Instant::now());
         }
-        Ok(arrived.state.len() as u64)
+        Ok(transfer.state.len() as u64)
     }
 
     /// Appends the final part `end` at offset `before`, and returns the verified state. This consumes the buffer.
     pub(crate) fn finish(
         &self,
-        announced: &Announced<V>,
+        info: &TransferInfo<V>,
         before: u64,
         end: Vec<u8>,
         checksum: &str,
-    ) -> Result<Vec<u8>, NotTaken> {
-        let mut place = self.place();
-        check(&place, announced, before.saturating_add(end.len() as u64))?;
+    ) -> Result<Vec<u8>, PartError> {
+        let mut slot = self.slot();
+        check(&slot, info, before.saturating_add(end.len() as u64))?;
         let (state, sum) = if before == 0 {
             let sum = Checksum::of(&end);
             (end, sum)
         } else {
-            let is = |arrived: &mut Arrived<V>| arrived.is(announced) && arrived.state.len() as u64 == before;
-            let Arrived { mut state, sum, .. } = place.arrived.take_if(is).ok_or(NotTaken::Missing)?;
+            let matches =
+                |transfer: &mut Transfer<V>| transfer.matches(info) && transfer.state.len() as u64 == before;
+            let Transfer { mut state, sum, .. } = slot.transfer.take_if(matches).ok_or(PartError::Missing)?;
             state.extend_from_slice(&end);
             (state, sum.and(&end))
         };
-        if (state.len() as u64, sum.to_string().as_str()) != (announced.bytes, checksum) {
-            return Err(NotTaken::Damaged { bytes: state.len(), sum });
+        if (state.len() as u64, sum.to_string().as_str()) != (info.bytes, checksum) {
+            return Err(PartError::Damaged { bytes: state.len(), sum });
         }
         Ok(state)
     }
 }
 
-fn check<V: PartialOrd>(place: &Place<V>, announced: &Announced<V>, end: u64) -> Result<(), NotTaken> {
-    if STATE_LIMIT_BYTES < announced.bytes {
-        return Err(NotTaken::TooLarge(announced.bytes));
+fn check<V: PartialOrd>(slot: &Slot<V>, info: &TransferInfo<V>, end: u64) -> Result<(), PartError> {
+    if STATE_LIMIT_BYTES < info.bytes {
+        return Err(PartError::TooLarge(info.bytes));
     }
-    if announced.bytes < end {
-        return Err(NotTaken::TooMuch(announced.bytes));
+    if info.bytes < end {
+        return Err(PartError::Overrun(info.bytes));
     }
-    match &place.arrived {
-        Some(arrived) if announced.vote < arrived.announced.vote => Err(NotTaken::Deposed),
+    match &slot.transfer {
+        Some(transfer) if info.vote < transfer.info.vote => Err(PartError::Deposed),
         _ => Ok(()),
     }
 }
 
 /// Drops the transfer `which` when it has been idle for too long. Returns early if it completed or was replaced.
-async fn forget<V>(place: Weak<Mutex<Place<V>>>, which: u64, patience: Duration) {
-    let mut until = Instant::now() + patience;
+async fn expire<V>(slot: Weak<Mutex<Slot<V>>>, which: u64, idle_timeout: Duration) {
+    let mut until = Instant::now() + idle_timeout;
     loop {
         sleep_until(until).await;
-        let Some(place) = place.upgrade() else { return };
-        let mut place = place.lock().unwrap_or_else(PoisonError::into_inner);
-        let begun = place.begun;
-        let Some(arrived) = place.arrived.as_ref().filter(|_| begun == which) else { return };
-        until = arrived.touched + patience;
+        let Some(slot) = slot.upgrade() else { return };
+        let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
+        let generation = slot.generation;
+        let Some(transfer) = slot.transfer.as_ref().filter(|_| generation == which) else { return };
+        until = transfer.last_progress + idle_timeout;
         if until <= Instant::now() {
-            tracing::info!(of = %arrived.announced.of, "an incoming snapshot transfer was interrupted");
-            place.arrived = None;
+            tracing::info!(of = %transfer.info.of, "an incoming snapshot transfer was interrupted");
+            slot.transfer = None;
             return;
         }
     }
@@ -160,8 +161,8 @@ mod tests {
 
     const LONG: Duration = Duration::from_secs(3600);
 
-    fn of(vote: u64, name: &str, bytes: u64) -> Announced<u64> {
-        Announced { vote, of: name.to_owned(), bytes }
+    fn of(vote: u64, name: &str, bytes: u64) -> TransferInfo<u64> {
+        TransferInfo { vote, of: name.to_owned(), bytes }
     }
 
     fn sum(whole: &str) -> String {
@@ -170,68 +171,68 @@ mod tests {
 
     #[tokio::test]
     async fn a_state_is_whole_in_order_and_as_it_was_sent_or_not_there() {
-        let parts = Parts::new(LONG);
+        let parts = SnapshotBuffer::new(LONG);
         let small = parts.finish(&of(1, "a", 3), 0, b"all".to_vec(), &sum("all"));
         assert_eq!(small, Ok(b"all".to_vec()), "a small one has no parts");
         let (a, whole) = (of(1, "a", 7), sum("onetwo!"));
         assert_eq!(parts.take(&a, 0, b"one"), Ok(3));
         assert_eq!(parts.take(&a, 3, b"two"), Ok(6));
         assert_eq!(parts.take(&a, 3, b"two"), Ok(6), "twice is once");
-        assert_eq!(parts.finish(&of(1, "a", 10), 9, b"!".to_vec(), &whole), Err(NotTaken::Missing));
-        assert_eq!(parts.finish(&of(1, "b", 7), 6, b"!".to_vec(), &whole), Err(NotTaken::Missing));
+        assert_eq!(parts.finish(&of(1, "a", 10), 9, b"!".to_vec(), &whole), Err(PartError::Missing));
+        assert_eq!(parts.finish(&of(1, "b", 7), 6, b"!".to_vec(), &whole), Err(PartError::Missing));
         assert_eq!(parts.finish(&a, 6, b"!".to_vec(), &whole), Ok(b"onetwo!".to_vec()));
         assert_eq!(
             parts.finish(&a, 6, b"!".to_vec(), &whole),
-            Err(NotTaken::Missing),
+            Err(PartError::Missing),
             "it is handed out once"
         );
 
-        for (end, announced) in [("?", 7), ("", 7)] {
-            let a = of(1, "a", announced);
+        for (end, info) in [("?", 7), ("", 7)] {
+            let a = of(1, "a", info);
             parts.take(&a, 0, b"onetwo").unwrap();
             let refused = parts.finish(&a, 6, end.as_bytes().to_vec(), &whole);
-            assert!(matches!(refused, Err(NotTaken::Damaged { .. })), "{end}: {refused:?}");
+            assert!(matches!(refused, Err(PartError::Damaged { .. })), "{end}: {refused:?}");
         }
         let refused = parts.finish(&of(1, "a", 3), 0, b"alk".to_vec(), &sum("all"));
-        assert!(matches!(refused, Err(NotTaken::Damaged { .. })), "{refused:?}");
-        assert!(parts.place().arrived.is_none(), "nothing is left of any of them");
+        assert!(matches!(refused, Err(PartError::Damaged { .. })), "{refused:?}");
+        assert!(parts.slot().transfer.is_none(), "nothing is left of any of them");
     }
 
     #[tokio::test]
     async fn no_more_is_held_than_was_announced_and_no_more_is_announced_than_is_taken() {
-        let parts = Parts::new(LONG);
+        let parts = SnapshotBuffer::new(LONG);
         let huge = STATE_LIMIT_BYTES + 1;
-        assert_eq!(parts.take(&of(1, "a", huge), 0, b"one"), Err(NotTaken::TooLarge(huge)));
+        assert_eq!(parts.take(&of(1, "a", huge), 0, b"one"), Err(PartError::TooLarge(huge)));
         assert_eq!(parts.take(&of(1, "a", 5), 0, b"one"), Ok(3));
-        assert_eq!(parts.take(&of(1, "a", 5), 3, b"two"), Err(NotTaken::TooMuch(5)));
-        assert_eq!(parts.finish(&of(1, "a", 5), 3, b"two".to_vec(), ""), Err(NotTaken::TooMuch(5)));
+        assert_eq!(parts.take(&of(1, "a", 5), 3, b"two"), Err(PartError::Overrun(5)));
+        assert_eq!(parts.finish(&of(1, "a", 5), 3, b"two".to_vec(), ""), Err(PartError::Overrun(5)));
         assert_eq!(parts.take(&of(1, "a", 6), 3, b"two"), Ok(0), "it is not the one that was announced");
-        assert_eq!(parts.place().arrived.as_ref().map(|arrived| arrived.state.len()), Some(3));
+        assert_eq!(parts.slot().transfer.as_ref().map(|transfer| transfer.state.len()), Some(3));
     }
 
     #[tokio::test]
     async fn whoever_begins_ends_what_was_there_unless_he_was_deposed() {
-        let parts = Parts::new(LONG);
+        let parts = SnapshotBuffer::new(LONG);
         parts.take(&of(1, "a", 6), 0, b"one").unwrap();
         assert_eq!(parts.take(&of(2, "b", 6), 3, b"two"), Ok(0), "its beginning is missing");
         assert_eq!(parts.take(&of(2, "b", 6), 0, b"one"), Ok(3));
-        assert_eq!(parts.take(&of(1, "a", 6), 0, b"one"), Err(NotTaken::Deposed));
+        assert_eq!(parts.take(&of(1, "a", 6), 0, b"one"), Err(PartError::Deposed));
         assert_eq!(parts.take(&of(2, "b", 6), 0, b"1"), Ok(1), "from the beginning again");
     }
 
     #[tokio::test]
     async fn what_nobody_goes_on_with_is_forgotten() {
-        let parts = Parts::new(Duration::from_millis(200));
+        let parts = SnapshotBuffer::new(Duration::from_millis(200));
         parts.take(&of(1, "a", 9), 0, b"one").unwrap();
         let deadline = Instant::now() + LONG / 60;
-        while parts.place().arrived.is_some() {
+        while parts.slot().transfer.is_some() {
             assert!(Instant::now() < deadline, "deadline has elapsed: it is still there");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
         assert_eq!(parts.take(&of(1, "a", 9), 3, b"two"), Ok(0), "and is begun again by whoever wants it");
         // A new transfer gets a fresh timeout.
         parts.take(&of(1, "a", 9), 0, b"one").unwrap();
-        let place = parts.place();
-        assert_eq!((place.begun, place.arrived.is_some()), (2, true));
+        let slot = parts.slot();
+        assert_eq!((slot.generation, slot.transfer.is_some()), (2, true));
     }
 }

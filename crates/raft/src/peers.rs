@@ -15,8 +15,8 @@ use tonic::Status;
 
 use crate::{
     NodeId, RaftStatus, Timers,
-    carry::{Carry, NotCarried},
     silence::Silence,
+    transport::{Transport, TransportError},
     wire::{Message, VERSION},
 };
 
@@ -36,14 +36,14 @@ pub(crate) enum CallError {
 pub(crate) struct Peers {
     me: NodeId,
     cluster: ClusterId,
-    carry: Box<dyn Carry>,
+    transport: Box<dyn Transport>,
     timers: Timers,
-    lines: Mutex<Lines>,
+    table: Mutex<PeerTable>,
     silence: Silence,
 }
 
 #[derive(Default)]
-struct Lines {
+struct PeerTable {
     /// The addresses from the latest known membership.
     addresses: BTreeMap<NodeId, SocketAddr>,
     /// For each unreachable peer, the time of the first failure and whether it was logged. Only lasting failures are logged.
@@ -51,8 +51,8 @@ struct Lines {
 }
 
 impl Peers {
-    pub(crate) fn new(me: NodeId, cluster: ClusterId, carry: Box<dyn Carry>, timers: Timers) -> Self {
-        Self { me, cluster, carry, timers, lines: Mutex::default(), silence: Silence::default() }
+    pub(crate) fn new(me: NodeId, cluster: ClusterId, transport: Box<dyn Transport>, timers: Timers) -> Self {
+        Self { me, cluster, transport, timers, table: Mutex::default(), silence: Silence::default() }
     }
 
     pub(crate) fn timers(&self) -> &Timers {
@@ -69,42 +69,42 @@ impl Peers {
     }
 
     /// Updates the quorum contact and the members' addresses from a new status.
-    pub(crate) fn follow(&self, status: &RaftStatus) {
-        self.silence.follow(status, Instant::now());
-        self.connect(&status.members());
+    pub(crate) fn update(&self, status: &RaftStatus) {
+        self.silence.update(status, Instant::now());
+        self.set_members(&status.members());
     }
 
     /// Updates the addresses of members, and forgets removed nodes.
-    fn connect(&self, addresses: &BTreeMap<NodeId, SocketAddr>) {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        if lines.addresses == *addresses {
+    fn set_members(&self, addresses: &BTreeMap<NodeId, SocketAddr>) {
+        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        if table.addresses == *addresses {
             return;
         }
-        lines.addresses.clone_from(addresses);
-        lines.silent.retain(|node, _| addresses.contains_key(node));
-        self.carry.follow(addresses);
+        table.addresses.clone_from(addresses);
+        table.silent.retain(|node, _| addresses.contains_key(node));
+        self.transport.set_members(addresses);
     }
 
     /// Records the result of a call, and logs changes in reachability.
-    fn heard(&self, to: &NodeId, answered: Result<(), &CallError>) {
-        let mut lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
+    fn record_result(&self, to: &NodeId, answered: Result<(), &CallError>) {
+        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         let Err(error) = answered else {
-            if let Some((since, true)) = lines.silent.remove(to) {
+            if let Some((since, true)) = table.silent.remove(to) {
                 tracing::info!(peer = %to, after_s = since.elapsed().as_secs(), "a peer is reachable again");
             }
             return;
         };
-        let (since, told) = lines.silent.entry(to.clone()).or_insert((Instant::now(), false));
-        if !*told && self.timers.election_max <= since.elapsed() {
-            *told = true;
+        let (since, is_logged) = table.silent.entry(to.clone()).or_insert((Instant::now(), false));
+        if !*is_logged && self.timers.election_max <= since.elapsed() {
+            *is_logged = true;
             tracing::warn!(peer = %to, %error, "a peer is unreachable");
         }
     }
 
     /// The address of `to` in the latest membership, or `address` if it is not listed.
-    fn whereabouts(&self, to: &NodeId, address: SocketAddr) -> SocketAddr {
-        let lines = self.lines.lock().unwrap_or_else(PoisonError::into_inner);
-        lines.addresses.get(to).copied().unwrap_or(address)
+    fn address_of(&self, to: &NodeId, address: SocketAddr) -> SocketAddr {
+        let table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        table.addresses.get(to).copied().unwrap_or(address)
     }
 
     /// Sends a message, and waits up to `limit` for the response.
@@ -117,7 +117,7 @@ impl Peers {
         limit: Duration,
     ) -> Result<T::Answer, CallError> {
         let answer = self.exchange(to, address, message, state, limit).await;
-        self.heard(to, answer.as_ref().map(drop));
+        self.record_result(to, answer.as_ref().map(drop));
         answer
     }
 
@@ -131,7 +131,7 @@ impl Peers {
     ) -> Result<T::Answer, CallError> {
         let coding = |source| CallError::Coding { to: to.clone(), source };
         let payload = serde_json::to_vec(message).map_err(coding)?;
-        let address = self.whereabouts(to, address);
+        let address = self.address_of(to, address);
         let request = PeerRequest {
             version: VERSION,
             cluster: self.cluster.as_str().to_owned(),
@@ -141,12 +141,12 @@ impl Peers {
             payload,
             state: state.into(),
         };
-        let answer = match tokio::time::timeout(limit, self.carry.carry(to, address, request)).await {
+        let answer = match tokio::time::timeout(limit, self.transport.send(to, address, request)).await {
             Ok(Ok(answer)) => answer,
-            Ok(Err(NotCarried::Failed(status))) => {
+            Ok(Err(TransportError::Failed(status))) => {
                 return Err(CallError::Failed { to: to.clone(), address, status });
             }
-            Ok(Err(NotCarried::Dial(source))) => {
+            Ok(Err(TransportError::Dial(source))) => {
                 return Err(CallError::Dial { to: to.clone(), address, source });
             }
             Err(_) => return Err(CallError::TimedOut { to: to.clone(), address, limit }),
@@ -169,17 +169,17 @@ mod tests {
 
     use super::*;
     use crate::{
-        carry::{Channels, plaintext},
         testing::Tally,
+        transport::{Channels, plaintext},
         types::{Types, Vote},
         wire::RequestVote,
     };
 
     /// A peer that never responds.
-    struct Mute;
+    struct Unresponsive;
 
     #[tonic::async_trait]
-    impl Peer for Mute {
+    impl Peer for Unresponsive {
         async fn exchange(&self, _: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
             std::future::pending().await
         }
@@ -190,10 +190,12 @@ mod tests {
     async fn a_peer_that_is_late_is_not_taken_for_one_that_is_away() {
         let incoming = TcpIncoming::bind("127.0.0.1:0".parse().unwrap()).unwrap();
         let address = incoming.local_addr().unwrap();
-        tokio::spawn(Server::builder().add_service(PeerServer::new(Mute)).serve_with_incoming(incoming));
+        tokio::spawn(
+            Server::builder().add_service(PeerServer::new(Unresponsive)).serve_with_incoming(incoming),
+        );
         let (me, late): (NodeId, NodeId) = ("a".parse().unwrap(), "b".parse().unwrap());
-        let carry = Channels::new(plaintext(), Timers::default());
-        let peers = Peers::new(me.clone(), "blue".parse().unwrap(), Box::new(carry), Timers::default());
+        let transport = Channels::new(plaintext(), Timers::default());
+        let peers = Peers::new(me.clone(), "blue".parse().unwrap(), Box::new(transport), Timers::default());
         let message = RequestVote::from(VoteRequest::<Types<Tally>>::new(Vote::<Tally>::new(1, me), None));
         for _ in 0..20 {
             let answer = peers.call(&late, address, &message, Bytes::new(), Duration::from_millis(50)).await;

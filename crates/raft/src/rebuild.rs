@@ -15,7 +15,7 @@ use openraft::{EntryPayload, Membership, entry::RaftEntry as _, vote::RaftLeader
 use crate::{
     Machine, Node, NodeId, OpenError,
     store::{Store, StoredSnapshot},
-    types::{LogId, Place, SnapshotMeta, StoredMembership, Vote},
+    types::{LogId, NodeInfo, SnapshotMeta, StoredMembership, Vote},
 };
 
 /// The term of a rebuilt group's initial snapshot.
@@ -24,7 +24,7 @@ const FIRST_TERM: u64 = 1;
 /// The position of a node's last log entry, committed or not. Within a group, the node with the greater position has
 /// every acknowledged entry that the other has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Held {
+pub struct LogPosition {
     pub term: u64,
     pub revision: Revision,
 }
@@ -35,7 +35,7 @@ pub struct Salvaged<M> {
     /// The state after the last log entry.
     pub machine: M,
     /// The position of the last log entry.
-    pub held: Held,
+    pub held: LogPosition,
 }
 
 /// Replays a stopped node's whole log, because entries that it does not know to be committed may have been
@@ -91,7 +91,7 @@ pub fn found<M: Machine>(
     let fill = || -> io::Result<()> {
         let vote = Vote::<M>::new(FIRST_TERM, node.clone());
         let last = LogId::<M>::new(vote.leader_id().to_committed(), revision.0);
-        let members = BTreeMap::from([(node.clone(), Place { address })]);
+        let members = BTreeMap::from([(node.clone(), NodeInfo { address })]);
         let voters = vec![BTreeSet::from([node.clone()])];
         let membership = Membership::new(voters, members).map_err(io::Error::other)?;
         let meta = SnapshotMeta::<M> {
@@ -99,21 +99,21 @@ pub fn found<M: Machine>(
             last_membership: StoredMembership::<M>::new(Some(last.clone()), membership),
         };
         let state = serde_json::to_vec(machine)?.into();
-        store.begin_with(&StoredSnapshot::<M> { meta, state }, &vote, &last)
+        store.init_from_snapshot(&StoredSnapshot::<M> { meta, state }, &vote, &last)
     };
     let filled = fill();
     store.close();
     filled.map_err(unusable)
 }
 
-pub(crate) fn held<M: Machine>(last: &LogId<M>) -> Held {
-    Held { term: last.committed_leader_id().term, revision: Revision(last.index()) }
+pub(crate) fn held<M: Machine>(last: &LogId<M>) -> LogPosition {
+    LogPosition { term: last.committed_leader_id().term, revision: Revision(last.index()) }
 }
 
 impl<M: Machine> Node<M> {
     /// The position of the last log entry. `None` if the log is empty or the node has stopped.
     #[must_use]
-    pub fn held(&self) -> Option<Held> {
+    pub fn held(&self) -> Option<LogPosition> {
         self.inner.store.last::<M>().ok().flatten().map(|last| held::<M>(&last))
     }
 }

@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     Machine,
     node::Inner,
-    parts::{Announced, NotTaken},
+    parts::{PartError, TransferInfo},
     types::{LogId, SnapshotMeta, Vote},
     wire::{
         Append, AppendAnswer, InstallSnapshot, Message, PartTaken, PreVote, RequestVote, SnapshotAnswer,
@@ -44,14 +44,14 @@ impl<M: Machine> Peer for PeerService<M> {
     async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
         let node = self.node.upgrade().ok_or_else(|| Status::unavailable("this node has stopped"))?;
         let request = request.into_inner();
-        admit(&node, &request)?;
+        check_envelope(&node, &request)?;
         let payload = dispatch(&node, request).await?;
         Ok(Response::new(PeerResponse { payload }))
     }
 }
 
 /// Rejects a request with the wrong version, cluster or recipient.
-fn admit<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<(), Status> {
+fn check_envelope<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<(), Status> {
     let (me, cluster) = (&node.node, &node.cluster);
     let PeerRequest { version, cluster: theirs, from, to, .. } = request;
     if *version != VERSION {
@@ -79,7 +79,7 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
             let taken = AppendAnswer::from(taken);
             // A message from a stale leader does not count as contact.
             if !matches!(taken, AppendAnswer::HigherVote(_)) {
-                node.contact.heard();
+                node.contact.record();
             }
             answer(&taken)
         }
@@ -109,17 +109,17 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
 async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Result<Vec<u8>, Status> {
     let InstallSnapshot { vote, meta, before_bytes, state_bytes, state_checksum } = read(&request)?;
     let (vote, meta): (Vote<M>, SnapshotMeta<M>) = (vote.into(), meta.into());
-    let of = state_of::<M>(&request, meta.last_log_id.as_ref());
-    let announced = Announced { vote: vote.clone(), of, bytes: state_bytes };
+    let of = snapshot_id::<M>(&request, meta.last_log_id.as_ref());
+    let info = TransferInfo { vote: vote.clone(), of, bytes: state_bytes };
     let end = std::mem::take(&mut request.state);
-    let state = node.parts.finish(&announced, before_bytes, end, &state_checksum);
-    request.state = state.map_err(|not_taken| refusal(&request, &not_taken))?;
+    let state = node.parts.finish(&info, before_bytes, end, &state_checksum);
+    request.state = state.map_err(|error| refusal(&request, &error))?;
     // Parse the state here: an unreadable one then fails only the transfer, whereas during installation it would stop
     // the node.
     let machine =
         serde_json::from_slice::<M>(&request.state).map_err(|error| unreadable(&request, &error))?;
     if let Some(why) = machine.outgrown() {
-        node.outgrow(why.clone());
+        node.stop_as_outdated(why.clone());
         return Err(Status::failed_precondition(why));
     }
     let revision = meta.last_log_id.as_ref().map(|last| last.index());
@@ -127,7 +127,7 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
     let taken =
         node.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| stopped(node, &error))?;
     tracing::info!(peer = %request.from, revision, "received a snapshot");
-    node.contact.heard();
+    node.contact.record();
     answer(&SnapshotAnswer { vote: taken.vote.into() })
 }
 
@@ -139,9 +139,9 @@ fn part<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<Vec<u8>, S
     if vote < known {
         return answer(&PartTaken { held_bytes: 0, deposed_by: Some(known.into()) });
     }
-    let announced = Announced { vote, of: state_of::<M>(request, upto.as_ref()), bytes: state_bytes };
-    let taken = node.parts.take(&announced, offset_bytes, &request.state);
-    let held_bytes = taken.map_err(|not_taken| refusal(request, &not_taken))?;
+    let info = TransferInfo { vote, of: snapshot_id::<M>(request, upto.as_ref()), bytes: state_bytes };
+    let taken = node.parts.take(&info, offset_bytes, &request.state);
+    let held_bytes = taken.map_err(|error| refusal(request, &error))?;
     answer(&PartTaken { held_bytes, deposed_by: None })
 }
 
@@ -150,16 +150,16 @@ fn stopped<M: Machine>(node: &Inner<M>, error: &dyn std::fmt::Display) -> Status
 }
 
 /// Identifies a snapshot. A node always sends the same bytes for the same last log id.
-fn state_of<M: Machine>(request: &PeerRequest, upto: Option<&LogId<M>>) -> String {
+fn snapshot_id<M: Machine>(request: &PeerRequest, upto: Option<&LogId<M>>) -> String {
     format!("{} {upto:?}", request.from)
 }
 
-fn refusal(request: &PeerRequest, not_taken: &NotTaken) -> Status {
+fn refusal(request: &PeerRequest, error: &PartError) -> Status {
     let PeerRequest { from, .. } = request;
-    if !matches!(not_taken, NotTaken::Missing | NotTaken::Deposed) {
-        tracing::warn!(%from, why = %not_taken, "rejected a snapshot");
+    if !matches!(error, PartError::Missing | PartError::Deposed) {
+        tracing::warn!(%from, why = %error, "rejected a snapshot");
     }
-    Status::failed_precondition(format!("take a snapshot of node {from}: {not_taken}"))
+    Status::failed_precondition(format!("take a snapshot of node {from}: {error}"))
 }
 
 fn read<T: Message>(request: &PeerRequest) -> Result<T, Status> {

@@ -19,10 +19,10 @@ use crate::{NodeId, RaftStatus, Role, Timers};
 
 /// Tracks the leader's last contact with its quorum.
 #[derive(Debug, Default)]
-pub(crate) struct Silence(Mutex<Known>);
+pub(crate) struct Silence(Mutex<QuorumState>);
 
 #[derive(Debug, Default)]
-struct Known {
+struct QuorumState {
     /// The term, the voters, and when either last changed. The lease is measured from no earlier than that.
     era: Option<(u64, BTreeSet<NodeId>, Instant)>,
     /// When a quorum last confirmed this leader. `None` if this node is the only voter, or not the leader.
@@ -30,27 +30,27 @@ struct Known {
 }
 
 impl Silence {
-    pub(crate) fn follow(&self, status: &RaftStatus, now: Instant) {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+    pub(crate) fn update(&self, status: &RaftStatus, now: Instant) {
+        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if status.role != Role::Leader {
-            *known = Known::default();
+            *state = QuorumState::default();
             return;
         }
         let same = |(term, voters, _): &(u64, BTreeSet<NodeId>, Instant)| {
             *term == status.term && voters.iter().eq(status.voters.keys())
         };
-        if !known.era.as_ref().is_some_and(same) {
-            known.era = Some((status.term, status.voters.keys().cloned().collect(), now));
+        if !state.era.as_ref().is_some_and(same) {
+            state.era = Some((status.term, status.voters.keys().cloned().collect(), now));
         }
         let alone = status.voters.keys().eq([&status.node]);
-        let since = known.era.as_ref().map(|(_, _, since)| *since);
-        known.confirmed = if alone { None } else { since.max(status.quorum_contact) };
+        let since = state.era.as_ref().map(|(_, _, since)| *since);
+        state.confirmed = if alone { None } else { since.max(status.quorum_contact) };
     }
 
     /// Whether the leader's messages must be suppressed at `now`.
     pub(crate) fn is_due(&self, timers: &Timers, now: Instant) -> bool {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.confirmed.is_some_and(|at| is_due(now.saturating_duration_since(at), timers))
+        let state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        state.confirmed.is_some_and(|at| is_due(now.saturating_duration_since(at), timers))
     }
 }
 
@@ -58,9 +58,9 @@ impl Silence {
 ///
 /// The silence covers the followers' lease, one election, and a second one after a split vote or a late lease expiry.
 fn is_due(unconfirmed: Duration, timers: &Timers) -> bool {
-    let (silent, shown) = (timers.election_max * 3, timers.election_max);
+    let (silent, active) = (timers.election_max * 3, timers.election_max);
     match unconfirmed.checked_sub(timers.election_max) {
-        Some(over) => over.as_nanos() % (silent + shown).as_nanos().max(1) < silent.as_nanos(),
+        Some(over) => over.as_nanos() % (silent + active).as_nanos().max(1) < silent.as_nanos(),
         None => false,
     }
 }
@@ -122,19 +122,19 @@ mod tests {
         let later = start + timers.election_max;
         assert!(!silence.is_due(&timers, later), "nothing is known yet");
 
-        silence.follow(&status(Role::Leader, 1, &["a", "b"], None), start);
+        silence.update(&status(Role::Leader, 1, &["a", "b"], None), start);
         assert!(!silence.is_due(&timers, start), "it was elected a moment ago");
-        silence.follow(&status(Role::Leader, 1, &["a", "b"], None), later);
+        silence.update(&status(Role::Leader, 1, &["a", "b"], None), later);
         assert!(silence.is_due(&timers, later), "nobody has answered since");
-        silence.follow(&status(Role::Leader, 1, &["a", "b"], Some(later)), later);
+        silence.update(&status(Role::Leader, 1, &["a", "b"], Some(later)), later);
         assert!(!silence.is_due(&timers, later), "a quorum has answered");
 
         let end = later + timers.election_max;
-        silence.follow(&status(Role::Leader, 1, &["a", "b", "c"], None), end);
+        silence.update(&status(Role::Leader, 1, &["a", "b", "c"], None), end);
         assert!(!silence.is_due(&timers, end), "of these voters none can have answered yet");
-        silence.follow(&status(Role::Leader, 1, &["a"], None), end);
+        silence.update(&status(Role::Leader, 1, &["a"], None), end);
         assert!(!silence.is_due(&timers, end + timers.election_max), "it needs nobody");
-        silence.follow(&status(Role::Follower, 2, &["a", "b"], None), end);
+        silence.update(&status(Role::Follower, 2, &["a", "b"], None), end);
         assert!(!silence.is_due(&timers, end + timers.election_max), "it does not lead");
     }
 }

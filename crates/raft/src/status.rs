@@ -31,7 +31,7 @@ pub enum Role {
 
 /// A peer's replication progress, as seen by the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PeerStanding {
+pub struct PeerProgress {
     /// The last entry known to be replicated to the peer.
     pub matched: Option<Revision>,
     /// The number of entries that the peer is behind the leader.
@@ -67,7 +67,7 @@ pub struct RaftStatus {
     /// The last entry removed by compaction.
     pub purged: Option<Revision>,
     /// The progress of the other members. Empty unless this node is the leader.
-    pub peers: BTreeMap<NodeId, PeerStanding>,
+    pub peers: BTreeMap<NodeId, PeerProgress>,
     /// When a quorum last confirmed this leader.
     pub quorum_contact: Option<Instant>,
     /// The fatal error that stopped the node, if any. A storage error stops a node permanently.
@@ -96,7 +96,7 @@ impl RaftStatus {
 pub(crate) fn publish<M: Machine>(raft: &Raft<M>, peers: Arc<Peers>) -> watch::Receiver<RaftStatus> {
     let mut metrics = raft.metrics();
     let first = status::<M>(&metrics.borrow_and_update());
-    peers.follow(&first);
+    peers.update(&first);
     let (sender, receiver) = watch::channel(first);
     tokio::spawn(async move {
         loop {
@@ -105,7 +105,7 @@ pub(crate) fn publish<M: Machine>(raft: &Raft<M>, peers: Arc<Peers>) -> watch::R
             if ended {
                 now.role = Role::Stopped;
             }
-            peers.follow(&now);
+            peers.update(&now);
             sender.send_if_modified(|before| std::mem::replace(before, now) != *before);
             if ended {
                 return;
@@ -120,7 +120,7 @@ fn status<M: Machine>(metrics: &Metrics<M>) -> RaftStatus {
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
     let (voters, learners) = membership
         .nodes()
-        .map(|(node, place)| (node.clone(), place.address))
+        .map(|(node, info)| (node.clone(), info.address))
         .partition(|(node, _)| voters.contains(node));
     let stopped = metrics.running_state.as_ref().err();
     RaftStatus {
@@ -138,7 +138,7 @@ fn status<M: Machine>(metrics: &Metrics<M>) -> RaftStatus {
         last_applied: metrics.last_applied.as_ref().map(|log| Revision(log.index())),
         snapshot: metrics.snapshot.as_ref().map(|log| Revision(log.index())),
         purged: metrics.purged.as_ref().map(|log| Revision(log.index())),
-        peers: peer_standings::<M>(metrics),
+        peers: peer_progress::<M>(metrics),
         quorum_contact: metrics.last_quorum_acked.as_deref().and_then(|at| instant(at.elapsed())),
         failure: stopped
             .filter(|fatal| !matches!(fatal, openraft::errors::Fatal::Stopped))
@@ -152,7 +152,7 @@ fn leaving<M: Machine>(metrics: &Metrics<M>) -> BTreeMap<NodeId, SocketAddr> {
     let stays =
         |node: &NodeId| metrics.membership_config.membership().voter_ids().any(|voter| voter == *node);
     let nodes = committed.nodes().filter(|(node, _)| voters.contains(*node) && !stays(node));
-    nodes.map(|(node, place)| (node.clone(), place.address)).collect()
+    nodes.map(|(node, info)| (node.clone(), info.address)).collect()
 }
 
 fn role(state: ServerState) -> Role {
@@ -165,20 +165,20 @@ fn role(state: ServerState) -> Role {
     }
 }
 
-fn peer_standings<M: Machine>(metrics: &Metrics<M>) -> BTreeMap<NodeId, PeerStanding> {
+fn peer_progress<M: Machine>(metrics: &Metrics<M>) -> BTreeMap<NodeId, PeerProgress> {
     let Some(replication) = &metrics.replication else { return BTreeMap::new() };
     let end = metrics.last_log_index.map_or(0, |index| index + 1);
     let others = replication.iter().filter(|(node, _)| **node != metrics.id);
-    let standings = others.map(|(node, matched)| {
+    let progress = others.map(|(node, matched)| {
         let contact = metrics.heartbeat.as_ref().and_then(|heartbeat| heartbeat.get(node)?.as_deref());
-        let status = PeerStanding {
+        let status = PeerProgress {
             matched: matched.as_ref().map(|log| Revision(log.index())),
             lag: end.saturating_sub(matched.as_ref().map_or(0, |log| log.index() + 1)),
             last_contact: contact.and_then(|at| instant(at.elapsed())),
         };
         (node.clone(), status)
     });
-    standings.collect()
+    progress.collect()
 }
 
 /// openraft's instants cannot be converted directly, so use the elapsed time.
@@ -193,14 +193,14 @@ mod tests {
     use super::*;
     use crate::{
         testing::Tally,
-        types::{Place, StoredMembership},
+        types::{NodeInfo, StoredMembership},
     };
 
     /// A membership of the nodes a and b, with the given voter sets.
     fn membership(sets: &[&[&str]]) -> Arc<StoredMembership<Tally>> {
         let id = |name: &&str| name.parse::<NodeId>().unwrap();
-        let members: BTreeMap<NodeId, Place> =
-            ["a", "b"].iter().map(|name| (id(name), Place::default())).collect();
+        let members: BTreeMap<NodeId, NodeInfo> =
+            ["a", "b"].iter().map(|name| (id(name), NodeInfo::default())).collect();
         let voters = sets.iter().map(|set| set.iter().map(id).collect()).collect();
         Arc::new(StoredMembership::<Tally>::new(None, Membership::new(voters, members).unwrap()))
     }

@@ -23,13 +23,13 @@ pub(crate) type Metrics<M> = openraft::RaftMetrics<Types<M>>;
 
 /// A node's address. It is a struct so that fields can be added without breaking existing logs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct NodeInfo {
     pub(crate) address: SocketAddr,
 }
 
 /// Required by openraft's test suite.
 #[cfg(test)]
-impl Default for Place {
+impl Default for NodeInfo {
     fn default() -> Self {
         Self { address: SocketAddr::from(([127, 0, 0, 1], 1)) }
     }
@@ -50,11 +50,11 @@ impl<M: Machine> RaftTypeConfig for Types<M> {
     type D = Proposal<M::Command>;
     type R = Option<M::Reply>;
     type NodeId = NodeId;
-    type Node = Place;
+    type Node = NodeInfo;
     type Term = u64;
     type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, NodeId>;
     type Vote = openraft::impls::Vote<Self::LeaderId>;
-    type Payload = openraft::EntryPayload<Self::D, NodeId, Place>;
+    type Payload = openraft::EntryPayload<Self::D, NodeId, NodeInfo>;
     type Entry = openraft::Entry<<Self::LeaderId as openraft::vote::RaftLeaderId>::Committed, Self::Payload>;
     type Responder<T>
         = openraft::impls::ProgressResponder<Self, T>

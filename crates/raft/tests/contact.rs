@@ -1,12 +1,12 @@
 //! A node's detection of whether it is still an active member.
 
-use crate::common::{Group, Order, PATIENCE, WITHIN, id, ids};
+use crate::common::{CALL_TIMEOUT, Group, Order, WAIT_TIMEOUT, id, ids};
 use raft::NodeId;
 use tokio::time::{Instant, sleep};
 
 /// Waits until exactly the nodes in `wanted` report that they are active members.
-async fn until_part(group: &Group, what: &str, wanted: &[&NodeId]) {
-    let deadline = Instant::now() + PATIENCE;
+async fn until_active(group: &Group, what: &str, wanted: &[&NodeId]) {
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         let part: Vec<&NodeId> =
             group.hosts.iter().filter(|(_, host)| host.node.takes_part()).map(|(name, _)| name).collect();
@@ -15,7 +15,7 @@ async fn until_part(group: &Group, what: &str, wanted: &[&NodeId]) {
         }
         assert!(
             Instant::now() < deadline,
-            "deadline has elapsed: not within {PATIENCE:?}: {what}; these take part: {part:?}"
+            "deadline has elapsed: not within {WAIT_TIMEOUT:?}: {what}; these take part: {part:?}"
         );
         sleep(group.timers.heartbeat).await;
     }
@@ -28,25 +28,25 @@ async fn a_voter_that_is_replaced_while_it_lives_notices_that_it_has_no_part_any
     let leader = group.leader().await;
     let gone = group.hosts.keys().find(|name| **name != leader).unwrap().clone();
     group.start("d").await;
-    until_part(&group, "an empty node has no part", &[&id("a"), &id("b"), &id("c")]).await;
+    until_active(&group, "an empty node has no part", &[&id("a"), &id("b"), &id("c")]).await;
 
     let node = group.hosts[&leader].node.clone();
-    node.add_learner(id("d"), group.host("d").address, WITHIN).await.unwrap();
+    node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
     let mut voters = ids(["a", "b", "c", "d"]);
     voters.remove(&gone);
-    node.set_voters(voters.clone(), WITHIN).await.unwrap();
+    node.set_voters(voters.clone(), CALL_TIMEOUT).await.unwrap();
     let wanted: Vec<&NodeId> = voters.iter().collect();
-    until_part(&group, "the replaced voter has noticed", &wanted).await;
+    until_active(&group, "the replaced voter has noticed", &wanted).await;
     // The removed node was not notified, so its own membership still includes it.
     let told = group.hosts[&gone].node.status().borrow().clone();
     assert!(told.address(&gone).is_some(), "{told:?}");
 
     // Heartbeats keep the other nodes active while the group is idle, and the removed node can rejoin.
     sleep(group.timers.election_max * 4).await;
-    until_part(&group, "the others still take part", &wanted).await;
-    node.add_learner(gone.clone(), group.hosts[&gone].address, WITHIN).await.unwrap();
+    until_active(&group, "the others still take part", &wanted).await;
+    node.add_learner(gone.clone(), group.hosts[&gone].address, CALL_TIMEOUT).await.unwrap();
     let all: Vec<NodeId> = ids(["a", "b", "c", "d"]).into_iter().collect();
-    until_part(&group, "it is a member again", &all.iter().collect::<Vec<_>>()).await;
+    until_active(&group, "it is a member again", &all.iter().collect::<Vec<_>>()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -57,11 +57,11 @@ async fn nobody_takes_part_in_a_group_without_a_majority_until_it_is_back() {
     let others: Vec<NodeId> = group.hosts.keys().filter(|name| **name != leader).cloned().collect();
     group.kill(&others[0]).await;
     group.wires.cut(&others[1]);
-    until_part(&group, "a leader without a quorum and a voter without a leader notice", &[]).await;
+    until_active(&group, "a leader without a quorum and a voter without a leader notice", &[]).await;
     group.wires.heal(&others[1]);
     let mut back = [&leader, &others[1]];
     back.sort();
-    until_part(&group, "two of three are a majority", &back).await;
+    until_active(&group, "two of three are a majority", &back).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -69,5 +69,5 @@ async fn a_voter_alone_takes_part() {
     let group = Group::formed(["a"]).await;
     group.commit(Order::Add(1)).await;
     sleep(group.timers.election_max * 4).await;
-    until_part(&group, "it is all there is", &[&id("a")]).await;
+    until_active(&group, "it is all there is", &[&id("a")]).await;
 }

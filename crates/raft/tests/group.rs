@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::common::{Group, Order, PATIENCE, WITHIN, id, until};
+use crate::common::{CALL_TIMEOUT, Group, Order, WAIT_TIMEOUT, id, until};
 use raft::{BootstrapError, ProposeError, Role, Timers};
 use tokio::time::Instant;
 
@@ -21,8 +21,8 @@ async fn a_leader_is_elected_and_the_others_name_it() {
         assert_eq!(status.voters.len(), 3);
         assert!(status.peers.is_empty());
         let follower = &group.hosts[name].node;
-        assert!(!follower.confirm_leader(WITHIN).await);
-        let refused = follower.propose(Order::Add(1), WITHIN).await.unwrap_err();
+        assert!(!follower.confirm_leader(CALL_TIMEOUT).await);
+        let refused = follower.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap_err();
         let expected = Some((leader.clone(), group.hosts[&leader].address));
         assert_eq!(refused, ProposeError::NotLeader { leader: expected });
     }
@@ -40,7 +40,7 @@ async fn a_group_is_formed_once_and_of_those_listed() {
     let host = group.host("a");
     assert!(!host.node.is_initialised().await.unwrap());
     assert_eq!(host.node.status().borrow().role, Role::Learner);
-    let refused = host.node.propose(Order::Add(1), WITHIN).await.unwrap_err();
+    let refused = host.node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap_err();
     assert_eq!(refused, ProposeError::NotLeader { leader: None });
 
     let strangers = BTreeMap::from([(id("b"), host.address)]);
@@ -105,7 +105,7 @@ async fn a_leader_that_is_cut_off_says_so_in_time() {
     group.wires.cut(&old);
 
     let (within, slack) = (Duration::from_millis(300), Duration::from_secs(2));
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + WAIT_TIMEOUT;
     loop {
         assert!(Instant::now() < deadline, "deadline has elapsed: {old} did not notice that it was cut off");
         let asked = Instant::now();
@@ -138,7 +138,7 @@ async fn a_leader_that_is_heard_and_does_not_hear_is_replaced_whatever_it_still_
     let group = Group::formed(["a", "b", "c"]).await;
     group.commit(Order::Add(1)).await;
     let old = group.leader().await;
-    group.wires.deafen(&old);
+    group.wires.block_inbound(&old);
     // The leader accepts these proposals and keeps resending them, because it receives no acknowledgements.
     let node = &group.hosts[&old].node;
     for _ in 0..20 {
@@ -148,7 +148,7 @@ async fn a_leader_that_is_heard_and_does_not_hear_is_replaced_whatever_it_still_
     let new = group.leader().await;
     assert_ne!(new, old);
     let revision = group.commit(Order::Add(1000)).await;
-    group.wires.unstop(&old);
+    group.wires.unblock_inbound(&old);
     group.status(&old, "follows the new leader", |now| now.leader.as_ref() == Some(&new)).await;
     let sum = group.agree(revision).await.sum;
     assert!((1001..=1201).contains(&sum), "{sum}");
@@ -159,15 +159,15 @@ async fn a_leader_that_stops_while_it_is_asked_leaves_open_what_becomes_of_it() 
     let group = Group::formed(["a", "b", "c"]).await;
     let newest = group.commit(Order::Add(1)).await;
     let old = group.leader().await;
-    group.wires.deafen(&old);
+    group.wires.block_inbound(&old);
     let node = group.hosts[&old].node.clone();
-    let asked = tokio::spawn(async move { node.propose(Order::Add(10), PATIENCE).await });
+    let asked = tokio::spawn(async move { node.propose(Order::Add(10), WAIT_TIMEOUT).await });
     group.status(&old, "has written it down", |now| now.last_log > Some(newest)).await;
     group.hosts[&old].node.halt().await;
     let open = asked.await.unwrap().unwrap_err();
     assert!(matches!(open, ProposeError::StoppedMeanwhile { .. }) && open.leaves_open(), "{open}");
     // The followers may still commit the first proposal, but a new one is definitely rejected.
-    let late = group.hosts[&old].node.propose(Order::Add(100), PATIENCE).await.unwrap_err();
+    let late = group.hosts[&old].node.propose(Order::Add(100), WAIT_TIMEOUT).await.unwrap_err();
     assert!(matches!(late, ProposeError::Stopped { .. }) && !late.leaves_open(), "{late}");
 }
 
@@ -203,7 +203,7 @@ async fn many_proposals_at_once_are_all_applied_in_one_order() {
     let proposals: Vec<_> = (0..200)
         .map(|_| {
             let node = group.hosts[&leader].node.clone();
-            tokio::spawn(async move { node.propose(Order::Add(1), PATIENCE).await.unwrap() })
+            tokio::spawn(async move { node.propose(Order::Add(1), WAIT_TIMEOUT).await.unwrap() })
         })
         .collect();
     let mut answers = Vec::new();

@@ -8,7 +8,7 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use crate::common::{Order, PATIENCE, Tally, WITHIN, id, until};
+use crate::common::{CALL_TIMEOUT, Order, Tally, WAIT_TIMEOUT, id, until};
 use raft::{Compaction, Node, Options, Role};
 use rand::RngExt as _;
 use tempfile::TempDir;
@@ -36,15 +36,15 @@ async fn child_that_commits() {
     let dir = env::var_os(DIRECTORY).expect("started by the test below");
     let node = open(Path::new(&dir)).await;
     loop {
-        let (_, sum) = node.propose(Order::Add(1), WITHIN).await.unwrap();
+        let (_, sum) = node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap();
         writeln!(std::io::stdout(), "sum {sum}").unwrap();
     }
 }
 
 /// Kills the child on drop, so that a failing test does not leak it.
-struct Victim(Child);
+struct KillOnDrop(Child);
 
-impl Drop for Victim {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
@@ -55,11 +55,11 @@ impl Drop for Victim {
 fn run_and_kill(dir: &Path, acknowledgements: usize) -> u64 {
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", "kill::child_that_commits", "--ignored", "--nocapture"]).env(DIRECTORY, dir);
-    let mut victim = Victim(command.stdout(Stdio::piped()).spawn().unwrap());
-    let lines = BufReader::new(victim.0.stdout.take().unwrap()).lines();
+    let mut child = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
+    let lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
     let mut sums = lines.map_while(Result::ok).filter_map(|line| line.strip_prefix("sum ")?.parse().ok());
     let seen = sums.by_ref().take(acknowledgements).last().expect("the child acknowledged nothing");
-    victim.0.kill().unwrap();
+    child.0.kill().unwrap();
     sums.last().unwrap_or(seen)
 }
 
@@ -71,11 +71,12 @@ async fn no_acknowledged_commit_is_lost_to_sigkill() {
         let acknowledgements = rand::rng().random_range(1..120);
         let path = dir.path().to_owned();
         let killed = tokio::task::spawn_blocking(move || run_and_kill(&path, acknowledgements));
-        let acknowledged = tokio::time::timeout(PATIENCE, killed).await.expect("the child hangs").unwrap();
+        let acknowledged =
+            tokio::time::timeout(WAIT_TIMEOUT, killed).await.expect("the child hangs").unwrap();
         assert!(acknowledged > before, "round {round} started from an older state");
 
         let node = open(dir.path()).await;
-        assert!(node.confirm_leader(WITHIN).await);
+        assert!(node.confirm_leader(CALL_TIMEOUT).await);
         let state = node.state().borrow().clone();
         assert!(state.sum >= acknowledged, "round {round}: {acknowledged} acknowledged, {} found", state.sum);
         assert_eq!(state.sum, state.orders, "round {round}: a commit was applied twice");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{Group, Order, PATIENCE, WITHIN, id, ids};
+use crate::common::{CALL_TIMEOUT, Group, Order, WAIT_TIMEOUT, id, ids};
 use raft::{ChangeError, Compaction, OpenError, Options, ProposeError, Role, TransferError};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -23,7 +23,7 @@ async fn a_fresh_learner_gets_a_snapshot_larger_than_a_default_message() {
 
     group.start("b").await;
     let address = group.host("b").address;
-    group.host("a").node.add_learner(id("b"), address, WITHIN).await.unwrap();
+    group.host("a").node.add_learner(id("b"), address, CALL_TIMEOUT).await.unwrap();
     let revision = group.commit(Order::Add(40)).await;
     let state = group.agree(revision).await;
     assert_eq!((state.sum, state.notes.len()), (100, 6));
@@ -42,7 +42,7 @@ async fn a_state_that_is_larger_than_any_message_reaches_a_fresh_learner() {
     let mut group = Group::new();
     group.compaction = Compaction { every: 75, keep: 2 };
     // A debug build parses a snapshot of this size slowly.
-    group.timers.snapshot = PATIENCE * 4;
+    group.timers.snapshot = WAIT_TIMEOUT * 4;
     group.form(["a"]).await;
     let leader = group.leader().await;
     for _ in 0..66 {
@@ -55,7 +55,7 @@ async fn a_state_that_is_larger_than_any_message_reaches_a_fresh_learner() {
     group.status(&leader, "has purged its log", purged).await;
     group.start("b").await;
     let address = group.host("b").address;
-    group.host("a").node.add_learner(id("b"), address, WITHIN).await.unwrap();
+    group.host("a").node.add_learner(id("b"), address, CALL_TIMEOUT).await.unwrap();
     let revision = group.commit(Order::Add(80)).await;
     let state = group.agree(revision).await;
     assert_eq!((state.sum, state.notes.len()), (104, 66));
@@ -71,17 +71,17 @@ async fn a_voter_is_replaced_and_the_group_goes_on_without_it() {
     voters.remove(&gone);
 
     let node = group.hosts[&leader].node.clone();
-    let refused = node.set_voters(voters.clone(), WITHIN).await.unwrap_err();
+    let refused = node.set_voters(voters.clone(), CALL_TIMEOUT).await.unwrap_err();
     assert_eq!(refused, ChangeError::NotMembers { nodes: ids(["d"]) });
-    assert_eq!(node.set_voters(ids([]), WITHIN).await, Err(ChangeError::NoVoters));
+    assert_eq!(node.set_voters(ids([]), CALL_TIMEOUT).await, Err(ChangeError::NoVoters));
     assert_eq!(
-        node.remove_learner(gone.clone(), WITHIN).await,
+        node.remove_learner(gone.clone(), CALL_TIMEOUT).await,
         Err(ChangeError::IsVoter { node: gone.clone() })
     );
 
     group.start("d").await;
-    node.add_learner(id("d"), group.host("d").address, WITHIN).await.unwrap();
-    node.set_voters(voters.clone(), WITHIN).await.unwrap();
+    node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
+    node.set_voters(voters.clone(), CALL_TIMEOUT).await.unwrap();
     let settled = |now: &raft::RaftStatus| !now.changing && now.voters.keys().eq(voters.iter());
     group.status(&leader, "has the new voters", settled).await;
 
@@ -103,12 +103,12 @@ async fn a_learner_that_cannot_catch_up_is_not_made_a_voter_and_can_be_removed()
     let group = Group::formed(["a"]).await;
     let leader = group.leader().await;
     let node = &group.hosts[&leader].node;
-    node.add_learner(id("ghost"), "127.0.0.1:9".parse().unwrap(), WITHIN).await.unwrap();
+    node.add_learner(id("ghost"), "127.0.0.1:9".parse().unwrap(), CALL_TIMEOUT).await.unwrap();
     let within = Duration::from_millis(300);
     let refused = node.set_voters(ids(["a", "ghost"]), within).await.unwrap_err();
     assert!(matches!(refused, ChangeError::NotCaughtUp { node, lag: 1.., .. } if node == id("ghost")));
     assert_eq!(node.status().borrow().voters.len(), 1);
-    node.remove_learner(id("ghost"), WITHIN).await.unwrap();
+    node.remove_learner(id("ghost"), CALL_TIMEOUT).await.unwrap();
     group.status(&leader, "has forgotten the learner", |now| now.learners.is_empty() && !now.changing).await;
 }
 
@@ -119,15 +119,16 @@ async fn leadership_is_handed_over_on_request() {
     let old = group.leader().await;
     let others_answer = |now: &raft::RaftStatus| now.peers.values().all(|peer| peer.last_contact.is_some());
     group.status(&old, "hears from the others", others_answer).await;
-    let new = group.hosts[&old].node.transfer_leadership(WITHIN).await.unwrap();
+    let new = group.hosts[&old].node.transfer_leadership(CALL_TIMEOUT).await.unwrap();
     assert_ne!(new, old);
     assert_eq!(group.leader().await, new);
 
-    let refused = group.hosts[&old].node.propose(Order::Add(1), WITHIN).await.unwrap_err();
+    let refused = group.hosts[&old].node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, ProposeError::NotLeader { leader: Some((leader, _)) } if leader == new));
-    let refused = group.hosts[&old].node.add_learner(id("d"), "127.0.0.1:9".parse().unwrap(), WITHIN).await;
+    let refused =
+        group.hosts[&old].node.add_learner(id("d"), "127.0.0.1:9".parse().unwrap(), CALL_TIMEOUT).await;
     assert!(matches!(refused, Err(ChangeError::Propose(ProposeError::NotLeader { .. }))));
-    assert_eq!(group.hosts[&old].node.transfer_leadership(WITHIN).await, Err(TransferError::NotLeader));
+    assert_eq!(group.hosts[&old].node.transfer_leadership(CALL_TIMEOUT).await, Err(TransferError::NotLeader));
     let revision = group.commit(Order::Add(10)).await;
     assert_eq!(group.agree(revision).await.sum, 11);
 }
@@ -136,7 +137,10 @@ async fn leadership_is_handed_over_on_request() {
 async fn one_node_alone_has_no_successor() {
     let group = Group::formed(["a"]).await;
     let leader = group.leader().await;
-    assert_eq!(group.hosts[&leader].node.transfer_leadership(WITHIN).await, Err(TransferError::NoSuccessor));
+    assert_eq!(
+        group.hosts[&leader].node.transfer_leadership(CALL_TIMEOUT).await,
+        Err(TransferError::NoSuccessor)
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -153,7 +157,7 @@ async fn a_leader_that_shuts_down_leaves_a_leader_behind_and_its_file_free() {
     let successor = node.status().borrow().leader.clone();
     assert!(successor.is_some_and(|successor| successor != old), "it stopped while it led");
     group.status(&old, "has stopped", |now| now.role == Role::Stopped && now.failure.is_none()).await;
-    let refused = node.propose(Order::Add(1), WITHIN).await.unwrap_err();
+    let refused = node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap_err();
     assert!(matches!(refused, ProposeError::Stopped { .. }));
     node.shutdown().await;
 
@@ -188,7 +192,7 @@ async fn a_member_that_moved_is_found_at_its_new_address() {
     group.start_with(options).await;
     let after = group.hosts[&moved].address;
     assert_ne!(before, after);
-    group.hosts[&leader].node.add_learner(moved.clone(), after, WITHIN).await.unwrap();
+    group.hosts[&leader].node.add_learner(moved.clone(), after, CALL_TIMEOUT).await.unwrap();
     let revision = group.commit(Order::Add(10)).await;
     assert_eq!(group.agree(revision).await.sum, 11);
     let status = group.status(&moved, "knows its address", |now| now.address(&moved) == Some(after)).await;

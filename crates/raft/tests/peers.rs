@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{Group, Order, PATIENCE, WITHIN, id, ids};
+use crate::common::{CALL_TIMEOUT, Group, Order, WAIT_TIMEOUT, id, ids};
 use api::v1::{PeerRequest, peer_client::PeerClient};
 use raft::ChangeError;
 use tonic::{Code, Status};
@@ -68,7 +68,7 @@ async fn a_node_of_another_cluster_does_not_get_the_log() {
     group.cluster = "green".parse().unwrap();
     group.start("b").await;
     let (host, stranger) = (group.host("a"), group.host("b"));
-    host.node.add_learner(id("b"), stranger.address, WITHIN).await.unwrap();
+    host.node.add_learner(id("b"), stranger.address, CALL_TIMEOUT).await.unwrap();
     let refused = host.node.set_voters(ids(["a", "b"]), Duration::from_secs(1)).await.unwrap_err();
     assert!(matches!(refused, ChangeError::NotCaughtUp { node, .. } if node == id("b")));
     assert!(!stranger.node.is_initialised().await.unwrap());
@@ -85,7 +85,7 @@ fn part(vote: &str, offset: u64, state: &[u8]) -> PeerRequest {
     PeerRequest { kind, payload, state: state.to_vec(), ..request() }
 }
 
-async fn taken(group: &Group, part: PeerRequest) -> String {
+async fn send_part(group: &Group, part: PeerRequest) -> String {
     let address = format!("http://{}", group.host("a").address);
     let answer = PeerClient::connect(address).await.unwrap().exchange(part).await.unwrap();
     String::from_utf8(answer.into_inner().payload).unwrap()
@@ -98,18 +98,18 @@ async fn parts_of_a_snapshot_are_taken_by_right_within_bounds_and_as_they_were_s
     group.form(["a"]).await;
     let revision = group.commit(Order::Add(7)).await;
 
-    let deposed = taken(&group, part(OLDER, 0, b"half")).await;
+    let deposed = send_part(&group, part(OLDER, 0, b"half")).await;
     assert!(deposed.contains(r#""held_bytes":0"#) && deposed.contains(r#""node_id":"a""#), "{deposed}");
     let huge = String::from_utf8(part(NEWER, 0, b"half").payload).unwrap();
     let huge = huge.replace(r#""state_bytes":8"#, r#""state_bytes":99999999999"#).into_bytes();
     let status = refusal(&group, PeerRequest { payload: huge, ..part(NEWER, 0, b"half") }).await;
     assert!(status.message().contains("larger than any"), "{status}");
-    assert!(taken(&group, part(NEWER, 0, b"half")).await.contains(r#""held_bytes":4"#));
+    assert!(send_part(&group, part(NEWER, 0, b"half")).await.contains(r#""held_bytes":4"#));
     let status = refusal(&group, part(NEWER, 4, b"and more")).await;
     assert!(status.message().contains("than the 8 bytes"), "{status}");
     // An abandoned transfer expires.
-    let deadline = tokio::time::Instant::now() + PATIENCE;
-    while !taken(&group, part(NEWER, 4, b"")).await.contains(r#""held_bytes":0"#) {
+    let deadline = tokio::time::Instant::now() + WAIT_TIMEOUT;
+    while !send_part(&group, part(NEWER, 4, b"")).await.contains(r#""held_bytes":0"#) {
         assert!(
             tokio::time::Instant::now() < deadline,
             "deadline has elapsed: the first half is still there"
@@ -117,7 +117,7 @@ async fn parts_of_a_snapshot_are_taken_by_right_within_bounds_and_as_they_were_s
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 
-    taken(&group, part(NEWER, 0, b"half")).await;
+    send_part(&group, part(NEWER, 0, b"half")).await;
     let whole = r#"{"vote":VOTE,"meta":{"last_log_id":null,"last_membership":{"log_id":null,"membership":{"configs":[],"nodes":{}}}},
         "before_bytes":4,"state_bytes":8,"state_checksum":"0123456789abcdef"}"#;
     let payload = whole.replace("VOTE", NEWER).into_bytes();

@@ -1,11 +1,11 @@
 //! Rebuilding a group from one surviving node.
 
-use crate::common::{Group, Order, PATIENCE, Tally, WITHIN, id};
+use crate::common::{CALL_TIMEOUT, Group, Order, Tally, WAIT_TIMEOUT, id};
 use model::{ClusterId, Revision};
 use raft::{Compaction, NodeId, OpenError, Role};
 
 /// Commits to a group of three, and kills all nodes. The former leader is returned as the survivor.
-async fn lost(compaction: Compaction) -> (Group, NodeId, Revision) {
+async fn lost_group(compaction: Compaction) -> (Group, NodeId, Revision) {
     let mut group = Group::new();
     group.compaction = compaction;
     group.form(["a", "b", "c"]).await;
@@ -23,7 +23,7 @@ async fn lost(compaction: Compaction) -> (Group, NodeId, Revision) {
 }
 
 /// Opens the group rebuilt from the survivor `left`, and checks that it works.
-async fn goes_on(mut group: Group, left: NodeId, revision: Revision) {
+async fn rebuild_and_check(mut group: Group, left: NodeId, revision: Revision) {
     let (old, dir) = (group.cluster.clone(), group.dir(left.as_str()));
     let salvaged = raft::salvage::<Tally>(&dir, &left, &old).unwrap().unwrap();
     assert_eq!((salvaged.machine.sum, salvaged.machine.orders), (1830, 60));
@@ -49,9 +49,9 @@ async fn goes_on(mut group: Group, left: NodeId, revision: Revision) {
     // A new node joins, and receives the whole state.
     group.start("d").await;
     let node = group.hosts[&left].node.clone();
-    node.add_learner(left.clone(), group.hosts[&left].address, WITHIN).await.unwrap();
-    node.add_learner(id("d"), group.host("d").address, WITHIN).await.unwrap();
-    node.set_voters([left.clone(), id("d")].into(), WITHIN).await.unwrap();
+    node.add_learner(left.clone(), group.hosts[&left].address, CALL_TIMEOUT).await.unwrap();
+    node.add_learner(id("d"), group.host("d").address, CALL_TIMEOUT).await.unwrap();
+    node.set_voters([left.clone(), id("d")].into(), CALL_TIMEOUT).await.unwrap();
     let revision = group.commit(Order::Add(9)).await;
     assert_eq!(group.agree(revision).await.sum, 1840);
 
@@ -68,14 +68,14 @@ async fn goes_on(mut group: Group, left: NodeId, revision: Revision) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_the_log_of_one_node_holds_begins_a_new_group() {
-    let (group, left, revision) = lost(Compaction::default()).await;
-    goes_on(group, left, revision).await;
+    let (group, left, revision) = lost_group(Compaction::default()).await;
+    rebuild_and_check(group, left, revision).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_was_compacted_begins_a_new_group_as_well() {
-    let (group, left, revision) = lost(Compaction { every: 20, keep: 5 }).await;
-    goes_on(group, left, revision).await;
+    let (group, left, revision) = lost_group(Compaction { every: 20, keep: 5 }).await;
+    rebuild_and_check(group, left, revision).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -90,7 +90,7 @@ async fn an_entry_that_is_not_known_to_be_committed_is_salvaged_too() {
     // The entry reaches only the leader's log, so the leader cannot know whether it was replicated.
     let node = group.hosts[&leader].node.clone();
     let before = node.held();
-    let asked = tokio::spawn(async move { node.propose(Order::Add(10), PATIENCE).await });
+    let asked = tokio::spawn(async move { node.propose(Order::Add(10), WAIT_TIMEOUT).await });
     let node = group.hosts[&leader].node.clone();
     crate::common::until(node.status(), "the entry is written", |now| {
         now.last_log > before.map(|held| held.revision)

@@ -16,13 +16,9 @@ use ports::supervisor::Account;
 #[derive(Debug, thiserror::Error)]
 pub enum AccountError {
     #[error("there is no user {name} on this host; create it, or change service.NAME.user")]
-    NoUser {
-        name: String,
-    },
+    NoUser { name: String },
     #[error("there is no group {name} on this host; create it, or change service.NAME.group")]
-    NoGroup {
-        name: String,
-    },
+    NoGroup { name: String },
     #[error("only an agent that runs as root can run a service as {name}; this one runs as {own}")]
     NotRoot {
         /// The requested account.
@@ -32,10 +28,7 @@ pub enum AccountError {
     },
     /// The user or group database could not be read.
     #[error("look up {name}")]
-    LookUp {
-        name: String,
-        source: io::Error,
-    },
+    LookUp { name: String, source: io::Error },
 }
 
 /// An account, with the home directory and shell from its passwd entry, if it has one.
@@ -80,7 +73,7 @@ pub fn resolve(user: Option<&str>, group: Option<&str>) -> Result<Option<Login>,
     };
     let name = found.as_ref().map_or_else(|| uid.to_string(), |found| found.name.clone());
     let account = Account { user: name, uid, gid };
-    may_become(&account)?;
+    check_can_run_as(&account)?;
     let (home, shell) = found.map_or((None, None), |found| (Some(found.dir), Some(found.shell)));
     Ok(Some(Login { account, home, shell }))
 }
@@ -107,7 +100,7 @@ pub fn is_own(account: &Account) -> bool {
 ///
 /// # Errors
 /// `account` is not the current account, and this process is not root.
-pub(crate) fn may_become(account: &Account) -> Result<(), AccountError> {
+pub(crate) fn check_can_run_as(account: &Account) -> Result<(), AccountError> {
     if geteuid().is_root() || is_own(account) {
         return Ok(());
     }
@@ -122,29 +115,29 @@ pub fn barrier(account: &Account, path: &Path) -> Option<String> {
         return None;
     }
     let path = fs::canonicalize(path).ok()?;
-    let mut steps: Vec<&Path> = path.ancestors().collect();
-    steps.reverse();
-    steps.into_iter().find_map(|step| {
-        let about = fs::metadata(step).ok().filter(|_| !has_access_list(step))?;
-        let bits = if about.uid() == account.uid {
+    let mut ancestors: Vec<&Path> = path.ancestors().collect();
+    ancestors.reverse();
+    ancestors.into_iter().find_map(|ancestor| {
+        let metadata = fs::metadata(ancestor).ok().filter(|_| !has_acl(ancestor))?;
+        let bits = if metadata.uid() == account.uid {
             0o100
-        } else if about.gid() == account.gid {
+        } else if metadata.gid() == account.gid {
             0o010
         } else {
             0o001
         };
-        let mode = about.permissions().mode() & 0o7777;
+        let mode = metadata.permissions().mode() & 0o7777;
         (mode & bits == 0).then(|| {
             let (user, uid, gid) = (&account.user, account.uid, account.gid);
-            let (verb, step) = (if about.is_dir() { "enter" } else { "run" }, step.display());
-            let (owner, group) = (about.uid(), about.gid());
-            format!("user {user} ({uid}:{gid}) may not {verb} {step}, which has mode {mode:o} and belongs to {owner}:{group}")
+            let (verb, ancestor) = (if metadata.is_dir() { "enter" } else { "run" }, ancestor.display());
+            let (owner, group) = (metadata.uid(), metadata.gid());
+            format!("user {user} ({uid}:{gid}) may not {verb} {ancestor}, which has mode {mode:o} and belongs to {owner}:{group}")
         })
     })
 }
 
 /// Whether the file has a POSIX ACL, in which case its mode bits are not conclusive.
-fn has_access_list(path: &Path) -> bool {
+fn has_acl(path: &Path) -> bool {
     rustix::fs::getxattr(path, "system.posix_acl_access", &mut [0; 4096]).is_ok()
 }
 
@@ -174,7 +167,7 @@ mod tests {
     #[test]
     fn another_one_is_for_root_only() {
         let other = Account { user: "other".to_owned(), uid: geteuid().as_raw() + 1, gid: 1 };
-        match may_become(&other) {
+        match check_can_run_as(&other) {
             Ok(()) => assert!(geteuid().is_root()),
             Err(error) => {
                 assert!(!geteuid().is_root());

@@ -17,7 +17,7 @@ use crate::logs::Writer;
 
 mod group;
 
-pub(crate) use group::{Group, Visit};
+pub(crate) use group::{EnterGuard, Group};
 
 const ADVICE: &str = "run it with the systemd units of packaging/systemd";
 /// If the agent's cgroup has this name, its parent counts as delegated even without systemd's extended attribute.
@@ -61,29 +61,23 @@ pub enum NoCgroups {
     Missing,
     /// All controllers are bound to cgroup v1.
     #[error("cgroup v2 at {mount} has no controllers: they are bound to cgroup v1", mount = mount.display())]
-    Bare {
-        mount: PathBuf,
-    },
+    Bare { mount: PathBuf },
     #[error("the agent's cgroup {path} is not delegated to it; {ADVICE}", path = path.display())]
     NotDelegated {
         /// The agent's cgroup, relative to the mount point.
         path: PathBuf,
     },
     #[error("{attempted} {path}: {problem}", path = path.display())]
-    Io {
-        attempted: &'static str,
-        path: PathBuf,
-        problem: String,
-    },
+    Io { attempted: &'static str, path: PathBuf, problem: String },
 }
 
-fn trouble(attempted: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NoCgroups {
+fn io_error(attempted: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NoCgroups {
     let path = path.to_owned();
     move |error| NoCgroups::Io { attempted, path, problem: error.to_string() }
 }
 
 fn read(path: &str) -> Result<String, NoCgroups> {
-    fs::read_to_string(path).map_err(trouble("read", Path::new(path)))
+    fs::read_to_string(path).map_err(io_error("read", Path::new(path)))
 }
 
 impl Delegation {
@@ -120,15 +114,15 @@ impl Delegation {
             return Err(NoCgroups::Bare { mount: mount.to_owned() });
         }
         let inside = own.strip_prefix("/").unwrap_or(own);
-        let not_ours = || NoCgroups::NotDelegated { path: own.to_owned() };
-        let base = mount.join(inside.parent().ok_or_else(not_ours)?);
+        let not_delegated = || NoCgroups::NotDelegated { path: own.to_owned() };
+        let base = mount.join(inside.parent().ok_or_else(not_delegated)?);
         let may_write = |file: &str| {
             let access = rustix::fs::Access::WRITE_OK;
             rustix::fs::access(base.join(file), access).is_ok()
         };
-        let told = inside.ends_with(SUBGROUP) || is_delegated(&base);
-        if !told || !may_write("cgroup.procs") || !may_write("cgroup.subtree_control") {
-            return Err(not_ours());
+        let is_marked = inside.ends_with(SUBGROUP) || is_delegated(&base);
+        if !is_marked || !may_write("cgroup.procs") || !may_write("cgroup.subtree_control") {
+            return Err(not_delegated());
         }
         let controllers = controllers(&base)?;
         Ok(Self { base, controllers })
@@ -153,7 +147,7 @@ impl Delegation {
     pub fn enable(&self) -> Result<(), NoCgroups> {
         let file = self.base.join("cgroup.subtree_control");
         let words: Vec<String> = self.controllers.iter().map(|controller| format!("+{controller}")).collect();
-        fs::write(&file, words.join(" ")).map_err(trouble("write", &file))
+        fs::write(&file, words.join(" ")).map_err(io_error("write", &file))
     }
 }
 
@@ -201,7 +195,7 @@ fn is_delegated(cgroup: &Path) -> bool {
 
 fn controllers(cgroup: &Path) -> Result<BTreeSet<Controller>, NoCgroups> {
     let file = cgroup.join("cgroup.controllers");
-    let text = fs::read_to_string(&file).map_err(trouble("read", &file))?;
+    let text = fs::read_to_string(&file).map_err(io_error("read", &file))?;
     let named = |controller: &Controller| text.split_whitespace().any(|word| word == controller.to_string());
     Ok(Controller::ALL.into_iter().filter(named).collect())
 }

@@ -23,13 +23,13 @@ mod call;
 pub(crate) mod replace;
 pub(crate) mod spawn;
 
-use call::Refused;
+use call::CallError;
 
 /// Timeout for a keeper's startup, and for requests that do not wait.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The duration of one long poll for changes.
-const CHANGE_WAIT: Duration = Duration::from_secs(30);
-const TRY_AGAIN: Duration = Duration::from_millis(20);
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Clone)]
 pub struct Options {
@@ -68,35 +68,35 @@ impl KeeperClient {
     /// Stops the service and its migration regardless of their fences, and then the keeper. Meant for teardown; a later
     /// request starts a new, idle keeper.
     pub async fn shut_down(&self, grace: Duration) -> Result<(), SupervisorError> {
-        match self.ask("shut down", &Request::Quit { grace }, grace + ANSWER_LIMIT).await? {
+        match self.send("shut down", &Request::Quit { grace }, grace + REQUEST_TIMEOUT).await? {
             Reply::Leaving => Ok(()),
-            reply => Err(self.refused("shut down", reply)),
+            reply => Err(self.reply_error("shut down", reply)),
         }
     }
 
     /// Asks an idle keeper to exit. Fails with [`SupervisorError::Occupied`] while a process is running, because the
     /// next keeper could not get the exit code of an adopted process.
     pub async fn retire(&self) -> Result<(), SupervisorError> {
-        match self.ask("retire", &Request::Retire, ANSWER_LIMIT).await? {
+        match self.send("retire", &Request::Retire, REQUEST_TIMEOUT).await? {
             Reply::Leaving => Ok(()),
-            reply => Err(self.refused("retire", reply)),
+            reply => Err(self.reply_error("retire", reply)),
         }
     }
 
-    async fn observed(
+    async fn send_and_observe(
         &self,
         attempted: &str,
         request: &Request,
         limit: Duration,
     ) -> Result<Observation, SupervisorError> {
-        match self.ask(attempted, request, limit).await? {
+        match self.send(attempted, request, limit).await? {
             Reply::Observed(observation) => Ok(*observation),
-            reply => Err(self.refused(attempted, reply)),
+            reply => Err(self.reply_error(attempted, reply)),
         }
     }
 
     /// Converts the reply to a start request. If an older keeper does not support the request, the fault has `kind`.
-    fn understood(
+    fn start_result(
         &self,
         attempted: &str,
         reply: Reply,
@@ -111,40 +111,40 @@ impl KeeperClient {
                 );
                 Err(self.fault(kind, attempted, io::Error::new(io::ErrorKind::Unsupported, problem)))
             }
-            reply => Err(self.refused(attempted, reply)),
+            reply => Err(self.reply_error(attempted, reply)),
         }
     }
 
     /// Sends a request, retrying for up to `limit`. Starts a keeper if none is running.
-    async fn ask(
+    async fn send(
         &self,
         attempted: &str,
         request: &Request,
         limit: Duration,
     ) -> Result<Reply, SupervisorError> {
-        let until = Instant::now() + limit;
+        let deadline = Instant::now() + limit;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let source = match timeout(left, self.once(request)).await {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let source = match timeout(left, self.send_once(request)).await {
                 Ok(Ok(reply)) => return Ok(reply),
-                Ok(Err(Refused::Finally(source))) => {
+                Ok(Err(CallError::Permanent(source))) => {
                     return Err(self.fault(FaultKind::Permanent, attempted, source));
                 }
-                Ok(Err(Refused::ForNow(source))) => source,
+                Ok(Err(CallError::Transient(source))) => source,
                 Err(_) => io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}")),
             };
-            if Instant::now() + TRY_AGAIN >= until {
+            if Instant::now() + RETRY_INTERVAL >= deadline {
                 return Err(self.fault(FaultKind::Transient, attempted, source));
             }
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
     /// Makes one attempt. A failure to spawn is not retried, because spawning has its own timeout and error message.
-    async fn once(&self, request: &Request) -> Result<Reply, Refused> {
+    async fn send_once(&self, request: &Request) -> Result<Reply, CallError> {
         let stream = match call::connect(&self.options.dir).await {
             Ok(stream) => stream,
-            Err(_) => self.spawn().await.map_err(Refused::Finally)?,
+            Err(_) => self.spawn().await.map_err(CallError::Permanent)?,
         };
         let (_, reply) = call::exchange(stream, request, self.options.log_limit_bytes).await?;
         Ok(reply)
@@ -154,7 +154,7 @@ impl KeeperClient {
         Fault::new(kind, format!("{attempted} through the keeper of {}", self.options.service), source).into()
     }
 
-    fn refused(&self, attempted: &str, reply: Reply) -> SupervisorError {
+    fn reply_error(&self, attempted: &str, reply: Reply) -> SupervisorError {
         match reply {
             Reply::Stale { offered, newest } => SupervisorError::Stale { offered, newest },
             Reply::Occupied { release, fence } => SupervisorError::Occupied { release, fence },
@@ -178,13 +178,15 @@ impl KeeperClient {
 #[ports::async_trait]
 impl Supervisor for KeeperClient {
     async fn observe(&self) -> Result<Observation, SupervisorError> {
-        self.observed("observe", &Request::Observe, ANSWER_LIMIT).await
+        self.send_and_observe("observe", &Request::Observe, REQUEST_TIMEOUT).await
     }
 
     async fn changed(&self, seen: u64) -> Result<Observation, SupervisorError> {
-        let request = Request::Changed { seen, wait: CHANGE_WAIT };
+        let request = Request::Changed { seen, wait: LONG_POLL_TIMEOUT };
         loop {
-            let now = self.observed("wait for a change", &request, CHANGE_WAIT + ANSWER_LIMIT).await?;
+            let now = self
+                .send_and_observe("wait for a change", &request, LONG_POLL_TIMEOUT + REQUEST_TIMEOUT)
+                .await?;
             if now.change > seen {
                 return Ok(now);
             }
@@ -193,47 +195,53 @@ impl Supervisor for KeeperClient {
 
     async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         self.replace_keeper().await;
-        let reply = self.ask_to_start("start", &Request::start(launch)).await?;
+        let reply = self.send_start("start", &Request::start(launch)).await?;
         // Transient: only a running migration can block the keeper's replacement, and it will finish.
-        self.understood("start", reply, FaultKind::Transient)
+        self.start_result("start", reply, FaultKind::Transient)
     }
 
     async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError> {
-        self.observed("keep running", &Request::KeepRunning { fence, keep }, ANSWER_LIMIT).await
+        self.send_and_observe("keep running", &Request::KeepRunning { fence, keep }, REQUEST_TIMEOUT).await
     }
 
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
-        self.observed("stop", &Request::Stop { fence, grace }, grace + ANSWER_LIMIT).await
+        self.send_and_observe("stop", &Request::Stop { fence, grace }, grace + REQUEST_TIMEOUT).await
     }
 
     async fn close_socket(&self) {
-        if let Err(error) = self.observed("close the socket", &Request::CloseSocket, ANSWER_LIMIT).await {
+        if let Err(error) =
+            self.send_and_observe("close the socket", &Request::CloseSocket, REQUEST_TIMEOUT).await
+        {
             tracing::debug!(error = %ports::fault::Chain(&error), "the held socket stays open for now");
         }
     }
 
     async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        self.observed("start", &Request::Rescue(Box::new(launch.clone())), ANSWER_LIMIT).await
+        self.send_and_observe("start", &Request::Rescue(Box::new(launch.clone())), REQUEST_TIMEOUT).await
     }
 
     async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         if !launch.manner.is_plain() {
             self.replace_keeper().await;
         }
-        let reply = self.ask_to_start("migrate", &Request::migrate(launch)).await?;
+        let reply = self.send_start("migrate", &Request::migrate(launch)).await?;
         // Permanent: the running service blocks the keeper's replacement until it is stopped.
-        self.understood("migrate", reply, FaultKind::Permanent)
+        self.start_result("migrate", reply, FaultKind::Permanent)
     }
 
     async fn stop_migration(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
-        self.observed("stop the migration", &Request::StopMigration { fence, grace }, grace + ANSWER_LIMIT)
-            .await
+        self.send_and_observe(
+            "stop the migration",
+            &Request::StopMigration { fence, grace },
+            grace + REQUEST_TIMEOUT,
+        )
+        .await
     }
 
     async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
-        match self.ask("read the log", &Request::Tail { fence, migration, limit }, ANSWER_LIMIT).await? {
+        match self.send("read the log", &Request::Tail { fence, migration, limit }, REQUEST_TIMEOUT).await? {
             Reply::Tail(text) => Ok(text),
-            reply => Err(self.refused("read the log", reply)),
+            reply => Err(self.reply_error("read the log", reply)),
         }
     }
 }

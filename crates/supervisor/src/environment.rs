@@ -27,10 +27,7 @@ const FILE_LIMIT_BYTES: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum EnvironmentError {
     #[error("read environment file {path}", path = path.display())]
-    Read {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// A line is malformed.
     #[error("environment file {path}, line {line}: {problem}", path = path.display())]
     Line {
@@ -62,9 +59,9 @@ pub fn read(files: &[EnvironmentFile]) -> Result<BTreeMap<String, String>, Envir
 }
 
 fn text(path: &Path) -> io::Result<String> {
-    let not_blocked = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();
+    let nonblocking = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();
     // Without `O_NONBLOCK`, opening a FIFO would block the keeper until a writer appears.
-    let file = OpenOptions::new().read(true).custom_flags(not_blocked).open(path)?;
+    let file = OpenOptions::new().read(true).custom_flags(nonblocking).open(path)?;
     if !file.metadata()?.is_file() {
         return Err(io::Error::other("it is not a file"));
     }
@@ -77,9 +74,9 @@ fn text(path: &Path) -> io::Result<String> {
 }
 
 /// A line number and an error message.
-type Wrong = (usize, String);
+type ParseError = (usize, String);
 
-fn parse(text: &str) -> Result<Vec<(String, String)>, Wrong> {
+fn parse(text: &str) -> Result<Vec<(String, String)>, ParseError> {
     let mut reader = Reader { rest: text.chars().peekable(), line: 1 };
     let mut found = Vec::new();
     while let Some(variable) = reader.variable()? {
@@ -102,7 +99,7 @@ impl Reader<'_> {
     }
 
     /// Parses the next variable. Returns `None` at the end of the input.
-    fn variable(&mut self) -> Result<Option<(String, String)>, Wrong> {
+    fn variable(&mut self) -> Result<Option<(String, String)>, ParseError> {
         loop {
             match self.rest.peek() {
                 None => return Ok(None),
@@ -131,23 +128,23 @@ impl Reader<'_> {
         Ok(Some((name.to_owned(), value)))
     }
 
-    fn value(&mut self, line: usize) -> Result<String, Wrong> {
+    fn value(&mut self, line: usize) -> Result<String, ParseError> {
         while self.rest.next_if(|&c| c.is_whitespace() && c != '\n').is_some() {}
         match self.rest.peek() {
             Some(&quote @ ('\'' | '"')) => {
                 self.next();
                 let value = self.quoted(quote, line)?;
-                self.nothing_more()?;
+                self.expect_end_of_line()?;
                 Ok(value)
             }
-            _ => Ok(self.plain()),
+            _ => Ok(self.unquoted()),
         }
     }
 
     /// Parses an unquoted value up to the end of the line. Trailing whitespace is dropped unless it is escaped.
-    fn plain(&mut self) -> String {
+    fn unquoted(&mut self) -> String {
         let mut value = String::new();
-        let mut whole = 0;
+        let mut trimmed_len = 0;
         while let Some(c) = self.next() {
             match c {
                 '\n' => break,
@@ -155,22 +152,22 @@ impl Reader<'_> {
                     Some('\n') | None => (),
                     Some(c) => {
                         value.push(c);
-                        whole = value.len();
+                        trimmed_len = value.len();
                     }
                 },
                 c => {
                     value.push(c);
                     if !c.is_whitespace() {
-                        whole = value.len();
+                        trimmed_len = value.len();
                     }
                 }
             }
         }
-        value.truncate(whole);
+        value.truncate(trimmed_len);
         value
     }
 
-    fn quoted(&mut self, quote: char, line: usize) -> Result<String, Wrong> {
+    fn quoted(&mut self, quote: char, line: usize) -> Result<String, ParseError> {
         let mut value = String::new();
         loop {
             match self.next() {
@@ -187,7 +184,7 @@ impl Reader<'_> {
     }
 
     /// Checks that only whitespace follows a quoted value.
-    fn nothing_more(&mut self) -> Result<(), Wrong> {
+    fn expect_end_of_line(&mut self) -> Result<(), ParseError> {
         let line = self.line;
         while let Some(c) = self.next() {
             match c {
@@ -201,9 +198,9 @@ impl Reader<'_> {
 }
 
 fn check_name(name: &str) -> Result<(), String> {
-    let fits = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if !fits {
+    if !is_valid {
         return Err(
             "the name before `=` may contain only letters, digits and `_`, must not start with a digit, and must not be preceded by `export`"
                 .to_owned(),

@@ -107,7 +107,7 @@ impl Signals {
         std::future::poll_fn(|context| {
             let mut streams = self.0.iter_mut();
             let received =
-                streams.find_map(|(signal, it)| it.poll_recv(context).is_ready().then_some(*signal));
+                streams.find_map(|(signal, stream)| stream.poll_recv(context).is_ready().then_some(*signal));
             received.map_or(Poll::Pending, Poll::Ready)
         })
         .await

@@ -28,31 +28,31 @@ use crate::{
     socket::{self, Reach},
 };
 
-mod acts;
 pub mod command;
-mod desk;
-mod door;
+mod control_socket;
 mod exec;
-mod hearing;
-mod held;
+mod held_socket;
 mod inheritance;
-mod lane;
 mod launch;
+mod lifecycle;
 mod notify;
 mod output;
+mod readiness;
+mod requests;
+mod server;
+mod slot;
 mod state;
-mod turns;
 
-pub(crate) use acts::number as signal_number;
-use desk::{ClientCount, Desk};
-use door::Door;
+use control_socket::ControlSocket;
 pub use notify::FOLDER as NOTIFY_FOLDER;
+pub(crate) use requests::signal_number;
+use server::{ClientCount, Handler};
 use state::{Event, Keeper};
 
 /// How long to wait for the previous keeper to release the directory lock.
-const LOCK_WAIT: Duration = Duration::from_secs(5);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for pending replies on exit.
-const FAREWELL: Duration = Duration::from_secs(1);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An error that prevents the keeper from running.
 #[derive(Debug, thiserror::Error)]
@@ -67,9 +67,7 @@ pub enum KeeperError {
         source: io::Error,
     },
     #[error("another keeper has locked {path}", path = path.display())]
-    Held {
-        path: PathBuf,
-    },
+    Held { path: PathBuf },
     #[error("read the previous keeper's record")]
     Record(#[from] RecordError),
     #[error("adopt the previous keeper's processes")]
@@ -88,24 +86,24 @@ pub fn run(dir: &Path) -> Result<(), KeeperError> {
     let dir = std::path::absolute(dir).map_err(unusable)?;
     DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(unusable)?;
     fs::set_permissions(&dir, Permissions::from_mode(0o700)).map_err(unusable)?;
-    let lock = hold(&dir)?;
+    let lock = lock_dir(&dir)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(KeeperError::Events)?;
-    runtime.block_on(keep(&dir, &lock))
+    runtime.block_on(event_loop(&dir, &lock))
 }
 
 /// Takes the exclusive lock on the directory.
-fn hold(dir: &Path) -> Result<File, KeeperError> {
+fn lock_dir(dir: &Path) -> Result<File, KeeperError> {
     let path = dir.join(socket::LOCK);
     let unusable = |source| KeeperError::Directory { path: path.clone(), source };
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
     let file = file.map_err(unusable)?;
-    let until = Instant::now() + LOCK_WAIT;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
             // If the lock holder is not listening, it is an exiting keeper or a child that is about to exec.
-            Err(fs::TryLockError::WouldBlock) if Instant::now() < until && !listens(dir) => {
+            Err(fs::TryLockError::WouldBlock) if Instant::now() < deadline && !is_listening(dir) => {
                 std::thread::sleep(Duration::from_millis(20));
             }
             Err(fs::TryLockError::WouldBlock) => return Err(KeeperError::Held { path: dir.to_owned() }),
@@ -114,65 +112,65 @@ fn hold(dir: &Path) -> Result<File, KeeperError> {
     }
 }
 
-fn listens(dir: &Path) -> bool {
+fn is_listening(dir: &Path) -> bool {
     Reach::new(dir).and_then(|reach| UnixStream::connect(reach.path())).is_ok()
 }
 
 /// The event loop. Handles one event at a time.
-async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
-    inheritance::hear_what_was_ignored().map_err(KeeperError::Detach)?;
+async fn event_loop(dir: &Path, lock: &File) -> Result<(), KeeperError> {
+    inheritance::handle_ignored_signals().map_err(KeeperError::Detach)?;
     let mut children = signal(SignalKind::child()).map_err(KeeperError::Events)?;
     let mut terminated = signal(SignalKind::terminate()).map_err(KeeperError::Events)?;
-    let (events, mut happened) = mpsc::channel(64);
+    let (events, mut event_queue) = mpsc::channel(64);
     let clients = ClientCount::default();
     let mut keeper = Keeper::open(dir, events.clone(), clients.clone()).await?;
     let unusable = |source| KeeperError::Directory { path: dir.join(socket::NAME), source };
-    let (mut door, listener) = Door::open(dir, lock).map_err(unusable)?;
-    keeper.mind(&door.path());
-    let desk = Desk::new(events, keeper.watch(), keeper.log_limit());
-    let mut attending = tokio::spawn(desk::attend_all(listener, desk.clone(), clients.clone()));
+    let (mut control_socket, listener) = ControlSocket::open(dir, lock).map_err(unusable)?;
+    keeper.watch_removal(&control_socket.path());
+    let handler = Handler::new(events, keeper.watch(), keeper.log_limit());
+    let mut server_task = tokio::spawn(server::serve(listener, handler.clone(), clients.clone()));
     tracing::info!(pid = std::process::id(), dir = %dir.display(), "keeper started");
     while !keeper.is_done() {
         tokio::select! {
             _ = terminated.recv() => {
                 // Record pending notifications for the next keeper. Pending requests are dropped; clients retry them.
-                while let Ok(event) = happened.try_recv() {
-                    if matches!(event, Event::Said { .. }) {
+                while let Ok(event) = event_queue.try_recv() {
+                    if matches!(event, Event::Notified { .. }) {
                         keeper.handle(event).await;
                     }
                 }
-                keeper.hear_out();
+                keeper.drain_notifications();
                 break;
             }
             _ = children.recv() => {
                 // Handle notifications first, because they may come from the exited children.
-                while let Ok(event) = happened.try_recv() {
+                while let Ok(event) = event_queue.try_recv() {
                     keeper.handle(event).await;
                 }
-                keeper.hear_out();
+                keeper.drain_notifications();
                 keeper.reap().await;
             }
-            Some(event) = happened.recv() => keeper.handle(event).await,
-            () = tokio::time::sleep_until(keeper.due().into()) => keeper.tick().await,
+            Some(event) = event_queue.recv() => keeper.handle(event).await,
+            () = tokio::time::sleep_until(keeper.next_deadline().into()) => keeper.tick().await,
         }
         keeper.socket.expire(keeper.service.is_busy(), Instant::now());
-        match door.mend() {
+        match control_socket.rebind_if_removed() {
             Ok(None) => (),
             Ok(Some(listener)) => {
-                tracing::warn!(path = %door.path().display(), "the socket was removed; recreating it");
-                keeper.mind(&door.path());
-                attending.abort();
-                attending = tokio::spawn(desk::attend_all(listener, desk.clone(), clients.clone()));
+                tracing::warn!(path = %control_socket.path().display(), "the socket was removed; recreating it");
+                keeper.watch_removal(&control_socket.path());
+                server_task.abort();
+                server_task = tokio::spawn(server::serve(listener, handler.clone(), clients.clone()));
             }
             Err(error) => tracing::warn!(%error, "failed to recreate the socket"),
         }
     }
-    door.close();
-    attending.abort();
+    control_socket.close();
+    server_task.abort();
     // Close both channels to release clients that are long-polling or have a queued request.
     drop(keeper);
-    drop(happened);
-    clients.gone_within(FAREWELL).await;
+    drop(event_queue);
+    clients.wait_until_closed(SHUTDOWN_TIMEOUT).await;
     tracing::info!("keeper exiting");
     Ok(())
 }

@@ -22,7 +22,7 @@ fn inherited(limits: &Limits) -> impl Iterator<Item = (&'static str, Resource, u
 }
 
 /// The limit that can be set after the child has started.
-fn later(limits: &Limits) -> Option<(Resource, u64)> {
+fn deferred(limits: &Limits) -> Option<(Resource, u64)> {
     Some((Resource::Nproc, limits.processes?))
 }
 
@@ -30,26 +30,27 @@ fn later(limits: &Limits) -> Option<(Resource, u64)> {
 #[must_use]
 pub fn obstacle(limits: &Limits, account: Option<&Account>) -> Option<String> {
     // Even root cannot exceed `fs.nr_open`.
-    let most = std::fs::read_to_string("/proc/sys/fs/nr_open").ok();
-    let most = most.and_then(|most| most.trim().parse::<u64>().ok());
-    if let Some((files, most)) = limits.open_files.zip(most).filter(|(files, most)| most < files) {
+    let max = std::fs::read_to_string("/proc/sys/fs/nr_open").ok();
+    let max = max.and_then(|max| max.trim().parse::<u64>().ok());
+    if let Some((files, max)) = limits.open_files.zip(max).filter(|(files, max)| max < files) {
         return Some(format!(
-            "limits.open_files = {files} is more than the {most} that this system allows; raise its sysctl fs.nr_open"
+            "limits.open_files = {files} is more than the {max} that this system allows; raise its sysctl fs.nr_open"
         ));
     }
     if may_raise() {
         return None;
     }
-    let asked = inherited(limits).chain(limits.processes.map(|value| ("processes", Resource::Nproc, value)));
-    let too_much = asked.filter_map(|(name, resource, value)| {
-        let most = getrlimit(resource).maximum.filter(|most| *most < value)?;
-        Some(format!("limits.{name} = {value} is more than the {most} that the agent itself is allowed; raise its own limit"))
+    let requested =
+        inherited(limits).chain(limits.processes.map(|value| ("processes", Resource::Nproc, value)));
+    let too_much = requested.filter_map(|(name, resource, value)| {
+        let max = getrlimit(resource).maximum.filter(|max| *max < value)?;
+        Some(format!("limits.{name} = {value} is more than the {max} that the agent itself is allowed; raise its own limit"))
     });
-    let anothers = limits.processes.filter(|_| account.is_some_and(|account| !account::is_own(account)));
-    let anothers = anothers.map(|_| {
+    let other_user = limits.processes.filter(|_| account.is_some_and(|account| !account::is_own(account)));
+    let other_user = other_user.map(|_| {
         "limits.processes of another user cannot be set by an agent that lacks CAP_SYS_RESOURCE".to_owned()
     });
-    too_much.chain(anothers).next()
+    too_much.chain(other_user).next()
 }
 
 /// Whether this process may raise hard limits, and set the limits of other users' processes.
@@ -59,25 +60,25 @@ fn may_raise() -> bool {
 
 /// Restores this process's previous limits when dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Borne {
+pub(crate) struct LimitsGuard {
     before: Vec<(Resource, Rlimit)>,
 }
 
-impl Borne {
+impl LimitsGuard {
     /// Applies the inherited limits to this process.
-    pub(crate) fn take_on(limits: &Limits) -> io::Result<Self> {
-        let mut borne = Self::default();
+    pub(crate) fn apply(limits: &Limits) -> io::Result<Self> {
+        let mut limits_guard = Self::default();
         for (_, resource, value) in inherited(limits) {
             let before = getrlimit(resource);
             let maximum = if may_raise() { Some(value) } else { before.maximum };
             setrlimit(resource, Rlimit { current: Some(value), maximum })?;
-            borne.before.push((resource, before));
+            limits_guard.before.push((resource, before));
         }
-        Ok(borne)
+        Ok(limits_guard)
     }
 }
 
-impl Drop for Borne {
+impl Drop for LimitsGuard {
     fn drop(&mut self) {
         for (resource, before) in self.before.drain(..) {
             if let Err(error) = setrlimit(resource, before) {
@@ -88,9 +89,9 @@ impl Drop for Borne {
 }
 
 /// Sets the remaining limits on a running child. `RLIMIT_NPROC` is skipped if a cgroup already limits its processes.
-pub(crate) fn seal(limits: &Limits, child: u32, counted: bool) -> io::Result<()> {
+pub(crate) fn apply_to_child(limits: &Limits, child: u32, cgroup_limits_pids: bool) -> io::Result<()> {
     let child = Pid::from_raw(child.cast_signed());
-    if let Some((resource, value)) = later(limits).filter(|_| !counted) {
+    if let Some((resource, value)) = deferred(limits).filter(|_| !cgroup_limits_pids) {
         prlimit(child, resource, Rlimit { current: Some(value), maximum: Some(value) })?;
     }
     if may_raise() {
@@ -113,8 +114,8 @@ mod tests {
     #[test]
     fn more_open_files_than_the_system_allows_are_seen_before_a_start() {
         let files = |open_files| Limits { open_files: Some(open_files), ..Limits::default() };
-        let said = obstacle(&files(u64::MAX >> 1), None).unwrap();
-        assert!(said.ends_with("raise its sysctl fs.nr_open"), "{said}");
+        let message = obstacle(&files(u64::MAX >> 1), None).unwrap();
+        assert!(message.ends_with("raise its sysctl fs.nr_open"), "{message}");
         assert_eq!(obstacle(&files(256), None), None);
     }
 }

@@ -13,21 +13,21 @@ use std::{
 use model::{Fence, Incarnation, ReleaseId, Revision};
 use serde::{Deserialize, Serialize};
 
-mod cut;
 mod lines;
-mod places;
+mod position;
 mod reader;
-mod room;
+mod reserve;
 mod times;
+mod trim;
 
-pub(crate) use self::{
-    cut::{bound, first},
-    times::Recorder,
-};
 pub use self::{
-    places::{Place, Tail, Wanted, last_lines},
+    position::{Place, Tail, Wanted, last_lines},
     reader::{Gap, LINE_LIMIT_BYTES, Line, Read, Reader},
     times::TimeRange,
+};
+pub(crate) use self::{
+    times::Recorder,
+    trim::{data_start, trim},
 };
 
 /// The number of log files to keep for each [`Writer`].
@@ -35,7 +35,7 @@ const FILES_LIMIT: usize = 8;
 const TAIL_LIMIT_BYTES: usize = 1 << 20;
 
 /// Name of the keeper's own log in its directory.
-pub(crate) const OWN: &str = "keeper.log";
+pub(crate) const KEEPER_LOG: &str = "keeper.log";
 
 /// The program that writes a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -135,7 +135,7 @@ impl LogFile {
     }
 }
 
-fn below(keeper: &Path) -> PathBuf {
+fn logs_dir(keeper: &Path) -> PathBuf {
     keeper.join("logs")
 }
 
@@ -162,7 +162,7 @@ pub(crate) struct Logs {
 
 impl Logs {
     pub(crate) fn open(keeper: &Path) -> io::Result<Self> {
-        let dir = below(keeper);
+        let dir = logs_dir(keeper);
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         Ok(Self { dir })
     }
@@ -190,10 +190,10 @@ impl Logs {
         let file = LogFile { writer, fence, number, path };
         // Write the label first, so that a reader never finds a log without one.
         let label = Label { release: release.clone(), restored, task: task.map(str::to_owned) };
-        let mut beside =
+        let mut label_file =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(file.label_path())?;
-        beside.write_all(&serde_json::to_vec(&label)?)?;
-        self.give_up_room(writer)?;
+        label_file.write_all(&serde_json::to_vec(&label)?)?;
+        self.release_log_space(writer)?;
         let open = OpenOptions::new().append(true).create(true).mode(0o600).open(&file.path)?;
         self.prune(writer)?;
         Ok(open)
@@ -218,17 +218,17 @@ impl Logs {
     }
 
     /// Preallocates disk space for the program's latest log.
-    pub(crate) fn keep_room(&self, writer: Writer, limit_bytes: u64) -> io::Result<()> {
+    pub(crate) fn reserve_log_space(&self, writer: Writer, limit_bytes: u64) -> io::Result<()> {
         let files = files(&self.dir)?;
         let newest = files.iter().rfind(|file| file.writer == writer);
-        newest.map_or(Ok(()), |file| room::keep(&file.path, limit_bytes))
+        newest.map_or(Ok(()), |file| reserve::ensure(&file.path, limit_bytes))
     }
 
     /// Releases the space that was preallocated for the previous run.
-    fn give_up_room(&self, writer: Writer) -> io::Result<()> {
+    fn release_log_space(&self, writer: Writer) -> io::Result<()> {
         let files = files(&self.dir)?;
         let newest = files.iter().rfind(|file| file.writer == writer);
-        newest.map_or(Ok(()), |file| room::give_up(&file.path))
+        newest.map_or(Ok(()), |file| reserve::release(&file.path))
     }
 
     fn prune(&self, writer: Writer) -> io::Result<()> {
@@ -256,7 +256,7 @@ impl Logs {
         let files = files(&self.dir)?;
         for file in files.iter().rev().filter(|file| (file.writer, file.fence) == (writer, fence)) {
             // Read one extra byte to see whether the tail starts at a line boundary.
-            let mut earlier = end_of(&file.path, limit + 1 - bytes.len())?;
+            let mut earlier = read_tail(&file.path, limit + 1 - bytes.len())?;
             earlier.append(&mut bytes);
             bytes = earlier;
             if bytes.len() > limit {
@@ -267,16 +267,16 @@ impl Logs {
     }
 
     /// Trims every file to at most `limit_bytes`. Returns their total size.
-    pub(crate) fn bound(&self, limit_bytes: u64) -> io::Result<u64> {
-        files(&self.dir)?.iter().map(|file| bound(&file.path, limit_bytes)).sum()
+    pub(crate) fn trim(&self, limit_bytes: u64) -> io::Result<u64> {
+        files(&self.dir)?.iter().map(|file| trim(&file.path, limit_bytes)).sum()
     }
 }
 
 /// Reads up to `limit` bytes from the end of a file, excluding its trimmed part.
-fn end_of(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
+fn read_tail(path: &Path, limit: usize) -> io::Result<Vec<u8>> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();
-    let from = first(&file, length)?.max(length.saturating_sub(limit as u64));
+    let from = data_start(&file, length)?.max(length.saturating_sub(limit as u64));
     let mut bytes = vec![0; usize::try_from(length - from).unwrap_or(limit)];
     file.read_exact_at(&mut bytes, from)?;
     Ok(bytes)

@@ -42,11 +42,11 @@ impl Stat {
 }
 
 /// The variable with which tests override the boot id to simulate a reboot. Ignored in release builds.
-pub(crate) const PRETENDED_BOOT: &str = "DEPLOYINATOR_BOOT_ID";
+pub(crate) const BOOT_ID_OVERRIDE: &str = "DEPLOYINATOR_BOOT_ID";
 
 pub(crate) fn boot_id() -> io::Result<String> {
-    if let Some(pretended) = std::env::var(PRETENDED_BOOT).ok().filter(|_| cfg!(debug_assertions)) {
-        return Ok(pretended);
+    if let Some(boot_id) = std::env::var(BOOT_ID_OVERRIDE).ok().filter(|_| cfg!(debug_assertions)) {
+        return Ok(boot_id);
     }
     Ok(fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned())
 }
@@ -56,7 +56,7 @@ pub(crate) fn stat(pid: u32) -> io::Result<Option<Stat>> {
     // One read gives all the fields that are used.
     let mut line = [0; 1024];
     let read = File::open(format!("/proc/{pid}/stat")).and_then(|mut file| file.read(&mut line));
-    let Some(length) = unless_gone(read)? else { return Ok(None) };
+    let Some(length) = none_if_exited(read)? else { return Ok(None) };
     match parse(pid, &String::from_utf8_lossy(&line[..length])) {
         Some((stat, is_dead)) => Ok((!is_dead).then_some(stat)),
         None => Err(io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat cannot be parsed"))),
@@ -124,15 +124,15 @@ pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
 fn children(pid: u32) -> io::Result<Vec<u32>> {
     let threads = fs::read_dir(format!("/proc/{pid}/task")).and_then(Iterator::collect::<io::Result<Vec<_>>>);
     let mut found = Vec::new();
-    for thread in unless_gone(threads)?.unwrap_or_default() {
-        let listed = unless_gone(fs::read_to_string(thread.path().join("children")))?.unwrap_or_default();
+    for thread in none_if_exited(threads)?.unwrap_or_default() {
+        let listed = none_if_exited(fs::read_to_string(thread.path().join("children")))?.unwrap_or_default();
         found.extend(listed.split_ascii_whitespace().filter_map(|pid| pid.parse::<u32>().ok()));
     }
     Ok(found)
 }
 
 /// Maps the errors for an exited process or thread to `None`.
-fn unless_gone<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+fn none_if_exited<T>(read: io::Result<T>) -> io::Result<Option<T>> {
     match read {
         // ESRCH: the process exited between `open` and `read`.
         Err(e) if e.kind() == io::ErrorKind::NotFound || e.raw_os_error() == Some(3) => Ok(None),
@@ -155,47 +155,52 @@ pub(crate) fn ticks() -> u64 {
 
 /// A process group leader, with the environment that identifies its orphans.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Head<'a> {
+pub(crate) struct GroupLeader<'a> {
     pub(crate) identity: Identity,
     pub(crate) environment: &'a BTreeMap<String, String>,
 }
 
-/// All live processes of `head`: its process group, orphans reparented to the keeper, and their descendants. If `other`
+/// All live processes of `leader`: its process group, orphans reparented to the keeper, and their descendants. If `other`
 /// is also running, orphans are matched by their environment, and may belong to neither.
-pub(crate) fn members(everyone: &[Stat], head: Head<'_>, other: Option<Head<'_>>, keeper: u32) -> Vec<Stat> {
-    let mut own = group(everyone, head.identity);
+pub(crate) fn members(
+    processes: &[Stat],
+    leader: GroupLeader<'_>,
+    other: Option<GroupLeader<'_>>,
+    keeper: u32,
+) -> Vec<Stat> {
+    let mut own = group(processes, leader.identity);
     let theirs = other.map(|other| {
-        let mut theirs = group(everyone, other.identity);
-        descend(everyone, &mut theirs);
+        let mut theirs = group(processes, other.identity);
+        add_descendants(processes, &mut theirs);
         theirs
     });
-    for orphan in everyone.iter().filter(|stat| stat.parent == keeper) {
+    for orphan in processes.iter().filter(|stat| stat.parent == keeper) {
         if theirs.as_ref().is_some_and(|theirs| theirs.contains(&orphan.pid)) {
             continue;
         }
-        if other.is_none_or(|other| comes_from(orphan.pid, head, other)) {
+        if other.is_none_or(|other| has_environment_of(orphan.pid, leader, other)) {
             own.insert(orphan.pid);
         }
     }
-    descend(everyone, &mut own);
-    everyone.iter().filter(|stat| own.contains(&stat.pid)).copied().collect()
+    add_descendants(processes, &mut own);
+    processes.iter().filter(|stat| own.contains(&stat.pid)).copied().collect()
 }
 
-/// The group that `head` leads.
-fn group(everyone: &[Stat], head: Identity) -> BTreeSet<u32> {
-    everyone.iter().filter(|stat| is_in_group(stat, head)).map(|stat| stat.pid).collect()
+/// The group that `leader` leads.
+fn group(processes: &[Stat], leader: Identity) -> BTreeSet<u32> {
+    processes.iter().filter(|stat| is_in_group(stat, leader)).map(|stat| stat.pid).collect()
 }
 
 /// Group ids can be reused, so the session and the start time are checked too.
-fn is_in_group(stat: &Stat, head: Identity) -> bool {
-    stat.group == head.pid && stat.session == head.session && stat.started >= head.started
+fn is_in_group(stat: &Stat, leader: Identity) -> bool {
+    stat.group == leader.pid && stat.session == leader.session && stat.started >= leader.started
 }
 
 /// Adds all descendants.
-fn descend(everyone: &[Stat], found: &mut BTreeSet<u32>) {
+fn add_descendants(processes: &[Stat], found: &mut BTreeSet<u32>) {
     loop {
         let before = found.len();
-        for stat in everyone {
+        for stat in processes {
             if found.contains(&stat.parent) {
                 found.insert(stat.pid);
             }
@@ -206,40 +211,45 @@ fn descend(everyone: &[Stat], found: &mut BTreeSet<u32>) {
     }
 }
 
-/// Whether the process belongs to `head`, as defined by [`members`]. Also works for zombies.
-pub(crate) fn belongs(pid: u32, head: Head<'_>, other: Option<Head<'_>>, keeper: u32) -> bool {
+/// Whether the process belongs to `leader`, as defined by [`members`]. Also works for zombies.
+pub(crate) fn belongs(
+    pid: u32,
+    leader: GroupLeader<'_>,
+    other: Option<GroupLeader<'_>>,
+    keeper: u32,
+) -> bool {
     let mut pid = pid;
     for _ in 0..ANCESTORS_LIMIT {
         let Ok(line) = fs::read(format!("/proc/{pid}/stat")) else { return false };
         let Some((stat, _)) = parse(pid, &String::from_utf8_lossy(&line)) else { return false };
-        if is_in_group(&stat, head.identity) {
+        if is_in_group(&stat, leader.identity) {
             return true;
         }
         if other.is_some_and(|other| is_in_group(&stat, other.identity)) {
             return false;
         }
         if stat.parent == keeper {
-            return other.is_none_or(|other| comes_from(pid, head, other));
+            return other.is_none_or(|other| has_environment_of(pid, leader, other));
         }
         pid = stat.parent;
     }
     false
 }
 
-/// Whether an orphan has `head`'s environment. If it also has `other`'s, the larger environment wins.
-fn comes_from(pid: u32, head: Head<'_>, other: Head<'_>) -> bool {
+/// Whether an orphan has `leader`'s environment. If it also has `other`'s, the larger environment wins.
+fn has_environment_of(pid: u32, leader: GroupLeader<'_>, other: GroupLeader<'_>) -> bool {
     let Ok(bytes) = fs::read(format!("/proc/{pid}/environ")) else { return false };
     let carried: BTreeSet<&[u8]> = bytes.split(|&byte| byte == 0).collect();
-    let carries = |head: Head<'_>| {
-        head.environment.iter().all(|(key, value)| carried.contains(format!("{key}={value}").as_bytes()))
+    let carries = |leader: GroupLeader<'_>| {
+        leader.environment.iter().all(|(key, value)| carried.contains(format!("{key}={value}").as_bytes()))
     };
-    carries(head) && (!carries(other) || head.environment.len() > other.environment.len())
+    carries(leader) && (!carries(other) || leader.environment.len() > other.environment.len())
 }
 
 /// Finds a group leader in `session`, other than `known`, that started at or after `since`. This recovers a process
 /// whose keeper died before recording its pid.
 pub(crate) fn find_started(
-    everyone: &[Stat],
+    processes: &[Stat],
     session: u32,
     since: u64,
     known: Option<Identity>,
@@ -251,7 +261,7 @@ pub(crate) fn find_started(
             && stat.started >= since
             && Some(stat.identity()) != known
     };
-    everyone.iter().find(fits).map(Stat::identity)
+    processes.iter().find(fits).map(Stat::identity)
 }
 
 /// Signals the process, unless it has exited or its pid has been reused.
@@ -272,10 +282,10 @@ pub(crate) fn signal(identity: Identity, what: Signal) -> io::Result<()> {
     }
 }
 
-/// Signals each member once. `head`'s process group is signalled as a whole, so that a concurrent fork cannot escape.
-pub(crate) fn signal_all(members: &[Stat], head: Identity, what: Signal) -> io::Result<()> {
-    let in_group = |stat: &Stat| stat.group == head.pid && stat.session == head.session;
-    if let Some(group) = Pid::from_raw(head.pid.cast_signed()).filter(|_| members.iter().any(in_group)) {
+/// Signals each member once. `leader`'s process group is signalled as a whole, so that a concurrent fork cannot escape.
+pub(crate) fn signal_all(members: &[Stat], leader: Identity, what: Signal) -> io::Result<()> {
+    let in_group = |stat: &Stat| stat.group == leader.pid && stat.session == leader.session;
+    if let Some(group) = Pid::from_raw(leader.pid.cast_signed()).filter(|_| members.iter().any(in_group)) {
         match rustix::process::kill_process_group(group, what) {
             Ok(()) | Err(rustix::io::Errno::SRCH) => (),
             Err(e) => return Err(e.into()),
@@ -316,11 +326,11 @@ mod tests {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped());
         let mut child = shell.spawn().unwrap();
-        let mut said = String::new();
-        io::BufRead::read_line(&mut io::BufReader::new(child.stdout.as_mut().unwrap()), &mut said).unwrap();
+        let mut output = String::new();
+        io::BufRead::read_line(&mut io::BufReader::new(child.stdout.as_mut().unwrap()), &mut output).unwrap();
         let found = std::thread::spawn(descendants).join().unwrap().unwrap();
         let has = |pid| found.iter().any(|stat| stat.pid == pid);
-        let found = [child.id(), said.trim().parse().unwrap(), std::process::id()].map(has);
+        let found = [child.id(), output.trim().parse().unwrap(), std::process::id()].map(has);
         child.wait().unwrap();
         assert_eq!(found, [true, true, !Path::new("/proc/thread-self/children").exists()]);
     }
@@ -329,23 +339,23 @@ mod tests {
     fn what_a_lost_keeper_started_is_found_by_session_and_time() {
         let stat = |pid, group, session, started| Stat { pid, parent: 1, group, session, started };
         let service = stat(200, 200, 100, 15);
-        let everyone = [
+        let processes = [
             stat(100, 100, 100, 12), // the session leader
             stat(150, 150, 100, 9),  // started too early
             stat(151, 151, 101, 15), // in another session
             service,
             stat(201, 200, 100, 16), // its child
         ];
-        assert_eq!(find_started(&everyone, 100, 10, None), Some(service.identity()));
-        assert_eq!(find_started(&everyone, 100, 10, Some(service.identity())), None);
-        assert_eq!(find_started(&everyone, 100, 16, None), None);
+        assert_eq!(find_started(&processes, 100, 10, None), Some(service.identity()));
+        assert_eq!(find_started(&processes, 100, 10, Some(service.identity())), None);
+        assert_eq!(find_started(&processes, 100, 16, None), None);
     }
 
     #[test]
     fn orphans_and_those_who_left_the_group_belong_to_their_head() {
         let environment = BTreeMap::new();
         let stat = |pid, parent, group, session| Stat { pid, parent, group, session, started: 10 };
-        let everyone = [
+        let processes = [
             stat(100, 1, 100, 100),   // the keeper
             stat(200, 100, 200, 100), // the service
             stat(201, 200, 200, 100), // its child
@@ -353,8 +363,8 @@ mod tests {
             stat(203, 100, 203, 203), // an orphan
             stat(300, 1, 200, 300),   // an unrelated process with a reused group id
         ];
-        let head = Head { identity: everyone[1].identity(), environment: &environment };
-        let pids: Vec<u32> = members(&everyone, head, None, 100).iter().map(|m| m.pid).collect();
+        let leader = GroupLeader { identity: processes[1].identity(), environment: &environment };
+        let pids: Vec<u32> = members(&processes, leader, None, 100).iter().map(|m| m.pid).collect();
         assert_eq!(pids, [200, 201, 202, 203]);
     }
 }

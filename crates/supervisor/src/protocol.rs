@@ -111,7 +111,7 @@ pub(crate) enum Reply {
 }
 
 /// The value of `attempted` in the fault for an unknown request.
-pub(crate) const UNDERSTAND: &str = "understand the request";
+pub(crate) const PARSE_REQUEST: &str = "understand the request";
 
 impl Request {
     /// The request that starts `bin/serve`, chosen so that an older keeper cannot silently ignore exec options.
@@ -130,11 +130,11 @@ impl Request {
 impl Reply {
     /// Whether the keeper rejected the request as unknown.
     pub(crate) fn is_unknown(&self) -> bool {
-        matches!(self, Self::Fault { permanent: true, attempted, .. } if attempted == UNDERSTAND)
+        matches!(self, Self::Fault { permanent: true, attempted, .. } if attempted == PARSE_REQUEST)
     }
 
     /// A one-line error message.
-    pub(crate) fn words(&self) -> String {
+    pub(crate) fn message(&self) -> String {
         match self {
             Self::Exec { program, problem, .. } => format!("{}: {problem}", program.display()),
             Self::Fault { attempted, problem, .. } => format!("{attempted}: {problem}"),

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::processes::Identity;
 
 /// The format version of a record without exec options.
-const PLAIN: u32 = 1;
+const PLAIN_VERSION: u32 = 1;
 /// The format version of a record with exec options. Older keepers must reject it, or they would restart the service
 /// without them.
 const VERSION: u32 = 2;
@@ -52,7 +52,10 @@ pub(crate) struct Run {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Stage {
     /// About to exec. The next keeper uses the session and the time to find the process, if it was started.
-    Begun { session: u32, ticks: u64 },
+    Begun {
+        session: u32,
+        ticks: u64,
+    },
     Running(Identity),
     Ended(Exit),
 }
@@ -65,7 +68,7 @@ pub(crate) struct Service {
     pub(crate) restarts: u32,
     /// The state reported through `sd_notify` since the last start.
     #[serde(default)]
-    pub(crate) said: Said,
+    pub(crate) said: NotifyState,
     /// Details about the last exit.
     #[serde(default)]
     pub(crate) note: Option<String>,
@@ -77,7 +80,7 @@ pub(crate) struct Service {
 
 /// The state that a service has reported through `sd_notify`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Said {
+pub(crate) struct NotifyState {
     /// Always true for a service that does not use `sd_notify`.
     pub(crate) ready: bool,
     /// The latest `STATUS` text.
@@ -89,7 +92,7 @@ pub(crate) struct Said {
     pub(crate) unheard: bool,
 }
 
-impl Default for Said {
+impl Default for NotifyState {
     fn default() -> Self {
         Self { ready: true, status: None, socket: None, unheard: false }
     }
@@ -117,10 +120,7 @@ pub enum RecordError {
     },
     /// The record is corrupt. The keeper refuses to start, because it cannot tell which processes are running.
     #[error("{path}: {problem}; stop any running processes of the service, then remove the file", path = path.display())]
-    Damaged {
-        path: PathBuf,
-        problem: String,
-    },
+    Damaged { path: PathBuf, problem: String },
 }
 
 impl Record {
@@ -150,7 +150,7 @@ impl Record {
     }
 
     /// Clears the environments of finished migrations, so that secrets are not stored longer than needed.
-    pub(crate) fn forget_environments(&mut self) {
+    pub(crate) fn clear_finished_environments(&mut self) {
         let ended = self.migrations.iter_mut().filter(|run| matches!(run.stage, Stage::Ended(_)));
         ended.for_each(|run| run.launch.environment.clear());
     }
@@ -187,7 +187,7 @@ impl RecordFile {
 
     fn write(&self, record: &Record) -> io::Result<()> {
         let body = serde_json::to_string(record)?;
-        let version = if record.is_plain() { PLAIN } else { VERSION };
+        let version = if record.is_plain() { PLAIN_VERSION } else { VERSION };
         let text = format!("{MAGIC} {version} {sum:016x}\n{body}\n", sum = checksum(body.as_bytes()));
         atomicfile::replace(&self.path(), text.as_bytes(), atomicfile::PRIVATE)
     }
@@ -198,7 +198,7 @@ fn parse(text: &[u8]) -> Result<Record, String> {
     let (header, body) = text.split_once('\n').ok_or("has no header line")?;
     let words: Vec<&str> = header.split(' ').collect();
     let [MAGIC, version, sum] = words[..] else { return Err("has an invalid header".to_owned()) };
-    if ![PLAIN, VERSION].iter().any(|known| version == known.to_string()) {
+    if ![PLAIN_VERSION, VERSION].iter().any(|known| version == known.to_string()) {
         return Err(format!("has version {version}, but this keeper reads version {VERSION}"));
     }
     let body = body.strip_suffix('\n').ok_or("is truncated")?;

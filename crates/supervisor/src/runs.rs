@@ -179,7 +179,7 @@ impl Run {
         let file = File::open(self.output_file())?;
         let length = file.metadata()?.len();
         // A file system without holes shortens the file instead.
-        let offset = logs::first(&file, length)?.max(if length < offset { 0 } else { offset });
+        let offset = logs::data_start(&file, length)?.max(if length < offset { 0 } else { offset });
         let mut chunk = vec![0; CHUNK_BYTES];
         let read = file.read_at(&mut chunk, offset)?;
         chunk.truncate(read);

@@ -10,7 +10,7 @@ use openraft::{EntryPayload, Membership};
 use crate::{
     NodeId,
     testing::{Order, Tally},
-    types::{Entry, LogId, Place, Proposal, SnapshotMeta, StoredMembership, Vote},
+    types::{Entry, LogId, NodeInfo, Proposal, SnapshotMeta, StoredMembership, Vote},
 };
 
 /// The lines of a golden file that no test has taken yet.
@@ -55,10 +55,10 @@ pub(crate) fn log_id(index: u64) -> LogId<Tally> {
 }
 
 /// A change of voters from a and b to b and c, with d as a learner.
-fn joint_membership() -> Membership<NodeId, Place> {
+fn joint_membership() -> Membership<NodeId, NodeInfo> {
     let voters = [["a", "b"], ["b", "c"]].map(|set| BTreeSet::from(set.map(node)));
     let nodes = [("a", "127.0.0.1:1"), ("b", "127.0.0.2:2"), ("c", "[::1]:3"), ("d", "127.0.0.4:4")];
-    let nodes = nodes.map(|(name, address)| (node(name), Place { address: address.parse().unwrap() }));
+    let nodes = nodes.map(|(name, address)| (node(name), NodeInfo { address: address.parse().unwrap() }));
     Membership::new(voters.into(), BTreeMap::from(nodes)).unwrap()
 }
 

@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     NodeId,
-    types::{Place, Proposal},
+    types::{NodeInfo, Proposal},
 };
 
 // The aliases in `types` are projections from a machine, which an `impl` cannot name.
 type RaftLeaderId = leader_id_adv::LeaderId<u64, NodeId>;
 type RaftVote = openraft::impls::Vote<RaftLeaderId>;
 type RaftLogId = openraft::LogId<RaftLeaderId>;
-type RaftMembership = openraft::Membership<NodeId, Place>;
-type RaftEntry<C> = openraft::Entry<RaftLeaderId, EntryPayload<Proposal<C>, NodeId, Place>>;
-type RaftSnapshotMeta = openraft::SnapshotMeta<RaftLeaderId, NodeId, Place>;
+type RaftMembership = openraft::Membership<NodeId, NodeInfo>;
+type RaftEntry<C> = openraft::Entry<RaftLeaderId, EntryPayload<Proposal<C>, NodeId, NodeInfo>>;
+type RaftSnapshotMeta = openraft::SnapshotMeta<RaftLeaderId, NodeId, NodeInfo>;
 
 /// An openraft type that the store writes to disk.
 pub(crate) trait Stored: Sized {
@@ -152,12 +152,12 @@ struct MembershipFields {
     /// The sets of voters: two while the voters change.
     configs: Vec<BTreeSet<NodeId>>,
     /// Voters and learners.
-    nodes: BTreeMap<NodeId, Place>,
+    nodes: BTreeMap<NodeId, NodeInfo>,
 }
 
 impl From<Membership> for MembershipFields {
     fn from(Membership(membership): Membership) -> Self {
-        let nodes = membership.nodes().map(|(node, place)| (node.clone(), place.clone())).collect();
+        let nodes = membership.nodes().map(|(node, info)| (node.clone(), info.clone())).collect();
         Self { configs: membership.get_joint_config().clone(), nodes }
     }
 }

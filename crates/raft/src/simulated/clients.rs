@@ -3,20 +3,20 @@
 use tokio::time::{Instant, sleep};
 
 use super::{
-    history::{Call, Seen},
-    journal::{Append, break_promise},
-    world::{Up, World},
+    history::{Call, Outcome},
+    journal::{Append, record_violation},
+    world::{RunningNode, World},
 };
 use crate::ProposeError;
 
 /// Sends random requests until the deadline.
 pub(super) async fn client(world: World, until: Instant) {
     while Instant::now() < until {
-        sleep(world.chance.millis(5..=150)).await;
-        let Some(up) = (if world.chance.percent(80) { world.some_leader() } else { anybody(&world) }) else {
+        sleep(world.rng.millis(5..=150)).await;
+        let Some(up) = (if world.rng.percent(80) { world.some_leader() } else { random_node(&world) }) else {
             continue;
         };
-        if world.chance.percent(60) {
+        if world.rng.percent(60) {
             append(&world, &up).await;
         } else {
             read(&world, &up).await;
@@ -24,50 +24,50 @@ pub(super) async fn client(world: World, until: Instant) {
     }
 }
 
-fn anybody(world: &World) -> Option<Up> {
+fn random_node(world: &World) -> Option<RunningNode> {
     let up = world.up();
-    (!up.is_empty()).then(|| world.chance.pick(&up))
+    (!up.is_empty()).then(|| world.rng.pick(&up))
 }
 
 /// Appends a unique number. Never retries, because the state machine does not deduplicate.
-pub(super) async fn append(world: &World, up: &Up) -> bool {
-    let (asked, within) = (world.step(), world.chance.millis(100..=3000));
-    let number = asked;
-    let seen = match up.answers(up.node.propose(Append(number), within)).await {
+pub(super) async fn append(world: &World, up: &RunningNode) -> bool {
+    let (started, within) = (world.step(), world.rng.millis(100..=3000));
+    let number = started;
+    let seen = match up.unless_crashed(up.node.propose(Append(number), within)).await {
         Some(Ok((revision, place))) => {
             let state = up.node.state().borrow().clone();
             if state.newest < revision || state.entries.get(place - 1) != Some(&number) {
-                break_promise(format!("{} acknowledged {number}, and does not show it", up.name));
+                record_violation(format!("{} acknowledged {number}, and does not show it", up.name));
             }
-            world.meet("appended");
-            Seen::Appended { number, place }
+            world.count_event("appended");
+            Outcome::Appended { number, place }
         }
-        None => Seen::Open { number },
+        None => Outcome::Unknown { number },
         Some(Err(error)) if error.leaves_open() => {
-            world.meet("left open");
-            Seen::Open { number }
+            world.count_event("left open");
+            Outcome::Unknown { number }
         }
         Some(Err(ProposeError::Stopped { .. })) => {
-            world.check_runs(up);
-            Seen::Refused { number }
+            world.check_running(up);
+            Outcome::Refused { number }
         }
         Some(Err(_)) => {
-            world.meet("refused");
-            Seen::Refused { number }
+            world.count_event("refused");
+            Outcome::Refused { number }
         }
     };
-    let acknowledged = matches!(seen, Seen::Appended { .. });
-    world.called(Call { asked, answered: world.step(), seen });
+    let acknowledged = matches!(seen, Outcome::Appended { .. });
+    world.record_call(Call { started, returned: world.step(), seen });
     acknowledged
 }
 
 /// Performs a linearizable read: confirms leadership, then reads the list.
-async fn read(world: &World, up: &Up) {
-    let (asked, within) = (world.step(), world.chance.millis(100..=2000));
-    if up.answers(up.node.confirm_leader(within)).await == Some(true) {
+async fn read(world: &World, up: &RunningNode) {
+    let (started, within) = (world.step(), world.rng.millis(100..=2000));
+    if up.unless_crashed(up.node.confirm_leader(within)).await == Some(true) {
         let state = up.node.state().borrow().clone();
-        let seen = Seen::Read { length: state.entries.len(), last: state.entries.last().copied() };
-        world.called(Call { asked, answered: world.step(), seen });
-        world.meet("read");
+        let seen = Outcome::Read { length: state.entries.len(), last: state.entries.last().copied() };
+        world.record_call(Call { started, returned: world.step(), seen });
+        world.count_event("read");
     }
 }

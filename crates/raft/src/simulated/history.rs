@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 /// A client call. Its start and end are logical timestamps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Call {
-    pub(super) asked: u64,
-    pub(super) answered: u64,
-    pub(super) seen: Seen,
+    pub(super) started: u64,
+    pub(super) returned: u64,
+    pub(super) seen: Outcome,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Seen {
+pub(super) enum Outcome {
     /// The number was appended at this 1-based position.
     Appended { number: u64, place: usize },
     /// The append may have taken effect, or may do so later.
-    Open { number: u64 },
+    Unknown { number: u64 },
     /// The append was rejected, and must never take effect.
     Refused { number: u64 },
     /// A read returned a list with this length and last element.
@@ -36,46 +36,46 @@ pub(super) fn check(calls: &[Call], list: &[u64]) -> Result<(), String> {
     }
     let mut ordered = Vec::new();
     for call in calls {
-        if let Some(stands) = stands(call, list, &places)? {
-            ordered.push((call, stands));
+        if let Some(rank) = rank(call, list, &places)? {
+            ordered.push((call, rank));
         }
     }
-    in_time(&ordered)
+    check_real_time_order(&ordered)
 }
 
 /// A call's rank in the linearization: `2n` for the n-th append, and `2n + 1` for a read of n entries.
-fn stands(call: &Call, list: &[u64], places: &BTreeMap<u64, usize>) -> Result<Option<usize>, String> {
+fn rank(call: &Call, list: &[u64], places: &BTreeMap<u64, usize>) -> Result<Option<usize>, String> {
     match call.seen {
-        Seen::Appended { number, place } => match places.get(&number) {
+        Outcome::Appended { number, place } => match places.get(&number) {
             Some(found) if *found == place => Ok(Some(2 * place)),
             Some(found) => Err(format!("{call:?} stands at place {found} in the end")),
             None => Err(format!("acknowledged, and lost: {call:?}")),
         },
-        Seen::Open { number } => Ok(places.get(&number).map(|place| 2 * place)),
-        Seen::Refused { number } if places.contains_key(&number) => {
+        Outcome::Unknown { number } => Ok(places.get(&number).map(|place| 2 * place)),
+        Outcome::Refused { number } if places.contains_key(&number) => {
             Err(format!("refused for good, and applied: {call:?}"))
         }
-        Seen::Refused { .. } => Ok(None),
-        Seen::Read { length, last }
+        Outcome::Refused { .. } => Ok(None),
+        Outcome::Read { length, last }
             if length.checked_sub(1).map(|at| list.get(at)) != last.as_ref().map(Some) =>
         {
             Err(format!("nobody else saw such a list: {call:?}"))
         }
-        Seen::Read { length, .. } => Ok(Some(2 * length + 1)),
+        Outcome::Read { length, .. } => Ok(Some(2 * length + 1)),
     }
 }
 
 /// Checks that no call is ordered before one that returned before it started.
-fn in_time(ordered: &[(&Call, usize)]) -> Result<(), String> {
-    let mut asked: Vec<_> = ordered.iter().collect();
-    asked.sort_by_key(|(call, _)| call.asked);
+fn check_real_time_order(ordered: &[(&Call, usize)]) -> Result<(), String> {
+    let mut started: Vec<_> = ordered.iter().collect();
+    started.sort_by_key(|(call, _)| call.started);
     // Calls with an unknown outcome do not constrain later calls.
-    let mut answered: Vec<_> =
-        ordered.iter().filter(|(call, _)| !matches!(call.seen, Seen::Open { .. })).collect();
-    answered.sort_by_key(|(call, _)| call.answered);
-    let (mut ended, mut furthest) = (answered.into_iter().peekable(), None);
-    for (call, place) in asked {
-        while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.answered < call.asked) {
+    let mut returned: Vec<_> =
+        ordered.iter().filter(|(call, _)| !matches!(call.seen, Outcome::Unknown { .. })).collect();
+    returned.sort_by_key(|(call, _)| call.returned);
+    let (mut ended, mut furthest) = (returned.into_iter().peekable(), None);
+    for (call, place) in started {
+        while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.returned < call.started) {
             furthest = furthest.filter(|(_, place)| earlier.1 <= *place).or(Some(*earlier));
         }
         if let Some((earlier, _)) = furthest.filter(|(_, furthest)| place < furthest) {
@@ -91,16 +91,16 @@ fn in_time(ordered: &[(&Call, usize)]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn call(asked: u64, answered: u64, seen: Seen) -> Call {
-        Call { asked, answered, seen }
+    fn call(started: u64, returned: u64, seen: Outcome) -> Call {
+        Call { started, returned, seen }
     }
 
-    fn appended(number: u64, place: usize) -> Seen {
-        Seen::Appended { number, place }
+    fn appended(number: u64, place: usize) -> Outcome {
+        Outcome::Appended { number, place }
     }
 
-    fn read(length: usize, last: u64) -> Seen {
-        Seen::Read { length, last: Some(last) }
+    fn read(length: usize, last: u64) -> Outcome {
+        Outcome::Read { length, last: Some(last) }
     }
 
     #[test]
@@ -111,12 +111,12 @@ mod tests {
             call(4, 5, read(1, 5)),
             // An append in flight may already be visible.
             call(6, 8, read(2, 7)),
-            call(10, 11, Seen::Open { number: 6 }),
-            call(10, 12, Seen::Refused { number: 4 }),
+            call(10, 11, Outcome::Unknown { number: 6 }),
+            call(10, 12, Outcome::Refused { number: 4 }),
             // An append with an unknown outcome may take effect at any later time.
             call(20, 21, read(2, 7)),
             call(22, 23, read(3, 6)),
-            call(0, 1, Seen::Read { length: 0, last: None }),
+            call(0, 1, Outcome::Read { length: 0, last: None }),
         ];
         assert_eq!(check(&calls, &[5, 7, 6]), Ok(()));
     }
@@ -127,13 +127,13 @@ mod tests {
             (vec![call(1, 2, appended(5, 1))], vec![], "lost"),
             (vec![call(1, 2, appended(5, 1))], vec![6, 5], "place 2"),
             (vec![], vec![5, 6, 5], "twice: [5]"),
-            (vec![call(1, 2, Seen::Refused { number: 5 })], vec![5], "refused"),
+            (vec![call(1, 2, Outcome::Refused { number: 5 })], vec![5], "refused"),
             (vec![call(1, 2, read(1, 6))], vec![5], "nobody else"),
             (vec![call(1, 2, read(2, 6))], vec![5], "nobody else"),
-            (vec![call(1, 2, Seen::Read { length: 1, last: None })], vec![5], "nobody else"),
+            (vec![call(1, 2, Outcome::Read { length: 1, last: None })], vec![5], "nobody else"),
             // A stale read.
             (
-                vec![call(1, 2, appended(5, 1)), call(3, 4, Seen::Read { length: 0, last: None })],
+                vec![call(1, 2, appended(5, 1)), call(3, 4, Outcome::Read { length: 0, last: None })],
                 vec![5],
                 "not lin",
             ),
@@ -146,7 +146,7 @@ mod tests {
             // Two reordered appends.
             (vec![call(1, 2, appended(6, 2)), call(3, 4, appended(5, 1))], vec![5, 6], "not lin"),
             // An append that is visible before it was requested.
-            (vec![call(1, 2, read(1, 5)), call(3, 4, Seen::Open { number: 5 })], vec![5], "not lin"),
+            (vec![call(1, 2, read(1, 5)), call(3, 4, Outcome::Unknown { number: 5 })], vec![5], "not lin"),
         ] {
             let found = check(&calls, &list);
             assert!(found.as_ref().is_err_and(|found| found.contains(why)), "{why}: {calls:?} {found:?}");

@@ -24,13 +24,15 @@ impl Machine for Journal {
 
     fn apply(&mut self, revision: Revision, Append(number): &Append) -> usize {
         if revision <= self.newest {
-            break_promise(format!("entry {revision} is applied after {}", self.newest));
+            record_violation(format!("entry {revision} is applied after {}", self.newest));
         }
         self.newest = revision;
         self.entries.push(*number);
         let before = APPLIED.with_borrow_mut(|applied| applied.commands.insert(revision, *number));
         if let Some(before) = before.filter(|before| before != number) {
-            break_promise(format!("entry {revision} is {number} here, and was {before} elsewhere or before"));
+            record_violation(format!(
+                "entry {revision} is {number} here, and was {before} elsewhere or before"
+            ));
         }
         self.entries.len()
     }
@@ -40,7 +42,7 @@ impl Machine for Journal {
 #[derive(Default)]
 struct Applied {
     commands: BTreeMap<Revision, u64>,
-    broken: Option<String>,
+    violation: Option<String>,
 }
 
 thread_local! {
@@ -53,13 +55,13 @@ pub(super) fn begin() {
 }
 
 /// The first invariant violation of this run.
-pub(super) fn broken() -> Option<String> {
-    APPLIED.with_borrow(|applied| applied.broken.clone())
+pub(super) fn violation() -> Option<String> {
+    APPLIED.with_borrow(|applied| applied.violation.clone())
 }
 
 /// Records an invariant violation. Only the first one is kept.
-pub(super) fn break_promise(what: String) {
+pub(super) fn record_violation(what: String) {
     APPLIED.with_borrow_mut(|applied| {
-        applied.broken.get_or_insert(what);
+        applied.violation.get_or_insert(what);
     });
 }

@@ -19,12 +19,12 @@
 //!
 //! The state machine is a list, because the fleet machine is idempotent and would hide duplicate commands.
 
-mod chance;
 mod clients;
 mod faults;
 mod history;
 mod journal;
 mod net;
+mod rng;
 mod seeded;
 mod watch;
 mod world;
@@ -37,38 +37,38 @@ use tokio::time::{Instant, sleep, timeout};
 pub(crate) use self::seeded::Seeded;
 use self::{
     history::Call,
-    world::{FAST, Up, World, address, names},
+    world::{FAST_FLUSH_MS, RunningNode, World, address, names},
 };
 use crate::{Role, runtime::Runtime};
 
 /// The default number of seeds.
 const SEEDS: u64 = 30;
 /// The duration of the fault injection phase.
-const TROUBLE: Duration = Duration::from_secs(25);
+const FAULT_DURATION: Duration = Duration::from_secs(25);
 /// The time that the group has to recover after the faults stop.
-const RECOVERY: Duration = Duration::from_secs(60);
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 const CLIENTS: usize = 3;
 
 #[derive(Debug, PartialEq, Eq)]
-struct Played {
+struct RunResult {
     calls: Vec<Call>,
     trace: Vec<String>,
-    met: BTreeMap<String, u64>,
+    event_counts: BTreeMap<String, u64>,
     end: Result<(), String>,
 }
 
 /// Runs the simulation with one seed.
-fn play(seed: u64) -> Played {
+fn run_seed(seed: u64) -> RunResult {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build().unwrap();
     journal::begin();
     runtime.block_on(Runtime::scope(seed, async {
         let world = World::new(seed);
-        let end = timeout(10 * (TROUBLE + RECOVERY), run(&world)).await;
+        let end = timeout(10 * (FAULT_DURATION + RECOVERY_TIMEOUT), run(&world)).await;
         let end = end.unwrap_or_else(|_| Err("it does not end".to_owned()));
-        let mut met = world.met();
-        met.extend(world.net.answered());
-        Played { calls: world.calls(), trace: world.trace(), met, end }
+        let mut event_counts = world.event_counts();
+        event_counts.extend(world.net.answered());
+        RunResult { calls: world.calls(), trace: world.trace(), event_counts, end }
     }))
 }
 
@@ -78,16 +78,16 @@ async fn run(world: &World) -> Result<(), String> {
     }
     let first = names().into_iter().take(3).map(|name| (name.clone(), address(&name))).collect();
     world.up()[0].node.bootstrap(first).await.map_err(|error| error.to_string())?;
-    let until = Instant::now() + TROUBLE;
+    let until = Instant::now() + FAULT_DURATION;
     let mut tasks: Vec<_> =
         (0..CLIENTS).map(|_| Runtime::spawn(clients::client(world.clone(), until))).collect();
-    tasks.push(Runtime::spawn(faults::trouble(world.clone(), until)));
+    tasks.push(Runtime::spawn(faults::inject(world.clone(), until)));
     for task in tasks {
         task.await.map_err(|error| error.to_string())?;
     }
     let list = settle(world).await?;
-    match journal::broken() {
-        Some(broken) => Err(broken),
+    match journal::violation() {
+        Some(violation) => Err(violation),
         None => history::check(&world.calls(), &list),
     }
 }
@@ -96,29 +96,32 @@ async fn run(world: &World) -> Result<(), String> {
 async fn settle(world: &World) -> Result<Vec<u64>, String> {
     // Let pending restarts and disk slowdowns finish.
     sleep(Duration::from_secs(6)).await;
-    world.tell("from now on all is well");
+    world.log("from now on all is well");
     world.net.heal();
     for name in names() {
-        world.flushes_take(&name, FAST);
+        world.set_flush_latency(&name, FAST_FLUSH_MS);
         world.start(&name).await;
     }
-    let deadline = Instant::now() + RECOVERY;
+    let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let leader = loop {
-        if let Some(broken) = journal::broken() {
-            return Err(broken);
+        if let Some(violation) = journal::violation() {
+            return Err(violation);
         }
         if deadline < Instant::now() {
-            return Err(format!("nobody leads {RECOVERY:?} after all was well: {}", standings(world)));
+            return Err(format!(
+                "nobody leads {RECOVERY_TIMEOUT:?} after all was well: {}",
+                describe_nodes(world)
+            ));
         }
         sleep(Duration::from_millis(50)).await;
-        let leaders: Vec<Up> = world.up().into_iter().filter(Up::leads).collect();
+        let leaders: Vec<RunningNode> = world.up().into_iter().filter(RunningNode::leads).collect();
         let Some(leader) = leaders.into_iter().max_by_key(|up| up.node.status().borrow().term) else {
             continue;
         };
         // Complete a voter change that a leader failure interrupted.
         let now = leader.node.status().borrow().clone();
         let voters: Vec<_> = now.quorums.last().into_iter().flatten().cloned().collect();
-        if now.changing && !faults::vote(&leader, &voters, false).await {
+        if now.changing && !faults::set_voters(&leader, &voters, false).await {
             continue;
         }
         if clients::append(world, &leader).await {
@@ -129,10 +132,10 @@ async fn settle(world: &World) -> Result<Vec<u64>, String> {
 }
 
 /// Waits until all voters have caught up with the leader's state.
-async fn agree(world: &World, leader: &Up, deadline: Instant) -> Result<Vec<u64>, String> {
+async fn agree(world: &World, leader: &RunningNode, deadline: Instant) -> Result<Vec<u64>, String> {
     let state = leader.node.state().borrow().clone();
     let voters = leader.node.status().borrow().voters.clone();
-    world.up().iter().for_each(|up| world.check_runs(up));
+    world.up().iter().for_each(|up| world.check_running(up));
     for voter in world.up().into_iter().filter(|up| voters.contains_key(&up.name)) {
         let mut theirs = voter.node.state();
         let remaining = deadline.saturating_duration_since(Instant::now());
@@ -142,7 +145,7 @@ async fn agree(world: &World, leader: &Up, deadline: Instant) -> Result<Vec<u64>
                 "{} does not get what {} has: {}",
                 voter.name,
                 leader.name,
-                standings(world)
+                describe_nodes(world)
             ));
         };
         if !theirs.entries.starts_with(&state.entries) {
@@ -155,8 +158,8 @@ async fn agree(world: &World, leader: &Up, deadline: Instant) -> Result<Vec<u64>
     Ok(state.entries.clone())
 }
 
-fn standings(world: &World) -> String {
-    let one = |up: &Up| {
+fn describe_nodes(world: &World) -> String {
+    let one = |up: &RunningNode| {
         let now = up.node.status().borrow().clone();
         let is = if now.role == Role::Leader { "leads" } else { "does not lead" };
         let (quorums, log, applied) = (now.quorums, now.last_log, now.last_applied);
@@ -181,41 +184,41 @@ fn what_is_acknowledged_stays_in_order_whatever_happens_to_network_disks_and_nod
     }
     let (only, count) = (number("DEPLOYINATOR_SEED"), number("DEPLOYINATOR_SEEDS").unwrap_or(SEEDS));
     let seeds = only.map_or(1..=count, |seed| seed..=seed);
-    let (mut met, mut played) = (BTreeMap::<String, u64>::new(), 0);
+    let (mut event_counts, mut played) = (BTreeMap::<String, u64>::new(), 0);
     let (ended, runs) = mpsc::sync_channel(0);
     let cores = thread::available_parallelism().map_or(1, usize::from);
     for core in 0..cores {
         let (ended, mut seeds) = (ended.clone(), seeds.clone().skip(core).step_by(cores));
-        thread::spawn(move || seeds.all(|seed| ended.send((seed, play(seed))).is_ok()));
+        thread::spawn(move || seeds.all(|seed| ended.send((seed, run_seed(seed))).is_ok()));
     }
     drop(ended);
     for (seed, run) in runs {
-        if let Err(broken) = run.end {
+        if let Err(violation) = run.end {
             panic!(
-                "{}\n\nseed {seed}: {broken}\nThis plays it again:\n  DEPLOYINATOR_SEED={seed} cargo test -p raft --lib simulated",
+                "{}\n\nseed {seed}: {violation}\nThis plays it again:\n  DEPLOYINATOR_SEED={seed} cargo test -p raft --lib simulated",
                 run.trace.join("\n")
             );
         }
         played += 1;
-        for (what, count) in run.met {
-            *met.entry(what).or_default() += count;
+        for (what, count) in run.event_counts {
+            *event_counts.entry(what).or_default() += count;
         }
     }
     assert_eq!(played, seeds.count(), "a run has panicked");
-    println!("{played} runs met {met:?}");
+    println!("{played} runs met {event_counts:?}");
     if only.is_none() && SEEDS <= count {
         let all = ["appended", "left open", "refused", "read", "power losses", "kills", "partitions"];
         let all = all.into_iter().chain(["changes of voters", "handed over", "snapshot", "pre_vote", "vote"]);
-        let missing: Vec<_> = all.filter(|what| !met.contains_key(*what)).collect();
+        let missing: Vec<_> = all.filter(|what| !event_counts.contains_key(*what)).collect();
         assert!(missing.is_empty(), "never met: {missing:?}");
     }
 }
 
 #[test]
 fn a_run_is_a_function_of_its_seed() {
-    let (one, again, other) = (play(1), play(1), play(2));
+    let (one, again, other) = (run_seed(1), run_seed(1), run_seed(2));
     let differs = one.calls.iter().zip(&again.calls).find(|(one, again)| one != again);
     assert_eq!(differs, None, "of {} and {}", one.calls.len(), again.calls.len());
-    assert_eq!((one.trace, one.met, one.end), (again.trace, again.met, again.end));
+    assert_eq!((one.trace, one.event_counts, one.end), (again.trace, again.event_counts, again.end));
     assert_ne!(one.calls, other.calls);
 }

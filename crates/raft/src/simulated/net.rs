@@ -18,21 +18,21 @@ use tokio::{sync::oneshot, time::sleep};
 use tonic::{Request, Status};
 
 use super::{
-    chance::Chance,
     journal::Journal,
+    rng::SharedRng,
     watch::{self, InOrder},
 };
 use crate::{
     NodeId, PeerService,
-    carry::{Carry, NotCarried},
     runtime::Runtime,
+    transport::{Transport, TransportError},
 };
 
 /// Incremented each time a node starts.
-pub(super) type Life = u64;
+pub(super) type Epoch = u64;
 
 /// A running node's epoch and peer service.
-type Door = (Life, Arc<PeerService<Journal>>);
+type Endpoint = (Epoch, Arc<PeerService<Journal>>);
 
 /// A sender and a receiver.
 type Link = (NodeId, NodeId);
@@ -40,8 +40,8 @@ type Link = (NodeId, NodeId);
 /// A shared handle to the network.
 #[derive(Clone)]
 pub(super) struct Net {
-    chance: Chance,
-    doors: Arc<Mutex<BTreeMap<NodeId, Door>>>,
+    rng: SharedRng,
+    endpoints: Arc<Mutex<BTreeMap<NodeId, Endpoint>>>,
     cut: watch::Sender<BTreeSet<Link>>,
     /// The percentage of messages to drop.
     loss: Arc<Mutex<u64>>,
@@ -49,9 +49,9 @@ pub(super) struct Net {
 }
 
 impl Net {
-    pub(super) fn new(chance: Chance) -> Self {
+    pub(super) fn new(rng: SharedRng) -> Self {
         let (cut, _) = InOrder::channel(BTreeSet::new());
-        Self { chance, doors: Arc::default(), cut, loss: Arc::default(), answered: Arc::default() }
+        Self { rng, endpoints: Arc::default(), cut, loss: Arc::default(), answered: Arc::default() }
     }
 
     /// The number of handled messages, by kind.
@@ -60,13 +60,13 @@ impl Net {
     }
 
     /// Makes a started node reachable.
-    pub(super) fn open(&self, node: &NodeId, life: Life, peer: PeerService<Journal>) {
-        self.doors.lock().unwrap().insert(node.clone(), (life, Arc::new(peer)));
+    pub(super) fn open(&self, node: &NodeId, epoch: Epoch, peer: PeerService<Journal>) {
+        self.endpoints.lock().unwrap().insert(node.clone(), (epoch, Arc::new(peer)));
     }
 
     /// Disconnects a crashed node. Its later messages are dropped.
-    pub(super) fn shut(&self, node: &NodeId) {
-        self.doors.lock().unwrap().remove(node);
+    pub(super) fn disconnect(&self, node: &NodeId) {
+        self.endpoints.lock().unwrap().remove(node);
     }
 
     pub(super) fn cut(&self, links: impl IntoIterator<Item = Link>) {
@@ -78,31 +78,31 @@ impl Net {
 
     pub(super) fn heal(&self) {
         self.cut.send_if_different(BTreeSet::new());
-        self.lose(0);
+        self.set_loss(0);
     }
 
-    pub(super) fn lose(&self, percent: u64) {
+    pub(super) fn set_loss(&self, percent: u64) {
         *self.loss.lock().unwrap() = percent;
     }
 
     /// The transport for `node` in the given epoch.
-    pub(super) fn line(&self, node: NodeId, life: Life) -> Line {
-        Line { net: self.clone(), from: node, life }
+    pub(super) fn transport(&self, node: NodeId, epoch: Epoch) -> SimTransport {
+        SimTransport { net: self.clone(), from: node, epoch }
     }
 
-    fn door(&self, node: &NodeId) -> Option<Door> {
-        self.doors.lock().unwrap().get(node).cloned()
+    fn endpoint(&self, node: &NodeId) -> Option<Endpoint> {
+        self.endpoints.lock().unwrap().get(node).cloned()
     }
 
-    fn lives(&self, node: &NodeId, life: Life) -> bool {
-        self.door(node).is_some_and(|(now, _)| now == life)
+    fn is_alive(&self, node: &NodeId, epoch: Epoch) -> bool {
+        self.endpoint(node).is_some_and(|(now, _)| now == epoch)
     }
 
     /// Simulates one-way delivery. Never returns if the message is dropped.
-    async fn pass(&self, link: Link) {
-        let late = if self.chance.percent(3) { 50..=400 } else { 1..=8 };
-        let (delay, is_lost) = (self.chance.millis(late), self.chance.percent(*self.loss.lock().unwrap()));
-        if is_lost || (self.cut.borrow_watched().contains(&link) && self.chance.percent(50)) {
+    async fn deliver(&self, link: Link) {
+        let late = if self.rng.percent(3) { 50..=400 } else { 1..=8 };
+        let (delay, is_lost) = (self.rng.millis(late), self.rng.percent(*self.loss.lock().unwrap()));
+        if is_lost || (self.cut.borrow_watched().contains(&link) && self.rng.percent(50)) {
             pending::<()>().await;
         }
         sleep(delay).await;
@@ -115,39 +115,39 @@ impl Net {
     /// Delivers a request and its response, even if the caller has timed out.
     async fn exchange(self, from: NodeId, to: NodeId, request: PeerRequest) -> Result<PeerResponse, Status> {
         let gone = || Status::unavailable("nobody is there");
-        let (life, peer) = self.door(&to).ok_or_else(gone)?;
-        self.pass((from.clone(), to.clone())).await;
-        if !self.lives(&to, life) {
+        let (epoch, peer) = self.endpoint(&to).ok_or_else(gone)?;
+        self.deliver((from.clone(), to.clone())).await;
+        if !self.is_alive(&to, epoch) {
             return Err(gone());
         }
         let kind = request.kind.clone();
         let answer = peer.exchange(Request::new(request)).await;
         // Discard a response that was produced after the node crashed.
-        if !self.lives(&to, life) {
+        if !self.is_alive(&to, epoch) {
             return Err(gone());
         }
         *self.answered.lock().unwrap().entry(kind).or_default() += 1;
-        self.pass((to, from)).await;
+        self.deliver((to, from)).await;
         answer.map(tonic::Response::into_inner)
     }
 }
 
 /// One node's transport on the simulated network.
-pub(super) struct Line {
+pub(super) struct SimTransport {
     net: Net,
     from: NodeId,
-    life: Life,
+    epoch: Epoch,
 }
 
 #[tonic::async_trait]
-impl Carry for Line {
-    async fn carry(
+impl Transport for SimTransport {
+    async fn send(
         &self,
         to: &NodeId,
         _: SocketAddr,
         request: PeerRequest,
-    ) -> Result<PeerResponse, NotCarried> {
-        if !self.net.lives(&self.from, self.life) {
+    ) -> Result<PeerResponse, TransportError> {
+        if !self.net.is_alive(&self.from, self.epoch) {
             pending::<()>().await;
         }
         let (net, from, to) = (self.net.clone(), self.from.clone(), to.clone());
@@ -163,8 +163,8 @@ impl Carry for Line {
         };
         // Simulate the latency of a refused connection.
         sleep(Duration::from_millis(1)).await;
-        Err(NotCarried::Failed(Box::new(refused)))
+        Err(TransportError::Failed(Box::new(refused)))
     }
 
-    fn follow(&self, _: &BTreeMap<NodeId, SocketAddr>) {}
+    fn set_members(&self, _: &BTreeMap<NodeId, SocketAddr>) {}
 }

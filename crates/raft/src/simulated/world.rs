@@ -14,10 +14,10 @@ use openraft::{
 use tokio::time::Instant;
 
 use super::{
-    chance::Chance,
     history::Call,
-    journal::{Journal, break_promise},
-    net::{Life, Net},
+    journal::{Journal, record_violation},
+    net::{Epoch, Net},
+    rng::SharedRng,
     watch::{self, InOrder},
 };
 use crate::{
@@ -32,7 +32,7 @@ const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 /// A shared handle to the simulation's state.
 #[derive(Clone)]
 pub(super) struct World {
-    pub(super) chance: Chance,
+    pub(super) rng: SharedRng,
     pub(super) net: Net,
     hosts: Arc<Mutex<BTreeMap<NodeId, Host>>>,
     record: Arc<Mutex<Record>>,
@@ -45,27 +45,27 @@ struct Record {
     steps: u64,
     calls: Vec<Call>,
     trace: Vec<String>,
-    met: BTreeMap<String, u64>,
+    event_counts: BTreeMap<String, u64>,
 }
 
 struct Host {
     disk: Disk,
     /// The minimum and maximum flush latency.
     flush_ms: Arc<Mutex<(u64, u64)>>,
-    life: Life,
-    up: Option<Up>,
+    epoch: Epoch,
+    up: Option<RunningNode>,
 }
 
 #[derive(Clone)]
-pub(super) struct Up {
+pub(super) struct RunningNode {
     pub(super) name: NodeId,
     pub(super) node: Node<Journal>,
     crashed: watch::Sender<bool>,
 }
 
-impl Up {
+impl RunningNode {
     /// Awaits a call to this node. Returns `None` if the node crashes first.
-    pub(super) async fn answers<T>(&self, call: impl Future<Output = T>) -> Option<T> {
+    pub(super) async fn unless_crashed<T>(&self, call: impl Future<Output = T>) -> Option<T> {
         let mut crashed = self.crashed.subscribe();
         tokio::select! {
             biased;
@@ -91,44 +91,49 @@ pub(super) fn address(name: &NodeId) -> SocketAddr {
 
 impl World {
     pub(super) fn new(seed: u64) -> Self {
-        let chance = Chance::new(seed);
-        let host = || Host { disk: Disk::default(), flush_ms: Arc::new(Mutex::new(FAST)), life: 0, up: None };
+        let rng = SharedRng::new(seed);
+        let host = || Host {
+            disk: Disk::default(),
+            flush_ms: Arc::new(Mutex::new(FAST_FLUSH_MS)),
+            epoch: 0,
+            up: None,
+        };
         let hosts = names().into_iter().map(|name| (name, host())).collect();
-        let net = Net::new(chance.clone());
+        let net = Net::new(rng.clone());
         let (hosts, record) = (Arc::new(Mutex::new(hosts)), Arc::default());
-        Self { chance, net, hosts, record, began: Instant::now() }
+        Self { rng, net, hosts, record, began: Instant::now() }
     }
 
     /// Starts a host's node from its disk, unless it is already running.
     pub(super) async fn start(&self, name: &NodeId) {
-        let (disk, flush_ms, life) = {
+        let (disk, flush_ms, epoch) = {
             let mut hosts = self.hosts.lock().unwrap();
             let host = hosts.get_mut(name).unwrap();
             if host.up.is_some() {
                 return;
             }
-            host.life += 1;
-            (host.disk.clone(), Arc::clone(&host.flush_ms), host.life)
+            host.epoch += 1;
+            (host.disk.clone(), Arc::clone(&host.flush_ms), host.epoch)
         };
-        let chance = self.chance.clone();
+        let rng = self.rng.clone();
         let pause = move || {
             let (least, most) = *flush_ms.lock().unwrap();
-            chance.millis(least..=most)
+            rng.millis(least..=most)
         };
         let options = options(name);
         let config = options::config(&options).unwrap();
         let opened = async {
             let store = Store::simulated::<Journal>(&disk, pause)?;
-            Node::start(options, config, store, Box::new(self.net.line(name.clone(), life))).await
+            Node::start(options, config, store, Box::new(self.net.transport(name.clone(), epoch))).await
         };
         match opened.await {
             Ok(node) => {
-                self.net.open(name, life, node.peer());
-                let up = Up { name: name.clone(), node, crashed: InOrder::channel(false).0 };
+                self.net.open(name, epoch, node.peer());
+                let up = RunningNode { name: name.clone(), node, crashed: InOrder::channel(false).0 };
                 self.hosts.lock().unwrap().get_mut(name).unwrap().up = Some(up);
-                self.tell(format!("{name} runs"));
+                self.log(format!("{name} runs"));
             }
-            Err(error) => break_promise(format!("{name} does not start again: {error}")),
+            Err(error) => record_violation(format!("{name} does not start again: {error}")),
         }
     }
 
@@ -142,37 +147,37 @@ impl World {
             host.disk = if loses_power { host.disk.after_power_loss() } else { host.disk.after_kill() };
             up
         };
-        self.check_runs(&up);
-        self.net.shut(name);
+        self.check_running(&up);
+        self.net.disconnect(name);
         up.crashed.send_if_different(true);
-        self.tell(format!("{name} {}", if loses_power { "loses its power" } else { "is killed" }));
-        self.meet(if loses_power { "power losses" } else { "kills" });
+        self.log(format!("{name} {}", if loses_power { "loses its power" } else { "is killed" }));
+        self.count_event(if loses_power { "power losses" } else { "kills" });
         drop(Runtime::spawn(async move { up.node.halt().await }));
     }
 
     /// Sets the range of a disk's flush latency.
-    pub(super) fn flushes_take(&self, name: &NodeId, millis: (u64, u64)) {
+    pub(super) fn set_flush_latency(&self, name: &NodeId, millis: (u64, u64)) {
         *self.hosts.lock().unwrap()[name].flush_ms.lock().unwrap() = millis;
     }
 
     /// The running nodes.
-    pub(super) fn up(&self) -> Vec<Up> {
+    pub(super) fn up(&self) -> Vec<RunningNode> {
         self.hosts.lock().unwrap().values().filter_map(|host| host.up.clone()).collect()
     }
 
     /// A random node that claims to be the leader, or any running node if there is none.
-    pub(super) fn some_leader(&self) -> Option<Up> {
+    pub(super) fn some_leader(&self) -> Option<RunningNode> {
         let up = self.up();
-        let leaders: Vec<Up> = up.iter().filter(|up| up.leads()).cloned().collect();
+        let leaders: Vec<RunningNode> = up.iter().filter(|up| up.leads()).cloned().collect();
         let of = if leaders.is_empty() { up } else { leaders };
-        (!of.is_empty()).then(|| self.chance.pick(&of))
+        (!of.is_empty()).then(|| self.rng.pick(&of))
     }
 
     /// Records a violation if the node has stopped unexpectedly.
-    pub(super) fn check_runs(&self, up: &Up) {
+    pub(super) fn check_running(&self, up: &RunningNode) {
         let status = up.node.status().borrow().clone();
         if status.role == Role::Stopped {
-            break_promise(format!("{} stopped by itself: {}", up.name, status.stop_reason()));
+            record_violation(format!("{} stopped by itself: {}", up.name, status.stop_reason()));
         }
     }
 
@@ -183,7 +188,7 @@ impl World {
         record.steps
     }
 
-    pub(super) fn called(&self, call: Call) {
+    pub(super) fn record_call(&self, call: Call) {
         self.record.lock().unwrap().calls.push(call);
     }
 
@@ -192,7 +197,7 @@ impl World {
     }
 
     /// Adds a line to the trace that is printed on failure.
-    pub(super) fn tell(&self, what: impl AsRef<str>) {
+    pub(super) fn log(&self, what: impl AsRef<str>) {
         let line = format!("{:>6} ms  {}", self.began.elapsed().as_millis(), what.as_ref());
         self.record.lock().unwrap().trace.push(line);
     }
@@ -202,17 +207,17 @@ impl World {
     }
 
     /// Counts an event for the coverage check.
-    pub(super) fn meet(&self, what: &str) {
-        *self.record.lock().unwrap().met.entry(what.to_owned()).or_default() += 1;
+    pub(super) fn count_event(&self, what: &str) {
+        *self.record.lock().unwrap().event_counts.entry(what.to_owned()).or_default() += 1;
     }
 
-    pub(super) fn met(&self) -> BTreeMap<String, u64> {
-        self.record.lock().unwrap().met.clone()
+    pub(super) fn event_counts(&self) -> BTreeMap<String, u64> {
+        self.record.lock().unwrap().event_counts.clone()
     }
 }
 
 /// The range of flush latencies of a healthy disk, in milliseconds.
-pub(super) const FAST: (u64, u64) = (0, 6);
+pub(super) const FAST_FLUSH_MS: (u64, u64) = (0, 6);
 
 fn options(name: &NodeId) -> Options {
     let mut options = Options::new(name.clone(), "blue".parse().unwrap(), "/nowhere".into());

@@ -59,7 +59,7 @@ impl Disk {
     }
 
     /// Waits until a flush is blocked.
-    pub(super) fn until_held_back(&self) {
+    pub(super) fn wait_for_blocked_flush(&self) {
         let state = self.state.0.lock().unwrap();
         let waited =
             self.state.1.wait_timeout_while(state, Duration::from_secs(30), |state| state.waiting == 0);
@@ -128,7 +128,7 @@ impl Store {
         if !database.check_integrity().map_err(|error| damaged(error.to_string()))? {
             return Err(damaged("its checksums do not match".to_owned()));
         }
-        let store = Self::flushed_by(path.clone(), database, |store| Ok(flushes(store, pause)));
+        let store = Self::with_flusher(path.clone(), database, |store| Ok(flushes(store, pause)));
         let store = store.and_then(|store| store.tables().map(|()| store));
         let store = store.map_err(|error| damaged(error.to_string()))?;
         check::check::<M>(&store)?;
@@ -147,8 +147,8 @@ impl Store {
 }
 
 /// Like [`flush::start`], but uses a task instead of a thread.
-fn flushes(store: Weak<Inner>, pause: impl Fn() -> Duration + Send + 'static) -> flush::Flushes {
-    let (sender, mut waiting) = mpsc::unbounded_channel::<flush::Done>();
+fn flushes(store: Weak<Inner>, pause: impl Fn() -> Duration + Send + 'static) -> flush::Flusher {
+    let (sender, mut waiting) = mpsc::unbounded_channel::<flush::FlushCallback>();
     drop(Runtime::spawn(async move {
         while let Some(first) = waiting.recv().await {
             sleep(pause()).await;

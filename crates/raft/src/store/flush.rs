@@ -15,13 +15,13 @@ use std::{
 use super::{Inner, Store};
 
 /// A callback that receives the result of a flush.
-pub(super) type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+pub(super) type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// Queues a callback for the next flush.
-pub(super) type Flushes = Box<dyn Fn(Done) + Send + Sync>;
+pub(super) type Flusher = Box<dyn Fn(FlushCallback) + Send + Sync>;
 
 /// Starts the flush thread, which exits when the last handle to the store is dropped.
-pub(super) fn start(store: Weak<Inner>) -> io::Result<Flushes> {
+pub(super) fn start(store: Weak<Inner>) -> io::Result<Flusher> {
     let (sender, waiting) = mpsc::channel();
     thread::Builder::new().name("raft-flush".to_owned()).spawn(move || run(&store, &waiting))?;
     Ok(Box::new(move |done| {
@@ -31,10 +31,10 @@ pub(super) fn start(store: Weak<Inner>) -> io::Result<Flushes> {
     }))
 }
 
-fn run(store: &Weak<Inner>, waiting: &mpsc::Receiver<Done>) {
+fn run(store: &Weak<Inner>, waiting: &mpsc::Receiver<FlushCallback>) {
     while let Ok(first) = waiting.recv() {
         // All of these were appended before this flush begins.
-        let batch: Vec<Done> = std::iter::once(first).chain(waiting.try_iter()).collect();
+        let batch: Vec<FlushCallback> = std::iter::once(first).chain(waiting.try_iter()).collect();
         let flushed = match store.upgrade() {
             Some(inner) => Store { inner }.sync(),
             // The store was dropped, so no caller is waiting.

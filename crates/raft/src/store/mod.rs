@@ -66,19 +66,19 @@ struct Inner {
     pending: Mutex<Pending>,
     /// Serializes writers, from copying `pending` until the written entries are removed from it.
     writer: Mutex<()>,
-    flushes: flush::Flushes,
+    flushes: flush::Flusher,
 }
 
 impl Store {
     fn new(path: PathBuf, database: Database) -> io::Result<Self> {
-        Self::flushed_by(path, database, flush::start)
+        Self::with_flusher(path, database, flush::start)
     }
 
     /// Creates a store with a custom flusher.
-    fn flushed_by(
+    fn with_flusher(
         path: PathBuf,
         database: Database,
-        start: impl FnOnce(Weak<Inner>) -> io::Result<flush::Flushes>,
+        start: impl FnOnce(Weak<Inner>) -> io::Result<flush::Flusher>,
     ) -> io::Result<Self> {
         let mut started = Ok(());
         let inner = Arc::new_cyclic(|inner| {
@@ -111,13 +111,13 @@ impl Store {
     fn with<T>(&self, act: impl FnOnce(&Database) -> Result<T, redb::Error>) -> io::Result<T> {
         let database = self.inner.database.read().unwrap_or_else(|poisoned| poisoned.into_inner());
         match database.as_ref() {
-            Some(database) => act(database).map_err(|error| self.of_this_file(&error)),
+            Some(database) => act(database).map_err(|error| self.with_path(&error)),
             None => Err(io::Error::new(io::ErrorKind::NotConnected, "the store is closed")),
         }
     }
 
     /// Calls `done` once all entries appended so far are durable.
-    fn flush(&self, done: flush::Done) {
+    fn flush(&self, done: flush::FlushCallback) {
         (self.inner.flushes)(done);
     }
 
@@ -128,7 +128,7 @@ impl Store {
     }
 
     /// Adds the file's path, which redb's errors lack.
-    fn of_this_file(&self, error: &redb::Error) -> io::Error {
+    fn with_path(&self, error: &redb::Error) -> io::Error {
         let path = self.path().display();
         match error {
             redb::Error::Io(error) => io::Error::new(error.kind(), format!("use {path}: {error}")),

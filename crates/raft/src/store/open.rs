@@ -23,47 +23,25 @@ const CACHE_LIMIT_BYTES: usize = 1 << 20;
 pub enum OpenError {
     /// The directory or the file cannot be created, read or written.
     #[error("open {} for reading and writing: make it writable for this user, on a disk with free space", path.display())]
-    Unusable {
-        path: PathBuf,
-        source: io::Error,
-    },
+    Unusable { path: PathBuf, source: io::Error },
     /// Another process has the file open.
     #[error("open {}: another process has it open; stop that one first", path.display())]
-    Locked {
-        path: PathBuf,
-    },
+    Locked { path: PathBuf },
     /// The file was written by a later release.
     #[error("open {}: it has format {found}, this release supports up to {supported}; run the release that wrote it, or a newer one", path.display())]
-    NewerFormat {
-        path: PathBuf,
-        found: u32,
-        supported: u32,
-    },
+    NewerFormat { path: PathBuf, found: u32, supported: u32 },
     /// The file belongs to another node: a cloned disk, or a directory that was moved.
     #[error("open {}: it belongs to node {found}, this is node {expected}; give each node a directory of its own", path.display())]
-    OtherNode {
-        path: PathBuf,
-        found: NodeId,
-        expected: NodeId,
-    },
+    OtherNode { path: PathBuf, found: NodeId, expected: NodeId },
     /// The file belongs to another cluster.
     #[error("open {}: it belongs to cluster {found}, this is cluster {expected}; use that cluster's id, or an empty directory and a new node id", path.display())]
-    OtherCluster {
-        path: PathBuf,
-        found: ClusterId,
-        expected: ClusterId,
-    },
+    OtherCluster { path: PathBuf, found: ClusterId, expected: ClusterId },
     /// The file is truncated, corrupt, or not a Raft store.
     #[error("open {}: it is damaged ({problem}); this node cannot be recovered, and its host rejoins under a new node id", path.display())]
-    Damaged {
-        path: PathBuf,
-        problem: String,
-    },
+    Damaged { path: PathBuf, problem: String },
     /// The node's file has disappeared.
     #[error("open {}: it is missing; this node cannot be recovered, and its host rejoins under a new node id", path.display())]
-    Gone {
-        path: PathBuf,
-    },
+    Gone { path: PathBuf },
     /// The file is intact, but contains a value that this release cannot decode.
     #[error("open {}: {what} cannot be read by this release; run the release that wrote it, or a newer one", path.display())]
     Unreadable {
@@ -74,28 +52,18 @@ pub enum OpenError {
     },
     /// The file is intact, but its state requires a newer release.
     #[error("open {}: {why}", path.display())]
-    Outgrown {
-        path: PathBuf,
-        why: String,
-    },
+    Outgrown { path: PathBuf, why: String },
     /// The timers contradict each other.
     #[error("start node {node}: its timers contradict each other ({problem})")]
-    Timers {
-        node: NodeId,
-        problem: String,
-    },
+    Timers { node: NodeId, problem: String },
     /// The file was opened, but openraft failed to start.
     #[error("start node {node} from {}: {problem}", path.display())]
-    Start {
-        node: NodeId,
-        path: PathBuf,
-        problem: String,
-    },
+    Start { node: NodeId, path: PathBuf, problem: String },
 }
 
 impl Store {
     /// Fails if `dir` has no store file.
-    pub(crate) fn is_there(dir: &Path) -> Result<(), OpenError> {
+    pub(crate) fn check_exists(dir: &Path) -> Result<(), OpenError> {
         let path = dir.join(FILE_NAME);
         match path.try_exists() {
             Ok(true) => Ok(()),
@@ -142,7 +110,7 @@ impl Store {
 
         let store = Self::new(path.to_owned(), database)
             .map_err(|source| OpenError::Unusable { path: path.to_owned(), source })?;
-        caught(|| check::check::<M>(&store)).unwrap_or_else(|| Err(damaged("reading it failed")))?;
+        catch_silently(|| check::check::<M>(&store)).unwrap_or_else(|| Err(damaged("reading it failed")))?;
         Ok(store)
     }
 }
@@ -163,7 +131,7 @@ fn create(dir: &Path, path: &Path, node: &NodeId, cluster: &ClusterId) -> Result
             Ok(()) | Err(_) => {}
         }
         let database = builder().create(&draft).map_err(io::Error::other)?;
-        fill(&database, node, cluster)?;
+        initialize(&database, node, cluster)?;
         drop(database);
         fs::rename(&draft, path)?;
         File::open(dir)?.sync_all()
@@ -172,7 +140,7 @@ fn create(dir: &Path, path: &Path, node: &NodeId, cluster: &ClusterId) -> Result
 }
 
 /// Creates the tables, and writes the format version, node id and cluster id.
-pub(super) fn fill(database: &Database, node: &NodeId, cluster: &ClusterId) -> io::Result<()> {
+pub(super) fn initialize(database: &Database, node: &NodeId, cluster: &ClusterId) -> io::Result<()> {
     let (node, cluster, format) =
         (serde_json::to_vec(node)?, serde_json::to_vec(cluster)?, serde_json::to_vec(&FORMAT)?);
     let steps = || -> Result<(), redb::Error> {
@@ -243,7 +211,7 @@ fn field<T: serde::de::DeserializeOwned>(
 /// the handle is not used afterwards.
 fn guarded<T>(path: &Path, step: impl FnOnce() -> Result<T, DatabaseError>) -> Result<T, OpenError> {
     let path = path.to_owned();
-    let Some(result) = caught(step) else {
+    let Some(result) = catch_silently(step) else {
         return Err(OpenError::Damaged { path, problem: "its structure is invalid".to_owned() });
     };
     result.map_err(|error| match error {
@@ -260,22 +228,22 @@ fn guarded<T>(path: &Path, step: impl FnOnce() -> Result<T, DatabaseError>) -> R
 
 thread_local! {
     /// Set while this thread runs an operation whose panic is reported as an error.
-    static EXPECTED: Cell<bool> = const { Cell::new(false) };
+    static PANIC_EXPECTED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs `step`, and returns `None` if it panics. Suppresses the panic message, because the caller reports an error.
-fn caught<T>(step: impl FnOnce() -> T) -> Option<T> {
+fn catch_silently<T>(step: impl FnOnce() -> T) -> Option<T> {
     static HOOK: Once = Once::new();
     HOOK.call_once(|| {
         let before = panic::take_hook();
         panic::set_hook(Box::new(move |panicked| {
-            if !EXPECTED.get() {
+            if !PANIC_EXPECTED.get() {
                 before(panicked);
             }
         }));
     });
-    EXPECTED.set(true);
+    PANIC_EXPECTED.set(true);
     let result = catch_unwind(AssertUnwindSafe(step));
-    EXPECTED.set(false);
+    PANIC_EXPECTED.set(false);
     result.ok()
 }

@@ -32,7 +32,7 @@ impl Store {
     }
 
     /// Initializes an empty store with a snapshot, as if the log had been compacted up to `last`.
-    pub(crate) fn begin_with<M: Machine>(
+    pub(crate) fn init_from_snapshot<M: Machine>(
         &self,
         snapshot: &StoredSnapshot<M>,
         vote: &Vote<M>,

@@ -20,8 +20,8 @@ use tonic::transport::{Server, server::TcpIncoming};
 pub use wires::Wires;
 
 /// The timeout for conditions, long enough for a busy machine.
-pub const PATIENCE: Duration = Duration::from_secs(60);
-pub const WITHIN: Duration = Duration::from_secs(5);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A machine that adds up numbers and keeps notes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,10 +63,10 @@ pub fn ids<const N: usize>(names: [&str; N]) -> BTreeSet<NodeId> {
 
 /// Waits until the watched value satisfies `wanted`.
 pub async fn until<T: Clone>(mut watched: watch::Receiver<T>, what: &str, wanted: impl Fn(&T) -> bool) -> T {
-    match tokio::time::timeout(PATIENCE, watched.wait_for(wanted)).await {
+    match tokio::time::timeout(WAIT_TIMEOUT, watched.wait_for(wanted)).await {
         Ok(Ok(value)) => value.clone(),
         Ok(Err(_)) => panic!("the node ended before {what}"),
-        Err(_) => panic!("deadline has elapsed: not within {PATIENCE:?}: {what}"),
+        Err(_) => panic!("deadline has elapsed: not within {WAIT_TIMEOUT:?}: {what}"),
     }
 }
 
@@ -154,7 +154,7 @@ impl Group {
         let server = tokio::spawn(async move {
             Server::builder().add_service(service).serve_with_incoming(incoming).await.unwrap();
         });
-        self.wires.place(&name, address);
+        self.wires.register(&name, address);
         self.hosts.insert(name, Host { node, address, server });
     }
 
@@ -168,32 +168,32 @@ impl Group {
 
     /// Waits for a leader that is not partitioned and is confirmed by a quorum.
     pub async fn leader(&self) -> NodeId {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
         while Instant::now() < deadline {
             ticks.tick().await;
             for (name, host) in &self.hosts {
                 let leads = host.node.status().borrow().role == Role::Leader;
-                if leads && !self.wires.is_cut(name) && host.node.confirm_leader(WITHIN).await {
+                if leads && !self.wires.is_cut(name) && host.node.confirm_leader(CALL_TIMEOUT).await {
                     return name.clone();
                 }
             }
         }
-        panic!("no leader within {PATIENCE:?}");
+        panic!("no leader within {WAIT_TIMEOUT:?}");
     }
 
     /// Commits a command through the current leader.
     pub async fn commit(&self, order: Order) -> Revision {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         while Instant::now() < deadline {
             let leader = self.leader().await;
-            match self.hosts[&leader].node.propose(order.clone(), WITHIN).await {
+            match self.hosts[&leader].node.propose(order.clone(), CALL_TIMEOUT).await {
                 Ok((revision, _)) => return revision,
                 Err(ProposeError::NotLeader { .. } | ProposeError::NoQuorum) => {}
                 Err(error) => panic!("{error}"),
             }
         }
-        panic!("not committed within {PATIENCE:?}");
+        panic!("not committed within {WAIT_TIMEOUT:?}");
     }
 
     /// Waits until every node has applied `revision`, and all agree.

@@ -20,12 +20,12 @@ use tonic::transport::Endpoint;
 pub struct Wires {
     servers: watch::Sender<BTreeMap<NodeId, SocketAddr>>,
     cut: watch::Sender<BTreeSet<NodeId>>,
-    deaf: watch::Sender<BTreeSet<NodeId>>,
+    inbound_blocked: watch::Sender<BTreeSet<NodeId>>,
 }
 
 impl Wires {
     /// Sets the address of `node`'s server.
-    pub fn place(&self, node: &NodeId, address: SocketAddr) {
+    pub fn register(&self, node: &NodeId, address: SocketAddr) {
         self.servers.send_modify(|servers| {
             servers.insert(node.clone(), address);
         });
@@ -52,20 +52,23 @@ impl Wires {
     }
 
     /// Blocks traffic to a node, but not from it.
-    pub fn deafen(&self, node: &NodeId) {
-        self.deaf.send_modify(|deaf| assert!(deaf.insert(node.clone()), "{node} was deaf already"));
+    pub fn block_inbound(&self, node: &NodeId) {
+        self.inbound_blocked.send_modify(|inbound_blocked| {
+            assert!(inbound_blocked.insert(node.clone()), "{node} was deaf already")
+        });
     }
 
-    pub fn unstop(&self, node: &NodeId) {
-        self.deaf.send_modify(|deaf| assert!(deaf.remove(node), "{node} was not deaf"));
+    pub fn unblock_inbound(&self, node: &NodeId) {
+        self.inbound_blocked
+            .send_modify(|inbound_blocked| assert!(inbound_blocked.remove(node), "{node} was not deaf"));
     }
 
     /// A dialer that routes the connections of `from` through proxies.
     pub fn dial(&self, from: NodeId) -> Dial {
         let wires = self.clone();
-        Arc::new(move |to, _, waits| {
+        Arc::new(move |to, _, configure| {
             let proxy = wires.proxy(&from, to).expect("a proxy on loopback");
-            Ok(waits(Endpoint::from_shared(format!("http://{proxy}"))?).connect_lazy())
+            Ok(configure(Endpoint::from_shared(format!("http://{proxy}"))?).connect_lazy())
         })
     }
 
@@ -97,22 +100,22 @@ impl Wires {
         let mut servers = self.servers.subscribe();
         tokio::select! {
             _ = servers.wait_for(|servers| servers.get(&ends[1]) != Some(&address)) => {}
-            () = self.carry(near_read, far_write, &ends, &ends[1]) => {}
-            () = self.carry(far_read, near_write, &ends, &ends[0]) => {}
+            () = self.forward(near_read, far_write, &ends, &ends[1]) => {}
+            () = self.forward(far_read, near_write, &ends, &ends[0]) => {}
         }
     }
 
-    async fn carry(
+    async fn forward(
         &self,
         mut from: tokio::net::tcp::OwnedReadHalf,
         mut to: tokio::net::tcp::OwnedWriteHalf,
         ends: &[NodeId; 2],
-        hearer: &NodeId,
+        receiver: &NodeId,
     ) {
         let mut buffer = vec![0; 64 << 10];
         while let Ok(length @ 1..) = from.read(&mut buffer).await {
             self.open(ends).await;
-            self.hears(hearer).await;
+            self.wait_for_inbound(receiver).await;
             if to.write_all(&buffer[..length]).await.is_err() {
                 return;
             }
@@ -127,9 +130,9 @@ impl Wires {
     }
 
     /// Waits until traffic to `end` is unblocked.
-    async fn hears(&self, end: &NodeId) {
-        let mut deaf = self.deaf.subscribe();
-        let waited = deaf.wait_for(|deaf| !deaf.contains(end)).await;
+    async fn wait_for_inbound(&self, end: &NodeId) {
+        let mut inbound_blocked = self.inbound_blocked.subscribe();
+        let waited = inbound_blocked.wait_for(|inbound_blocked| !inbound_blocked.contains(end)).await;
         assert!(waited.is_ok(), "the wires outlive their proxies");
     }
 }

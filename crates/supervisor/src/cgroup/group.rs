@@ -10,7 +10,7 @@ pub(crate) struct Group {
 
 /// Moves this process back to its original cgroup when dropped.
 #[derive(Debug)]
-pub(crate) struct Visit {
+pub(crate) struct EnterGuard {
     home: PathBuf,
 }
 
@@ -33,15 +33,15 @@ impl Group {
     }
 
     /// Recreates the cgroup, which resets its counters. The process limit is raised to make room for the keeper's threads.
-    pub(crate) fn make(&self, limits: &Limits) -> Result<(), NoCgroups> {
+    pub(crate) fn create(&self, limits: &Limits) -> Result<(), NoCgroups> {
         self.remove();
         match fs::create_dir(&self.dir) {
             // Leftover processes prevented the removal. The limits apply to them too.
             Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made.map_err(trouble("create", &self.dir))?,
+            made => made.map_err(io_error("create", &self.dir))?,
         }
-        let visitors = fs::read_dir("/proc/self/task").map_or(1, |tasks| tasks.count() as u64);
-        self.limit(&Limits { processes: limits.processes.map(|most| most + visitors), ..*limits })
+        let keeper_threads = fs::read_dir("/proc/self/task").map_or(1, |tasks| tasks.count() as u64);
+        self.limit(&Limits { processes: limits.processes.map(|max| max + keeper_threads), ..*limits })
     }
 
     /// Applies the given limits, and resets the others to their defaults.
@@ -53,37 +53,37 @@ impl Group {
             ("pids.max", limits.processes, "max"),
             ("cpu.weight", limits.cpu_weight, "100"),
         ];
-        for (name, value, otherwise) in set {
+        for (name, value, default) in set {
             let file = self.dir.join(name);
             let Some(value) = value else {
                 // The file is missing if its controller is disabled; then there is nothing to reset.
-                let _ = write(&file, otherwise);
+                let _ = write(&file, default);
                 continue;
             };
             match write(&file, &value.to_string()) {
                 // Without the pids controller, `RLIMIT_NPROC` is used instead.
                 Err(e) if e.kind() == io::ErrorKind::NotFound && name == "pids.max" => {}
-                written => written.map_err(trouble("write", &file))?,
+                written => written.map_err(io_error("write", &file))?,
             }
         }
         Ok(())
     }
 
-    pub(crate) fn counts(&self) -> bool {
+    pub(crate) fn limits_pids(&self) -> bool {
         self.dir.join("pids.max").exists()
     }
 
     /// Moves this process into the cgroup until the guard is dropped, so that new children start inside it.
-    pub(crate) fn enter(&self) -> Result<Visit, NoCgroups> {
+    pub(crate) fn enter(&self) -> Result<EnterGuard, NoCgroups> {
         let own = fs::read_to_string("/proc/self/cgroup")
-            .map_err(trouble("read", Path::new("/proc/self/cgroup")))?;
+            .map_err(io_error("read", Path::new("/proc/self/cgroup")))?;
         let mounts = fs::read_to_string("/proc/self/mountinfo");
-        let mounts = mounts.map_err(trouble("read", Path::new("/proc/self/mountinfo")))?;
+        let mounts = mounts.map_err(io_error("read", Path::new("/proc/self/mountinfo")))?;
         let mount = mount(&mounts).ok_or(NoCgroups::Missing)?;
         let path = own.lines().find_map(|line| line.strip_prefix("0::/")).ok_or(NoCgroups::Missing)?;
         let home = mount.join(path);
-        join(&self.dir).map_err(trouble("enter", &self.dir))?;
-        Ok(Visit { home })
+        join(&self.dir).map_err(io_error("enter", &self.dir))?;
+        Ok(EnterGuard { home })
     }
 
     /// The pids in this cgroup and its descendants.
@@ -101,12 +101,12 @@ impl Group {
     }
 
     /// The number of processes that the OOM killer has killed.
-    pub(crate) fn killed_for_memory(&self) -> u64 {
+    pub(crate) fn oom_kills(&self) -> u64 {
         self.memory_events("oom_kill ")
     }
 
     /// Whether the cgroup hit its own memory limit, as opposed to the host running out of memory.
-    pub(crate) fn reached_its_memory(&self) -> bool {
+    pub(crate) fn hit_memory_limit(&self) -> bool {
         0 < self.memory_events("oom ")
     }
 
@@ -129,7 +129,7 @@ impl Group {
     }
 }
 
-impl Drop for Visit {
+impl Drop for EnterGuard {
     fn drop(&mut self) {
         if let Err(error) = join(&self.home) {
             tracing::error!(%error, home = %self.home.display(), "failed to return to the keeper's own cgroup");

@@ -40,8 +40,8 @@ fn the_cgroup_above_the_agents_is_divided() {
     let found = tree.find("/system.slice/deployinatord.service/agent").unwrap();
     assert_eq!(found.base(), tree.0.path().join("system.slice/deployinatord.service"));
     found.enable().unwrap();
-    let handed_on = fs::read_to_string(found.base().join("cgroup.subtree_control")).unwrap();
-    assert_eq!(handed_on, "+memory +pids +cpu");
+    let enabled = fs::read_to_string(found.base().join("cgroup.subtree_control")).unwrap();
+    assert_eq!(enabled, "+memory +pids +cpu");
 }
 
 #[test]
@@ -89,9 +89,9 @@ fn limits_that_cannot_be_kept_are_named_and_the_others_are_kept() {
     assert_eq!(lost.unwrap(), "limits.cpu_weight is not enforced: there is no cpu controller");
     let (kept, lost) = enforceable(&limits, Err(&NoCgroups::Missing));
     assert_eq!(kept, Limits { cpu_weight: None, memory_bytes: None, ..limits });
-    let said =
+    let warning =
         "limits.memory_bytes and limits.cpu_weight are not enforced: this system does not have cgroup v2";
-    assert_eq!(lost.unwrap(), said);
+    assert_eq!(lost.unwrap(), warning);
     assert_eq!(enforceable(&Limits::default(), Err(&NoCgroups::Missing)), (Limits::default(), None));
 }
 
@@ -99,13 +99,13 @@ fn limits_that_cannot_be_kept_are_named_and_the_others_are_kept() {
 fn a_limit_of_one_process_leaves_the_keeper_room_to_start_it() {
     let dir = tempfile::tempdir().unwrap();
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
-    group.make(&Limits::default()).unwrap();
+    group.create(&Limits::default()).unwrap();
     let file = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path().join("pids.max");
     let empty = || fs::write(&file, "").unwrap();
     empty();
     let limits = Limits { processes: Some(1), ..Limits::default() };
     // A non-empty directory cannot be removed, just like a populated cgroup.
-    group.make(&limits).unwrap();
+    group.create(&limits).unwrap();
     let room: u64 = fs::read_to_string(&file).unwrap().parse().unwrap();
     assert!(2 <= room, "the keeper enters it, and its child is one more: {room}");
     empty();
@@ -117,7 +117,7 @@ fn a_limit_of_one_process_leaves_the_keeper_room_to_start_it() {
 fn a_group_is_removed_with_all_that_was_made_below_it() {
     let dir = tempfile::tempdir().unwrap();
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
-    group.make(&Limits::default()).unwrap();
+    group.create(&Limits::default()).unwrap();
     let own = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
     fs::create_dir_all(own.join("workers/one/deep")).unwrap();
     fs::create_dir_all(own.join("workers/two")).unwrap();
@@ -131,9 +131,9 @@ fn a_group_is_given_what_was_asked_and_freed_of_what_was_not() {
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
     let other = Group::new(dir.path(), Path::new("/state/web"), Writer::Migration);
     let limits = Limits { memory_bytes: Some(7), processes: Some(3), ..Limits::default() };
-    let missing = group.make(&limits).unwrap_err().to_string();
+    let missing = group.create(&limits).unwrap_err().to_string();
     assert!(missing.contains("memory.max: No such file"), "no limit is passed over: {missing}");
-    other.make(&Limits::default()).unwrap();
+    other.create(&Limits::default()).unwrap();
     let mut made: Vec<PathBuf> =
         fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
     made.sort();
@@ -148,8 +148,8 @@ fn a_group_is_given_what_was_asked_and_freed_of_what_was_not() {
         [read("memory.max"), read("memory.swap.max"), read("pids.max"), read("cpu.weight")],
         ["7", "0", "3", "100"]
     );
-    assert!(group.counts() && !other.counts());
+    assert!(group.limits_pids() && !other.limits_pids());
     fs::write(serve.join("memory.events"), "low 0\nhigh 0\nmax 9\noom 2\noom_kill 2\n").unwrap();
-    assert_eq!((group.killed_for_memory(), other.killed_for_memory()), (2, 0));
-    assert!(group.reached_its_memory() && !other.reached_its_memory());
+    assert_eq!((group.oom_kills(), other.oom_kills()), (2, 0));
+    assert!(group.hit_memory_limit() && !other.hit_memory_limit());
 }

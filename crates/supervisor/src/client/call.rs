@@ -16,11 +16,11 @@ use crate::{
 };
 
 #[derive(Debug)]
-pub(super) enum Refused {
+pub(super) enum CallError {
     /// The keeper exited or was not running. A retry may succeed.
-    ForNow(io::Error),
+    Transient(io::Error),
     /// A retry cannot succeed.
-    Finally(io::Error),
+    Permanent(io::Error),
 }
 
 /// Connects to the keeper that listens in `dir`.
@@ -34,41 +34,44 @@ pub(super) async fn exchange(
     stream: UnixStream,
     request: &Request,
     log_limit_bytes: u64,
-) -> Result<(PathBuf, Reply), Refused> {
+) -> Result<(PathBuf, Reply), CallError> {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
-    let mut lines = line(&Hello { version: VERSION, log_limit_bytes })?;
-    lines.extend(line(request)?);
-    write.write_all(&lines).await.map_err(Refused::ForNow)?;
-    let program = match hear(&mut read).await? {
+    let mut lines = encode_line(&Hello { version: VERSION, log_limit_bytes })?;
+    lines.extend(encode_line(request)?);
+    write.write_all(&lines).await.map_err(CallError::Transient)?;
+    let program = match read_message(&mut read).await? {
         Welcome::Ready { program, .. } => program,
         Welcome::Refused { offered, spoken } => {
             let problem = format!("the keeper speaks version {spoken}, this program speaks {offered}");
-            return Err(Refused::Finally(io::Error::new(io::ErrorKind::Unsupported, problem)));
+            return Err(CallError::Permanent(io::Error::new(io::ErrorKind::Unsupported, problem)));
         }
     };
-    Ok((program, hear(&mut read).await?))
+    Ok((program, read_message(&mut read).await?))
 }
 
-fn line(message: &impl serde::Serialize) -> Result<Vec<u8>, Refused> {
-    let mut line = serde_json::to_vec(message).map_err(|e| Refused::Finally(e.into()))?;
+fn encode_line(message: &impl serde::Serialize) -> Result<Vec<u8>, CallError> {
+    let mut line = serde_json::to_vec(message).map_err(|e| CallError::Permanent(e.into()))?;
     line.push(b'\n');
     if line.len() as u64 > LINE_LIMIT_BYTES {
-        return Err(Refused::Finally(io::Error::new(io::ErrorKind::InvalidInput, "the request is too long")));
+        return Err(CallError::Permanent(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            "the request is too long",
+        )));
     }
     Ok(line)
 }
 
-async fn hear<T: serde::de::DeserializeOwned>(
+async fn read_message<T: serde::de::DeserializeOwned>(
     read: &mut (impl AsyncBufReadExt + Unpin),
-) -> Result<T, Refused> {
+) -> Result<T, CallError> {
     let mut line = Vec::new();
-    read.take(LINE_LIMIT_BYTES).read_until(b'\n', &mut line).await.map_err(Refused::ForNow)?;
+    read.take(LINE_LIMIT_BYTES).read_until(b'\n', &mut line).await.map_err(CallError::Transient)?;
     if !line.ends_with(b"\n") {
-        return Err(Refused::ForNow(io::Error::new(
+        return Err(CallError::Transient(io::Error::new(
             io::ErrorKind::UnexpectedEof,
             "the keeper closed the connection",
         )));
     }
-    serde_json::from_slice(&line).map_err(|e| Refused::Finally(e.into()))
+    serde_json::from_slice(&line).map_err(|e| CallError::Permanent(e.into()))
 }

@@ -7,7 +7,7 @@ use std::{fs, io, os::unix::fs::MetadataExt, path::Path};
 use ports::supervisor::SupervisorError;
 use tokio::{net::UnixStream, time::timeout};
 
-use super::{ANSWER_LIMIT, KeeperClient, call};
+use super::{KeeperClient, REQUEST_TIMEOUT, call};
 use crate::protocol::{Reply, Request};
 
 impl KeeperClient {
@@ -17,45 +17,45 @@ impl KeeperClient {
         let Ok(stream) = call::connect(&self.options.dir).await else { return };
         let pid = pid(&stream);
         let observed = call::exchange(stream, &Request::Observe, self.options.log_limit_bytes);
-        if let Ok(Ok((told, _))) = timeout(ANSWER_LIMIT, observed).await
-            && runs_another(pid, &told, wanted)
+        if let Ok(Ok((reported, _))) = timeout(REQUEST_TIMEOUT, observed).await
+            && runs_another(pid, &reported, wanted)
         {
             // A busy keeper refuses to retire. A start of its running service is then rejected too, or is a no-op.
             if self.retire().await.is_ok() {
-                tracing::info!(old = %told.display(), new = %wanted.display(), "replaced the keeper");
+                tracing::info!(old = %reported.display(), new = %wanted.display(), "replaced the keeper");
             }
         }
     }
 
     /// Sends a start request. If the keeper does not support it and is idle, replaces the keeper and retries.
-    pub(super) async fn ask_to_start(
+    pub(super) async fn send_start(
         &self,
         attempted: &str,
         request: &Request,
     ) -> Result<Reply, SupervisorError> {
-        let reply = self.ask(attempted, request, ANSWER_LIMIT).await?;
+        let reply = self.send(attempted, request, REQUEST_TIMEOUT).await?;
         if reply.is_unknown() && self.retire().await.is_ok() {
             tracing::info!("replaced a keeper that does not support the request");
-            return self.ask(attempted, request, ANSWER_LIMIT).await;
+            return self.send(attempted, request, REQUEST_TIMEOUT).await;
         }
         Ok(reply)
     }
 }
 
 /// Whether the process runs an executable other than `wanted`. Returns false if `wanted` does not exist.
-pub(crate) fn runs_another(pid: Option<i32>, told: &Path, wanted: &Path) -> bool {
+pub(crate) fn runs_another(pid: Option<i32>, reported: &Path, wanted: &Path) -> bool {
     let Ok(wanted_file) = identity(wanted) else { return false };
     // A running executable pins its inode, so a newer file cannot reuse the number.
     match pid.map(|pid| identity(Path::new(&format!("/proc/{pid}/exe")))) {
         Some(Ok(running)) => running != wanted_file,
         // Without access to `/proc/PID/exe`, fall back to the path that the process reported.
-        Some(Err(_)) | None => told != wanted,
+        Some(Err(_)) | None => reported != wanted,
     }
 }
 
 /// Device and inode.
 fn identity(file: &Path) -> io::Result<(u64, u64)> {
-    fs::metadata(file).map(|about| (about.dev(), about.ino()))
+    fs::metadata(file).map(|metadata| (metadata.dev(), metadata.ino()))
 }
 
 /// The pid of the socket's peer.

@@ -16,30 +16,30 @@ use tokio::{
     process::{Child, Command},
 };
 
-use super::{ANSWER_LIMIT, KeeperClient, TRY_AGAIN, call};
-use crate::{logs, processes::PRETENDED_BOOT};
+use super::{KeeperClient, REQUEST_TIMEOUT, RETRY_INTERVAL, call};
+use crate::{logs, processes::BOOT_ID_OVERRIDE};
 
 /// A larger keeper log is truncated before the next keeper starts.
-const OWN_LOG_LIMIT_BYTES: u64 = 1 << 20;
+const KEEPER_LOG_LIMIT_BYTES: u64 = 1 << 20;
 /// The maximum amount of keeper output to include in an error.
-const LAST_WORDS_BYTES: u64 = 2 << 10;
+const ERROR_OUTPUT_BYTES: u64 = 2 << 10;
 /// The environment variables passed to a keeper. Services do not inherit them.
-const INHERITED: [&str; 4] = ["PATH", "RUST_LOG", "RUST_BACKTRACE", PRETENDED_BOOT];
+const INHERITED_VARIABLES: [&str; 4] = ["PATH", "RUST_LOG", "RUST_BACKTRACE", BOOT_ID_OVERRIDE];
 
 impl KeeperClient {
     /// Starts a keeper and connects to it, or to one that another client started meanwhile.
     pub(super) async fn spawn(&self) -> io::Result<UnixStream> {
-        let _one_at_a_time = self.starting.lock().await;
+        let _guard = self.starting.lock().await;
         let dir = &self.options.dir;
         if let Ok(stream) = call::connect(dir).await {
             return Ok(stream);
         }
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
         fs::set_permissions(dir, Permissions::from_mode(0o700))?;
-        let log = own_log(dir)?;
-        let said_before = log.metadata()?.len();
+        let log = open_keeper_log(dir)?;
+        let log_offset = log.metadata()?.len();
         let mut child = self.launch(&log)?;
-        let until = Instant::now() + ANSWER_LIMIT;
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         let mut ended = None;
         loop {
             if let Ok(stream) = call::connect(dir).await {
@@ -50,16 +50,16 @@ impl KeeperClient {
             if let Some(status) = ended {
                 return Err(io::Error::other(format!(
                     "the keeper exited ({status}){}",
-                    words(dir, said_before)
+                    startup_output(dir, log_offset)
                 )));
             }
-            if Instant::now() >= until {
-                let problem = format!("the keeper did not start within {ANSWER_LIMIT:?}");
+            if Instant::now() >= deadline {
+                let problem = format!("the keeper did not start within {REQUEST_TIMEOUT:?}");
                 return Err(io::Error::new(io::ErrorKind::TimedOut, problem));
             }
             // Try to connect once more after an exit: another client's keeper may have won the race.
             ended = child.try_wait()?;
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
@@ -68,21 +68,22 @@ impl KeeperClient {
             return Err(io::Error::new(io::ErrorKind::InvalidInput, "the keeper command is empty"));
         };
         let gone = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-        let mut ran = Path::new(program);
-        let mut child = command(ran, arguments, log)?.spawn();
+        let mut executable = Path::new(program);
+        let mut child = command(executable, arguments, log)?.spawn();
         if let Some(otherwise) = self.options.otherwise.as_deref().filter(|_| child.as_ref().is_err_and(gone))
         {
-            tracing::warn!(gone = %ran.display(), instead = %otherwise.display(), "the keeper's executable is missing; using the fallback");
-            ran = otherwise;
-            child = command(ran, arguments, log)?.spawn();
+            tracing::warn!(gone = %executable.display(), instead = %otherwise.display(), "the keeper's executable is missing; using the fallback");
+            executable = otherwise;
+            child = command(executable, arguments, log)?.spawn();
         }
-        let child = child.map_err(|e| io::Error::new(e.kind(), format!("run {}: {e}", ran.display())))?;
-        self.limit(&child);
+        let child =
+            child.map_err(|e| io::Error::new(e.kind(), format!("run {}: {e}", executable.display())))?;
+        self.set_open_file_limit(&child);
         Ok(child)
     }
 
     /// Setting the limit after the spawn is early enough, because the keeper waits for a start request.
-    fn limit(&self, child: &Child) {
+    fn set_open_file_limit(&self, child: &Child) {
         let pid = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed()));
         let Some((pid, files)) = pid.zip(self.options.open_files) else { return };
         let maximum = getrlimit(Resource::Nofile).maximum;
@@ -94,7 +95,7 @@ impl KeeperClient {
 
 /// The command for a keeper process, which inherits almost nothing from the agent.
 pub(crate) fn isolated(program: &Path) -> Command {
-    let inherited = INHERITED.iter().filter_map(|key| Some((key, std::env::var_os(key)?)));
+    let inherited = INHERITED_VARIABLES.iter().filter_map(|key| Some((key, std::env::var_os(key)?)));
     let mut command = Command::new(program);
     command.env_clear().envs(inherited).current_dir("/");
     command
@@ -107,27 +108,31 @@ fn command(program: &Path, arguments: &[OsString], log: &File) -> io::Result<Com
     Ok(command)
 }
 
-fn own_log(dir: &Path) -> io::Result<File> {
-    let file =
-        OpenOptions::new().read(true).append(true).create(true).mode(0o600).open(dir.join(logs::OWN))?;
-    if file.metadata()?.len() > OWN_LOG_LIMIT_BYTES {
+fn open_keeper_log(dir: &Path) -> io::Result<File> {
+    let file = OpenOptions::new()
+        .read(true)
+        .append(true)
+        .create(true)
+        .mode(0o600)
+        .open(dir.join(logs::KEEPER_LOG))?;
+    if file.metadata()?.len() > KEEPER_LOG_LIMIT_BYTES {
         file.set_len(0)?;
     }
     Ok(file)
 }
 
 /// The keeper's output since it was spawned, as a one-line suffix for an error message.
-fn words(dir: &Path, said_before: u64) -> String {
+fn startup_output(dir: &Path, log_offset: u64) -> String {
     let read = || {
-        let mut file = File::open(dir.join(logs::OWN))?;
+        let mut file = File::open(dir.join(logs::KEEPER_LOG))?;
         let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(said_before.max(length.saturating_sub(LAST_WORDS_BYTES))))?;
+        file.seek(SeekFrom::Start(log_offset.max(length.saturating_sub(ERROR_OUTPUT_BYTES))))?;
         let mut text = Vec::new();
         file.read_to_end(&mut text)?;
         io::Result::Ok(String::from_utf8_lossy(&text).trim().replace('\n', "; "))
     };
     match read() {
-        Ok(said) if !said.is_empty() => format!(": {said}"),
-        _ => format!(" and wrote nothing to {}", dir.join(logs::OWN).display()),
+        Ok(output) if !output.is_empty() => format!(": {output}"),
+        _ => format!(" and wrote nothing to {}", dir.join(logs::KEEPER_LOG).display()),
     }
 }

@@ -3,7 +3,7 @@ use std::fs;
 use super::*;
 
 fn read_text(text: &str) -> Vec<(String, String)> {
-    parse(text).unwrap_or_else(|wrong| panic!("{wrong:?} in {text:?}"))
+    parse(text).unwrap_or_else(|error| panic!("{error:?} in {text:?}"))
 }
 
 fn one(text: &str) -> String {
@@ -52,9 +52,9 @@ fn what_means_nothing_is_named_by_its_line_and_never_shown() {
         ("DEPLOYINATOR_HOST=x", 1, "set by Deployinator"),
         ("A=1\nB=secret\0", 2, "NUL byte"),
     ] {
-        let (at, said) = parse(text).unwrap_err();
-        assert_eq!(at, line, "{text:?}: {said}");
-        assert!(said.contains(problem) && !said.contains("secret"), "{text:?}: {said}");
+        let (at, message) = parse(text).unwrap_err();
+        assert_eq!(at, line, "{text:?}: {message}");
+        assert!(message.contains(problem) && !message.contains("secret"), "{text:?}: {message}");
     }
 }
 

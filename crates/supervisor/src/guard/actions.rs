@@ -143,7 +143,7 @@ impl<'a> Actions<'a> {
             return;
         }
         self.last_reboot_request = Some(Instant::now());
-        let returns_to_old = self.prepare_way_back(trial);
+        let returns_to_old = self.prepare_rollback_boot(trial);
         if !is_saved && !returns_to_old {
             return log(
                 "not rebooting until the record is written, because the reboot could repeat for ever",
@@ -160,7 +160,7 @@ impl<'a> Actions<'a> {
     }
 
     /// Returns whether the reboot is known to lead from another NixOS system to the old one.
-    fn prepare_way_back(&self, trial: &Trial) -> bool {
+    fn prepare_rollback_boot(&self, trial: &Trial) -> bool {
         let (Some((failed, _)), Some(old), Method::Switch | Method::TrialBoot) =
             (&trial.fault, &trial.plan.old, trial.plan.method)
         else {

@@ -17,7 +17,7 @@ use rustix::process::{Pid, Signal, WaitOptions, wait};
 use super::{log, reap, send};
 use crate::{
     keeper::signal_number,
-    processes::{self, Head, Stat},
+    processes::{self, GroupLeader, Stat},
     record::{RecordFile, Stage},
 };
 
@@ -36,13 +36,17 @@ pub(super) fn stop_all(agent: Option<Pid>) -> io::Result<()> {
     }
 
     let (keepers, dirs): (Vec<Stat>, Vec<PathBuf>) =
-        processes::all()?.into_iter().filter_map(|it| Some((it, keeper_dir(it.pid)?))).unzip();
+        processes::all()?.into_iter().filter_map(|stat| Some((stat, keeper_dir(stat.pid)?))).unzip();
     signal_each(&keepers, Signal::TERM);
     wait_until("a keeper", PROCESS_TIMEOUT, || have_exited(&keepers));
 
     let all = processes::all()?;
-    let stopping: Vec<Stat> =
-        keepers.iter().zip(&dirs).filter_map(|(it, dir)| stop_service(&all, it.pid, dir)).flatten().collect();
+    let stopping: Vec<Stat> = keepers
+        .iter()
+        .zip(&dirs)
+        .filter_map(|(stat, dir)| stop_service(&all, stat.pid, dir))
+        .flatten()
+        .collect();
     wait_until("a service", SERVICE_TIMEOUT, || have_exited(&stopping));
 
     signal_each(&processes::descendants()?, Signal::TERM);
@@ -68,7 +72,7 @@ fn stop_service(all: &[Stat], keeper: u32, dir: &Path) -> Option<Vec<Stat>> {
     let Stage::Running(identity) = service.run.stage else { return None };
     let launch = &service.run.launch;
     let mut members =
-        processes::members(all, Head { identity, environment: &launch.environment }, None, keeper);
+        processes::members(all, GroupLeader { identity, environment: &launch.environment }, None, keeper);
     if service.kill_mode == KillMode::Mixed {
         members.retain(|member| member.pid == identity.pid);
     }

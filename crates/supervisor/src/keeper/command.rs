@@ -23,19 +23,19 @@ use tokio::{
 
 use super::{
     exec::{self, Input, Streams},
-    inheritance, turns,
+    inheritance, lifecycle,
 };
 use crate::{
     cgroup::Group,
     logs,
-    processes::{self, Head, Identity},
+    processes::{self, GroupLeader, Identity},
     runs::{Mode, Request, Run},
 };
 
 /// The time between the stop signal and SIGKILL.
 const STOP_GRACE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-const SWEEP_ATTEMPTS: usize = 20;
+const KILL_ATTEMPTS: usize = 20;
 
 /// Runs the command that the agent has prepared in `dir`. Call it first, in a process of its own.
 ///
@@ -43,11 +43,11 @@ const SWEEP_ATTEMPTS: usize = 20;
 /// The directory is unusable, or the process cannot be detached.
 pub fn run(dir: &Path) -> io::Result<()> {
     inheritance::detach()?;
-    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(keep(dir))
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(event_loop(dir))
 }
 
-async fn keep(dir: &Path) -> io::Result<()> {
-    inheritance::hear_what_was_ignored()?;
+async fn event_loop(dir: &Path) -> io::Result<()> {
+    inheritance::handle_ignored_signals()?;
     let run = Run::at(dir.to_owned());
     let request: Request = serde_json::from_slice(&fs::read(run.request_file())?)?;
     // The request contains the service's environment, which may hold secrets.
@@ -65,7 +65,7 @@ async fn keep(dir: &Path) -> io::Result<()> {
                 let (exit, stopped) = events.supervise(&run, &request, process).await;
                 (record.exit, record.stopped) = (Some(exit), stopped);
             }
-            sweep(&request.launch, process).await;
+            kill_remaining(&request.launch, process).await;
         }
         Err(error) => record.not_started = Some(error.to_string()),
     }
@@ -96,8 +96,8 @@ fn start(request: &Request, group: Option<&Group>) -> io::Result<Identity> {
         // The keeper leads the session, because code between fork and exec would be `unsafe`.
         process::ioctl_tiocsctty(io::stdin())?;
     }
-    let started =
-        exec::start(launch, &environment, group, streams).map_err(|it| io::Error::other(it.words()))?;
+    let started = exec::start(launch, &environment, group, streams)
+        .map_err(|error| io::Error::other(error.message()))?;
     if let Some(pid) = Pid::from_raw(started.pid.cast_signed()).filter(|_| has_terminal) {
         // The kernel has suspended the command if it already used the terminal. Both calls fail if it has exited.
         let _ = rustix::termios::tcsetpgrp(io::stdin(), pid);
@@ -144,7 +144,7 @@ impl Events {
             let exit = reap(process);
             if request.mode == Mode::Detached {
                 // A failure is retried in the next iteration.
-                let _ = logs::bound(&run.output_file(), request.log_limit_bytes);
+                let _ = logs::trim(&run.output_file(), request.log_limit_bytes);
             } else {
                 must_stop |= is_disconnected();
             }
@@ -177,7 +177,7 @@ fn reap(command: Identity) -> Option<Exit> {
             // After Ctrl-Z there is no shell that could resume it.
             let _ = process::kill_process_group(pid, Signal::CONT);
         } else if !status.stopped() && pid.as_raw_nonzero().get().cast_unsigned() == command.pid {
-            exit = Some(turns::exit(status));
+            exit = Some(lifecycle::exit(status));
         }
     }
     exit
@@ -185,15 +185,15 @@ fn reap(command: Identity) -> Option<Exit> {
 
 /// Signals the command and its descendants. Returns whether any may be left.
 fn signal_all(launch: &Launch, identity: Identity, what: Signal) -> bool {
-    let Ok(near) = processes::descendants() else { return true };
-    let head = Head { identity, environment: &launch.environment };
-    let members = processes::members(&near, head, None, std::process::id());
+    let Ok(candidates) = processes::descendants() else { return true };
+    let leader = GroupLeader { identity, environment: &launch.environment };
+    let members = processes::members(&candidates, leader, None, std::process::id());
     processes::signal_all(&members, identity, what).is_err() || !members.is_empty()
 }
 
 /// Kills leftover processes, which would keep the output open and use a release that is no longer pinned.
-async fn sweep(launch: &Launch, command: Identity) {
-    for _ in 0..SWEEP_ATTEMPTS {
+async fn kill_remaining(launch: &Launch, command: Identity) {
+    for _ in 0..KILL_ATTEMPTS {
         if !signal_all(launch, command, Signal::KILL) {
             return;
         }

@@ -19,12 +19,12 @@ use ports::{
 };
 use rustix::process::{Pid, Signal};
 
-use super::held;
+use super::held_socket;
 use crate::{
     account,
-    cgroup::{Group, NoCgroups, Visit},
+    cgroup::{EnterGuard, Group, NoCgroups},
     environment,
-    limits::{self, Borne},
+    limits::{self, LimitsGuard},
     processes::{self, Identity},
     protocol::Reply,
 };
@@ -54,19 +54,19 @@ pub(super) fn start(
     streams: Streams,
 ) -> Result<Identity, Reply> {
     let (attempted, limits) = (format!("start {}", launch.program.display()), &launch.manner.limits);
-    let borne = Borne::take_on(limits).map_err(|e| Reply::fault(&attempted, &e))?;
-    let visit =
+    let limits_guard = LimitsGuard::apply(limits).map_err(|e| Reply::fault(&attempted, &e))?;
+    let cgroup_guard =
         group.map(|group| enter(group, limits)).transpose().map_err(|e| Reply::fault(&attempted, &e))?;
     let spawned = spawn(launch, environment, streams);
-    drop((visit, borne));
-    let counted = group.is_some_and(Group::counts);
-    if let Some(group) = group.filter(|_| counted)
+    drop((cgroup_guard, limits_guard));
+    let cgroup_limits_pids = group.is_some_and(Group::limits_pids);
+    if let Some(group) = group.filter(|_| cgroup_limits_pids)
         && let Err(error) = group.limit(limits)
     {
         tracing::warn!(%error, "failed to restore the cgroup's limits after the keeper left it");
     }
-    let pid = spawned.map_err(|source| not_started(launch, &attempted, &source))?;
-    if let Err(error) = limits::seal(limits, pid, counted) {
+    let pid = spawned.map_err(|source| spawn_error(launch, &attempted, &source))?;
+    if let Err(error) = limits::apply_to_child(limits, pid, cgroup_limits_pids) {
         // The process may have exited already; the event loop will reap it.
         tracing::warn!(%error, pid, "failed to apply limits to a process");
     }
@@ -80,8 +80,8 @@ pub(super) fn start(
 }
 
 /// Creates the program's cgroup, and enters it until the guard is dropped.
-fn enter(group: &Group, limits: &Limits) -> Result<Visit, NoCgroups> {
-    group.make(limits)?;
+fn enter(group: &Group, limits: &Limits) -> Result<EnterGuard, NoCgroups> {
+    group.create(limits)?;
     group.enter()
 }
 
@@ -89,7 +89,7 @@ fn enter(group: &Group, limits: &Limits) -> Result<Visit, NoCgroups> {
 /// program's environment.
 pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, String> {
     if let Some(account) = &launch.manner.account {
-        account::may_become(account).map_err(|e| Chain(&e).to_string())?;
+        account::check_can_run_as(account).map_err(|e| Chain(&e).to_string())?;
         // The wrapper shell that passes the socket would just exit, which looks like a bad release.
         if let Some(barrier) = launch.manner.socket.and_then(|_| account::barrier(account, &launch.program)) {
             return Err(barrier);
@@ -108,7 +108,7 @@ pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, Strin
 }
 
 /// Classifies a spawn error. An account's lack of permission is a fault of the host, not of the release.
-fn not_started(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
+fn spawn_error(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
     let denied = source.kind() == io::ErrorKind::PermissionDenied;
     if let Some(account) = launch.manner.account.as_ref().filter(|_| denied)
         && let Some(problem) = [&launch.working_directory, &launch.program]
@@ -117,7 +117,7 @@ fn not_started(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
     {
         return Reply::Fault { permanent: true, attempted: attempted.to_owned(), problem };
     }
-    if lacks_means(source) {
+    if is_resource_exhausted(source) {
         // Exhausted resources and an oversized environment count as faults of the host, not of the release.
         let permanent = source.kind() == io::ErrorKind::ArgumentListTooLong;
         return Reply::Fault { permanent, attempted: attempted.to_owned(), problem: source.to_string() };
@@ -130,10 +130,10 @@ fn not_started(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
 }
 
 /// Whether the host is out of processes, memory or file descriptors, or the environment is too large.
-fn lacks_means(source: &io::Error) -> bool {
+fn is_resource_exhausted(source: &io::Error) -> bool {
     use rustix::io::Errno;
-    let short = [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::TOOBIG];
-    source.raw_os_error().is_some_and(|error| short.contains(&Errno::from_raw_os_error(error)))
+    let exhausted = [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::TOOBIG];
+    source.raw_os_error().is_some_and(|error| exhausted.contains(&Errno::from_raw_os_error(error)))
 }
 
 /// Spawns the program in a new process group and returns its pid. On error, the program has not run.
@@ -142,11 +142,13 @@ fn spawn(launch: &Launch, environment: &BTreeMap<String, String>, streams: Strea
     let account = launch.manner.account.as_ref().filter(|account| !account::is_own(account));
     // A program may reopen its standard streams by their names in /dev.
     let hand_over = |stream: OwnedFd| {
-        account.map_or(Ok(()), |it| fchown(&stream, Some(it.uid), Some(it.gid))).map(|()| Stdio::from(stream))
+        account
+            .map_or(Ok(()), |owner| fchown(&stream, Some(owner.uid), Some(owner.gid)))
+            .map(|()| Stdio::from(stream))
     };
     let (mut command, input) = match input {
         Input::Empty => (Command::new(&launch.program), Stdio::null()),
-        Input::Socket(socket) => (held::command(&launch.program), socket.into()),
+        Input::Socket(socket) => (held_socket::command(&launch.program), socket.into()),
         Input::Stream(stream) => (Command::new(&launch.program), hand_over(stream)?),
     };
     if let Some(account) = account {
@@ -175,10 +177,10 @@ mod tests {
     #[test]
     fn what_the_host_lacks_is_no_fault_of_the_program() {
         for errno in [Errno::AGAIN, Errno::NOMEM, Errno::MFILE, Errno::NFILE, Errno::TOOBIG] {
-            assert!(lacks_means(&errno.into()), "{errno}");
+            assert!(is_resource_exhausted(&errno.into()), "{errno}");
         }
         for errno in [Errno::NOENT, Errno::NOEXEC, Errno::ACCESS, Errno::NOTDIR, Errno::LOOP] {
-            assert!(!lacks_means(&errno.into()), "{errno}");
+            assert!(!is_resource_exhausted(&errno.into()), "{errno}");
         }
     }
 }

@@ -17,7 +17,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 /// Ignored signals that get no handler. Rust ignores SIGPIPE, but resets it in children. 32 and 33 are reserved by
 /// libc, which ignores them in every process that it spawns.
-const PASSED_OVER: [i32; 3] = [13, 32, 33];
+const SKIPPED_SIGNALS: [i32; 3] = [13, 32, 33];
 
 /// Detaches from the parent process. Must run before the runtime starts.
 pub(super) fn detach() -> io::Result<()> {
@@ -32,26 +32,26 @@ pub(super) fn detach() -> io::Result<()> {
     rustix::process::umask(Mode::from_raw_mode(0o022));
     // Reparent a service's orphans to the keeper instead of init, so that they can be found.
     rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
-    become_ordinary();
+    reset_priorities();
     Ok(())
 }
 
 /// Resets the OOM score, nice value and CPU affinity: a service that inherited OOM immunity could harm the host.
 /// Raising a priority needs privileges, so an unprivileged keeper keeps a lowered one.
-fn become_ordinary() {
-    let refused = |what: &str, error: &dyn std::fmt::Display| {
+fn reset_priorities() {
+    let warn = |what: &str, error: &dyn std::fmt::Display| {
         tracing::warn!(%error, "services and migrations will inherit the agent's {what}");
     };
     if let Err(error) = fs::write("/proc/self/oom_score_adj", "0") {
-        refused("OOM score", &error);
+        warn("OOM score", &error);
     }
     if let Err(error) = setpriority_process(None, 0) {
-        refused("nice value", &error);
+        warn("nice value", &error);
     }
     // Copy init's affinity, because some CPUs may have been isolated at boot.
     let processors = sched_getaffinity(Some(Pid::INIT)).and_then(|all| sched_setaffinity(None, &all));
     if let Err(error) = processors {
-        refused("CPU affinity", &error);
+        warn("CPU affinity", &error);
     }
 }
 
@@ -59,7 +59,7 @@ fn become_ordinary() {
 /// ignored signals ignored, but resets handled ones to their default.
 ///
 /// SIGILL, SIGFPE and SIGSEGV cannot be handled here, but the kernel kills a faulting process even if it ignores them.
-pub(super) fn hear_what_was_ignored() -> io::Result<()> {
+pub(super) fn handle_ignored_signals() -> io::Result<()> {
     for number in ignored(&fs::read_to_string("/proc/self/status")?) {
         if let Err(error) = signal(SignalKind::from_raw(number)) {
             tracing::warn!(%error, number, "services and migrations will inherit a signal that the agent ignores");
@@ -72,7 +72,7 @@ pub(super) fn hear_what_was_ignored() -> io::Result<()> {
 fn ignored(status: &str) -> Vec<i32> {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0);
-    (1..=64).filter(|number| mask >> (number - 1) & 1 == 1 && !PASSED_OVER.contains(number)).collect()
+    (1..=64).filter(|number| mask >> (number - 1) & 1 == 1 && !SKIPPED_SIGNALS.contains(number)).collect()
 }
 
 /// Closes inherited descriptors other than stdio. Descriptors that this process opened have `O_CLOEXEC`, and stay open.
@@ -82,8 +82,8 @@ fn close_inherited() -> io::Result<()> {
         let Some(fd) = entry?.file_name().to_str().and_then(|name| name.parse::<i32>().ok()) else {
             continue;
         };
-        let Ok(about) = fs::read_to_string(format!("/proc/self/fdinfo/{fd}")) else { continue };
-        let flags = about.lines().find_map(|line| line.strip_prefix("flags:"));
+        let Ok(fdinfo) = fs::read_to_string(format!("/proc/self/fdinfo/{fd}")) else { continue };
+        let flags = fdinfo.lines().find_map(|line| line.strip_prefix("flags:"));
         let flags = flags.and_then(|flags| u32::from_str_radix(flags.trim(), 8).ok());
         if fd > 2 && flags.is_some_and(|flags| flags & CLOSED_ON_EXEC == 0) {
             nix::unistd::close(fd)?;

@@ -17,7 +17,7 @@ use crate::{
 impl Keeper {
     /// Starts the current run of `writer`. The run is first persisted as [`Stage::Begun`]; only a service with `keep`
     /// starts if that write fails. On error, the caller must restore the record and publish it.
-    pub(super) fn begin(&mut self, writer: Writer) -> Result<Identity, Reply> {
+    pub(super) fn start_run(&mut self, writer: Writer) -> Result<Identity, Reply> {
         let Some(launch) = self.run(writer).map(|run: &Run| run.launch.clone()) else {
             return Err(Reply::fault("start a program", &io::Error::other("no run was recorded")));
         };
@@ -29,13 +29,13 @@ impl Keeper {
         })?;
         let socket = match writer {
             Writer::Service => {
-                self.socket.lend(launch.manner.socket).map_err(|e| Reply::fault(&attempted, &e))?
+                self.socket.fd_for_child(launch.manner.socket).map_err(|e| Reply::fault(&attempted, &e))?
             }
             Writer::Migration => None,
         };
         self.record.attempts += 1;
         if writer == Writer::Service {
-            let said = self.before_a_word(&launch.manner);
+            let said = self.prepare_notify(&launch.manner);
             let said = said.map_err(|e| Reply::fault(format!("{attempted}: listen to it"), &e))?;
             if let Some(service) = &mut self.record.service {
                 service.said = said;
@@ -45,7 +45,7 @@ impl Keeper {
         self.set_stage(writer, stage);
         // A service with `keep` has served before, so start it even if the write fails. The write is retried later.
         let may_go_unrecorded =
-            writer == Writer::Service && self.record.service.as_ref().is_some_and(|it| it.keep);
+            writer == Writer::Service && self.record.service.as_ref().is_some_and(|service| service.keep);
         self.save()
             .or_else(|e| if may_go_unrecorded { Ok(()) } else { Err(Reply::fault(&attempted, &e)) })?;
         let task = (writer == Writer::Migration && !launch.program.ends_with("bin/migrate"))
@@ -58,21 +58,21 @@ impl Keeper {
             log => log,
         };
         let log = log.map_err(|e| Reply::fault(&attempted, &e))?;
-        self.lane_mut(writer).output = log.try_clone().ok();
-        self.keep_room(writer);
+        self.slot_mut(writer).output = log.try_clone().ok();
+        self.reserve_log_space(writer);
         self.start_recording(writer);
-        let ears = self.ears.as_ref().filter(|_| writer == Writer::Service);
+        let notify_socket = self.notify_socket.as_ref().filter(|_| writer == Writer::Service);
         let output = log.try_clone().map_err(|e| Reply::fault(&attempted, &e))?.into();
         let streams = Streams {
             input: socket.map_or(Input::Empty, Input::Socket),
             output,
             errors: log.into(),
-            notify: ears.map(NotifySocket::address),
+            notify: notify_socket.map(NotifySocket::address),
         };
         let identity = exec::start(&launch, &environment, self.cgroup(writer).as_ref(), streams)?;
         tracing::info!(pid = identity.pid, program = %launch.program.display(), fence = %launch.fence, "started");
-        self.lane_mut(writer).up(identity, None);
-        self.lane_mut(writer).environment = Some(environment);
+        self.slot_mut(writer).set_running(identity, None);
+        self.slot_mut(writer).environment = Some(environment);
         self.set_stage(writer, Stage::Running(identity));
         self.logs_due = std::time::Instant::now();
         Ok(identity)

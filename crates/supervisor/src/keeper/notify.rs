@@ -45,9 +45,9 @@ const SERVICE_BYTES: usize = 32;
 /// Longer datagrams are truncated.
 const DATAGRAM_BYTES: usize = 4 << 10;
 /// The maximum number of datagrams to drain at once. The kernel's queue is shorter.
-const WAITING: usize = 1024;
+const MAX_DRAINED: usize = 1024;
 /// The kernel's limit on file descriptors per datagram (`SCM_MAX_FD`).
-const FILES: usize = 253;
+const MAX_FDS: usize = 253;
 
 /// The supported fields of a datagram. Other fields are ignored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -81,8 +81,8 @@ impl NotifySocket {
         account: Option<&Account>,
         events: &mpsc::Sender<Event>,
     ) -> io::Result<Self> {
-        let drawn = drawn()?;
-        Self::named(path(dir, account, &drawn).unwrap_or_else(|| name(dir, &drawn)), events)
+        let id = random_id()?;
+        Self::named(path(dir, account, &id).unwrap_or_else(|| name(dir, &id)), events)
     }
 
     /// Binds a socket with the given name.
@@ -98,20 +98,20 @@ impl NotifySocket {
         setsockopt(&socket, PassCred, &true)?;
         socket.set_nonblocking(true)?;
         let socket = Arc::new(UnixDatagram::from_std(socket)?);
-        let task = tokio::spawn(hear(socket.clone(), events.clone()));
+        let task = tokio::spawn(forward_messages(socket.clone(), events.clone()));
         Ok(Self { name, socket, task })
     }
 
     /// Returns all queued messages without blocking.
-    pub(super) fn waiting(&self) -> Vec<(u32, NotifyMessage)> {
-        let mut said = Vec::new();
-        while said.len() < WAITING {
+    pub(super) fn drain(&self) -> Vec<(u32, NotifyMessage)> {
+        let mut messages = Vec::new();
+        while messages.len() < MAX_DRAINED {
             match receive(&self.socket) {
-                Ok(heard) => said.extend(heard),
+                Ok(received) => messages.extend(received),
                 Err(_) => break,
             }
         }
-        said
+        messages
     }
 
     /// The value for `NOTIFY_SOCKET`. `@` stands for the leading NUL of an abstract name.
@@ -132,12 +132,12 @@ pub(super) fn clear(name: &str) {
 }
 
 /// Returns a socket path, if `account` can enter the notify directory and the path is short enough.
-fn path(dir: &Path, account: Option<&Account>, drawn: &str) -> Option<String> {
+fn path(dir: &Path, account: Option<&Account>, id: &str) -> Option<String> {
     // A service may itself be called `notify`; other accounts cannot enter its directory.
     let may_enter = |folder: &Path| account.is_none_or(|account| barrier(account, folder).is_none());
     let mut folders = dir.ancestors().skip(1).map(|above| above.join(FOLDER));
     let folder = folders.find(|folder| is_ours(folder) && may_enter(folder))?;
-    let path = folder.join(drawn).into_os_string().into_string().ok()?;
+    let path = folder.join(id).into_os_string().into_string().ok()?;
     (path.len() <= PATH_LIMIT_BYTES).then_some(path)
 }
 
@@ -145,24 +145,24 @@ fn path(dir: &Path, account: Option<&Account>, drawn: &str) -> Option<String> {
 fn is_ours(folder: &Path) -> bool {
     let own = rustix::process::geteuid().as_raw();
     fs::symlink_metadata(folder)
-        .is_ok_and(|about| about.is_dir() && about.uid() == own && about.mode() & 0o022 == 0)
+        .is_ok_and(|metadata| metadata.is_dir() && metadata.uid() == own && metadata.mode() & 0o022 == 0)
 }
 
 /// An abstract socket name for the keeper in `dir`.
-fn name(dir: &Path, drawn: &str) -> String {
+fn name(dir: &Path, id: &str) -> String {
     let service = dir.file_name().map(OsStr::to_string_lossy).unwrap_or_default();
-    format!("deployinator/{}/{drawn}", cut(&service, SERVICE_BYTES))
+    format!("deployinator/{}/{id}", truncate(&service, SERVICE_BYTES))
 }
 
-fn drawn() -> io::Result<String> {
+fn random_id() -> io::Result<String> {
     Ok(std::fs::read_to_string("/proc/sys/kernel/random/uuid")?.trim().to_owned())
 }
 
 /// Forwards messages one at a time, so that `systemd-notify`'s barrier returns only after they have been handled.
-async fn hear(socket: Arc<UnixDatagram>, events: mpsc::Sender<Event>) {
+async fn forward_messages(socket: Arc<UnixDatagram>, events: mpsc::Sender<Event>) {
     loop {
-        let heard = match socket.async_io(Interest::READABLE, || receive(&socket)).await {
-            Ok(Some(heard)) => heard,
+        let received = match socket.async_io(Interest::READABLE, || receive(&socket)).await {
+            Ok(Some(received)) => received,
             Ok(None) => continue,
             Err(error) => {
                 tracing::warn!(%error, "failed to read from the notify socket");
@@ -170,20 +170,20 @@ async fn hear(socket: Arc<UnixDatagram>, events: mpsc::Sender<Event>) {
                 continue;
             }
         };
-        let (pid, word) = heard;
-        let (done, acted_on) = oneshot::channel();
-        if events.send(Event::Said { pid, word, done }).await.is_err() {
+        let (pid, notification) = received;
+        let (done, handled) = oneshot::channel();
+        if events.send(Event::Notified { pid, notification, done }).await.is_err() {
             return;
         }
         // The sender is dropped when the message has been handled, or when the keeper exits.
-        let _ = acted_on.await;
+        let _ = handled.await;
     }
 }
 
 /// Receives one datagram, and returns the sender's pid and the message.
 fn receive(socket: &UnixDatagram) -> io::Result<Option<(u32, NotifyMessage)>> {
     let mut bytes = [0; DATAGRAM_BYTES];
-    let mut space = nix::cmsg_space!(UnixCredentials, [RawFd; FILES]);
+    let mut space = nix::cmsg_space!(UnixCredentials, [RawFd; MAX_FDS]);
     let mut slices = [IoSliceMut::new(&mut bytes)];
     let flags = MsgFlags::MSG_DONTWAIT | MsgFlags::MSG_CMSG_CLOEXEC;
     let message = recvmsg::<()>(socket.as_raw_fd(), &mut slices, Some(&mut space), flags)?;
@@ -207,23 +207,23 @@ fn receive(socket: &UnixDatagram) -> io::Result<Option<(u32, NotifyMessage)>> {
 
 /// Reads `KEY=VALUE` lines.
 fn parse(bytes: &[u8]) -> NotifyMessage {
-    let mut word = NotifyMessage::default();
+    let mut notification = NotifyMessage::default();
     for line in String::from_utf8_lossy(bytes).lines() {
         match line.split_once('=') {
-            Some(("READY", "1")) => word.ready = Some(true),
-            Some(("STOPPING", "1")) => word.ready = Some(false),
+            Some(("READY", "1")) => notification.ready = Some(true),
+            Some(("STOPPING", "1")) => notification.ready = Some(false),
             Some(("STATUS", status)) => {
                 let plain = status.replace(|c: char| c.is_control(), " ");
-                word.status = Some(cut(plain.trim(), STATUS_LIMIT_BYTES).to_owned());
+                notification.status = Some(truncate(plain.trim(), STATUS_LIMIT_BYTES).to_owned());
             }
             _ => (),
         }
     }
-    word
+    notification
 }
 
 /// Truncates `text` to at most `limit` bytes, at a character boundary.
-fn cut(text: &str, limit: usize) -> &str {
+fn truncate(text: &str, limit: usize) -> &str {
     &text[..text.floor_char_boundary(limit)]
 }
 
@@ -233,9 +233,9 @@ mod tests {
 
     #[test]
     fn readiness_and_status_are_read_and_all_else_is_not() {
-        let word =
+        let notification =
             parse(b"READY=1\nSTATUS=warm \x07 \nMAINPID=1\nWATCHDOG=1\nFDSTORE=1\n\xff=\nREADY=0\nREADY");
-        assert_eq!(word, NotifyMessage { ready: Some(true), status: Some("warm".to_owned()) });
+        assert_eq!(notification, NotifyMessage { ready: Some(true), status: Some("warm".to_owned()) });
         assert_eq!(
             parse(b"STOPPING=1\nSTATUS="),
             NotifyMessage { ready: Some(false), status: Some(String::new()) }
@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn every_start_has_a_name_of_its_own_that_fits() {
         let long = format!("/state/services/{}", "w".repeat(300));
-        let of = |dir: &str| name(Path::new(dir), &drawn().unwrap());
+        let of = |dir: &str| name(Path::new(dir), &random_id().unwrap());
         let all: std::collections::BTreeSet<String> = ["/a/web", "/a/web", "/b/web", &long].map(of).into();
         assert_eq!(all.len(), 4, "{all:?}");
         assert!(all.iter().all(|name| SocketAddr::from_abstract_name(name).is_ok()), "{all:?}");

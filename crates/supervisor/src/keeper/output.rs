@@ -23,101 +23,103 @@ use tokio::{
 use super::state::{Event, Keeper};
 use crate::logs::{self, Recorder, Writer};
 
-const LEAST: Duration = Duration::from_millis(2);
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The maximum poll interval while a log is growing.
-const MOST: Duration = Duration::from_millis(250);
+const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A program that has not written for this long counts as idle.
-const QUIET_AFTER: Duration = Duration::from_millis(16);
+const IDLE_AFTER: Duration = Duration::from_millis(16);
 /// The poll interval for an idle program, in case inotify misses a write.
-const WATCHED: Duration = Duration::from_secs(10);
+const WATCHED_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The poll interval for an idle program if inotify is unavailable.
-const UNWATCHED: Duration = Duration::from_millis(250);
+const UNWATCHED_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of polls in the time that a log takes to reach its limit at the current rate.
-const PART: u32 = 4;
+const POLLS_PER_LIMIT: u32 = 4;
 /// The interval at which a growing log's length is sampled. It determines the precision of timestamps.
 const RECORD_INTERVAL: Duration = Duration::from_millis(20);
 /// The size limit of the keeper's own log.
-const OWN_LOG_LIMIT_BYTES: u64 = 256 << 10;
+const KEEPER_LOG_LIMIT_BYTES: u64 = 256 << 10;
 
 /// Adapts the poll interval to the growth rate of the logs.
 #[derive(Debug)]
 pub(super) struct Growth {
     bytes: u64,
-    looked: Instant,
-    pause: Duration,
+    polled_at: Instant,
+    interval: Duration,
 }
 
 impl Growth {
     pub(super) fn new(now: Instant) -> Self {
-        Self { bytes: 0, looked: now, pause: LEAST }
+        Self { bytes: 0, polled_at: now, interval: MIN_POLL_INTERVAL }
     }
 
     /// Resets to the shortest interval after an idle period, because the rate is unknown. Returns the time of the next poll.
     fn wake(&mut self, now: Instant) -> Instant {
-        (self.looked, self.pause) = (now, LEAST);
-        now + LEAST
+        (self.polled_at, self.interval) = (now, MIN_POLL_INTERVAL);
+        now + MIN_POLL_INTERVAL
     }
 
     /// Whether the size has changed since the last poll.
-    fn is_new(&self, bytes: u64) -> bool {
+    fn has_changed(&self, bytes: u64) -> bool {
         bytes != self.bytes
     }
 
     /// Returns the delay until the next poll, or `None` if the logs are idle.
     fn next(&mut self, bytes: u64, limit_bytes: u64, now: Instant) -> Option<Duration> {
         let last = std::mem::replace(&mut self.bytes, bytes);
-        let took = now.duration_since(std::mem::replace(&mut self.looked, now));
-        if bytes == last && QUIET_AFTER <= self.pause {
+        let took = now.duration_since(std::mem::replace(&mut self.polled_at, now));
+        if bytes == last && IDLE_AFTER <= self.interval {
             return None;
         }
-        self.pause = match bytes.checked_sub(last) {
+        self.interval = match bytes.checked_sub(last) {
             // The log reached its limit before this poll, and was trimmed.
-            None => self.pause / 2,
-            Some(0) => self.pause * 2,
+            None => self.interval / 2,
+            Some(0) => self.interval * 2,
             Some(grown) => {
-                let part = (limit_bytes / u64::from(PART)) as f64 / grown as f64;
-                Duration::try_from_secs_f64(took.as_secs_f64() * part).unwrap_or(MOST).min(self.pause * 2)
+                let part = (limit_bytes / u64::from(POLLS_PER_LIMIT)) as f64 / grown as f64;
+                Duration::try_from_secs_f64(took.as_secs_f64() * part)
+                    .unwrap_or(MAX_POLL_INTERVAL)
+                    .min(self.interval * 2)
             }
         };
-        self.pause = self.pause.clamp(LEAST, MOST);
-        Some(self.pause)
+        self.interval = self.interval.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL);
+        Some(self.interval)
     }
 }
 
 /// An inotify watcher that wakes the keeper on the next log write, and when the control socket is removed.
 #[derive(Debug)]
-pub(super) struct Alarm {
-    notices: Arc<AsyncFd<OwnedFd>>,
+pub(super) struct LogWatcher {
+    inotify_fd: Arc<AsyncFd<OwnedFd>>,
     dir: PathBuf,
     task: JoinHandle<()>,
 }
 
-impl Drop for Alarm {
+impl Drop for LogWatcher {
     fn drop(&mut self) {
         self.task.abort();
     }
 }
 
-impl Alarm {
+impl LogWatcher {
     /// Creates a watcher that is not armed yet.
     pub(super) fn new(dir: &Path, events: &mpsc::Sender<Event>) -> io::Result<Self> {
-        let notices = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
-        let notices = Arc::new(super::watch_fd(notices, Interest::READABLE)?);
-        let task = tokio::spawn(listen(Arc::clone(&notices), events.clone()));
-        Ok(Self { notices, dir: dir.to_owned(), task })
+        let inotify_fd = inotify::init(CreateFlags::NONBLOCK | CreateFlags::CLOEXEC)?;
+        let inotify_fd = Arc::new(super::watch_fd(inotify_fd, Interest::READABLE)?);
+        let task = tokio::spawn(listen(Arc::clone(&inotify_fd), events.clone()));
+        Ok(Self { inotify_fd, dir: dir.to_owned(), task })
     }
 
     /// Adds one-shot watches for the directory and for `files`, which may have been moved out of it.
     fn arm<'f>(&self, files: impl Iterator<Item = &'f File>) -> io::Result<()> {
         for file in files {
             inotify::add_watch(
-                self.notices.get_ref(),
+                self.inotify_fd.get_ref(),
                 path_of(file),
                 WatchFlags::MODIFY | WatchFlags::ONESHOT,
             )?;
         }
         let once = WatchFlags::MODIFY | WatchFlags::ONESHOT | WatchFlags::ONLYDIR;
-        inotify::add_watch(self.notices.get_ref(), &self.dir, once)?;
+        inotify::add_watch(self.inotify_fd.get_ref(), &self.dir, once)?;
         Ok(())
     }
 }
@@ -130,14 +132,14 @@ fn path_of(file: &File) -> PathBuf {
 /// The events that report the removal of a file, even an open one.
 const REMOVED: WatchFlags = WatchFlags::ATTRIB.union(WatchFlags::MOVE_SELF);
 
-async fn listen(notices: Arc<AsyncFd<OwnedFd>>, events: mpsc::Sender<Event>) {
-    while let Ok(mut ready) = notices.readable().await {
+async fn listen(inotify_fd: Arc<AsyncFd<OwnedFd>>, events: mpsc::Sender<Event>) {
+    while let Ok(mut ready) = inotify_fd.readable().await {
         let mut space = [MaybeUninit::uninit(); 4096];
-        let mut reader = inotify::Reader::new(notices.get_ref(), &mut space);
+        let mut reader = inotify::Reader::new(inotify_fd.get_ref(), &mut space);
         // Discard the events; only the wakeup matters.
         while reader.next().is_ok() {}
         ready.clear_ready();
-        if events.send(Event::Wrote).await.is_err() {
+        if events.send(Event::LogWritten).await.is_err() {
             return;
         }
     }
@@ -145,16 +147,18 @@ async fn listen(notices: Arc<AsyncFd<OwnedFd>>, events: mpsc::Sender<Event>) {
 
 impl Keeper {
     /// Wakes the keeper when `file` is removed. Without inotify, the next loop iteration detects the removal.
-    pub(super) fn mind(&self, file: &Path) {
-        let minded =
-            self.alarm.as_ref().map(|alarm| inotify::add_watch(alarm.notices.get_ref(), file, REMOVED));
-        if let Some(Err(error)) = minded {
+    pub(super) fn watch_removal(&self, file: &Path) {
+        let watched = self
+            .log_watcher
+            .as_ref()
+            .map(|log_watcher| inotify::add_watch(log_watcher.inotify_fd.get_ref(), file, REMOVED));
+        if let Some(Err(error)) = watched {
             tracing::warn!(%error, "failed to watch the socket");
         }
     }
 
     /// Resumes fast polling after an idle period.
-    pub(super) fn wrote(&mut self) {
+    pub(super) fn on_log_write(&mut self) {
         self.logs_due = self.growth.wake(Instant::now());
         self.record_times();
     }
@@ -162,7 +166,7 @@ impl Keeper {
     /// Starts recording times for the newest log of a program that is started or adopted.
     pub(super) fn start_recording(&mut self, writer: Writer) {
         let recorder = self.logs.newest_path(writer).map(|log| Recorder::new(&log)).transpose();
-        self.lane_mut(writer).times = recorder.unwrap_or_else(|error| {
+        self.slot_mut(writer).times = recorder.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to open a log; its lines get no times");
             None
         });
@@ -171,63 +175,63 @@ impl Keeper {
     /// Records the time of new output. This is much cheaper than a full poll, so it runs more often.
     pub(super) fn record_times(&mut self) {
         let limit = self.log_limit_bytes();
-        for lane in [&mut self.service, &mut self.migration] {
-            lane.times.iter_mut().for_each(|times| times.record(limit));
+        for slot in [&mut self.service, &mut self.migration] {
+            slot.times.iter_mut().for_each(|times| times.record(limit));
         }
         self.times_due = Some(Instant::now() + RECORD_INTERVAL);
     }
 
     /// Trims oversized logs, and schedules the next poll.
-    pub(super) fn look_at_logs(&mut self) {
+    pub(super) fn poll_logs(&mut self) {
         let limit = self.log_limit_bytes();
         // Record first, because trimming and preallocating both change a log's modification time.
         self.record_times();
-        let bounded = self.logs.bound(limit).map(|bytes| bytes + self.bound_open_files(limit));
-        let _ = logs::bound(&self.dir.join(logs::OWN), OWN_LOG_LIMIT_BYTES);
-        if bounded.as_ref().is_ok_and(|bytes| self.growth.is_new(*bytes)) {
+        let trimmed = self.logs.trim(limit).map(|bytes| bytes + self.trim_open_files(limit));
+        let _ = logs::trim(&self.dir.join(logs::KEEPER_LOG), KEEPER_LOG_LIMIT_BYTES);
+        if trimmed.as_ref().is_ok_and(|bytes| self.growth.has_changed(*bytes)) {
             // Skip idle logs, because preallocating would look like a write.
             Writer::ALL
                 .into_iter()
-                .filter(|writer| self.lane(*writer).alive)
-                .for_each(|each| self.keep_room(each));
+                .filter(|writer| self.slot(*writer).alive)
+                .for_each(|each| self.reserve_log_space(each));
         }
-        for lane in [&mut self.service, &mut self.migration] {
-            lane.times.iter_mut().for_each(|times| times.follow_cut(limit));
-            if !lane.is_busy() {
-                lane.times = None;
+        for slot in [&mut self.service, &mut self.migration] {
+            slot.times.iter_mut().for_each(|times| times.adjust_after_trim(limit));
+            if !slot.is_busy() {
+                slot.times = None;
             }
         }
         let now = Instant::now();
-        let pause = match bounded {
-            Ok(bytes) => self.growth.next(bytes, limit, now).unwrap_or_else(|| self.quiet()),
+        let interval = match trimmed {
+            Ok(bytes) => self.growth.next(bytes, limit, now).unwrap_or_else(|| self.arm_watcher()),
             Err(error) => {
                 tracing::warn!(%error, "failed to enforce the log size limit");
-                UNWATCHED
+                UNWATCHED_POLL_INTERVAL
             }
         };
-        self.logs_due = now + pause;
+        self.logs_due = now + interval;
     }
 
     /// Trims the logs of running programs, even if they were renamed or deleted. Returns their total size.
-    fn bound_open_files(&self, limit: u64) -> u64 {
-        self.open_files().map(|file| logs::bound(&path_of(file), limit).unwrap_or_default()).sum()
+    fn trim_open_files(&self, limit: u64) -> u64 {
+        self.open_files().map(|file| logs::trim(&path_of(file), limit).unwrap_or_default()).sum()
     }
 
     fn open_files(&self) -> impl Iterator<Item = &File> {
-        let lanes = Writer::ALL.into_iter().map(|writer| self.lane(writer));
-        lanes.filter(|lane| lane.alive).filter_map(|lane| lane.output.as_ref())
+        let slots = Writer::ALL.into_iter().map(|writer| self.slot(writer));
+        slots.filter(|slot| slot.alive).filter_map(|slot| slot.output.as_ref())
     }
 
     /// Arms the watcher, and returns the delay until the next poll.
-    fn quiet(&mut self) -> Duration {
-        let armed = self.alarm.as_ref().map(|alarm| alarm.arm(self.open_files()));
+    fn arm_watcher(&mut self) -> Duration {
+        let armed = self.log_watcher.as_ref().map(|log_watcher| log_watcher.arm(self.open_files()));
         // Catch any write that happened before the watcher was armed.
         self.record_times();
         self.times_due = None;
         match armed {
-            Some(Ok(())) => WATCHED,
+            Some(Ok(())) => WATCHED_POLL_INTERVAL,
             // The system may have run out of inotify watches.
-            Some(Err(_)) | None => UNWATCHED,
+            Some(Err(_)) | None => UNWATCHED_POLL_INTERVAL,
         }
     }
 }
@@ -239,46 +243,46 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     /// The poll intervals in milliseconds for a log that grows by `per_ms` bytes per millisecond and is never trimmed.
-    fn pauses(per_ms: u64, limit_bytes: u64, looks: usize) -> Vec<Option<u128>> {
+    fn intervals(per_ms: u64, limit_bytes: u64, polls: usize) -> Vec<Option<u128>> {
         let mut now = Instant::now();
         let mut growth = Growth::new(now);
         let mut bytes = 0;
         let mut due = growth.wake(now);
         let mut found = Vec::new();
-        for _ in 0..looks {
+        for _ in 0..polls {
             bytes += per_ms * u64::try_from(due.duration_since(now).as_millis()).unwrap();
             now = due;
-            let pause = growth.next(bytes, limit_bytes, now);
-            found.push(pause.map(|pause| pause.as_millis()));
-            due = now + pause.unwrap_or(WATCHED);
+            let interval = growth.next(bytes, limit_bytes, now);
+            found.push(interval.map(|interval| interval.as_millis()));
+            due = now + interval.unwrap_or(WATCHED_POLL_INTERVAL);
         }
         found
     }
 
     #[test]
     fn who_writes_nothing_more_is_quiet_soon() {
-        assert_eq!(pauses(0, MIB, 5), [Some(4), Some(8), Some(16), None, None]);
+        assert_eq!(intervals(0, MIB, 5), [Some(4), Some(8), Some(16), None, None]);
     }
 
     #[test]
     fn who_writes_little_is_looked_at_ever_more_rarely() {
         let some = [4, 8, 16, 32, 64, 128, 250, 250].map(Some);
-        assert_eq!(pauses(1, MIB, 8), some);
+        assert_eq!(intervals(1, MIB, 8), some);
     }
 
     #[test]
     fn who_writes_fast_is_looked_at_before_it_has_filled_its_room() {
         // A gigabyte a second fills a quarter of 16 MiB in 4 ms.
-        assert_eq!(pauses(MIB, 16 * MIB, 5), [Some(4); 5]);
-        assert_eq!(pauses(100 * MIB, MIB, 3), [Some(2); 3]);
+        assert_eq!(intervals(MIB, 16 * MIB, 5), [Some(4); 5]);
+        assert_eq!(intervals(100 * MIB, MIB, 3), [Some(2); 3]);
     }
 
     #[test]
     fn what_had_to_be_cut_is_looked_at_sooner() {
         let now = Instant::now();
-        let mut growth = Growth { bytes: MIB, looked: now, pause: MOST };
+        let mut growth = Growth { bytes: MIB, polled_at: now, interval: MAX_POLL_INTERVAL };
         let later = |ms| now + Duration::from_millis(ms);
-        assert_eq!(growth.next(MIB / 2, MIB, later(250)), Some(MOST / 2));
-        assert_eq!(growth.next(MIB / 4, MIB, later(375)), Some(MOST / 4));
+        assert_eq!(growth.next(MIB / 2, MIB, later(250)), Some(MAX_POLL_INTERVAL / 2));
+        assert_eq!(growth.next(MIB / 4, MIB, later(375)), Some(MAX_POLL_INTERVAL / 4));
     }
 }

@@ -21,16 +21,16 @@ use tokio::{
 
 use super::{
     KeeperError,
-    desk::ClientCount,
-    held::HeldSocket,
-    lane::ProcessSlot,
+    held_socket::HeldSocket,
     notify::{self, NotifyMessage, NotifySocket},
-    output::{Alarm, Growth},
+    output::{Growth, LogWatcher},
+    server::ClientCount,
+    slot::ProcessSlot,
 };
 use crate::{
     cgroup::Group,
     logs::{Logs, Writer},
-    processes::{self, Head, Identity, Stat},
+    processes::{self, GroupLeader, Identity, Stat},
     protocol::{Reply, Request},
     record::{Record, RecordError, RecordFile, Run, Stage},
 };
@@ -41,13 +41,17 @@ const LOG_LIMIT_BYTES: u64 = 8 << 20;
 /// An input to the event loop, other than a signal or a timer.
 #[derive(Debug)]
 pub(super) enum Event {
-    Asked(Request, oneshot::Sender<Reply>),
+    Request(Request, oneshot::Sender<Reply>),
     /// A program wrote output after being idle.
-    Wrote,
+    LogWritten,
     /// An adopted process exited.
     Ended(Writer, Identity),
     /// An `sd_notify` message arrived. `done` is dropped once it has been handled.
-    Said { pid: u32, word: NotifyMessage, done: oneshot::Sender<()> },
+    Notified {
+        pid: u32,
+        notification: NotifyMessage,
+        done: oneshot::Sender<()>,
+    },
 }
 
 #[derive(Debug)]
@@ -59,8 +63,8 @@ pub(super) struct Keeper {
     pub(super) migration: ProcessSlot,
     pub(super) socket: HeldSocket,
     /// The clients that are waiting for a `Quit` to finish.
-    pub(super) quitting: Vec<oneshot::Sender<Reply>>,
-    pub(super) leaving: bool,
+    pub(super) quit_waiters: Vec<oneshot::Sender<Reply>>,
+    pub(super) exiting: bool,
     /// The last write of the record failed, and must be retried.
     pub(super) unsaved: bool,
     /// The time of the last event or client connection.
@@ -71,15 +75,15 @@ pub(super) struct Keeper {
     pub(super) times_due: Option<Instant>,
     pub(super) growth: Growth,
     /// Wakes the keeper when an idle program writes. `None` if inotify is unavailable.
-    pub(super) alarm: Option<Alarm>,
+    pub(super) log_watcher: Option<LogWatcher>,
     /// Present if the service uses `sd_notify`.
-    pub(super) ears: Option<NotifySocket>,
+    pub(super) notify_socket: Option<NotifySocket>,
     /// When to retry binding an adopted service's notify socket.
-    pub(super) listen_again: Option<Instant>,
+    pub(super) rebind_at: Option<Instant>,
     /// When the service's status was last published.
-    pub(super) told: Instant,
+    pub(super) status_published_at: Instant,
     /// When to publish a pending status update.
-    pub(super) tell_at: Option<Instant>,
+    pub(super) publish_status_at: Option<Instant>,
     file: RecordFile,
     log_limit: Arc<AtomicU64>,
     pub(super) events: mpsc::Sender<Event>,
@@ -106,7 +110,7 @@ impl Keeper {
             after_reboot(&mut record, boot);
         }
         let now = Instant::now();
-        let alarm = Alarm::new(logs.dir(), &events)
+        let log_watcher = LogWatcher::new(logs.dir(), &events)
             .inspect_err(|error| tracing::warn!(%error, "failed to watch the logs; polling them instead"))
             .ok();
         let mut keeper = Self {
@@ -117,19 +121,19 @@ impl Keeper {
             service: ProcessSlot::new(),
             migration: ProcessSlot::new(),
             socket: HeldSocket::default(),
-            quitting: Vec::new(),
-            leaving: false,
+            quit_waiters: Vec::new(),
+            exiting: false,
             unsaved: false,
             idle_since: now,
             clients,
             logs_due: now,
             times_due: None,
             growth: Growth::new(now),
-            alarm,
-            ears: None,
-            listen_again: None,
-            told: now,
-            tell_at: None,
+            log_watcher,
+            notify_socket: None,
+            rebind_at: None,
+            status_published_at: now,
+            publish_status_at: None,
             file,
             log_limit: Arc::new(AtomicU64::new(LOG_LIMIT_BYTES)),
             events,
@@ -138,9 +142,9 @@ impl Keeper {
             keeper.adopt(writer).await.map_err(KeeperError::Adopt)?;
         }
         if keeper.record.service.as_ref().is_some_and(|s| s.keep && matches!(s.run.stage, Stage::Ended(_))) {
-            keeper.service.plan_restart(now);
+            keeper.service.schedule_restart(now);
         }
-        keeper.listen_again_to();
+        keeper.resume_notify();
         // A failed write is not fatal: the keeper then rejects starts and migrations, but can still rescue the service.
         keeper.publish();
         Ok(keeper)
@@ -160,21 +164,21 @@ impl Keeper {
                 processes::find_started(&processes::all()?, session, ticks, known)
             }
         };
-        let vigil = match found {
-            Some(identity) => self.vigil(writer, identity)?,
+        let exit_watcher = match found {
+            Some(identity) => self.watch_exit(writer, identity)?,
             None => None,
         };
-        self.lane_mut(writer).identity = found;
-        let stage = match (found, vigil) {
-            (Some(identity), Some(vigil)) => {
+        self.slot_mut(writer).identity = found;
+        let stage = match (found, exit_watcher) {
+            (Some(identity), Some(exit_watcher)) => {
                 tracing::info!(pid = identity.pid, "adopted");
-                self.lane_mut(writer).output = self.logs.open_newest(writer);
+                self.slot_mut(writer).output = self.logs.open_newest(writer);
                 self.start_recording(writer);
-                self.lane_mut(writer).up(identity, Some(vigil));
+                self.slot_mut(writer).set_running(identity, Some(exit_watcher));
                 Stage::Running(identity)
             }
             _ => {
-                if let Err(error) = self.sweep(writer).await {
+                if let Err(error) = self.kill_remaining(writer).await {
                     tracing::warn!(%error, "failed to clean up leftover processes");
                 }
                 Stage::Ended(Exit::Unknown)
@@ -185,7 +189,7 @@ impl Keeper {
     }
 
     /// Spawns a task that waits for a non-child process to exit. Returns `None` if it has already exited.
-    fn vigil(&self, writer: Writer, identity: Identity) -> io::Result<Option<JoinHandle<()>>> {
+    fn watch_exit(&self, writer: Writer, identity: Identity) -> io::Result<Option<JoinHandle<()>>> {
         let Some(pid) = Pid::from_raw(identity.pid.cast_signed()) else { return Ok(None) };
         // Older kernels reject flags, and polling does not need any.
         let fd = match rustix::process::pidfd_open(pid, PidfdFlags::empty()) {
@@ -223,34 +227,34 @@ impl Keeper {
         }
     }
 
-    pub(super) fn lane(&self, writer: Writer) -> &ProcessSlot {
+    pub(super) fn slot(&self, writer: Writer) -> &ProcessSlot {
         match writer {
             Writer::Service => &self.service,
             Writer::Migration => &self.migration,
         }
     }
 
-    pub(super) fn lane_mut(&mut self, writer: Writer) -> &mut ProcessSlot {
+    pub(super) fn slot_mut(&mut self, writer: Writer) -> &mut ProcessSlot {
         match writer {
             Writer::Service => &mut self.service,
             Writer::Migration => &mut self.migration,
         }
     }
 
-    pub(super) fn head(&self, writer: Writer) -> Option<Head<'_>> {
-        let (run, lane) = (self.run(writer)?, self.lane(writer));
-        let environment = lane.environment.as_ref().unwrap_or(&run.launch.environment);
-        Some(Head { identity: lane.identity?, environment })
+    pub(super) fn leader(&self, writer: Writer) -> Option<GroupLeader<'_>> {
+        let (run, slot) = (self.run(writer)?, self.slot(writer));
+        let environment = slot.environment.as_ref().unwrap_or(&run.launch.environment);
+        Some(GroupLeader { identity: slot.identity?, environment })
     }
 
     /// All live processes of the most recently started program.
     pub(super) fn members(&self, writer: Writer) -> io::Result<Vec<Stat>> {
-        let Some(head) = self.head(writer) else { return Ok(Vec::new()) };
+        let Some(leader) = self.leader(writer) else { return Ok(Vec::new()) };
         let other = writer.other();
-        let beside = if self.lane(other).is_busy() { self.head(other) } else { None };
+        let beside = if self.slot(other).is_busy() { self.leader(other) } else { None };
         // Orphans are reparented only to the keeper that started the program.
-        let near = if self.lane(writer).owned { processes::descendants()? } else { processes::all()? };
-        let mut members = processes::members(&near, head, beside, std::process::id());
+        let candidates = if self.slot(writer).owned { processes::descendants()? } else { processes::all()? };
+        let mut members = processes::members(&candidates, leader, beside, std::process::id());
         // Only the cgroup can identify processes that were orphaned under a previous keeper.
         let mut inside = self.cgroup(writer).map_or_else(BTreeSet::new, |group| group.pids());
         for known in members.iter().map(|member| member.pid).chain([std::process::id()]) {
@@ -271,7 +275,7 @@ impl Keeper {
     /// Signals all live processes of the program. Returns whether there were any.
     pub(super) fn signal(&self, writer: Writer, what: Signal) -> io::Result<bool> {
         let members = self.members(writer)?;
-        if let Some(identity) = self.lane(writer).identity {
+        if let Some(identity) = self.slot(writer).identity {
             processes::signal_all(&members, identity, what)?;
         }
         Ok(!members.is_empty())
@@ -287,14 +291,14 @@ impl Keeper {
     /// Increments the change counter, saves the record and notifies waiting clients.
     pub(super) fn publish(&mut self) {
         self.record.change += 1;
-        self.record.forget_environments();
+        self.record.clear_finished_environments();
         if let Err(error) = self.save() {
             tracing::error!(error = %ports::fault::Chain(&error), "failed to record a change");
         }
-        self.tell();
+        self.notify_clients();
     }
 
-    fn tell(&self) {
+    fn notify_clients(&self) {
         self.observed.send_replace(self.observation());
     }
 

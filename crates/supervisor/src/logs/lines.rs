@@ -5,7 +5,7 @@ pub const LINE_LIMIT_BYTES: usize = 16 << 10;
 
 /// A line within a buffer.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Found<'a> {
+pub(super) struct RawLine<'a> {
     /// The content, without the newline.
     pub(super) text: &'a [u8],
     /// The offset of the line in the buffer.
@@ -20,27 +20,37 @@ pub(super) struct Found<'a> {
 
 /// Calls `push` for each complete line, and for the start of an overlong one. Returns the number of bytes consumed.
 ///
-/// `within` tracks how many bytes of the current line have been emitted. At [`LINE_LIMIT_BYTES`], the rest is skipped.
-pub(super) fn take<'a>(bytes: &'a [u8], within: &mut usize, mut push: impl FnMut(Found<'a>)) -> usize {
+/// `emitted_bytes` tracks how many bytes of the current line have been emitted. At [`LINE_LIMIT_BYTES`], the rest is skipped.
+pub(super) fn take<'a>(
+    bytes: &'a [u8],
+    emitted_bytes: &mut usize,
+    mut push: impl FnMut(RawLine<'a>),
+) -> usize {
     let mut from = 0;
     loop {
         let rest = &bytes[from..];
         let end = rest.iter().position(|&byte| byte == b'\n');
-        let room = LINE_LIMIT_BYTES.saturating_sub(*within);
-        let continued = *within > 0;
+        let room = LINE_LIMIT_BYTES.saturating_sub(*emitted_bytes);
+        let continued = *emitted_bytes > 0;
         match end {
             // The end of a line that was already emitted or truncated.
-            Some(end) if room == 0 || continued && end == 0 => {
-                (from, *within) = (from + end + 1, 0);
+            Some(end) if room == 0 || (continued && end == 0) => {
+                (from, *emitted_bytes) = (from + end + 1, 0);
             }
             None if room == 0 => return bytes.len(),
             Some(end) if end <= room => {
-                push(Found { text: &rest[..end], from, next: from + end + 1, cut: false, continued });
-                (from, *within) = (from + end + 1, 0);
+                push(RawLine { text: &rest[..end], from, next: from + end + 1, cut: false, continued });
+                (from, *emitted_bytes) = (from + end + 1, 0);
             }
             _ if rest.len() > room => {
-                push(Found { text: whole(&rest[..room]), from, next: from + room, cut: true, continued });
-                (from, *within) = (from + room, LINE_LIMIT_BYTES);
+                push(RawLine {
+                    text: trim_partial_char(&rest[..room]),
+                    from,
+                    next: from + room,
+                    cut: true,
+                    continued,
+                });
+                (from, *emitted_bytes) = (from + room, LINE_LIMIT_BYTES);
             }
             _ => return from,
         }
@@ -48,7 +58,7 @@ pub(super) fn take<'a>(bytes: &'a [u8], within: &mut usize, mut push: impl FnMut
 }
 
 /// Drops an incomplete UTF-8 sequence from the end.
-fn whole(bytes: &[u8]) -> &[u8] {
+fn trim_partial_char(bytes: &[u8]) -> &[u8] {
     let begins = bytes.iter().rposition(|byte| byte & 0xC0 != 0x80).unwrap_or(bytes.len());
     match std::str::from_utf8(&bytes[begins..]) {
         Err(e) if e.error_len().is_none() => &bytes[..begins],
@@ -57,7 +67,7 @@ fn whole(bytes: &[u8]) -> &[u8] {
 }
 
 /// The length of the unterminated last line of `before`, up to [`LINE_LIMIT_BYTES`].
-pub(super) fn within(before: &[u8]) -> usize {
+pub(super) fn line_offset(before: &[u8]) -> usize {
     let begins = before.iter().rposition(|&byte| byte == b'\n').map_or(0, |at| at + 1);
     (before.len() - begins).min(LINE_LIMIT_BYTES)
 }
@@ -66,12 +76,12 @@ pub(super) fn within(before: &[u8]) -> usize {
 mod tests {
     use super::*;
 
-    fn taken(bytes: &[u8], mut within: usize) -> (Vec<(String, bool, bool)>, usize, usize) {
+    fn split_all(bytes: &[u8], mut emitted_bytes: usize) -> (Vec<(String, bool, bool)>, usize, usize) {
         let mut lines = Vec::new();
-        let done = take(bytes, &mut within, |found| {
+        let done = take(bytes, &mut emitted_bytes, |found| {
             lines.push((String::from_utf8_lossy(found.text).into_owned(), found.cut, found.continued));
         });
-        (lines, done, within)
+        (lines, done, emitted_bytes)
     }
 
     fn plain(text: &str) -> (String, bool, bool) {
@@ -80,8 +90,8 @@ mod tests {
 
     #[test]
     fn whole_lines_are_taken_and_a_beginning_is_left() {
-        assert_eq!(taken(b"", 0), (vec![], 0, 0));
-        assert_eq!(taken(b"a\n\nbc", 0), (vec![plain("a"), plain("")], 3, 0));
+        assert_eq!(split_all(b"", 0), (vec![], 0, 0));
+        assert_eq!(split_all(b"a\n\nbc", 0), (vec![plain("a"), plain("")], 3, 0));
     }
 
     #[test]
@@ -89,32 +99,35 @@ mod tests {
         let long = "x".repeat(LINE_LIMIT_BYTES);
         let text = format!("{long}\n{long}y\nz\n");
         let cut = (long.clone(), true, false);
-        assert_eq!(taken(text.as_bytes(), 0), (vec![plain(&long), cut.clone(), plain("z")], text.len(), 0));
-        let (lines, done, within) = taken(format!("{long}y").as_bytes(), 0);
-        assert_eq!((lines, done, within), (vec![cut], LINE_LIMIT_BYTES + 1, LINE_LIMIT_BYTES));
-        assert_eq!(taken(b"yy\nz\n", LINE_LIMIT_BYTES), (vec![plain("z")], 5, 0));
+        assert_eq!(
+            split_all(text.as_bytes(), 0),
+            (vec![plain(&long), cut.clone(), plain("z")], text.len(), 0)
+        );
+        let (lines, done, emitted_bytes) = split_all(format!("{long}y").as_bytes(), 0);
+        assert_eq!((lines, done, emitted_bytes), (vec![cut], LINE_LIMIT_BYTES + 1, LINE_LIMIT_BYTES));
+        assert_eq!(split_all(b"yy\nz\n", LINE_LIMIT_BYTES), (vec![plain("z")], 5, 0));
     }
 
     #[test]
     fn a_line_goes_on_where_it_was_shown_up_to() {
-        assert_eq!(taken(b" end\nz\n", 7), (vec![(" end".to_owned(), false, true), plain("z")], 7, 0));
-        assert_eq!(taken(b"\nz\n", 7), (vec![plain("z")], 3, 0), "nothing but its end is left");
+        assert_eq!(split_all(b" end\nz\n", 7), (vec![(" end".to_owned(), false, true), plain("z")], 7, 0));
+        assert_eq!(split_all(b"\nz\n", 7), (vec![plain("z")], 3, 0), "nothing but its end is left");
     }
 
     #[test]
     fn a_cut_leaves_no_piece_of_a_character() {
         let text = format!("{}ü\n", "x".repeat(LINE_LIMIT_BYTES - 1));
-        let (lines, done, _) = taken(text.as_bytes(), 0);
+        let (lines, done, _) = split_all(text.as_bytes(), 0);
         assert_eq!(lines, [("x".repeat(LINE_LIMIT_BYTES - 1), true, false)]);
         assert_eq!(done, text.len());
-        assert_eq!(whole(b"a\xff"), b"a\xff", "what never was a character stays");
+        assert_eq!(trim_partial_char(b"a\xff"), b"a\xff", "what never was a character stays");
     }
 
     #[test]
     fn where_a_line_stands_is_read_from_what_is_before() {
-        assert_eq!(within(b""), 0);
-        assert_eq!(within(b"a\n"), 0);
-        assert_eq!(within(b"a\nbc"), 2);
-        assert_eq!(within(&[b'x'; LINE_LIMIT_BYTES]), LINE_LIMIT_BYTES);
+        assert_eq!(line_offset(b""), 0);
+        assert_eq!(line_offset(b"a\n"), 0);
+        assert_eq!(line_offset(b"a\nbc"), 2);
+        assert_eq!(line_offset(&[b'x'; LINE_LIMIT_BYTES]), LINE_LIMIT_BYTES);
     }
 }

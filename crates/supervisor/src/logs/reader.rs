@@ -12,12 +12,12 @@ use std::{
 };
 
 pub use super::lines::LINE_LIMIT_BYTES;
-use super::{Attempt, LogFile, Place, Wanted, Writer, below, cut, files, lines, times::Times};
+use super::{Attempt, LogFile, Place, Wanted, Writer, files, lines, logs_dir, times::Times, trim};
 
 /// The maximum size of one read. Must exceed [`LINE_LIMIT_BYTES`].
 const BATCH_BYTES: u64 = 32 << 10;
 /// An unterminated line is returned after this many polls without new output.
-const LOOKS: u32 = 6;
+const PARTIAL_LINE_POLLS: u32 = 6;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Line {
@@ -51,10 +51,7 @@ pub struct Gap {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Read {
     /// One or more consecutive lines of one attempt.
-    Lines {
-        of: Attempt,
-        lines: Vec<Line>,
-    },
+    Lines { of: Attempt, lines: Vec<Line> },
     /// Output is missing before the next lines.
     Gap(Gap),
     /// No more output is available yet.
@@ -70,20 +67,20 @@ pub struct Reader {
     place: Place,
     /// The end position, or `None` when following.
     until: Option<Place>,
-    open: Option<Open>,
+    open: Option<OpenLog>,
 }
 
 #[derive(Debug)]
-struct Open {
+struct OpenLog {
     file: File,
     path: PathBuf,
     of: Attempt,
     /// The number of bytes of the current line that were already returned.
-    within: usize,
+    emitted_bytes: usize,
     /// A newer attempt has started, so this log is complete.
-    over: bool,
+    is_complete: bool,
     /// The file length at the last poll that found a partial line, and the number of polls at that length.
-    waits: (u64, u32),
+    partial_polls: (u64, u32),
 }
 
 enum Step {
@@ -103,12 +100,12 @@ impl Reader {
         place: Place,
         follows: bool,
     ) -> io::Result<Self> {
-        let mut reader = Self { dir: below(keeper), writer, wanted, place, until: None, open: None };
+        let mut reader = Self { dir: logs_dir(keeper), writer, wanted, place, until: None, open: None };
         if !follows {
             let newest = reader.files()?.pop();
             reader.until = Some(match newest {
                 Some(file) => {
-                    let offset = std::fs::metadata(&file.path).map_or(0, |about| about.len());
+                    let offset = std::fs::metadata(&file.path).map_or(0, |metadata| metadata.len());
                     Place { attempt: file.number, offset }
                 }
                 None => Place::START,
@@ -140,12 +137,12 @@ impl Reader {
     }
 
     fn step(&mut self) -> io::Result<Step> {
-        let Some(open) = &mut self.open else { return self.go_on() };
+        let Some(open) = &mut self.open else { return self.open_next() };
         let length = open.file.metadata()?.len();
         if length < self.place.offset {
             // The file was truncated.
             let from = std::mem::replace(&mut self.place.offset, 0);
-            open.within = 0;
+            open.emitted_bytes = 0;
             let gap = Gap { from: Place { offset: from, ..self.place }, to: self.place, lost_bytes: None };
             return Ok(Step::Found(Read::Gap(gap)));
         }
@@ -161,19 +158,19 @@ impl Reader {
         if self.place.offset < wanted {
             self.place.offset = wanted;
             // A line that began out of range is skipped to its end.
-            open.within = if within(&open.file, wanted)? == 0 { 0 } else { LINE_LIMIT_BYTES };
+            open.emitted_bytes = if line_offset(&open.file, wanted)? == 0 { 0 } else { LINE_LIMIT_BYTES };
             return Ok(Step::Again);
         }
-        let data = cut::data(&open.file, self.place.offset)?.unwrap_or(length).min(length);
+        let data = trim::next_data(&open.file, self.place.offset)?.unwrap_or(length).min(length);
         if self.place.offset < data {
             let from = self.place;
             self.place.offset = data;
             // The hole may end mid-line, so skip to the next newline.
-            open.within = LINE_LIMIT_BYTES;
+            open.emitted_bytes = LINE_LIMIT_BYTES;
             let lost_bytes = Some(data - from.offset);
             return Ok(Step::Found(Read::Gap(Gap { from, to: self.place, lost_bytes })));
         }
-        let end = cut::hole(&open.file, data, length)?.min(data + BATCH_BYTES);
+        let end = trim::next_hole(&open.file, data, length)?.min(data + BATCH_BYTES);
         self.take(end, length, &times)
     }
 
@@ -184,12 +181,12 @@ impl Reader {
         let mut bytes = vec![0; usize::try_from(end - from).unwrap_or_default()];
         let read = open.file.read_at(&mut bytes, from)?;
         bytes.truncate(read);
-        if read == 0 || cut::data(&open.file, from)? != Some(from) {
+        if read == 0 || trim::next_data(&open.file, from)? != Some(from) {
             // The file was trimmed during the read. The next step reports the gap.
             return Ok(Step::Again);
         }
         let mut found = Vec::new();
-        let mut done = lines::take(&bytes, &mut open.within, |line| {
+        let mut done = lines::take(&bytes, &mut open.emitted_bytes, |line| {
             found.push(Line {
                 offset: from + line.from as u64,
                 next: from + line.next as u64,
@@ -200,9 +197,11 @@ impl Reader {
             });
         });
         if done == 0 {
-            open.waits = if open.waits.0 == length { (length, open.waits.1 + 1) } else { (length, 1) };
+            open.partial_polls =
+                if open.partial_polls.0 == length { (length, open.partial_polls.1 + 1) } else { (length, 1) };
             let follows = self.until.is_none();
-            if follows && !open.over && end == length && open.waits.1 < LOOKS {
+            let may_grow = follows && !open.is_complete && end == length;
+            if may_grow && open.partial_polls.1 < PARTIAL_LINE_POLLS {
                 return self.at_end();
             }
             // Stop waiting for the newline, and return the partial line.
@@ -212,10 +211,10 @@ impl Reader {
                 next: from + done as u64,
                 text: String::from_utf8_lossy(&bytes).into_owned(),
                 cut: false,
-                continued: open.within > 0,
+                continued: open.emitted_bytes > 0,
                 ..Line::default()
             });
-            open.within += done;
+            open.emitted_bytes += done;
         }
         self.place.offset += done as u64;
         times.date_and_filter(&mut found, self.wanted.range);
@@ -232,9 +231,9 @@ impl Reader {
         if newer.is_none() {
             return Ok(Step::Found(Read::AtEnd));
         }
-        if !open.over {
+        if !open.is_complete {
             // Read once more: output may have arrived between the last read and the start of the newer attempt.
-            open.over = true;
+            open.is_complete = true;
             return Ok(Step::Again);
         }
         let removed = open.file.metadata()?.nlink() == 0;
@@ -247,7 +246,7 @@ impl Reader {
     }
 
     /// Opens the log that contains the current position, or else the next one.
-    fn go_on(&mut self) -> io::Result<Step> {
+    fn open_next(&mut self) -> io::Result<Step> {
         let Some(next) = self.next()? else { return Ok(Step::Found(Read::AtEnd)) };
         let file = match File::open(&next.path) {
             Ok(file) => file,
@@ -256,10 +255,16 @@ impl Reader {
             Err(e) => return Err(e),
         };
         let from = self.place;
-        let mut open =
-            Open { file, path: next.path.clone(), of: next.attempt(), within: 0, over: false, waits: (0, 0) };
+        let mut open = OpenLog {
+            file,
+            path: next.path.clone(),
+            of: next.attempt(),
+            emitted_bytes: 0,
+            is_complete: false,
+            partial_polls: (0, 0),
+        };
         if from.attempt == next.number {
-            open.within = within(&open.file, from.offset)?;
+            open.emitted_bytes = line_offset(&open.file, from.offset)?;
         } else {
             self.place = Place { attempt: next.number, offset: 0 };
         }
@@ -274,7 +279,7 @@ impl Reader {
     fn next(&self) -> io::Result<Option<LogFile>> {
         let here = self.open.is_none() && self.place.is_inside();
         let is_next =
-            |file: &LogFile| self.place.attempt < file.number || here && file.number == self.place.attempt;
+            |file: &LogFile| self.place.attempt < file.number || (here && file.number == self.place.attempt);
         Ok(self.files()?.into_iter().find(is_next))
     }
 
@@ -282,18 +287,18 @@ impl Reader {
     fn files(&self) -> io::Result<Vec<LogFile>> {
         let mut files = files(&self.dir)?;
         let ends = |file: &LogFile| self.until.is_none_or(|until| file.number <= until.attempt);
-        files.retain(|file| file.writer == self.writer && ends(file) && self.wanted.takes(file));
+        files.retain(|file| file.writer == self.writer && ends(file) && self.wanted.matches(file));
         Ok(files)
     }
 }
 
 /// The number of bytes between the start of the line and `offset`.
-fn within(file: &File, offset: u64) -> io::Result<usize> {
+fn line_offset(file: &File, offset: u64) -> io::Result<usize> {
     let from = offset.saturating_sub(LINE_LIMIT_BYTES as u64);
     let mut before = vec![0; usize::try_from(offset - from).unwrap_or_default()];
     let read = file.read_at(&mut before, from)?;
     before.truncate(read);
-    Ok(lines::within(&before))
+    Ok(lines::line_offset(&before))
 }
 
 #[cfg(test)]

@@ -56,7 +56,7 @@ fn bounded_under_a_writer(dir: &Path) {
     for line in 0..40_000 {
         file.write_all(format!("line {line:0100}\n").as_bytes()).unwrap();
         if line % 1000 == 999 {
-            let there = logs.bound(LIMIT_BYTES).unwrap();
+            let there = logs.trim(LIMIT_BYTES).unwrap();
             let blocks = file.metadata().unwrap().blocks() * 512;
             assert!(blocks <= there + 2 * 4096, "{blocks} bytes on the disk for {there}");
             longest = longest.max(blocks);

@@ -124,7 +124,8 @@ impl Times {
 pub(super) fn remove_orphans(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let path = entry?.path();
-        let holds_times = path.extension().is_some_and(|it| it == EXTENSION || it == DRAFT_EXTENSION);
+        let holds_times =
+            path.extension().is_some_and(|extension| extension == EXTENSION || extension == DRAFT_EXTENSION);
         if holds_times && !path.with_extension("log").try_exists()? {
             fs::remove_file(path)?;
         }

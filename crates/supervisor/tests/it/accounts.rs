@@ -12,10 +12,10 @@ use supervisor::KeeperClient;
 use crate::world::{GRACE, World, fence, options, pid, skipped};
 
 /// A uid that is unassigned on any system.
-const STRANGER: u32 = 3_999_999;
+const OTHER_UID: u32 = 3_999_999;
 
-fn stranger() -> Account {
-    Account { user: "stranger".to_owned(), uid: STRANGER, gid: STRANGER + 1 }
+fn other_account() -> Account {
+    Account { user: "stranger".to_owned(), uid: OTHER_UID, gid: OTHER_UID + 1 }
 }
 
 fn is_root() -> bool {
@@ -30,7 +30,7 @@ fn set_mode(path: &Path, mode: u32) {
     fs::set_permissions(path, fs::Permissions::from_mode(mode)).unwrap();
 }
 
-fn of_surroundings(refused: &SupervisorError) -> String {
+fn permanent_fault_message(refused: &SupervisorError) -> String {
     assert!(
         matches!(refused, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
         "{refused:?}"
@@ -47,12 +47,12 @@ async fn a_service_of_another_user_is_in_no_other_group_and_may_write_its_output
     set_mode(world.root(), 0o777);
     let serve = world.script("serve", "id -u; id -g; id -G; echo again >> /dev/stderr; exit 3");
     let mut launch = world.launch(5, "a", &serve);
-    launch.manner.account = Some(stranger());
+    launch.manner.account = Some(other_account());
     world.client.start(&launch).await.unwrap();
     let ended = world.process("its end", |process| matches!(process, Process::Exited { .. })).await;
     assert!(matches!(ended.process, Process::Exited { exit: Exit::Code(3), .. }), "{ended:?}");
-    let said = world.client.tail(fence(5), false, 1000).await.unwrap();
-    assert_eq!(said, format!("{STRANGER}\n{0}\n{0}\nagain\n", STRANGER + 1));
+    let message = world.client.tail(fence(5), false, 1000).await.unwrap();
+    assert_eq!(message, format!("{OTHER_UID}\n{0}\n{0}\nagain\n", OTHER_UID + 1));
 }
 
 #[tokio::test]
@@ -63,7 +63,7 @@ async fn a_service_of_another_user_is_stopped_and_adopted_like_any_other() {
     let world = World::new();
     set_mode(world.root(), 0o777);
     let mut launch = world.launch(5, "a", &world.script("serve", "exec sleep 1000"));
-    launch.manner.account = Some(stranger());
+    launch.manner.account = Some(other_account());
     let first = world.client.start(&launch).await.unwrap();
     world.kill_keeper(rustix::process::Signal::KILL).await;
     assert_eq!(pid(&world.client.observe().await.unwrap()), pid(&first));
@@ -79,14 +79,14 @@ async fn what_another_user_cannot_reach_is_named_and_is_not_the_releases_fault()
     set_mode(world.root(), 0o700);
     let serve = world.script("serve", "exit 0");
     let mut launch = world.launch(5, "a", &serve);
-    launch.manner.account = Some(stranger());
-    let said = of_surroundings(&world.client.start(&launch).await.unwrap_err());
+    launch.manner.account = Some(other_account());
+    let message = permanent_fault_message(&world.client.start(&launch).await.unwrap_err());
     let wanted =
-        format!("user stranger ({STRANGER}:{}) may not enter {}", STRANGER + 1, world.root().display());
-    assert!(said.contains(&wanted) && said.contains("mode 700"), "{said}");
+        format!("user stranger ({OTHER_UID}:{}) may not enter {}", OTHER_UID + 1, world.root().display());
+    assert!(message.contains(&wanted) && message.contains("mode 700"), "{message}");
     // With a held socket, the keeper spawns a shell first, and that spawn would succeed.
     (launch.working_directory, launch.manner.socket) = ("/".into(), Some(([127, 0, 0, 1], 0).into()));
-    assert_eq!(of_surroundings(&world.client.start(&launch).await.unwrap_err()), said);
+    assert_eq!(permanent_fault_message(&world.client.start(&launch).await.unwrap_err()), message);
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
 }
 
@@ -96,15 +96,15 @@ async fn only_root_runs_a_service_as_somebody_else() {
     let mut options = options(&world.dir());
     if rustix::process::geteuid().is_root() {
         // Run the keeper as a non-root user that can still access this binary and the test's files.
-        let user = format!("--reuid={}", STRANGER - 1);
+        let user = format!("--reuid={}", OTHER_UID - 1);
         let words =
             ["setpriv", &user, "--inh-caps=+dac_override,+fowner", "--ambient-caps=+dac_override,+fowner"];
         options.keeper_command.splice(0..0, words.map(OsString::from));
     }
     let mut launch = world.launch(5, "a", &world.script("serve", "exit 0"));
-    launch.manner.account = Some(stranger());
-    let said = of_surroundings(&KeeperClient::new(options).start(&launch).await.unwrap_err());
-    assert!(said.contains("only an agent that runs as root"), "{said}");
+    launch.manner.account = Some(other_account());
+    let message = permanent_fault_message(&KeeperClient::new(options).start(&launch).await.unwrap_err());
+    assert!(message.contains("only an agent that runs as root"), "{message}");
 }
 
 fn with_files(world: &World, launch: &mut Launch, files: &[(&str, bool)]) {
@@ -119,11 +119,11 @@ async fn environment_files_are_read_at_each_start_and_one_that_is_missing_or_wro
     let mut launch = world.launch(5, "a", &serve);
     launch.environment.insert("SAID".to_owned(), "by the configuration".to_owned());
     with_files(&world, &mut launch, &[("one.env", false), ("two.env", true)]);
-    let said = of_surroundings(&world.client.start(&launch).await.unwrap_err());
-    assert!(said.contains("one.env: No such file"), "{said}");
+    let message = permanent_fault_message(&world.client.start(&launch).await.unwrap_err());
+    assert!(message.contains("one.env: No such file"), "{message}");
     fs::write(world.root().join("one.env"), "ONE=1\nTWO\n").unwrap();
-    let said = of_surroundings(&world.client.start(&launch).await.unwrap_err());
-    assert!(said.contains("one.env, line 2: "), "{said}");
+    let message = permanent_fault_message(&world.client.start(&launch).await.unwrap_err());
+    assert!(message.contains("one.env, line 2: "), "{message}");
     fs::write(world.root().join("one.env"), "ONE=1\nSAID='by a file'\n").unwrap();
     world.client.start(&launch).await.unwrap();
     world.process("its end", |process| matches!(process, Process::Exited { .. })).await;
@@ -131,8 +131,8 @@ async fn environment_files_are_read_at_each_start_and_one_that_is_missing_or_wro
     world.client.keep_running(fence(5), true).await.unwrap();
     world.process("a restart", |process| matches!(process, Process::Exited { restarts: 1.., .. })).await;
     world.client.stop(fence(5), GRACE).await.unwrap();
-    let said = world.client.tail(fence(5), false, 1000).await.unwrap();
-    assert!(said.starts_with("1  by a file\n2 2 by a file\n"), "{said}");
+    let message = world.client.tail(fence(5), false, 1000).await.unwrap();
+    assert!(message.starts_with("1  by a file\n2 2 by a file\n"), "{message}");
     let record = fs::read_to_string(world.dir().join("record")).unwrap();
     assert!(!record.contains("by a file"), "what stands in a file is read from there, and kept nowhere else");
 }
@@ -142,6 +142,6 @@ async fn a_working_directory_that_is_not_there_is_not_the_releases_fault() {
     let world = World::new();
     let mut launch = world.launch(5, "a", &world.script("serve", "exit 0"));
     launch.working_directory = world.root().join("nowhere");
-    let said = of_surroundings(&world.client.start(&launch).await.unwrap_err());
-    assert!(said.contains("working directory") && said.ends_with("nowhere is not there"), "{said}");
+    let message = permanent_fault_message(&world.client.start(&launch).await.unwrap_err());
+    assert!(message.contains("working directory") && message.ends_with("nowhere is not there"), "{message}");
 }

@@ -13,12 +13,12 @@ use ports::{
 };
 use rustix::process::{Pid, Signal};
 
-use crate::world::{self, AGENT_DIR, GRACE, World, fence, kill, lives, pid, until_gone};
+use crate::world::{self, AGENT_DIR, GRACE, World, fence, is_alive, kill, pid, until_gone};
 
-const RUNS: &str = "exec sleep 1000";
+const SLEEP_SCRIPT: &str = "exec sleep 1000";
 
 /// Acts as an agent: starts the service in `root`, writes its pid to a file, and blocks until killed.
-pub(crate) fn be_an_agent(root: &Path) {
+pub(crate) fn run_agent(root: &Path) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let launch = world::launch(root, 5, "a", &root.join("serve"));
@@ -31,7 +31,7 @@ pub(crate) fn be_an_agent(root: &Path) {
 #[tokio::test]
 async fn the_service_keeps_its_pid_when_the_agents_process_group_is_killed() {
     let world = World::new();
-    world.script("serve", RUNS);
+    world.script("serve", SLEEP_SCRIPT);
     let mut agent = Command::new(std::env::current_exe().unwrap())
         .args(["agent_process", "--exact", "--ignored", "--nocapture"])
         .env(AGENT_DIR, world.root())
@@ -47,7 +47,7 @@ async fn the_service_keeps_its_pid_when_the_agents_process_group_is_killed() {
     let now = world.client.observe().await.unwrap();
     assert_eq!(pid(&now), started);
     assert_eq!(world.keeper(), keeper, "another keeper");
-    assert!(lives(started));
+    assert!(is_alive(started));
     // Repeating the start under the same grant is a no-op.
     let again = world.client.start(&world.launch(5, "a", &world.root().join("serve"))).await.unwrap();
     assert_eq!(again, now);
@@ -56,10 +56,10 @@ async fn the_service_keeps_its_pid_when_the_agents_process_group_is_killed() {
 #[tokio::test]
 async fn a_keeper_that_is_killed_leaves_the_service_to_the_next_one() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.kill_keeper(Signal::KILL).await;
-    assert!(lives(pid(&first)));
+    assert!(is_alive(pid(&first)));
     let adopted = world.client.observe().await.unwrap();
     assert_eq!(adopted.process, first.process);
     assert!(adopted.change > first.change, "a wait for the next change must not sleep over a new keeper");
@@ -75,7 +75,7 @@ async fn a_keeper_that_is_killed_leaves_the_service_to_the_next_one() {
 #[tokio::test]
 async fn what_ends_while_there_is_no_keeper_ended_in_an_unknown_way_and_is_restarted_if_kept_running() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     for (revision, keep) in [(5, false), (6, true)] {
         let first = world.client.start(&world.launch(revision, "a", &serve)).await.unwrap();
         world.client.keep_running(fence(revision), keep).await.unwrap();
@@ -96,7 +96,7 @@ async fn what_ends_while_there_is_no_keeper_ended_in_an_unknown_way_and_is_resta
 #[tokio::test]
 async fn a_wait_for_a_change_goes_on_over_the_death_of_the_keeper() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let client = world.client.clone();
     let waiting = tokio::spawn(async move { client.changed(first.change).await });
@@ -108,10 +108,10 @@ async fn a_wait_for_a_change_goes_on_over_the_death_of_the_keeper() {
 #[tokio::test]
 async fn sigterm_ends_the_keeper_and_not_the_service() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.kill_keeper(Signal::TERM).await;
-    assert!(lives(pid(&first)));
+    assert!(is_alive(pid(&first)));
     assert!(!world.dir().join("keeper.sock").exists());
     assert_eq!(world.client.observe().await.unwrap().process, first.process);
 }
@@ -125,21 +125,21 @@ async fn an_adopted_service_is_stopped_with_all_that_it_started() {
     world.sleepers(3).await;
     world.kill_keeper(Signal::KILL).await;
     world.client.stop(fence(5), std::time::Duration::from_millis(100)).await.unwrap();
-    assert!(!lives(pid(&first)));
+    assert!(!is_alive(pid(&first)));
     assert_eq!(world.programs(), [] as [u32; 0]);
 }
 
 #[tokio::test]
 async fn shutting_down_leaves_nothing_behind() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let first = world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
     world.client.migrate(&world.launch(5, "a", &serve)).await.unwrap();
     let keeper = world.keeper();
     world.client.shut_down(GRACE).await.unwrap();
     until_gone(keeper).await;
-    assert!(!lives(pid(&first)));
+    assert!(!is_alive(pid(&first)));
     assert_eq!(world.programs(), [] as [u32; 0]);
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
 }
@@ -147,7 +147,7 @@ async fn shutting_down_leaves_nothing_behind() {
 #[tokio::test]
 async fn a_keeper_with_nothing_to_do_makes_room_and_a_busy_one_does_not() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
     let refused = world.client.retire().await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Occupied { .. }), "{refused:?}");

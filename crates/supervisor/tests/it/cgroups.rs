@@ -5,12 +5,12 @@ use std::{fs, path::PathBuf};
 use ports::{Supervisor, supervisor::Process};
 use rustix::process::Signal;
 
-use crate::world::{GRACE, World, fence, lives, pid, skipped};
+use crate::world::{GRACE, World, fence, is_alive, pid, skipped};
 
 /// A temporary cgroup below the root cgroup.
-struct Below(PathBuf);
+struct TestCgroup(PathBuf);
 
-impl Below {
+impl TestCgroup {
     fn new(world: &World) -> Option<Self> {
         let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap();
         let mount =
@@ -36,7 +36,7 @@ impl Below {
     }
 }
 
-impl Drop for Below {
+impl Drop for TestCgroup {
     fn drop(&mut self) {
         for group in self.groups() {
             let _ = fs::remove_dir(group);
@@ -53,53 +53,53 @@ fn cgroup(pid: u32) -> String {
 #[tokio::test]
 async fn a_service_is_born_in_a_cgroup_of_its_own_and_the_keeper_stays_where_it_was() {
     let world = World::new();
-    let Some(below) = Below::new(&world) else { return };
+    let Some(parent) = TestCgroup::new(&world) else { return };
     world.client.observe().await.unwrap();
     let home = cgroup(world.keeper());
     let serve = world.script("serve", "cat /proc/self/cgroup > born; exec sleep 1000");
     let mut launch = world.launch(5, "a", &serve);
-    launch.manner.cgroup = Some(below.0.clone());
+    launch.manner.cgroup = Some(parent.0.clone());
     let now = world.client.start(&launch).await.unwrap();
-    let [group] = &below.groups()[..] else { panic!("{:?}", below.groups()) };
+    let [group] = &parent.groups()[..] else { panic!("{:?}", parent.groups()) };
     let name = group.file_name().unwrap().to_str().unwrap();
     assert!(name.starts_with("web-") && name.ends_with("-serve"), "{name}");
     assert!(cgroup(pid(&now)).ends_with(name));
     assert!(world.file("born").await.contains(name), "from its first instruction");
     assert_eq!(cgroup(world.keeper()), home);
     world.client.stop(fence(5), GRACE).await.unwrap();
-    assert_eq!(below.groups(), [] as [PathBuf; 0], "it is removed with its service");
+    assert_eq!(parent.groups(), [] as [PathBuf; 0], "it is removed with its service");
 }
 
 #[tokio::test]
 async fn what_fled_under_an_earlier_keeper_is_stopped_with_the_rest() {
     let world = World::new();
-    let Some(below) = Below::new(&world) else { return };
+    let Some(parent) = TestCgroup::new(&world) else { return };
     // After the keeper dies, only the cgroup can identify an orphan in its own session.
     let serve = world.script("serve", "(setsid sleep 1000 &)\nexec sleep 1000");
     let mut launch = world.launch(5, "a", &serve);
-    launch.manner.cgroup = Some(below.0.clone());
+    launch.manner.cgroup = Some(parent.0.clone());
     world.client.start(&launch).await.unwrap();
     let sleepers = world.sleepers(2).await;
     world.kill_keeper(Signal::KILL).await;
     let stopped = world.client.stop(fence(5), GRACE).await.unwrap();
     assert_eq!(stopped.process, Process::Stopped);
-    assert!(!sleepers.iter().any(|&pid| lives(pid)), "{:?}", world.programs());
-    assert_eq!(below.groups(), [] as [PathBuf; 0]);
+    assert!(!sleepers.iter().any(|&pid| is_alive(pid)), "{:?}", world.programs());
+    assert_eq!(parent.groups(), [] as [PathBuf; 0]);
 }
 
 #[tokio::test]
 async fn a_limit_that_the_cgroup_cannot_keep_is_said_before_anything_runs() {
     let world = World::new();
-    let Some(below) = Below::new(&world) else { return };
+    let Some(parent) = TestCgroup::new(&world) else { return };
     let mut launch = world.launch(5, "a", &world.script("serve", "exec sleep 1000"));
     // The parent enables no controllers for its children, regardless of what the system supports.
-    let without_controllers = Below(below.0.join("inner"));
+    let without_controllers = TestCgroup(parent.0.join("inner"));
     fs::create_dir(&without_controllers.0).unwrap();
     launch.manner.cgroup = Some(without_controllers.0.clone());
     launch.manner.limits.memory_bytes = Some(1 << 30);
     let refused = world.client.start(&launch).await.unwrap_err();
-    let said = ports::fault::Chain(&refused).to_string();
-    assert!(said.contains("memory.max"), "{said}");
+    let message = ports::fault::Chain(&refused).to_string();
+    assert!(message.contains("memory.max"), "{message}");
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
     assert_eq!(world.programs(), [] as [u32; 0]);
 }

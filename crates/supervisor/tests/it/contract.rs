@@ -14,7 +14,7 @@ use supervisor::KeeperClient;
 use crate::world::{self, GRACE, World, fence, kill, pid};
 
 /// A supervisor under test, with programs for it to run.
-trait Bench {
+trait Fixture {
     type Supervisor: Supervisor;
     fn supervisor(&self) -> &Self::Supervisor;
     /// A program that runs until it is told to stop.
@@ -28,7 +28,7 @@ trait Bench {
 
 struct Real(World);
 
-impl Bench for Real {
+impl Fixture for Real {
     type Supervisor = KeeperClient;
     fn supervisor(&self) -> &KeeperClient {
         &self.0.client
@@ -49,7 +49,7 @@ impl Bench for Real {
 
 struct Fake(FakeSupervisor);
 
-impl Bench for Fake {
+impl Fixture for Fake {
     type Supervisor = FakeSupervisor;
     fn supervisor(&self) -> &FakeSupervisor {
         &self.0
@@ -98,59 +98,59 @@ contract! {
 }
 
 /// Waits for a matching observation, using only change notifications.
-async fn until<B: Bench>(bench: &B, what: &str, wanted: impl Fn(&Observation) -> bool) -> Observation {
-    let mut now = bench.supervisor().observe().await.unwrap();
+async fn until<B: Fixture>(fixture: &B, what: &str, wanted: impl Fn(&Observation) -> bool) -> Observation {
+    let mut now = fixture.supervisor().observe().await.unwrap();
     while !wanted(&now) {
-        let change = tokio::time::timeout(Duration::from_secs(20), bench.supervisor().changed(now.change));
+        let change = tokio::time::timeout(Duration::from_secs(20), fixture.supervisor().changed(now.change));
         now = change.await.unwrap_or_else(|_| panic!("no {what} after {now:?}")).unwrap();
     }
     now
 }
 
-async fn a_start_runs_and_is_started_once<B: Bench>(bench: &B) {
-    let before = bench.supervisor().observe().await.unwrap();
+async fn a_start_runs_and_is_started_once<B: Fixture>(fixture: &B) {
+    let before = fixture.supervisor().observe().await.unwrap();
     assert_eq!((before.process, before.migration, before.fence), (Process::Stopped, None, None));
-    let launch = bench.launch(5, "a", bench.runs());
-    let first = bench.supervisor().start(&launch).await.unwrap();
+    let launch = fixture.launch(5, "a", fixture.runs());
+    let first = fixture.supervisor().start(&launch).await.unwrap();
     assert!(first.change > before.change);
     assert_eq!(first.fence, Some(fence(5)));
     let pid = pid(&first);
     let (release, fence, status) = (launch.release.clone(), fence(5), None);
     let wanted = Process::Running { release, fence, pid, restarts: 0, ready: true, status, unheard: false };
     assert_eq!(first.process, wanted);
-    assert_eq!(bench.supervisor().start(&launch).await.unwrap().process, wanted);
+    assert_eq!(fixture.supervisor().start(&launch).await.unwrap().process, wanted);
 }
 
-async fn an_older_fence_is_refused_and_an_equal_one_is_not<B: Bench>(bench: &B) {
-    let supervisor = bench.supervisor();
-    supervisor.start(&bench.launch(5, "a", bench.runs())).await.unwrap();
+async fn an_older_fence_is_refused_and_an_equal_one_is_not<B: Fixture>(fixture: &B) {
+    let supervisor = fixture.supervisor();
+    supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
     let stale = |done: Result<Observation, SupervisorError>| {
         let refused = done.unwrap_err();
         let SupervisorError::Stale { offered, newest } = refused else { panic!("{refused:?}") };
         assert_eq!((offered, newest), (fence(4), fence(5)));
     };
-    stale(supervisor.start(&bench.launch(4, "a", bench.runs())).await);
+    stale(supervisor.start(&fixture.launch(4, "a", fixture.runs())).await);
     stale(supervisor.stop(fence(4), GRACE).await);
     stale(supervisor.keep_running(fence(4), true).await);
     supervisor.keep_running(fence(5), false).await.unwrap();
     // Migrations have their own lock, and therefore their own fence.
-    let migrated = supervisor.migrate(&bench.launch(3, "a", bench.runs())).await.unwrap();
+    let migrated = supervisor.migrate(&fixture.launch(3, "a", fixture.runs())).await.unwrap();
     assert_eq!(migrated.fence, Some(fence(5)));
-    let refused = supervisor.migrate(&bench.launch(2, "a", bench.runs())).await.unwrap_err();
+    let refused = supervisor.migrate(&fixture.launch(2, "a", fixture.runs())).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
     let refused = supervisor.stop_migration(fence(2), GRACE).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
     // A stop also advances the fence.
     supervisor.stop(fence(6), GRACE).await.unwrap();
-    let refused = supervisor.start(&bench.launch(5, "a", bench.runs())).await.unwrap_err();
+    let refused = supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Stale { .. }), "{refused:?}");
 }
 
-async fn another_start_is_refused_while_one_runs<B: Bench>(bench: &B) {
-    let supervisor = bench.supervisor();
-    supervisor.start(&bench.launch(5, "a", bench.runs())).await.unwrap();
+async fn another_start_is_refused_while_one_runs<B: Fixture>(fixture: &B) {
+    let supervisor = fixture.supervisor();
+    supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
     for (revision, release) in [(6, "a"), (6, "b"), (5, "b")] {
-        let refused = supervisor.start(&bench.launch(revision, release, bench.runs())).await.unwrap_err();
+        let refused = supervisor.start(&fixture.launch(revision, release, fixture.runs())).await.unwrap_err();
         let SupervisorError::Occupied { release, fence: held } = refused else { panic!("{refused:?}") };
         assert_eq!((release.as_str(), held), ("a", fence(5)));
     }
@@ -158,10 +158,10 @@ async fn another_start_is_refused_while_one_runs<B: Bench>(bench: &B) {
     assert_eq!(now.fence, Some(fence(5)), "a refused start leaves no trace");
 }
 
-async fn an_exit_is_seen_and_not_restarted_unless_asked<B: Bench>(bench: &B) {
-    let supervisor = bench.supervisor();
-    supervisor.start(&bench.launch(5, "a", bench.exits())).await.unwrap();
-    let ended = until(bench, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
+async fn an_exit_is_seen_and_not_restarted_unless_asked<B: Fixture>(fixture: &B) {
+    let supervisor = fixture.supervisor();
+    supervisor.start(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
+    let ended = until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
     let release = "a".parse().unwrap();
     assert_eq!(
         ended.process,
@@ -171,34 +171,34 @@ async fn an_exit_is_seen_and_not_restarted_unless_asked<B: Bench>(bench: &B) {
     let later = tokio::time::timeout(Duration::from_millis(300), supervisor.changed(ended.change)).await;
     assert!(later.is_err(), "{later:?}");
     supervisor.keep_running(fence(5), true).await.unwrap();
-    until(bench, "restart", |now| matches!(now.process, Process::Exited { restarts: 1.., .. })).await;
+    until(fixture, "restart", |now| matches!(now.process, Process::Exited { restarts: 1.., .. })).await;
     // A new start replaces an exited process, under the same fence or a newer one.
     supervisor.stop(fence(5), GRACE).await.unwrap();
-    supervisor.start(&bench.launch(5, "a", bench.exits())).await.unwrap();
-    until(bench, "exit", |now| matches!(now.process, Process::Exited { restarts: 0, .. })).await;
-    let again = supervisor.start(&bench.launch(6, "b", bench.runs())).await.unwrap();
+    supervisor.start(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
+    until(fixture, "exit", |now| matches!(now.process, Process::Exited { restarts: 0, .. })).await;
+    let again = supervisor.start(&fixture.launch(6, "b", fixture.runs())).await.unwrap();
     assert!(matches!(again.process, Process::Running { restarts: 0, .. }), "{again:?}");
 }
 
-async fn what_is_kept_running_is_started_again<B: Bench>(bench: &B) {
-    let supervisor = bench.supervisor();
-    let first = supervisor.start(&bench.launch(5, "a", bench.runs())).await.unwrap();
+async fn what_is_kept_running_is_started_again<B: Fixture>(fixture: &B) {
+    let supervisor = fixture.supervisor();
+    let first = supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
     supervisor.keep_running(fence(5), true).await.unwrap();
-    bench.crash(&first);
+    fixture.crash(&first);
     let next =
-        until(bench, "restart", |now| matches!(now.process, Process::Running { restarts: 1, .. })).await;
+        until(fixture, "restart", |now| matches!(now.process, Process::Running { restarts: 1, .. })).await;
     assert_ne!(pid(&next), pid(&first));
     assert!(next.change >= first.change + 2, "the exit is a change, and so is the restart");
     supervisor.keep_running(fence(5), false).await.unwrap();
-    bench.crash(&next);
-    let ended = until(bench, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
+    fixture.crash(&next);
+    let ended = until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
     assert!(matches!(ended.process, Process::Exited { exit: Exit::Signal(9), restarts: 1, .. }), "{ended:?}");
 }
 
-async fn a_stop_is_done_once_and_is_not_an_exit<B: Bench>(bench: &B) {
-    let supervisor = bench.supervisor();
+async fn a_stop_is_done_once_and_is_not_an_exit<B: Fixture>(fixture: &B) {
+    let supervisor = fixture.supervisor();
     assert_eq!(supervisor.stop(fence(4), GRACE).await.unwrap().process, Process::Stopped);
-    let first = supervisor.start(&bench.launch(5, "a", bench.runs())).await.unwrap();
+    let first = supervisor.start(&fixture.launch(5, "a", fixture.runs())).await.unwrap();
     supervisor.keep_running(fence(5), true).await.unwrap();
     let stopped = supervisor.stop(fence(6), GRACE).await.unwrap();
     assert_eq!(stopped.process, Process::Stopped);
@@ -207,15 +207,15 @@ async fn a_stop_is_done_once_and_is_not_an_exit<B: Bench>(bench: &B) {
     let again = supervisor.stop(fence(6), GRACE).await.unwrap();
     assert_eq!(again, stopped);
     // Stopping an exited service marks it as stopped, and prevents restarts.
-    supervisor.start(&bench.launch(7, "a", bench.exits())).await.unwrap();
-    until(bench, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
+    supervisor.start(&fixture.launch(7, "a", fixture.exits())).await.unwrap();
+    until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
     assert_eq!(supervisor.stop(fence(7), GRACE).await.unwrap().process, Process::Stopped);
     assert_eq!(supervisor.keep_running(fence(7), true).await.unwrap().process, Process::Stopped);
 }
 
-async fn what_cannot_be_started_is_said_at_once<B: Bench>(bench: &B) {
-    let supervisor = bench.supervisor();
-    let launch = bench.launch(5, "a", "/nowhere/missing".into());
+async fn what_cannot_be_started_is_said_at_once<B: Fixture>(fixture: &B) {
+    let supervisor = fixture.supervisor();
+    let launch = fixture.launch(5, "a", "/nowhere/missing".into());
     let refused = supervisor.start(&launch).await.unwrap_err();
     let SupervisorError::Exec { program, source } = refused else { panic!("{refused:?}") };
     assert_eq!((program, source.kind()), (launch.program.clone(), std::io::ErrorKind::NotFound));
@@ -225,45 +225,45 @@ async fn what_cannot_be_started_is_said_at_once<B: Bench>(bench: &B) {
     let refused = supervisor.migrate(&launch).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused:?}");
     assert_eq!(supervisor.observe().await.unwrap().migration, None);
-    supervisor.migrate(&bench.launch(5, "a", bench.exits())).await.unwrap();
-    until(bench, "end of the migration", |now| {
+    supervisor.migrate(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
+    until(fixture, "end of the migration", |now| {
         matches!(now.migration, Some((_, MigrationRun::Ended { exit: Exit::Code(7), .. })))
     })
     .await;
 }
 
-async fn a_migration_runs_once_under_a_grant<B: Bench>(bench: &B) {
-    let supervisor = bench.supervisor();
-    let launch = bench.launch(5, "a", bench.exits());
+async fn a_migration_runs_once_under_a_grant<B: Fixture>(fixture: &B) {
+    let supervisor = fixture.supervisor();
+    let launch = fixture.launch(5, "a", fixture.exits());
     supervisor.migrate(&launch).await.unwrap();
     let ended = |now: &Observation| {
         let wanted = MigrationRun::Ended { fence: fence(5), exit: Exit::Code(7) };
         now.migration.as_ref().is_some_and(|(release, run)| release.as_str() == "a" && *run == wanted)
     };
-    let first = until(bench, "end of the migration", ended).await;
+    let first = until(fixture, "end of the migration", ended).await;
     assert_eq!(first.process, Process::Stopped);
     let again = supervisor.migrate(&launch).await.unwrap();
     assert_eq!(again, first, "it was started again");
     assert_eq!(supervisor.tail(fence(5), true, 100).await.unwrap(), "bye\n");
     assert_eq!(supervisor.tail(fence(5), false, 100).await.unwrap(), "");
-    let other = supervisor.migrate(&bench.launch(5, "b", bench.exits())).await.unwrap_err();
+    let other = supervisor.migrate(&fixture.launch(5, "b", fixture.exits())).await.unwrap_err();
     assert!(matches!(other, SupervisorError::Occupied { .. }), "one grant, one release: {other:?}");
     // A newer grant, which an operator must approve, may run the migration again.
-    supervisor.migrate(&bench.launch(6, "a", bench.exits())).await.unwrap();
-    until(bench, "second end", |now| {
+    supervisor.migrate(&fixture.launch(6, "a", fixture.exits())).await.unwrap();
+    until(fixture, "second end", |now| {
         matches!(&now.migration, Some((_, MigrationRun::Ended { fence: held, .. })) if *held == fence(6))
     })
     .await;
 }
 
-async fn a_migration_that_runs_is_stopped<B: Bench>(bench: &B) {
-    let supervisor = bench.supervisor();
-    let service = supervisor.start(&bench.launch(4, "a", bench.runs())).await.unwrap();
-    let launch = bench.launch(5, "b", bench.runs());
+async fn a_migration_that_runs_is_stopped<B: Fixture>(fixture: &B) {
+    let supervisor = fixture.supervisor();
+    let service = supervisor.start(&fixture.launch(4, "a", fixture.runs())).await.unwrap();
+    let launch = fixture.launch(5, "b", fixture.runs());
     let first = supervisor.migrate(&launch).await.unwrap();
     assert!(matches!(first.migration, Some((_, MigrationRun::Running { .. }))), "{first:?}");
     assert_eq!(supervisor.migrate(&launch).await.unwrap(), first);
-    let refused = supervisor.migrate(&bench.launch(6, "b", bench.runs())).await.unwrap_err();
+    let refused = supervisor.migrate(&fixture.launch(6, "b", fixture.runs())).await.unwrap_err();
     assert!(matches!(refused, SupervisorError::Occupied { .. }), "{refused:?}");
     let stopped = supervisor.stop_migration(fence(6), GRACE).await.unwrap();
     let (_, run) = stopped.migration.clone().unwrap();
@@ -272,11 +272,11 @@ async fn a_migration_that_runs_is_stopped<B: Bench>(bench: &B) {
     assert_eq!(supervisor.stop_migration(fence(6), GRACE).await.unwrap(), stopped);
 }
 
-async fn a_tail_is_cut_at_a_line<B: Bench>(bench: &B) {
-    let supervisor = bench.supervisor();
+async fn a_tail_is_cut_at_a_line<B: Fixture>(fixture: &B) {
+    let supervisor = fixture.supervisor();
     for _ in 0..3 {
-        supervisor.start(&bench.launch(5, "a", bench.exits())).await.unwrap();
-        until(bench, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
+        supervisor.start(&fixture.launch(5, "a", fixture.exits())).await.unwrap();
+        until(fixture, "exit", |now| matches!(now.process, Process::Exited { .. })).await;
     }
     for (limit, wanted) in
         [(100, "bye\nbye\nbye\n"), (11, "bye\nbye\n"), (8, "bye\nbye\n"), (2, "e\n"), (0, "")]

@@ -9,7 +9,7 @@ use supervisor::KeeperClient;
 use crate::world::{self, World, pid, until};
 
 /// A command prefix that ignores and blocks signals, and raises the OOM score and the nice value.
-const CARELESS: [&str; 6] = [
+const DIRTY_PARENT: [&str; 6] = [
     "env",
     "--ignore-signal=HUP,INT,QUIT,USR1,USR2,PIPE,TERM,CHLD,TSTP,WINCH,XFSZ,RTMAX",
     "--block-signal=HUP,TERM,USR1",
@@ -31,11 +31,11 @@ fn nice(pid: u32) -> String {
 }
 
 /// Signals 32 and 33 are reserved by libc, which ignores them in every process that it spawns.
-const OF_THE_C_LIBRARY: u64 = 0b11 << 31;
+const LIBC_SIGNALS: u64 = 0b11 << 31;
 
 fn check(pid: u32) {
     let ignored = u64::from_str_radix(&status(pid, "SigIgn"), 16).unwrap();
-    assert_eq!(ignored & !OF_THE_C_LIBRARY, 0, "{ignored:x}");
+    assert_eq!(ignored & !LIBC_SIGNALS, 0, "{ignored:x}");
     assert_eq!(status(pid, "SigBlk"), "0000000000000000");
     assert_eq!(fs::read_to_string(format!("/proc/{pid}/oom_score_adj")).unwrap(), "0\n");
     if rustix::process::geteuid().is_root() {
@@ -50,13 +50,13 @@ async fn a_service_starts_clean_whoever_started_the_agent() {
     let world = World::new();
     let serve = world.script("serve", "exec sleep 1000");
     let mut options = world::options(&world.dir());
-    options.keeper_command.splice(0..0, CARELESS.map(OsString::from));
-    let careless = KeeperClient::new(options);
-    let first = careless.start(&world.launch(5, "a", &serve)).await.unwrap();
+    options.keeper_command.splice(0..0, DIRTY_PARENT.map(OsString::from));
+    let client = KeeperClient::new(options);
+    let first = client.start(&world.launch(5, "a", &serve)).await.unwrap();
     world.sleepers(1).await;
     check(pid(&first));
     // The same holds after an automatic restart.
-    careless.keep_running(world::fence(5), true).await.unwrap();
+    client.keep_running(world::fence(5), true).await.unwrap();
     world::kill(pid(&first), Signal::KILL);
     let again = until("the service to be started again", || {
         world.programs().into_iter().find(|found| *found != pid(&first))

@@ -37,8 +37,8 @@ fn keeper_process() {
 #[test]
 #[ignore = "is run by other tests, as the service that they listen to"]
 fn speaking_process() {
-    if let Some(dir) = std::env::var_os(readiness::SPEAKER_DIR) {
-        readiness::speak(dir.as_ref());
+    if let Some(dir) = std::env::var_os(readiness::NOTIFIER_DIR) {
+        readiness::run_notifier(dir.as_ref());
     }
 }
 
@@ -47,6 +47,6 @@ fn speaking_process() {
 #[ignore = "is run by other tests, as the agent that they kill"]
 fn agent_process() {
     if let Some(dir) = std::env::var_os(world::AGENT_DIR) {
-        adoption::be_an_agent(dir.as_ref());
+        adoption::run_agent(dir.as_ref());
     }
 }

@@ -8,7 +8,7 @@ use ports::{
 };
 use rustix::process::Signal;
 
-use crate::world::{GRACE, World, fence, kill, lives, until, until_gone};
+use crate::world::{GRACE, World, fence, is_alive, kill, until, until_gone};
 
 /// A script that logs its start to a file, and then runs `then`.
 fn counting(world: &World, then: &str) -> std::path::PathBuf {
@@ -60,7 +60,7 @@ async fn one_that_outlives_its_keeper_is_adopted_and_its_exit_is_unknown() {
     fs::write(world.root().join("go"), "").unwrap();
     let now = world.observation("the end of the migration", |now| ended(now).is_some()).await;
     assert_eq!(ended(&now), Some(&Exit::Unknown));
-    assert!(!lives(pid));
+    assert!(!is_alive(pid));
     assert_eq!(starts(&world), 1);
 }
 

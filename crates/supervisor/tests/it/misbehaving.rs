@@ -24,8 +24,8 @@ async fn who_forks_and_exits_is_told_to_stay_in_the_foreground() {
     let world = World::new();
     let serve = world.script("serve", "sleep 1000 &\nsetsid sleep 1000 &\nexit 0");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let said = "it left 2 processes behind: bin/serve must stay in the foreground";
-    assert_eq!(end(&world).await, (Exit::Code(0), Some(said.to_owned())));
+    let message = "it left 2 processes behind: bin/serve must stay in the foreground";
+    assert_eq!(end(&world).await, (Exit::Code(0), Some(message.to_owned())));
     assert_eq!(world.programs(), [] as [u32; 0], "nothing of it is left");
 }
 
@@ -34,8 +34,8 @@ async fn who_fails_and_leaves_something_behind_is_not_told_how_to_behave() {
     let world = World::new();
     let serve = world.script("serve", "sleep 1000 &\nexit 3");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
-    let said = "it left 1 process behind, which was killed";
-    assert_eq!(end(&world).await, (Exit::Code(3), Some(said.to_owned())));
+    let message = "it left 1 process behind, which was killed";
+    assert_eq!(end(&world).await, (Exit::Code(3), Some(message.to_owned())));
     let plain = world.script("plain", "exit 3");
     world.client.stop(fence(5), GRACE).await.unwrap();
     world.client.start(&world.launch(6, "a", &plain)).await.unwrap();
@@ -57,8 +57,8 @@ async fn what_keeps_a_service_from_coming_back_is_said() {
     let Process::Exited { note: Some(note), exit, .. } = tried.process else {
         unreachable!("it was waited for")
     };
-    let said = format!("it could not be started again: {}: No such file", serve.display());
-    assert!(note.starts_with(&said) && exit == Exit::Code(3), "{exit:?}; {note}");
+    let message = format!("it could not be started again: {}: No such file", serve.display());
+    assert!(note.starts_with(&message) && exit == Exit::Code(3), "{exit:?}; {note}");
 }
 
 #[tokio::test]

@@ -26,9 +26,9 @@ async fn a_client_of_an_unknown_version_is_refused_before_it_is_read() {
     ] {
         let mut stream = UnixStream::connect(world.dir().join("keeper.sock")).unwrap();
         writeln!(stream, "{hello}").unwrap();
-        let mut said = String::new();
-        BufReader::new(stream).read_line(&mut said).unwrap();
-        assert_eq!(said, answer);
+        let mut message = String::new();
+        BufReader::new(stream).read_line(&mut message).unwrap();
+        assert_eq!(message, answer);
     }
 }
 
@@ -45,12 +45,12 @@ async fn a_keeper_of_an_unknown_version_is_a_permanent_fault() {
         hello
     });
     let refused = world.client.observe().await.unwrap_err();
-    let said = Chain(&refused).to_string();
+    let message = Chain(&refused).to_string();
     assert!(
         matches!(&refused, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
-        "{said}"
+        "{message}"
     );
-    assert!(said.contains("the keeper speaks version 9, this program speaks 1"), "{said}");
+    assert!(message.contains("the keeper speaks version 9, this program speaks 1"), "{message}");
     assert!(keeper.join().unwrap().starts_with(r#"{"version":1,"#));
 }
 
@@ -95,7 +95,7 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
 }
 
 /// Stops a fake keeper, and returns the requests that it received.
-fn dismiss(world: &World, keeper: std::thread::JoinHandle<Vec<String>>) -> Vec<String> {
+fn stop_old_keeper(world: &World, keeper: std::thread::JoinHandle<Vec<String>>) -> Vec<String> {
     let mut stream = UnixStream::connect(world.dir().join("keeper.sock")).unwrap();
     writeln!(stream, "that is all").unwrap();
     keeper.join().unwrap()
@@ -121,14 +121,14 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
     let old = old_keeper(&world, true);
     client.migrate(&plain).await.unwrap();
     let refused = client.migrate(&limited).await.unwrap_err();
-    let said = Chain(&refused).to_string();
+    let message = Chain(&refused).to_string();
     assert!(
         matches!(&refused, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
-        "{said}"
+        "{message}"
     );
-    assert!(said.contains("the keeper is from an earlier build"), "{said}");
-    assert!(said.ends_with("deployinator restart web"), "{said}");
-    let asked = dismiss(&world, old);
+    assert!(message.contains("the keeper is from an earlier build"), "{message}");
+    assert!(message.ends_with("deployinator restart web"), "{message}");
+    let asked = stop_old_keeper(&world, old);
     assert_eq!(asked, ["migrate", "observe", "retire", "migrate_in_manner", "retire"]);
     fs::remove_file(world.dir().join("keeper.sock")).unwrap();
 
@@ -158,8 +158,8 @@ async fn a_damaged_record_is_refused_with_its_name() {
     let whole = fs::read(&record).unwrap();
     fs::write(&record, &whole[..whole.len() - 9]).unwrap();
     let refused = world.client.observe().await.unwrap_err();
-    let said = Chain(&refused).to_string();
-    assert!(said.contains(&format!("{}: is truncated", record.display())), "{said}");
+    let message = Chain(&refused).to_string();
+    assert!(message.contains(&format!("{}: is truncated", record.display())), "{message}");
     fs::write(&record, whole).unwrap();
     world.client.observe().await.unwrap();
 }
@@ -180,8 +180,8 @@ async fn a_directory_has_one_keeper() {
         .env(KEEPER_DIR, world.dir())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&second.stderr).into_owned();
-    assert!(!second.status.success() && said.contains("another keeper has locked"), "{said}");
+    let message = String::from_utf8_lossy(&second.stderr).into_owned();
+    assert!(!second.status.success() && message.contains("another keeper has locked"), "{message}");
     assert_eq!(world.keeper(), keeper);
 }
 
@@ -212,7 +212,10 @@ async fn a_keeper_that_cannot_be_run_is_said_at_once() {
     {
         let mut options = world::options(&world.dir());
         options.keeper_command = vec![command.into()];
-        let said = Chain(&KeeperClient::new(options).observe().await.unwrap_err()).to_string();
-        assert!(said.starts_with("observe through the keeper of web: ") && said.contains(why), "{said}");
+        let message = Chain(&KeeperClient::new(options).observe().await.unwrap_err()).to_string();
+        assert!(
+            message.starts_with("observe through the keeper of web: ") && message.contains(why),
+            "{message}"
+        );
     }
 }

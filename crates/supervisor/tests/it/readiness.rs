@@ -23,13 +23,13 @@ use sd_notify::NotifyState;
 use crate::world::{self, GRACE, World, fence, kill, pid, until};
 
 /// The variable that names the directory from which the test service reads its messages.
-pub(crate) const SPEAKER_DIR: &str = "SUPERVISOR_TEST_SPEAKER_DIR";
+pub(crate) const NOTIFIER_DIR: &str = "SUPERVISOR_TEST_SPEAKER_DIR";
 
 /// If this variable is set, the test service exits after its first message.
-const SPEAKS_ONCE: &str = "SUPERVISOR_TEST_SPEAKS_ONCE";
+const NOTIFY_ONCE: &str = "SUPERVISOR_TEST_SPEAKS_ONCE";
 
 /// Sends the content of each file `say-N` in turn, and then creates `said-N`. Returns when the directory is deleted.
-pub(crate) fn speak(dir: &Path) {
+pub(crate) fn run_notifier(dir: &Path) {
     let socket = UnixDatagram::unbound().unwrap();
     let address = std::env::var("NOTIFY_SOCKET").unwrap();
     fs::write(dir.join("address"), format!("{address}\n")).unwrap();
@@ -50,7 +50,7 @@ pub(crate) fn speak(dir: &Path) {
             sd_notify::notify(&[NotifyState::Custom(text.trim_end())])
         };
         fs::write(dir.join(format!("said-{n}")), "\n").unwrap_or_default();
-        if std::env::var_os(SPEAKS_ONCE).is_some() {
+        if std::env::var_os(NOTIFY_ONCE).is_some() {
             return;
         }
     }
@@ -64,17 +64,17 @@ fn name(address: &str) -> SocketAddr {
 }
 
 /// A launch of the test service. The shell prefix `before` decides whether it is the main process or a child.
-fn speaker(world: &World, revision: u64, before: &str) -> Launch {
+fn notifier(world: &World, revision: u64, before: &str) -> Launch {
     let this = std::env::current_exe().unwrap();
     let words = "speaking_process --exact --ignored --nocapture";
     let serve = world.script("serve", &format!("{before} {} {words}", this.display()));
     let mut launch = world.launch(revision, "a", &serve);
     launch.manner.readiness = Readiness::Notify;
-    launch.environment.insert(SPEAKER_DIR.to_owned(), world.root().display().to_string());
+    launch.environment.insert(NOTIFIER_DIR.to_owned(), world.root().display().to_string());
     launch
 }
 
-fn tell(world: &World, n: u32, text: &str) {
+fn send_notification(world: &World, n: u32, text: &str) {
     fs::write(world.root().join(format!("say-{n}")), format!("{text}\n")).unwrap();
 }
 
@@ -83,28 +83,28 @@ async fn address(world: &World) -> String {
 }
 
 /// Whether the process is ready, and its status.
-fn said(now: &Observation) -> (bool, Option<&str>) {
+fn notify_state(now: &Observation) -> (bool, Option<&str>) {
     match &now.process {
         Process::Running { ready, status, .. } => (*ready, status.as_deref()),
         other => panic!("it does not run: {other:?}"),
     }
 }
 
-async fn until_said(world: &World, wanted: (bool, Option<&str>)) -> Observation {
-    world.observation(&format!("{wanted:?}"), |now| said(now) == wanted).await
+async fn until_notified(world: &World, wanted: (bool, Option<&str>)) -> Observation {
+    world.observation(&format!("{wanted:?}"), |now| notify_state(now) == wanted).await
 }
 
 #[tokio::test]
 async fn it_is_ready_once_it_has_said_so_and_no_longer_when_it_stops() {
     let world = World::new();
-    let now = world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
-    assert_eq!(said(&now), (false, None));
-    tell(&world, 0, "STATUS=reading 3 files\nFDSTORE=1");
-    until_said(&world, (false, Some("reading 3 files"))).await;
-    tell(&world, 1, "READY=1\nSTATUS=");
-    until_said(&world, (true, None)).await;
-    tell(&world, 2, "STOPPING=1\nSTATUS=bye");
-    until_said(&world, (false, Some("bye"))).await;
+    let now = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
+    assert_eq!(notify_state(&now), (false, None));
+    send_notification(&world, 0, "STATUS=reading 3 files\nFDSTORE=1");
+    until_notified(&world, (false, Some("reading 3 files"))).await;
+    send_notification(&world, 1, "READY=1\nSTATUS=");
+    until_notified(&world, (true, None)).await;
+    send_notification(&world, 2, "STOPPING=1\nSTATUS=bye");
+    until_notified(&world, (false, Some("bye"))).await;
 }
 
 #[tokio::test]
@@ -113,20 +113,20 @@ async fn a_client_that_knows_only_of_paths_is_heard_where_there_is_a_folder_for_
     let folder = world.root().join(supervisor::keeper::NOTIFY_FOLDER);
     fs::create_dir(&folder).unwrap();
     let sockets = || fs::read_dir(&folder).unwrap().map(|found| found.unwrap().path()).collect::<Vec<_>>();
-    world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
+    world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     let address = address(&world).await;
     assert_eq!(sockets(), [Path::new(&address)]);
     // Any account may send; the keeper checks the sender afterwards.
     assert_eq!(fs::metadata(&address).unwrap().permissions().mode() & 0o777, 0o666);
-    tell(&world, 0, "STATUS=warm");
-    until_said(&world, (false, Some("warm"))).await;
+    send_notification(&world, 0, "STATUS=warm");
+    until_notified(&world, (false, Some("warm"))).await;
     // The next keeper binds the same path, whether or not the previous one removed the file.
     for (n, end, word, ready) in [(1, Signal::KILL, "READY=1", true), (2, Signal::TERM, "STOPPING=1", false)]
     {
         world.kill_keeper(end).await;
         world.client.observe().await.unwrap();
-        tell(&world, n, word);
-        until_said(&world, (ready, Some("warm"))).await;
+        send_notification(&world, n, word);
+        until_notified(&world, (ready, Some("warm"))).await;
     }
     world.client.shut_down(GRACE).await.unwrap();
     until("the keeper to go", || world.keepers().is_empty().then_some(())).await;
@@ -136,15 +136,15 @@ async fn a_client_that_knows_only_of_paths_is_heard_where_there_is_a_folder_for_
 #[tokio::test]
 async fn a_process_below_it_may_speak_for_it_wherever_it_fled() {
     let world = World::new();
-    world.client.start(&speaker(&world, 5, "sleep 1000 & setsid")).await.unwrap();
-    tell(&world, 0, "READY=1");
-    until_said(&world, (true, None)).await;
+    world.client.start(&notifier(&world, 5, "sleep 1000 & setsid")).await.unwrap();
+    send_notification(&world, 0, "READY=1");
+    until_notified(&world, (true, None)).await;
 }
 
 #[tokio::test]
 async fn the_word_of_a_stranger_and_of_a_migration_does_not_count() {
     let world = World::new();
-    world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
+    world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     let address = address(&world).await;
     UnixDatagram::unbound().unwrap().send_to_addr(b"READY=1", &name(&address)).unwrap();
     // Give the migration the service's socket address, and its own message directory.
@@ -152,60 +152,60 @@ async fn the_word_of_a_stranger_and_of_a_migration_does_not_count() {
     fs::create_dir(&below).unwrap();
     fs::write(below.join("say-0"), "READY=1\n").unwrap();
     fs::write(below.join("say-1"), "READY=1\n").unwrap();
-    let mut migrate = speaker(&world, 5, "exec");
+    let mut migrate = notifier(&world, 5, "exec");
     migrate.environment.insert("NOTIFY_SOCKET".to_owned(), address);
-    migrate.environment.insert(SPEAKER_DIR.to_owned(), below.display().to_string());
+    migrate.environment.insert(NOTIFIER_DIR.to_owned(), below.display().to_string());
     world.client.migrate(&migrate).await.unwrap();
     world.file("migration/address").await;
     // Messages are handled in order, so the status below shows that the earlier ones were processed.
     world.client.stop_migration(fence(5), GRACE).await.unwrap();
-    tell(&world, 0, "STATUS=on its way");
-    until_said(&world, (false, Some("on its way"))).await;
+    send_notification(&world, 0, "STATUS=on its way");
+    until_notified(&world, (false, Some("on its way"))).await;
 }
 
 #[tokio::test]
 async fn the_next_keeper_knows_what_was_said_and_hears_the_rest() {
     let world = World::new();
-    let first = world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
+    let first = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     address(&world).await;
     world.kill_keeper(Signal::KILL).await;
-    assert_eq!(said(&world.client.observe().await.unwrap()), (false, None));
-    tell(&world, 0, "READY=1");
-    until_said(&world, (true, None)).await;
+    assert_eq!(notify_state(&world.client.observe().await.unwrap()), (false, None));
+    send_notification(&world, 0, "READY=1");
+    until_notified(&world, (true, None)).await;
     world.kill_keeper(Signal::KILL).await;
     let now = world.client.observe().await.unwrap();
-    assert_eq!((said(&now), pid(&now)), ((true, None), pid(&first)));
+    assert_eq!((notify_state(&now), pid(&now)), ((true, None), pid(&first)));
 }
 
 #[tokio::test]
 async fn a_service_that_is_started_again_is_not_ready_before_it_says_so_again() {
     let world = World::new();
-    let first = world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
+    let first = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
-    tell(&world, 0, "READY=1");
-    until_said(&world, (true, None)).await;
+    send_notification(&world, 0, "READY=1");
+    until_notified(&world, (true, None)).await;
     fs::remove_file(world.root().join("say-0")).unwrap();
     kill(pid(&first), Signal::KILL);
     let again =
         world.process("a restart", |process| matches!(process, Process::Running { restarts: 1, .. })).await;
-    assert_eq!(said(&again), (false, None));
-    tell(&world, 0, "READY=1");
-    until_said(&world, (true, None)).await;
+    assert_eq!(notify_state(&again), (false, None));
+    send_notification(&world, 0, "READY=1");
+    until_notified(&world, (true, None)).await;
 }
 
 #[tokio::test]
 async fn a_stranger_cannot_take_a_name_before_its_service_is_started() {
     let world = World::new();
-    world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
+    world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     let taken = address(&world).await;
     world.client.shut_down(GRACE).await.unwrap();
     fs::remove_file(world.root().join("address")).unwrap();
     let bind = || UnixDatagram::bind_addr(&name(&taken)).ok();
     let _stranger = until("the keeper to let go of the name", bind).await;
-    world.client.start(&speaker(&world, 6, "exec")).await.unwrap();
+    world.client.start(&notifier(&world, 6, "exec")).await.unwrap();
     assert_ne!(address(&world).await, taken, "what was seen once tells nothing of the next");
-    tell(&world, 0, "READY=1");
-    until_said(&world, (true, None)).await;
+    send_notification(&world, 0, "READY=1");
+    until_notified(&world, (true, None)).await;
 }
 
 fn unheard(now: &Observation) -> bool {
@@ -215,7 +215,7 @@ fn unheard(now: &Observation) -> bool {
 #[tokio::test]
 async fn what_may_have_been_said_to_nobody_is_told_as_such() {
     let world = World::new();
-    let now = world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
+    let now = world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
     assert!(!unheard(&now));
     let taken = address(&world).await;
     world.kill_keeper(Signal::KILL).await;
@@ -224,19 +224,19 @@ async fn what_may_have_been_said_to_nobody_is_told_as_such() {
     let stranger =
         world::until("the name to be nobody's", || UnixDatagram::bind_addr(&name(&taken)).ok()).await;
     assert!(unheard(&world.client.observe().await.unwrap()));
-    tell(&world, 0, "READY=1");
+    send_notification(&world, 0, "READY=1");
     let mut bytes = [0; 64];
     assert_eq!(stranger.recv(&mut bytes).unwrap(), "READY=1".len());
     let now = world.client.observe().await.unwrap();
-    assert!(unheard(&now) && !said(&now).0, "it is not known, and is not held against it");
+    assert!(unheard(&now) && !notify_state(&now).0, "it is not known, and is not held against it");
     // Once the name is free again, the keeper rebinds it and receives later messages.
     drop(stranger);
     let mut n = 1;
     let deadline = std::time::Instant::now() + Duration::from_secs(30);
     loop {
-        tell(&world, n, "READY=1");
+        send_notification(&world, n, "READY=1");
         let ready = world.client.observe().await.unwrap();
-        if said(&ready).0 {
+        if notify_state(&ready).0 {
             return assert!(!unheard(&ready));
         }
         assert!(
@@ -252,17 +252,17 @@ async fn what_may_have_been_said_to_nobody_is_told_as_such() {
 async fn what_was_said_before_a_keeper_is_told_to_end_is_known_to_the_next() {
     for _ in 0..6 {
         let world = World::new();
-        world.client.start(&speaker(&world, 5, "exec")).await.unwrap();
+        world.client.start(&notifier(&world, 5, "exec")).await.unwrap();
         let keeper = world.keeper();
         // Suspend the keeper, so that it sees the message and SIGTERM at the same time.
         kill(keeper, Signal::STOP);
-        tell(&world, 0, "READY=1");
+        send_notification(&world, 0, "READY=1");
         world.file("said-0").await;
         kill(keeper, Signal::TERM);
         kill(keeper, Signal::CONT);
         world::until_gone(keeper).await;
         let now = world.client.observe().await.unwrap();
-        assert!(said(&now).0 && !unheard(&now), "{now:?}");
+        assert!(notify_state(&now).0 && !unheard(&now), "{now:?}");
     }
 }
 
@@ -279,24 +279,24 @@ async fn the_word_of_one_that_ended_at_once_is_heard_before_it_is_reaped() {
             below.display(),
             this.display()
         );
-        let mut launch = speaker(&world, revision, "exec");
+        let mut launch = notifier(&world, revision, "exec");
         launch.program = world.script(&format!("serve-{revision}"), &once);
-        launch.environment.insert(SPEAKER_DIR.to_owned(), below.display().to_string());
-        launch.environment.insert(SPEAKS_ONCE.to_owned(), "1".to_owned());
+        launch.environment.insert(NOTIFIER_DIR.to_owned(), below.display().to_string());
+        launch.environment.insert(NOTIFY_ONCE.to_owned(), "1".to_owned());
         fs::write(below.join("say-0"), "READY=1\n").unwrap();
         world.client.start(&launch).await.unwrap();
         let keeper = world.keeper();
         kill(keeper, Signal::STOP);
         fs::write(below.join("go"), "").unwrap();
-        until("the orphan to have spoken and ended", || zombies_of(keeper).then_some(())).await;
+        until("the orphan to have spoken and ended", || has_zombie_child(keeper).then_some(())).await;
         kill(keeper, Signal::CONT);
-        until_said(&world, (true, None)).await;
+        until_notified(&world, (true, None)).await;
         world.client.stop(fence(revision), GRACE).await.unwrap();
     }
 }
 
 /// Whether `parent` has a zombie child.
-fn zombies_of(parent: u32) -> bool {
+fn has_zombie_child(parent: u32) -> bool {
     let entries = fs::read_dir("/proc").unwrap().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()).any(|pid| {
         let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
@@ -310,6 +310,6 @@ async fn a_service_that_is_not_asked_has_no_socket_and_is_ready_as_it_runs() {
     let world = World::new();
     let serve = world.script("serve", "echo \"${NOTIFY_SOCKET-none}\" > socket; exec sleep 1000");
     let now = world.client.start(&world::launch(world.root(), 5, "a", &serve)).await.unwrap();
-    assert_eq!(said(&now), (true, None));
+    assert_eq!(notify_state(&now), (true, None));
     assert_eq!(world.file("socket").await, "none\n");
 }

@@ -10,9 +10,9 @@ use std::{
 use ports::{Supervisor, supervisor::SupervisorError};
 use supervisor::{KeeperClient, Options};
 
-use crate::world::{self, GRACE, KEEPER_DIR, World, fence, lives, pid};
+use crate::world::{self, GRACE, KEEPER_DIR, World, fence, is_alive, pid};
 
-const RUNS: &str = "exec sleep 1000";
+const SLEEP_SCRIPT: &str = "exec sleep 1000";
 
 /// Installs the keeper binary with an atomic rename, as an upgrade does.
 fn install(world: &World) -> PathBuf {
@@ -45,7 +45,7 @@ fn runs_file(keeper: u32, path: &Path) -> bool {
 #[tokio::test]
 async fn a_keeper_whose_file_was_replaced_at_the_same_path_makes_room_at_the_next_start() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
     let client = KeeperClient::new(options(&world, &program));
     let serving = pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap());
@@ -76,7 +76,7 @@ async fn a_keeper_whose_file_was_replaced_at_the_same_path_makes_room_at_the_nex
 #[tokio::test]
 async fn no_keeper_makes_room_for_a_program_that_is_not_there() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
     let client = KeeperClient::new(options(&world, &program));
     client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -90,7 +90,7 @@ async fn no_keeper_makes_room_for_a_program_that_is_not_there() {
 #[tokio::test]
 async fn a_keeper_is_started_also_when_its_program_is_gone() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
     let started = options(&world, &program);
     // The fallback executable gets the same arguments.
@@ -107,11 +107,11 @@ async fn a_keeper_is_started_also_when_its_program_is_gone() {
     };
     let client = KeeperClient::new(options.clone());
     let serving = pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap());
-    assert!(runs_file(world.keeper(), &program) && lives(serving));
+    assert!(runs_file(world.keeper(), &program) && is_alive(serving));
     client.shut_down(GRACE).await.unwrap();
 
     let refused = KeeperClient::new(Options { otherwise: None, ..options });
     let refused = refused.start(&world.launch(5, "a", &serve)).await.unwrap_err();
-    let said = ports::fault::Chain(&refused).to_string();
-    assert!(said.contains(&format!("run {}", world.root().join("gone").display())), "{said}");
+    let message = ports::fault::Chain(&refused).to_string();
+    assert!(message.contains(&format!("run {}", world.root().join("gone").display())), "{message}");
 }

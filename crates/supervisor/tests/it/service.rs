@@ -81,8 +81,11 @@ async fn every_way_not_to_exec_is_said_at_once() {
     {
         let refused = world.client.start(&world.launch(5, "a", &program)).await.unwrap_err();
         assert!(matches!(refused, SupervisorError::Exec { .. }), "{refused:?}");
-        let said = Chain(&refused).to_string();
-        assert!(said.starts_with(&format!("start {}: ", program.display())) && said.contains(why), "{said}");
+        let message = Chain(&refused).to_string();
+        assert!(
+            message.starts_with(&format!("start {}: ", program.display())) && message.contains(why),
+            "{message}"
+        );
     }
     assert_eq!(world.client.observe().await.unwrap().process, Process::Stopped);
 }

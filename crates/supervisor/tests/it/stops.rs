@@ -7,7 +7,7 @@ use ports::{
     supervisor::{Exit, KillMode, MigrationRun, Process, StopSignal},
 };
 
-use crate::world::{GRACE, World, fence, lives, pid, until};
+use crate::world::{GRACE, World, fence, is_alive, pid, until};
 
 /// Creates the file `up`, and waits for signals. It blocks on a FIFO instead of running `sleep`, because dash loses a
 /// signal that arrives just after a fork.
@@ -38,7 +38,7 @@ async fn who_ignores_sigterm_is_killed_after_the_grace() {
     let stopped = world.client.stop(fence(5), grace).await.unwrap();
     assert!(before.elapsed() >= grace, "killed before its time");
     assert_eq!(stopped.process, Process::Stopped);
-    assert!(!lives(pid(&first)));
+    assert!(!is_alive(pid(&first)));
     assert_eq!(world.programs(), [] as [u32; 0]);
 }
 

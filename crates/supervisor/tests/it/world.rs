@@ -24,7 +24,7 @@ pub(crate) const AGENT_DIR: &str = "SUPERVISOR_TEST_AGENT_DIR";
 /// The variable that marks a fixture's processes, so that even daemonized ones can be found.
 const WORLD: &str = "SUPERVISOR_TEST_WORLD";
 /// The timeout for every wait.
-const LIMIT: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const GRACE: Duration = Duration::from_secs(20);
 pub(crate) const LOG_LIMIT_BYTES: u64 = 1 << 20;
 
@@ -80,8 +80,8 @@ impl World {
                 now = self.client.changed(now.change).await.unwrap();
             }
         };
-        let waited = tokio::time::timeout(LIMIT, wait).await;
-        assert!(waited.is_ok(), "deadline has elapsed: waited {LIMIT:?} for {what}; last seen: {now:?}");
+        let waited = tokio::time::timeout(TIMEOUT, wait).await;
+        assert!(waited.is_ok(), "deadline has elapsed: waited {TIMEOUT:?} for {what}; last seen: {now:?}");
         now
     }
 
@@ -103,7 +103,7 @@ impl World {
 
     /// The pids of all keepers, including those that will fail to get the lock.
     pub(crate) fn keepers(&self) -> Vec<u32> {
-        with_mark(&format!("{KEEPER_DIR}={}", self.dir().display()))
+        pids_with_env(&format!("{KEEPER_DIR}={}", self.dir().display()))
     }
 
     /// Kills the keeper, and waits until it is gone.
@@ -115,7 +115,7 @@ impl World {
 
     /// The pids of all service and migration processes of this fixture.
     pub(crate) fn programs(&self) -> Vec<u32> {
-        with_mark(&format!("{WORLD}={}", self.root().display()))
+        pids_with_env(&format!("{WORLD}={}", self.root().display()))
     }
 
     /// Waits until exactly `count` processes are running `sleep`, which shows that their scripts have finished the setup.
@@ -135,12 +135,12 @@ impl Drop for World {
         let root = self.root().display();
         let marks =
             [format!("{KEEPER_DIR}={root}/"), format!("{AGENT_DIR}={root}"), format!("{WORLD}={root}")];
-        let until = Instant::now() + LIMIT;
-        let mut empty_looks = 0;
+        let until = Instant::now() + TIMEOUT;
+        let mut empty_scans = 0;
         // A process briefly has no environment during an exec, so one empty scan is not conclusive.
-        while empty_looks < 3 && Instant::now() < until {
-            let left: Vec<u32> = marks.iter().flat_map(|mark| with_mark(mark)).collect();
-            empty_looks = if left.is_empty() { empty_looks + 1 } else { 0 };
+        while empty_scans < 3 && Instant::now() < until {
+            let left: Vec<u32> = marks.iter().flat_map(|mark| pids_with_env(mark)).collect();
+            empty_scans = if left.is_empty() { empty_scans + 1 } else { 0 };
             left.into_iter().for_each(|pid| kill(pid, Signal::KILL));
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -204,23 +204,23 @@ pub(crate) fn pid(now: &Observation) -> u32 {
 }
 
 /// Polls a condition until it returns `Some`.
-pub(crate) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + LIMIT;
+pub(crate) async fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return found;
         }
-        assert!(Instant::now() < deadline, "deadline has elapsed: waited {LIMIT:?} for {what}");
+        assert!(Instant::now() < deadline, "deadline has elapsed: waited {TIMEOUT:?} for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 pub(crate) async fn until_gone(pid: u32) {
-    until(&format!("process {pid} to be gone"), || (!lives(pid)).then_some(())).await;
+    until(&format!("process {pid} to be gone"), || (!is_alive(pid)).then_some(())).await;
 }
 
 /// Whether the process exists and is not a zombie.
-pub(crate) fn lives(pid: u32) -> bool {
+pub(crate) fn is_alive(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat"))
         .is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
 }
@@ -230,12 +230,12 @@ pub(crate) fn kill(pid: u32, signal: Signal) {
 }
 
 /// The live processes that have an environment entry starting with `mark`.
-fn with_mark(mark: &str) -> Vec<u32> {
+fn pids_with_env(mark: &str) -> Vec<u32> {
     let marked = |pid: &u32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         environment.split(|&byte| byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))
     };
     let pids =
         fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(marked).filter(|&pid| lives(pid)).collect()
+    pids.filter(marked).filter(|&pid| is_alive(pid)).collect()
 }

@@ -56,7 +56,7 @@ impl Disk {
     }
 
     /// The number of operations so far.
-    pub(super) fn place(&self) -> usize {
+    pub(super) fn position(&self) -> usize {
         self.lock().done.len()
     }
 
@@ -75,13 +75,13 @@ impl Disk {
         self.lock().holder = Some(thread::current().id());
     }
 
-    pub(super) fn let_flushes_go(&self) {
+    pub(super) fn release_flushes(&self) {
         self.lock().holder = None;
         self.shared.1.notify_all();
     }
 
     /// Waits until a flush is blocked.
-    pub(super) fn until_held_back(&self) {
+    pub(super) fn wait_for_blocked_flush(&self) {
         let waited = self
             .shared
             .1
@@ -105,7 +105,7 @@ impl StorageBackend for Disk {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let op = Op::Resize(usize::try_from(len).map_err(io::Error::other)?);
         let mut shared = self.lock();
-        carry_out(&mut shared.image, &op);
+        apply(&mut shared.image, &op);
         shared.done.push(op);
         Ok(())
     }
@@ -133,13 +133,13 @@ impl StorageBackend for Disk {
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let op = Op::Write { at: usize::try_from(offset).map_err(io::Error::other)?, bytes: data.to_vec() };
         let mut shared = self.lock();
-        carry_out(&mut shared.image, &op);
+        apply(&mut shared.image, &op);
         shared.done.push(op);
         Ok(())
     }
 }
 
-fn carry_out(image: &mut Vec<u8>, op: &Op) {
+fn apply(image: &mut Vec<u8>, op: &Op) {
     match op {
         Op::Write { at, bytes } => put(image, *at, bytes),
         Op::Resize(len) => image.resize(*len, 0),
@@ -150,9 +150,9 @@ fn carry_out(image: &mut Vec<u8>, op: &Op) {
 
 /// Writes into the image, discarding bytes past its end.
 fn put(image: &mut [u8], at: usize, bytes: &[u8]) {
-    let Some(place) = image.get_mut(at..) else { return };
-    let fits = bytes.len().min(place.len());
-    place[..fits].copy_from_slice(&bytes[..fits]);
+    let Some(position) = image.get_mut(at..) else { return };
+    let fits = bytes.len().min(position.len());
+    position[..fits].copy_from_slice(&bytes[..fits]);
 }
 
 /// Splits a write at sector boundaries.
@@ -161,14 +161,14 @@ fn sectors(at: usize, bytes: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
     std::iter::from_fn(move || {
         let to = bytes.len().min(from + SECTOR - (at + from) % SECTOR);
         let sector = &bytes[from..to];
-        let place = at + mem::replace(&mut from, to);
-        (!sector.is_empty()).then_some((place, sector))
+        let position = at + mem::replace(&mut from, to);
+        (!sector.is_empty()).then_some((position, sector))
     })
 }
 
 /// Replays disk operations, and generates possible crash images at each point.
 #[derive(Debug, Default)]
-pub(super) struct Remains<'a> {
+pub(super) struct CrashImages<'a> {
     durable: Vec<u8>,
     /// The operations since the last sync.
     pending: Vec<&'a Op>,
@@ -177,13 +177,13 @@ pub(super) struct Remains<'a> {
     covered: Vec<&'a Op>,
 }
 
-impl<'a> Remains<'a> {
-    pub(super) fn then(&mut self, op: &'a Op) {
+impl<'a> CrashImages<'a> {
+    pub(super) fn push(&mut self, op: &'a Op) {
         match op {
             Op::Sync => {
                 self.durable_before.clone_from(&self.durable);
                 self.covered = mem::take(&mut self.pending);
-                self.covered.iter().for_each(|op| carry_out(&mut self.durable, op));
+                self.covered.iter().for_each(|op| apply(&mut self.durable, op));
             }
             Op::PowerLost(left) => {
                 *self = Self { durable: left.clone(), durable_before: left.clone(), ..Self::default() };
@@ -197,50 +197,50 @@ impl<'a> Remains<'a> {
     }
 
     /// A power loss that discards all unflushed writes.
-    pub(super) fn least(&self) -> Vec<u8> {
+    pub(super) fn flushed_only(&self) -> Vec<u8> {
         self.durable.clone()
     }
 
     /// A process kill, which preserves all writes.
-    pub(super) fn most(&self) -> Vec<u8> {
+    pub(super) fn all_writes(&self) -> Vec<u8> {
         let mut image = self.durable.clone();
-        self.pending.iter().for_each(|op| carry_out(&mut image, op));
+        self.pending.iter().for_each(|op| apply(&mut image, op));
         image
     }
 
     /// A process kill during `next`.
-    pub(super) fn amid(&self, next: &Op, chance: &mut impl Rng) -> Vec<u8> {
-        let mut image = self.most();
-        survive(&mut image, &[next], chance);
+    pub(super) fn killed_during(&self, next: &Op, rng: &mut impl Rng) -> Vec<u8> {
+        let mut image = self.all_writes();
+        apply_random_subset(&mut image, &[next], rng);
         image
     }
 
     /// A power loss that preserves a random subset of the unflushed writes.
-    pub(super) fn some(&self, chance: &mut impl Rng) -> Vec<u8> {
+    pub(super) fn random_subset(&self, rng: &mut impl Rng) -> Vec<u8> {
         let mut image = self.durable.clone();
-        survive(&mut image, &self.pending, chance);
+        apply_random_subset(&mut image, &self.pending, rng);
         image
     }
 
     /// A power loss on a disk that acknowledged the last flush without completing it.
-    pub(super) fn of_a_liar(&self, chance: &mut impl Rng) -> Vec<u8> {
+    pub(super) fn lost_flush(&self, rng: &mut impl Rng) -> Vec<u8> {
         let mut image = self.durable_before.clone();
-        survive(&mut image, &self.covered, chance);
-        survive(&mut image, &self.pending, chance);
+        apply_random_subset(&mut image, &self.covered, rng);
+        apply_random_subset(&mut image, &self.pending, rng);
         image
     }
 
     /// Preserves all writes, then corrupts random sectors.
-    pub(super) fn spoilt(&self, chance: &mut impl Rng) -> Vec<u8> {
-        let mut image = self.most();
+    pub(super) fn corrupt_sectors(&self, rng: &mut impl Rng) -> Vec<u8> {
+        let mut image = self.all_writes();
         let sectors = image.len() / SECTOR;
-        for _ in 0..chance.random_range(1..4) {
+        for _ in 0..rng.random_range(1..4) {
             // Favour the first page, where corruption does the most harm.
-            let near = if chance.random_bool(0.3) { sectors.min(8) } else { sectors };
-            let sector = chance.random_range(0..near);
+            let near = if rng.random_bool(0.3) { sectors.min(8) } else { sectors };
+            let sector = rng.random_range(0..near);
             let mut garbage = [0; SECTOR];
-            if chance.random_bool(0.5) {
-                chance.fill(&mut garbage);
+            if rng.random_bool(0.5) {
+                rng.fill(&mut garbage);
             }
             put(&mut image, sector * SECTOR, &garbage);
         }
@@ -248,34 +248,34 @@ impl<'a> Remains<'a> {
     }
 
     /// Preserves all writes, then flips bits in one byte.
-    pub(super) fn flipped(&self, chance: &mut impl Rng) -> Vec<u8> {
-        let mut image = self.most();
-        let near = if chance.random_bool(0.5) { HEADER } else { image.len() };
-        let at = chance.random_range(0..near);
-        image[at] ^= chance.random_range(1..=u8::MAX);
+    pub(super) fn flipped_bits(&self, rng: &mut impl Rng) -> Vec<u8> {
+        let mut image = self.all_writes();
+        let near = if rng.random_bool(0.5) { HEADER } else { image.len() };
+        let at = rng.random_range(0..near);
+        image[at] ^= rng.random_range(1..=u8::MAX);
         image
     }
 }
 
 /// Applies a random subset of the sectors in `ops`. This also covers reordering, which has the same result as dropping
 /// the later write to a sector. Resizes are applied in order, as the file system guarantees.
-fn survive(image: &mut Vec<u8>, ops: &[&Op], chance: &mut impl Rng) {
-    let share = [0.1, 0.5, 0.9][chance.random_range(0..3)];
+fn apply_random_subset(image: &mut Vec<u8>, ops: &[&Op], rng: &mut impl Rng) {
+    let share = [0.1, 0.5, 0.9][rng.random_range(0..3)];
     let resizes = ops.iter().filter(|op| matches!(op, Op::Resize(_))).count();
-    let mut resizes = chance.random_range(0..=resizes);
+    let mut resizes = rng.random_range(0..=resizes);
     for op in ops {
         match op {
             Op::Write { at, bytes } => {
-                let (torn, whole) = (chance.random_bool(0.5), chance.random_bool(share));
+                let (torn, whole) = (rng.random_bool(0.5), rng.random_bool(share));
                 for (at, sector) in sectors(*at, bytes) {
-                    if if torn { chance.random_bool(share) } else { whole } {
+                    if if torn { rng.random_bool(share) } else { whole } {
                         put(image, at, sector);
                     }
                 }
             }
             Op::Resize(_) if 0 < resizes => {
                 resizes -= 1;
-                carry_out(image, op);
+                apply(image, op);
             }
             Op::Resize(_) | Op::Sync | Op::PowerLost(_) => {}
         }

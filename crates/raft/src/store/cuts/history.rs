@@ -14,7 +14,7 @@ use openraft::{
 use rand::{Rng, RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
-use super::disk::{Disk, Op, Remains};
+use super::disk::{CrashImages, Disk, Op};
 use crate::{
     Machine, NodeId,
     store::{OpenError, Store, StoredSnapshot, open},
@@ -66,20 +66,20 @@ impl State {
 pub(super) struct History {
     pub(super) ops: Vec<Op>,
     /// The position at which the file's creation completed. From here on, it must open after any crash.
-    pub(super) named: usize,
+    pub(super) created_at: usize,
     /// The successive states, each with the position at which its action started.
     pub(super) states: Vec<(usize, State)>,
     /// The index of each state that was acknowledged as durable, and the position at that time.
     acknowledged: Vec<(usize, usize)>,
     /// The start position and name of each action.
-    pub(super) acts: Vec<(usize, &'static str)>,
+    pub(super) actions: Vec<(usize, &'static str)>,
 }
 
 impl History {
     /// The valid states after a crash at `cut`: from the last acknowledged one to the last started one.
     pub(super) fn allowed(&self, cut: usize) -> RangeInclusive<usize> {
         let least =
-            self.acknowledged.iter().filter(|(_, place)| *place <= cut).map(|(state, _)| *state).max();
+            self.acknowledged.iter().filter(|(_, position)| *position <= cut).map(|(state, _)| *state).max();
         let most = self.states.iter().rposition(|(begun, _)| *begun <= cut);
         least.unwrap_or(0)..=most.unwrap_or(0)
     }
@@ -119,60 +119,60 @@ pub(super) async fn read(store: &mut Store) -> State {
     read
 }
 
-struct Life {
+struct Workload {
     disk: Disk,
     store: Store,
-    chance: StdRng,
+    rng: StdRng,
     history: History,
 }
 
-/// Performs `acts` random actions on a new store.
-pub(super) async fn live(seed: u64, acts: usize) -> History {
+/// Performs `actions` random actions on a new store.
+pub(super) async fn run_workload(seed: u64, actions: usize) -> History {
     let disk = Disk::default();
     let database = open::builder().create_with_backend(disk.clone()).unwrap();
-    open::fill(&database, &node(), &cluster()).unwrap();
+    open::initialize(&database, &node(), &cluster()).unwrap();
     drop(database);
-    let named = disk.place();
+    let created_at = disk.position();
     let store = open(&disk).unwrap();
     let history = History {
         ops: Vec::new(),
-        named,
+        created_at,
         states: vec![(0, State::default())],
         acknowledged: Vec::new(),
-        acts: Vec::new(),
+        actions: Vec::new(),
     };
-    let mut life = Life { disk, store, chance: StdRng::seed_from_u64(seed), history };
-    if life.chance.random_bool(0.3) {
-        life.found();
+    let mut workload = Workload { disk, store, rng: StdRng::seed_from_u64(seed), history };
+    if workload.rng.random_bool(0.3) {
+        workload.found();
     }
-    for _ in 0..acts {
-        life.act().await;
+    for _ in 0..actions {
+        workload.action().await;
     }
-    life.store.close();
-    life.history.ops = life.disk.done();
-    life.history
+    workload.store.close();
+    workload.history.ops = workload.disk.done();
+    workload.history
 }
 
-impl Life {
+impl Workload {
     fn now(&self) -> State {
         self.history.states.last().expect("there is always one").1.clone()
     }
 
     /// Records that `next` is a valid state after a crash from now on.
-    fn begin(&mut self, act: &'static str, next: State) {
-        let place = self.disk.place();
-        self.history.acts.push((place, act));
-        self.history.states.push((place, next));
+    fn begin(&mut self, action: &'static str, next: State) {
+        let position = self.disk.position();
+        self.history.actions.push((position, action));
+        self.history.states.push((position, next));
     }
 
     /// Records that the latest state must survive a crash from now on.
     fn acknowledge(&mut self) {
-        self.history.acknowledged.push((self.history.states.len() - 1, self.disk.place()));
+        self.history.acknowledged.push((self.history.states.len() - 1, self.disk.position()));
     }
 
-    async fn act(&mut self) {
+    async fn action(&mut self) {
         let now = self.now();
-        match self.chance.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..10 => self.vote(now).await,
             10..25 => self.commit(now).await,
             25..35 => self.truncate(now).await,
@@ -186,16 +186,16 @@ impl Life {
     }
 
     fn text(&mut self) -> String {
-        let longest = [40, 40, 400, 4000, 12_000][self.chance.random_range(0..5)];
-        let length = self.chance.random_range(0..longest);
-        (0..length).map(|_| char::from(self.chance.random_range(b'a'..=b'z'))).collect()
+        let longest = [40, 40, 400, 4000, 12_000][self.rng.random_range(0..5)];
+        let length = self.rng.random_range(0..longest);
+        (0..length).map(|_| char::from(self.rng.random_range(b'a'..=b'z'))).collect()
     }
 
     /// Appends while flushes are blocked, so that a premature acknowledgement is recorded before the sync.
     async fn append(&mut self, mut now: State) {
         let term = now.last().map_or(1, |last| last.committed_leader_id().term).max(now.term());
         let entries: Vec<Entry<Note>> = (now.next()..)
-            .take(self.chance.random_range(1..5))
+            .take(self.rng.random_range(1..5))
             .map(|index| RawEntry {
                 log_id: log_id(term, index),
                 payload: EntryPayload::Normal(Proposal(self.text())),
@@ -204,15 +204,15 @@ impl Life {
         now.entries.extend(entries.iter().map(|entry| (entry.log_id.index(), entry.clone())));
         self.begin("append", now);
         self.disk.hold_flushes();
-        let (told, mut flushed) = Types::<Note>::oneshot();
-        let signal = IOFlushed::<Types<Note>>::signal(told);
+        let (sender, mut flushed) = Types::<Note>::oneshot();
+        let signal = IOFlushed::<Types<Note>>::signal(sender);
         RaftLogStorage::<Types<Note>>::append(&mut self.store, entries, signal).await.unwrap();
-        self.disk.until_held_back();
+        self.disk.wait_for_blocked_flush();
         let early = futures_util::FutureExt::now_or_never(&mut flushed).is_some();
         if early {
             self.acknowledge();
         }
-        self.disk.let_flushes_go();
+        self.disk.release_flushes();
         if early {
             self.store.sync().unwrap();
         } else {
@@ -222,7 +222,7 @@ impl Life {
     }
 
     async fn vote(&mut self, mut now: State) {
-        let term = now.term() + self.chance.random_range(1..3);
+        let term = now.term() + self.rng.random_range(1..3);
         let vote = match now.vote.take() {
             // The candidate wins the election.
             Some(vote) if !vote.is_committed() => Vote::<Note>::new_committed(vote.leader_id().term, node()),
@@ -238,7 +238,7 @@ impl Life {
     fn pick(&mut self, now: &State, from: Option<&LogId<Note>>) -> Option<LogId<Note>> {
         let from = from.map_or(0, |from| from.index() + 1);
         let held: Range<u64> = from.max(*now.entries.first_key_value()?.0)..now.next();
-        let index = if held.is_empty() { return None } else { self.chance.random_range(held) };
+        let index = if held.is_empty() { return None } else { self.rng.random_range(held) };
         Some(now.entries[&index].log_id.clone())
     }
 
@@ -262,17 +262,17 @@ impl Life {
 
     fn snapshot(&mut self, covered: &LogId<Note>) -> StoredSnapshot<Note> {
         let state =
-            serde_json::to_vec(&(0..self.chance.random_range(1..6)).map(|_| self.text()).collect::<String>());
+            serde_json::to_vec(&(0..self.rng.random_range(1..6)).map(|_| self.text()).collect::<String>());
         let meta =
             SnapshotMeta::<Note> { last_log_id: Some(covered.clone()), ..SnapshotMeta::<Note>::default() };
         StoredSnapshot { meta, state: state.unwrap().into() }
     }
 
-    fn keep(&mut self, act: &'static str, mut now: State, snapshot: &StoredSnapshot<Note>) {
+    fn keep(&mut self, action: &'static str, mut now: State, snapshot: &StoredSnapshot<Note>) {
         if now.covered() <= snapshot.meta.last_log_id {
             now.snapshot = Some((snapshot.meta.last_log_id.clone(), snapshot.state.to_vec()));
         }
-        self.begin(act, now);
+        self.begin(action, now);
         self.store.save_snapshot(snapshot).unwrap();
         self.acknowledge();
     }
@@ -293,7 +293,7 @@ impl Life {
     /// Installs a leader's snapshot that is ahead of the log, and purges the log.
     async fn install(&mut self, now: State) {
         let term = now.last().map_or(1, |last| last.committed_leader_id().term).max(now.term());
-        let covered = log_id(term, now.next() + self.chance.random_range(0..20));
+        let covered = log_id(term, now.next() + self.rng.random_range(0..20));
         let snapshot = self.snapshot(&covered);
         self.keep("install a snapshot", now, &snapshot);
         let now = self.now();
@@ -318,7 +318,7 @@ impl Life {
 
     /// Initializes the store as a cluster rebuild does.
     fn found(&mut self) {
-        let (vote, last) = (Vote::<Note>::new(1, node()), log_id(1, self.chance.random_range(0..99)));
+        let (vote, last) = (Vote::<Note>::new(1, node()), log_id(1, self.rng.random_range(0..99)));
         let snapshot = self.snapshot(&last);
         let now = State {
             vote: Some(vote.clone()),
@@ -328,14 +328,14 @@ impl Life {
             ..State::default()
         };
         self.begin("found", now);
-        self.store.begin_with::<Note>(&snapshot, &vote, &last).unwrap();
+        self.store.init_from_snapshot::<Note>(&snapshot, &vote, &last).unwrap();
         self.acknowledge();
     }
 
     /// Reopens the store after a clean stop, a kill or a power loss. The recovered state counts as acknowledged.
     async fn interrupt(&mut self, now: State) {
-        let how = ["stop", "kill", "lose power"][self.chance.random_range(0..3)];
-        let allowed = self.history.allowed(self.disk.place());
+        let how = ["stop", "kill", "lose power"][self.rng.random_range(0..3)];
+        let allowed = self.history.allowed(self.disk.position());
         if how == "stop" {
             self.store.close();
         } else {
@@ -344,12 +344,12 @@ impl Life {
         }
         if how == "lose power" {
             let ops = self.disk.done();
-            let mut remains = Remains::default();
-            ops.iter().for_each(|op| remains.then(op));
-            let left = remains.some(&mut self.chance);
+            let mut images = CrashImages::default();
+            ops.iter().for_each(|op| images.push(op));
+            let left = images.random_subset(&mut self.rng);
             self.disk.lose_power(left);
         }
-        let place = self.disk.place();
+        let position = self.disk.position();
         self.store = open(&self.disk).unwrap();
         let found = read(&mut self.store).await;
         if how == "stop" {
@@ -359,12 +359,12 @@ impl Life {
             self.history.states[allowed].iter().any(|(_, state)| *state == found),
             "after it was told to {how}"
         );
-        self.history.acts.push((place, how));
-        self.history.states.push((place, found));
+        self.history.actions.push((position, how));
+        self.history.states.push((position, found));
         self.acknowledge();
     }
 }
 
-pub(super) fn chance(seed: u64) -> impl Rng {
+pub(super) fn rng(seed: u64) -> impl Rng {
     StdRng::seed_from_u64(seed)
 }

@@ -15,20 +15,20 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 use futures_util::FutureExt as _;
 
 use self::{
-    disk::{Disk, Remains},
-    history::{History, State, chance, live, open, read},
+    disk::{CrashImages, Disk},
+    history::{History, State, open, read, rng, run_workload},
 };
 use super::OpenError;
 
 /// The number of actions per workload.
-const ACTS: usize = 40;
+const ACTIONS: usize = 40;
 /// The counter for crashes that rolled back an action.
 const EARLIER: &str = "an earlier state than the last begun";
 /// The counter for images that were rejected as damaged.
 const REFUSED: &str = "refused";
 
 /// Opens a disk image, and reads the store's state.
-fn found(image: Vec<u8>) -> Result<State, OpenError> {
+fn recover(image: Vec<u8>) -> Result<State, OpenError> {
     let mut store = open(&Disk::of(image))?;
     let state = read(&mut store).now_or_never().expect("it awaits nothing");
     store.close();
@@ -36,30 +36,31 @@ fn found(image: Vec<u8>) -> Result<State, OpenError> {
 }
 
 /// A point in a history at which a crash is simulated.
-struct Cut<'a> {
+struct CrashPoint<'a> {
     seed: u64,
     history: &'a History,
     /// The number of disk operations before the crash.
     after: usize,
 }
 
-impl Cut<'_> {
+impl CrashPoint<'_> {
     /// Panics with the details needed to reproduce the failure.
     fn fail(&self, what: &str, why: &str) -> ! {
-        let act = self.history.acts.iter().rfind(|(place, _)| *place <= self.after);
+        let action = self.history.actions.iter().rfind(|(position, _)| *position <= self.after);
         panic!(
             "seed {}, {what} after operation {} of {}, amid {:?}: {why}",
             self.seed,
             self.after,
             self.history.ops.len(),
-            act.map(|(_, act)| act)
+            action.map(|(_, action)| action)
         );
     }
 
     /// Checks an image from a disk that honours flushes. Returns the number of actions that were rolled back.
-    fn honest(&self, what: &str, image: Vec<u8>) -> usize {
+    fn check_crash(&self, what: &str, image: Vec<u8>) -> usize {
         let allowed = self.history.allowed(self.after);
-        let state = found(image).unwrap_or_else(|refused| self.fail(what, &format!("refused: {refused:?}")));
+        let state =
+            recover(image).unwrap_or_else(|refused| self.fail(what, &format!("refused: {refused:?}")));
         match self.newest(&state) {
             Some(at) if allowed.contains(&at) => allowed.end() - at,
             at => self.fail(
@@ -70,8 +71,8 @@ impl Cut<'_> {
     }
 
     /// Checks an image from a faulty disk. Returns whether it was rejected.
-    fn dishonest(&self, what: &str, image: Vec<u8>) -> bool {
-        match found(image) {
+    fn check_corruption(&self, what: &str, image: Vec<u8>) -> bool {
+        match recover(image) {
             Ok(state) if self.newest(&state).is_some() => false,
             Ok(state) => self.fail(what, &format!("it shows what never was: {}", brief(&state))),
             Err(OpenError::Damaged { .. }) => true,
@@ -93,59 +94,59 @@ fn brief(state: &State) -> String {
 /// The number of times that each case occurred.
 type Counts = BTreeMap<&'static str, usize>;
 
-fn cut_everywhere(seed: u64, history: &History, counts: &mut Counts) {
-    let mut chance = chance(seed);
-    let mut remains = Remains::default();
-    for (place, op) in history.ops.iter().enumerate() {
-        let cut = Cut { seed, history, after: place };
-        if history.named <= place {
-            let mut made = vec![("killed amid a write", remains.amid(op, &mut chance))];
-            made.push(("killed", remains.most()));
-            if !remains.is_durable() {
-                made.push(("power lost, nothing got there", remains.least()));
-                made.push(("power lost, a part got there", remains.some(&mut chance)));
-                made.push(("power lost, a part got there", remains.some(&mut chance)));
+fn crash_everywhere(seed: u64, history: &History, counts: &mut Counts) {
+    let mut rng = rng(seed);
+    let mut images = CrashImages::default();
+    for (position, op) in history.ops.iter().enumerate() {
+        let cut = CrashPoint { seed, history, after: position };
+        if history.created_at <= position {
+            let mut made = vec![("killed amid a write", images.killed_during(op, &mut rng))];
+            made.push(("killed", images.all_writes()));
+            if !images.is_durable() {
+                made.push(("power lost, nothing got there", images.flushed_only()));
+                made.push(("power lost, a part got there", images.random_subset(&mut rng)));
+                made.push(("power lost, a part got there", images.random_subset(&mut rng)));
             }
             for (what, image) in made {
                 *counts.entry(what).or_default() += 1;
-                if 0 < cut.honest(what, image) {
+                if 0 < cut.check_crash(what, image) {
                     *counts.entry(EARLIER).or_default() += 1;
                 }
             }
         }
-        remains.then(op);
+        images.push(op);
     }
 }
 
 /// Injects lost flushes and corruption after every operation.
-fn lie_everywhere(seed: u64, history: &History, counts: &mut Counts) {
-    let mut chance = chance(seed);
-    let mut remains = Remains::default();
-    for (place, op) in history.ops.iter().enumerate() {
-        let cut = Cut { seed, history, after: place };
-        if history.named <= place {
+fn corrupt_everywhere(seed: u64, history: &History, counts: &mut Counts) {
+    let mut rng = rng(seed);
+    let mut images = CrashImages::default();
+    for (position, op) in history.ops.iter().enumerate() {
+        let cut = CrashPoint { seed, history, after: position };
+        if history.created_at <= position {
             for (what, image) in [
-                ("a part was not flushed", remains.of_a_liar(&mut chance)),
-                ("sectors hold something else", remains.spoilt(&mut chance)),
-                ("a byte is another one", remains.flipped(&mut chance)),
+                ("a part was not flushed", images.lost_flush(&mut rng)),
+                ("sectors hold something else", images.corrupt_sectors(&mut rng)),
+                ("a byte is another one", images.flipped_bits(&mut rng)),
             ] {
                 *counts.entry(what).or_default() += 1;
-                if cut.dishonest(what, image) {
+                if cut.check_corruption(what, image) {
                     *counts.entry(REFUSED).or_default() += 1;
                 }
             }
         }
-        remains.then(op);
+        images.push(op);
     }
 }
 
 /// Generates a history for each seed, checks it with `cut`, and returns the counts.
-async fn play(seeds: RangeInclusive<u64>, cut: fn(u64, &History, &mut Counts)) -> Counts {
+async fn run_seeds(seeds: RangeInclusive<u64>, cut: fn(u64, &History, &mut Counts)) -> Counts {
     let mut counts = Counts::new();
     for seed in seeds {
-        let history = live(seed, ACTS).await;
-        for (_, act) in &history.acts {
-            *counts.entry(act).or_default() += 1;
+        let history = run_workload(seed, ACTIONS).await;
+        for (_, action) in &history.actions {
+            *counts.entry(action).or_default() += 1;
         }
         cut(seed, &history, &mut counts);
     }
@@ -155,7 +156,7 @@ async fn play(seeds: RangeInclusive<u64>, cut: fn(u64, &History, &mut Counts)) -
 
 #[tokio::test]
 async fn whatever_is_left_of_an_honest_disk_shows_all_that_was_acknowledged_and_nothing_else() {
-    let counts = play(1..=3, cut_everywhere).await;
+    let counts = run_seeds(1..=3, crash_everywhere).await;
     for met in
         ["append", "vote", "truncate", "purge", "install a snapshot", "stop", "kill", "lose power", EARLIER]
     {
@@ -165,6 +166,6 @@ async fn whatever_is_left_of_an_honest_disk_shows_all_that_was_acknowledged_and_
 
 #[tokio::test]
 async fn a_disk_that_lied_or_was_damaged_is_refused_or_shows_what_once_was() {
-    let counts = play(4..=5, lie_everywhere).await;
+    let counts = run_seeds(4..=5, corrupt_everywhere).await;
     assert!(counts.contains_key(REFUSED), "no damage was found at all: {counts:?}");
 }

@@ -33,13 +33,13 @@ fn entry(index: u64) -> Entry<Tally> {
 
 /// Appends an entry, and returns a future that resolves when its flush is acknowledged.
 async fn append(store: &mut Store, index: u64) -> Pin<Box<dyn Future<Output = io::Result<()>>>> {
-    let (told, flushed) = Types::<Tally>::oneshot();
-    let signal = IOFlushed::<Types<Tally>>::signal(told);
+    let (ack, flushed) = Types::<Tally>::oneshot();
+    let signal = IOFlushed::<Types<Tally>>::signal(ack);
     RaftLogStorage::<Types<Tally>>::append(store, [entry(index)], signal).await.unwrap();
     Box::pin(async move { flushed.await.expect("an answer") })
 }
 
-async fn soon<T>(answer: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(answer: impl Future<Output = T>) -> T {
     timeout(Duration::from_secs(30), answer).await.expect("waited 30 s for a flush")
 }
 
@@ -52,21 +52,21 @@ async fn indices(store: &mut Store) -> Vec<u64> {
 async fn what_was_told_to_be_durable_survives_a_loss_of_power_and_what_was_not_may_not() {
     let disk = Disk::default();
     let mut live = store(&disk);
-    let told = append(&mut live, 0).await;
-    soon(told).await.unwrap();
+    let ack = append(&mut live, 0).await;
+    with_timeout(ack).await.unwrap();
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0]);
 
     disk.hold_flushes(true);
-    let mut told = append(&mut live, 1).await;
+    let mut ack = append(&mut live, 1).await;
     assert_eq!(indices(&mut live).await, [0, 1], "the peers cannot get it before it is durable here");
-    disk.until_held_back();
+    disk.wait_for_blocked_flush();
     assert!(
-        timeout(Duration::ZERO, &mut told).await.is_err(),
+        timeout(Duration::ZERO, &mut ack).await.is_err(),
         "it was called durable before the flush had ended"
     );
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0], "this disk flushes by itself");
     disk.hold_flushes(false);
-    soon(told).await.unwrap();
+    with_timeout(ack).await.unwrap();
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0, 1]);
 }
 
@@ -76,11 +76,11 @@ async fn entries_are_appended_and_committed_during_a_flush_and_go_with_the_next(
     let mut live = store(&disk);
     disk.hold_flushes(true);
     drop(append(&mut live, 0).await);
-    disk.until_held_back();
-    let (told, flushed) = Types::<Tally>::oneshot();
-    let meanwhile = beside(&live, |mut store| {
+    disk.wait_for_blocked_flush();
+    let (ack, flushed) = Types::<Tally>::oneshot();
+    let meanwhile = in_background(&live, |mut store| {
         futures_util::FutureExt::now_or_never(async {
-            let signal = IOFlushed::<Types<Tally>>::signal(told);
+            let signal = IOFlushed::<Types<Tally>>::signal(ack);
             RaftLogStorage::<Types<Tally>>::append(&mut store, [entry(1), entry(2)], signal).await.unwrap();
             RaftLogStorage::<Types<Tally>>::save_committed(&mut store, Some(entry(1).log_id)).await.unwrap();
             (indices(&mut store).await, store.last::<Tally>().unwrap())
@@ -89,7 +89,7 @@ async fn entries_are_appended_and_committed_during_a_flush_and_go_with_the_next(
     let seen = timeout(Duration::from_secs(30), meanwhile).await;
     disk.hold_flushes(false);
     assert_eq!(seen.expect("it waits for the disk").unwrap(), Some((vec![0, 1, 2], Some(entry(2).log_id))));
-    soon(flushed).await.unwrap().unwrap();
+    with_timeout(flushed).await.unwrap().unwrap();
     let mut after = store(&disk.after_power_loss());
     assert_eq!(indices(&mut after).await, [0, 1, 2]);
     assert_eq!(after.get(KEY_COMMITTED).unwrap(), Some(entry(1).log_id));
@@ -101,18 +101,18 @@ async fn who_waits_when_the_store_is_closed_is_told() {
     let mut live = store(&disk);
     disk.hold_flushes(true);
     let first = append(&mut live, 0).await;
-    disk.until_held_back();
+    disk.wait_for_blocked_flush();
     disk.hold_flushes(false);
-    soon(first).await.unwrap();
+    with_timeout(first).await.unwrap();
     live.close();
-    let (told, flushed) = oneshot::channel();
-    live.flush(Box::new(|result| drop(told.send(result))));
-    let refused = soon(flushed).await.unwrap();
+    let (ack, flushed) = oneshot::channel();
+    live.flush(Box::new(|result| drop(ack.send(result))));
+    let refused = with_timeout(flushed).await.unwrap();
     assert_eq!(refused.unwrap_err().kind(), io::ErrorKind::NotConnected);
 }
 
 /// Runs a blocking store operation on another thread.
-fn beside<T: Send + 'static>(
+fn in_background<T: Send + 'static>(
     store: &Store,
     act: impl FnOnce(Store) -> T + Send + 'static,
 ) -> tokio::task::JoinHandle<T> {
@@ -125,20 +125,20 @@ async fn a_vote_that_is_durable_is_so_with_all_that_was_appended_before_it() {
     let disk = Disk::default();
     let mut live = store(&disk);
     disk.hold_flushes(true);
-    let mut told = append(&mut live, 0).await;
-    disk.until_held_back();
+    let mut ack = append(&mut live, 0).await;
+    disk.wait_for_blocked_flush();
     let vote = Vote::<Tally>::new_committed(4, "i-1_a".parse().unwrap());
     let voted = {
         let vote = vote.clone();
-        beside(&live, move |store| store.put(KEY_VOTE, vote))
+        in_background(&live, move |store| store.put(KEY_VOTE, vote))
     };
-    assert!(timeout(Duration::ZERO, &mut told).await.is_err());
+    assert!(timeout(Duration::ZERO, &mut ack).await.is_err());
     disk.hold_flushes(false);
-    soon(voted).await.unwrap().unwrap();
+    with_timeout(voted).await.unwrap().unwrap();
     let mut after = store(&disk.after_power_loss());
     assert_eq!(after.get::<Vote<Tally>>(KEY_VOTE).unwrap(), Some(vote));
     assert_eq!(indices(&mut after).await, [0]);
-    soon(told).await.unwrap();
+    with_timeout(ack).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -146,21 +146,21 @@ async fn what_is_truncated_or_purged_while_its_flush_is_under_way_stays_so() {
     let disk = Disk::default();
     let mut live = store(&disk);
     for index in 0..3 {
-        let told = append(&mut live, index).await;
-        soon(told).await.unwrap();
+        let ack = append(&mut live, index).await;
+        with_timeout(ack).await.unwrap();
     }
     disk.hold_flushes(true);
-    let told = append(&mut live, 3).await;
-    disk.until_held_back();
-    let cut = beside(&live, |mut store| {
+    let ack = append(&mut live, 3).await;
+    disk.wait_for_blocked_flush();
+    let cut = in_background(&live, |mut store| {
         futures_util::FutureExt::now_or_never(async {
             RaftLogStorage::<Types<Tally>>::truncate_after(&mut store, Some(entry(1).log_id)).await?;
             RaftLogStorage::<Types<Tally>>::purge(&mut store, entry(0).log_id).await
         })
     });
     disk.hold_flushes(false);
-    soon(told).await.unwrap();
-    soon(cut).await.unwrap().expect("it awaits nothing").unwrap();
+    with_timeout(ack).await.unwrap();
+    with_timeout(cut).await.unwrap().expect("it awaits nothing").unwrap();
     assert_eq!(indices(&mut live).await, [1]);
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [1]);
 }
@@ -170,12 +170,12 @@ async fn a_store_that_is_closed_while_a_flush_is_under_way_lets_it_end_and_tells
     let disk = Disk::default();
     let mut live = store(&disk);
     disk.hold_flushes(true);
-    let told = append(&mut live, 0).await;
-    disk.until_held_back();
-    let closed = beside(&live, |store| store.close());
+    let ack = append(&mut live, 0).await;
+    disk.wait_for_blocked_flush();
+    let closed = in_background(&live, |store| store.close());
     disk.hold_flushes(false);
-    soon(told).await.unwrap();
-    soon(closed).await.unwrap();
+    with_timeout(ack).await.unwrap();
+    with_timeout(closed).await.unwrap();
     assert_eq!(indices(&mut store(&disk.after_power_loss())).await, [0]);
 }
 
@@ -186,14 +186,14 @@ async fn other_tasks_run_while_one_waits_for_the_disk() {
     disk.hold_flushes(true);
     let vote = Vote::<Tally>::new_committed(4, "i-1_a".parse().unwrap());
     let voted = tokio::spawn(async move { live.put(KEY_VOTE, vote) });
-    disk.until_held_back();
+    disk.wait_for_blocked_flush();
     let (done, other) = std::sync::mpsc::channel();
     tokio::spawn(async move { done.send(()) });
     // This thread is not a runtime worker, so it may block.
     let other = other.recv_timeout(Duration::from_secs(10));
     disk.hold_flushes(false);
     other.expect("the only worker stands still");
-    soon(voted).await.unwrap().unwrap();
+    with_timeout(voted).await.unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -201,7 +201,7 @@ async fn the_file_is_never_far_behind() {
     let disk = Disk::default();
     let database = Database::builder().create_with_backend(disk.clone()).unwrap();
     let mut unflushed =
-        Store::flushed_by("a disk in memory".into(), database, |_| Ok(Box::new(drop))).unwrap();
+        Store::with_flusher("a disk in memory".into(), database, |_| Ok(Box::new(drop))).unwrap();
     for index in 0..=PENDING_LIMIT as u64 {
         drop(append(&mut unflushed, index).await);
     }

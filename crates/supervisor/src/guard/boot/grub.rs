@@ -39,8 +39,12 @@ fn parse_menu(menu: &str) -> Vec<Entry> {
             }
             "initrd" => entry.files.extend(words.map(String::from)),
             "}" => {
-                entry.id =
-                    titles.iter().flatten().map(|it| it.replace('>', ">>")).collect::<Vec<_>>().join(">");
+                entry.id = titles
+                    .iter()
+                    .flatten()
+                    .map(|title| title.replace('>', ">>"))
+                    .collect::<Vec<_>>()
+                    .join(">");
                 entries.extend(Some(std::mem::take(&mut entry)).filter(|entry| entry.init.is_some()));
                 titles.pop();
             }

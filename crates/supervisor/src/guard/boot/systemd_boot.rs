@@ -48,8 +48,9 @@ pub(super) fn entries(root: &Path) -> io::Result<Vec<Entry>> {
 
 fn parse_entry(stem: &str, text: &str) -> Entry {
     // The boot counter `+LEFT-DONE` is not part of the id.
-    let counted =
-        stem.rsplit_once('+').filter(|(_, counter)| counter.split('-').all(|it| it.parse::<u32>().is_ok()));
+    let counted = stem
+        .rsplit_once('+')
+        .filter(|(_, counter)| counter.split('-').all(|count| count.parse::<u32>().is_ok()));
     let mut entry =
         Entry { id: format!("{}.conf", counted.map_or(stem, |(name, _)| name)), ..Entry::default() };
     for mut words in text.lines().map(str::split_whitespace) {

@@ -4,7 +4,7 @@ use model::{Fence, Incarnation, Revision};
 use ports::supervisor::{ExecOptions, KillMode, Launch};
 
 use super::*;
-use crate::record::{Said, Service};
+use crate::record::{NotifyState, Service};
 
 fn run(stage: Stage) -> Run {
     Run {
@@ -40,7 +40,7 @@ fn service(stage: Stage) -> Option<Service> {
         run: run(stage),
         keep: false,
         restarts: 2,
-        said: Said::default(),
+        said: NotifyState::default(),
         note: None,
         kill_mode: KillMode::default(),
     })

@@ -11,12 +11,12 @@ fn fence(revision: u64) -> Fence {
 }
 
 /// A temporary keeper directory with logs.
-struct Desk {
+struct Fixture {
     dir: TempDir,
     logs: Logs,
 }
 
-impl Desk {
+impl Fixture {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let logs = Logs::open(dir.path()).unwrap();
@@ -65,32 +65,32 @@ fn all(reader: &mut Reader) -> Vec<String> {
 
 #[test]
 fn attempts_are_read_in_order_and_followed_from_one_to_the_next() {
-    let desk = Desk::new();
-    let mut reader = desk.follow();
+    let fixture = Fixture::new();
+    let mut reader = fixture.follow();
     assert_eq!(all(&mut reader), [""; 0]);
-    let mut first = desk.serve(1, "one\n");
+    let mut first = fixture.serve(1, "one\n");
     assert_eq!(all(&mut reader), ["1: one"]);
     first.write_all(b"two\nthr").unwrap();
     assert_eq!(all(&mut reader), ["1: two"]);
     first.write_all(b"ee\nlast words").unwrap();
-    drop(desk.begin(Writer::Migration, 2, 2, "b"));
+    drop(fixture.begin(Writer::Migration, 2, 2, "b"));
     assert_eq!(all(&mut reader), ["1: three"]);
-    desk.serve(3, "four\n");
+    fixture.serve(3, "four\n");
     assert_eq!(all(&mut reader), ["1: last words", "3: four"]);
     assert_eq!(
-        all(&mut desk.reader(Place::START, false)),
+        all(&mut fixture.reader(Place::START, false)),
         ["1: one", "1: two", "1: three", "1: last words", "3: four"]
     );
 }
 
 #[test]
 fn a_reader_goes_on_from_every_place_that_another_one_was_at() {
-    let desk = Desk::new();
+    let fixture = Fixture::new();
     let long = "x".repeat(LINE_LIMIT_BYTES + 100);
-    desk.serve(1, &format!("one\n{long}\ntwo\n"));
-    desk.serve(4, "");
-    desk.serve(5, "three\nfour\n");
-    let mut reader = desk.follow();
+    fixture.serve(1, &format!("one\n{long}\ntwo\n"));
+    fixture.serve(4, "");
+    fixture.serve(5, "three\nfour\n");
+    let mut reader = fixture.follow();
     let mut next = vec![Place::START];
     loop {
         match reader.read().unwrap() {
@@ -101,24 +101,24 @@ fn a_reader_goes_on_from_every_place_that_another_one_was_at() {
             Read::AtEnd => break,
         }
     }
-    let whole = all(&mut desk.follow());
+    let whole = all(&mut fixture.follow());
     assert_eq!(whole.len(), 5);
     for (read, place) in next.into_iter().enumerate() {
-        assert_eq!(all(&mut desk.reader(place, true)), whole[read..], "from {place:?}");
+        assert_eq!(all(&mut fixture.reader(place, true)), whole[read..], "from {place:?}");
     }
 }
 
 #[test]
 fn labels_tell_the_release_and_whether_it_was_brought_back() {
-    let desk = Desk::new();
-    let old = desk.dir.path().join("logs/serve-1.1-0000000001.log");
+    let fixture = Fixture::new();
+    let old = fixture.dir.path().join("logs/serve-1.1-0000000001.log");
     std::fs::write(old, "before labels\n").unwrap();
     for (number, revision, release) in
         [(2, 7, "old"), (3, 9, "new"), (4, 9, "new"), (5, 9, "old"), (6, 9, "old"), (7, 11, "old")]
     {
-        desk.begin(Writer::Service, revision, number, release).write_all(b"x\n").unwrap();
+        fixture.begin(Writer::Service, revision, number, release).write_all(b"x\n").unwrap();
     }
-    let mut reader = desk.follow();
+    let mut reader = fixture.follow();
     let mut seen = Vec::new();
     while let Read::Lines { of, .. } = reader.read().unwrap() {
         assert_eq!(of.writer, Writer::Service);
@@ -141,26 +141,27 @@ fn labels_tell_the_release_and_whether_it_was_brought_back() {
     );
     // The `restored` flag survives the pruning of the failed attempt.
     for number in 8..30 {
-        drop(desk.begin(Writer::Service, 11, number, "old"));
+        drop(fixture.begin(Writer::Service, 11, number, "old"));
     }
     for number in 30..50 {
-        drop(desk.begin(Writer::Service, 12, number, if number == 30 { "newer" } else { "old" }));
+        drop(fixture.begin(Writer::Service, 12, number, if number == 30 { "newer" } else { "old" }));
     }
-    let files = files(&desk.dir.path().join("logs")).unwrap();
+    let files = files(&fixture.dir.path().join("logs")).unwrap();
     assert!(files.iter().all(|file| file.attempt().restored), "{files:?}");
-    let left = std::fs::read_dir(desk.dir.path().join("logs")).unwrap().count();
+    let left = std::fs::read_dir(fixture.dir.path().join("logs")).unwrap().count();
     assert_eq!(left, 2 * files.len(), "labels go with their files");
 }
 
 #[test]
 fn only_what_is_wanted_is_read() {
-    let desk = Desk::new();
+    let fixture = Fixture::new();
     for (number, release) in [(1, "dir-aa"), (2, "dir-ab"), (3, "dir-b")] {
-        desk.begin(Writer::Service, number, number, release).write_all(b"x\n").unwrap();
+        fixture.begin(Writer::Service, number, number, release).write_all(b"x\n").unwrap();
     }
     let read = |release: Option<&str>, attempt| {
         let wanted = Wanted { release: release.map(str::to_owned), attempt, ..Wanted::default() };
-        let mut reader = Reader::new(desk.dir.path(), Writer::Service, wanted, Place::START, false).unwrap();
+        let mut reader =
+            Reader::new(fixture.dir.path(), Writer::Service, wanted, Place::START, false).unwrap();
         all(&mut reader)
     };
     assert_eq!(read(Some("dir-a"), None), ["1: x", "2: x"]);
@@ -170,18 +171,18 @@ fn only_what_is_wanted_is_read() {
 
 #[test]
 fn what_was_cut_is_a_gap_of_known_size() {
-    let desk = Desk::new();
-    let mut file = desk.serve(1, "");
-    let mut reader = desk.follow();
+    let fixture = Fixture::new();
+    let mut file = fixture.serve(1, "");
+    let mut reader = fixture.follow();
     let lines =
         |range: std::ops::Range<u32>| -> String { range.map(|n| format!("line {n:095}\n")).collect() };
     file.write_all(lines(0..10).as_bytes()).unwrap();
     assert_eq!(all(&mut reader).len(), 10);
     let place = reader.place();
     file.write_all(lines(10..2000).as_bytes()).unwrap();
-    let kept = desk.logs.bound(100_000).unwrap();
+    let kept = fixture.logs.trim(100_000).unwrap();
     assert!((50_000..55_000).contains(&kept), "{kept}");
-    let mut resumed = desk.reader(place, true);
+    let mut resumed = fixture.reader(place, true);
     let found = all(&mut reader);
     assert_eq!(found, all(&mut resumed), "another reader sees the same");
     assert_eq!(found[0], format!("gap Some({})", 202_000 - kept - 1010));
@@ -190,30 +191,30 @@ fn what_was_cut_is_a_gap_of_known_size() {
     assert_eq!(found.len() - 1, (2000 - first) as usize, "nothing is missing after the gap");
     assert_eq!(u64::from(first), (202_000 - kept) / 101 + 1, "a line that is whole is shown");
     // A tail reports the gap only if it reaches into the trimmed part.
-    let last = desk.places(3);
+    let last = fixture.places(3);
     assert_eq!(last[0].1, Place { attempt: 1, offset: 101 * 1997 });
-    let mut whole = desk.reader(desk.places(5000)[0].1, false);
+    let mut whole = fixture.reader(fixture.places(5000)[0].1, false);
     assert_eq!(all(&mut whole)[0], format!("gap Some({})", 202_000 - kept));
 }
 
 #[test]
 fn a_slow_reader_beside_a_writer_and_a_knife_sees_each_line_once_or_is_told() {
-    let desk = Desk::new();
-    let mut file = desk.serve(1, "");
-    let mut reader = desk.follow();
+    let fixture = Fixture::new();
+    let mut file = fixture.serve(1, "");
+    let mut reader = fixture.follow();
     let (mut read, mut lost, mut last, mut gaps) = (0, 0, None, 0);
     for round in 0..200_u64 {
         let text: String = (0..100).map(|n| format!("{:07} {:080}\n", round * 100 + n, 0)).collect();
         file.write_all(text.as_bytes()).unwrap();
-        desk.logs.bound(100_000).unwrap();
+        fixture.logs.trim(100_000).unwrap();
         // Read more slowly than the writer writes, except for occasional bursts and the last round.
-        let looks = match round % 36 {
+        let reads = match round % 36 {
             _ if round == 199 => usize::MAX,
             0 => 8,
             turn if turn % 9 == 0 => 1,
             _ => 0,
         };
-        for _ in 0..looks {
+        for _ in 0..reads {
             match reader.read().unwrap() {
                 Read::Lines { lines, .. } => {
                     for line in lines {
@@ -240,15 +241,15 @@ fn a_slow_reader_beside_a_writer_and_a_knife_sees_each_line_once_or_is_told() {
 
 #[test]
 fn a_file_system_without_holes_begins_anew_and_says_so() {
-    let desk = Desk::new();
-    let mut file = desk.serve(1, "");
-    let mut reader = desk.follow();
+    let fixture = Fixture::new();
+    let mut file = fixture.serve(1, "");
+    let mut reader = fixture.follow();
     let text: String = (0..1000).map(|n| format!("{n:099}\n")).collect();
     file.write_all(text.as_bytes()).unwrap();
     assert_eq!(all(&mut reader).len(), 1000);
-    let path = desk.dir.path().join("logs/serve-1.1-0000000001.log");
+    let path = fixture.dir.path().join("logs/serve-1.1-0000000001.log");
     let open = OpenOptions::new().read(true).write(true).open(&path).unwrap();
-    cut::copy_tail(&path, &open, 950).unwrap();
+    trim::copy_tail(&path, &open, 950).unwrap();
     file.write_all(b"on\n").unwrap();
     let found = all(&mut reader);
     assert_eq!((found[0].as_str(), found.len()), ("gap None", 11));
@@ -258,68 +259,72 @@ fn a_file_system_without_holes_begins_anew_and_says_so() {
 
 #[test]
 fn attempts_that_are_no_longer_kept_are_a_gap() {
-    let desk = Desk::new();
-    desk.serve(1, "one\ntwo\n");
+    let fixture = Fixture::new();
+    fixture.serve(1, "one\ntwo\n");
     let place = Place { attempt: 1, offset: 4 };
-    let mut live = desk.follow();
+    let mut live = fixture.follow();
     assert_eq!(all(&mut live).len(), 2);
     for number in 2..20 {
-        desk.serve(number, &format!("attempt {number}\n"));
+        fixture.serve(number, &format!("attempt {number}\n"));
     }
     let rest: Vec<String> = std::iter::once("gap None".to_owned())
         .chain((12..20).map(|number| format!("{number}: attempt {number}")))
         .collect();
     assert_eq!(all(&mut live), rest, "one that was there all the time");
-    assert_eq!(all(&mut desk.reader(place, true)), rest, "one that comes back");
-    assert_eq!(all(&mut desk.follow()), rest[1..], "one that begins misses nothing that it could have seen");
+    assert_eq!(all(&mut fixture.reader(place, true)), rest, "one that comes back");
+    assert_eq!(
+        all(&mut fixture.follow()),
+        rest[1..],
+        "one that begins misses nothing that it could have seen"
+    );
 }
 
 #[test]
 fn a_line_without_an_end_is_shown_after_some_looks_and_goes_on_after_that() {
-    let desk = Desk::new();
-    let mut file = desk.serve(1, "prompt> ");
-    let mut reader = desk.follow();
-    for _ in 1..LOOKS {
+    let fixture = Fixture::new();
+    let mut file = fixture.serve(1, "prompt> ");
+    let mut reader = fixture.follow();
+    for _ in 1..PARTIAL_LINE_POLLS {
         assert_eq!(all(&mut reader), [""; 0]);
     }
     assert_eq!(all(&mut reader), ["1: prompt> "]);
     let place = reader.place();
     file.write_all(b"yes\nnext\n").unwrap();
     assert_eq!(all(&mut reader), ["1: yes continued", "1: next"]);
-    assert_eq!(all(&mut desk.reader(place, true)), ["1: yes continued", "1: next"]);
+    assert_eq!(all(&mut fixture.reader(place, true)), ["1: yes continued", "1: next"]);
     // A partial line is held back while it keeps growing.
     file.write_all(b"a").unwrap();
-    for _ in 0..3 * LOOKS {
+    for _ in 0..3 * PARTIAL_LINE_POLLS {
         assert_eq!(all(&mut reader), [""; 0]);
         file.write_all(b"a").unwrap();
     }
     // A reader that is not following returns the partial line immediately.
-    let found = all(&mut desk.reader(Place::START, false));
-    assert_eq!(found.last().unwrap(), &format!("1: {}", "a".repeat(1 + 3 * LOOKS as usize)));
+    let found = all(&mut fixture.reader(Place::START, false));
+    assert_eq!(found.last().unwrap(), &format!("1: {}", "a".repeat(1 + 3 * PARTIAL_LINE_POLLS as usize)));
 }
 
 #[test]
 fn long_lines_and_bytes_that_are_no_text_are_shown_as_far_as_they_go() {
-    let desk = Desk::new();
-    let mut file = desk.serve(1, "");
-    let mut reader = desk.follow();
+    let fixture = Fixture::new();
+    let mut file = fixture.serve(1, "");
+    let mut reader = fixture.follow();
     file.write_all(&[b'x'; 100_000]).unwrap();
     let cut = format!("1: {} cut", "x".repeat(LINE_LIMIT_BYTES));
     assert_eq!(all(&mut reader), std::slice::from_ref(&cut), "at once, though it has not ended");
     file.write_all(b"xx\nfine \xff\n").unwrap();
     assert_eq!(all(&mut reader), ["1: fine \u{fffd}"]);
-    assert_eq!(all(&mut desk.reader(Place::START, false)), [cut, "1: fine \u{fffd}".to_owned()]);
+    assert_eq!(all(&mut fixture.reader(Place::START, false)), [cut, "1: fine \u{fffd}".to_owned()]);
 }
 
 #[test]
 fn whoever_does_not_follow_stops_where_the_output_ended_then() {
-    let desk = Desk::new();
-    let mut file = desk.serve(1, "one\n");
-    let mut reader = desk.reader(Place::START, false);
+    let fixture = Fixture::new();
+    let mut file = fixture.serve(1, "one\n");
+    let mut reader = fixture.reader(Place::START, false);
     file.write_all(b"two\n").unwrap();
-    desk.serve(2, "three\n");
+    fixture.serve(2, "three\n");
     assert_eq!(all(&mut reader), ["1: one"]);
-    let nothing = Desk::new();
+    let nothing = Fixture::new();
     let mut reader = nothing.reader(Place::START, false);
     nothing.serve(1, "one\n");
     assert_eq!(all(&mut reader), [""; 0]);
@@ -327,11 +332,11 @@ fn whoever_does_not_follow_stops_where_the_output_ended_then() {
 
 #[test]
 fn the_last_lines_are_those_of_the_newest_attempts() {
-    let desk = Desk::new();
-    assert_eq!(desk.places(10), [(Writer::Service, Place::START), (Writer::Migration, Place::START)]);
-    desk.serve(1, "1\n2\n3\n");
-    desk.begin(Writer::Migration, 2, 2, "b").write_all(b"m1\nm2\n").unwrap();
-    desk.serve(3, "4\n\n6");
+    let fixture = Fixture::new();
+    assert_eq!(fixture.places(10), [(Writer::Service, Place::START), (Writer::Migration, Place::START)]);
+    fixture.serve(1, "1\n2\n3\n");
+    fixture.begin(Writer::Migration, 2, 2, "b").write_all(b"m1\nm2\n").unwrap();
+    fixture.serve(3, "4\n\n6");
     let at = |attempt, offset| Place { attempt, offset };
     for (lines, serve, migrate) in [
         (0, at(3, 4), at(2, 6)),
@@ -344,10 +349,10 @@ fn the_last_lines_are_those_of_the_newest_attempts() {
         (9, at(1, 0), at(2, 0)),
     ] {
         let wanted = [(Writer::Service, serve), (Writer::Migration, migrate)];
-        assert_eq!(desk.places(lines), wanted, "{lines} lines");
+        assert_eq!(fixture.places(lines), wanted, "{lines} lines");
     }
     let one = last_lines(
-        desk.dir.path(),
+        fixture.dir.path(),
         &[Writer::Service],
         &Wanted { attempt: Some(1), ..Wanted::default() },
         Tail::Lines(2),

@@ -49,12 +49,12 @@ pub(super) struct Mark {
 impl Mark {
     /// Samples the log's length and mtime. Using the mtime keeps the mark accurate even if the caller is late.
     pub(super) fn of(log: &File) -> io::Result<Self> {
-        let about = log.metadata()?;
+        let metadata = log.metadata()?;
         let now = SystemTime::now();
-        let at = about.modified()?.checked_add(KERNEL_TICK).map_or(now, |at| at.min(now));
+        let at = metadata.modified()?.checked_add(KERNEL_TICK).map_or(now, |at| at.min(now));
         let at_ms =
             at.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis().try_into().unwrap_or(u64::MAX);
-        Ok(Self { end: about.len(), at_ms, precision: Precision::Exact })
+        Ok(Self { end: metadata.len(), at_ms, precision: Precision::Exact })
     }
 
     /// Lowers the precision to account for unobserved writes since `previous`.

@@ -12,7 +12,7 @@ use super::{
     DRAFT_EXTENSION, EXTENSION,
     marks::{MARK_BYTES, Mark, MarkFile, Precision, TOLERANCE_MS},
 };
-use crate::logs::{cut, room};
+use crate::logs::{reserve, trim};
 
 /// The maximum size of a `.times` file. This bounds how long a rewrite blocks the keeper.
 const LIMIT_BYTES: u64 = 4 << 20;
@@ -56,11 +56,11 @@ impl Recorder {
     }
 
     /// Shifts the marks if a trim has moved the log's tail to offset 0, which happens on file systems without holes.
-    pub(crate) fn follow_cut(&mut self, log_limit_bytes: u64) {
-        if let Ok(about) = self.log.metadata()
-            && about.len() < self.end
+    pub(crate) fn adjust_after_trim(&mut self, log_limit_bytes: u64) {
+        if let Ok(metadata) = self.log.metadata()
+            && metadata.len() < self.end
         {
-            self.attempt(|this| this.rewrite(this.end - about.len(), log_limit_bytes));
+            self.attempt(|this| this.rewrite(this.end - metadata.len(), log_limit_bytes));
         }
     }
 
@@ -93,7 +93,7 @@ impl Recorder {
     /// Replaces the file with one that is at most three quarters full, and whose offsets are lower by `shift`.
     fn rewrite(&mut self, shift: u64, log_limit_bytes: u64) -> io::Result<()> {
         let Some(old) = &self.marks else { return Ok(()) };
-        let front = shift + cut::first(&self.log, self.end - shift)?;
+        let front = shift + trim::data_start(&self.log, self.end - shift)?;
         let draft = self.path.with_extension(DRAFT_EXTENSION);
         let write = || {
             let mut new = BufWriter::new(open(&draft, true)?);
@@ -126,7 +126,7 @@ fn append(marks: &mut MarkFile, last_end: u64, mark: Mark) -> io::Result<()> {
         marks.count = 0;
     }
     if marks.count.is_multiple_of(RESERVED_MARKS / 4) {
-        room::reserve(&marks.file, marks.count * MARK_BYTES, RESERVED_MARKS * MARK_BYTES)?;
+        reserve::preallocate(&marks.file, marks.count * MARK_BYTES, RESERVED_MARKS * MARK_BYTES)?;
     }
     marks.append(mark)
 }

@@ -8,7 +8,7 @@ use std::{
 use tempfile::TempDir;
 
 use super::*;
-use crate::logs::{Read, Reader, Tail, Wanted, Writer, cut, last_lines};
+use crate::logs::{Read, Reader, Tail, Wanted, Writer, last_lines, trim};
 
 const LIMIT_BYTES: u64 = 64 << 10;
 const ALL: Tail = Tail::Lines(u64::MAX);
@@ -164,7 +164,7 @@ fn times_stay_exact_while_the_log_is_cut_and_a_gap_is_reported_only_in_its_range
     let mut log = Log::with(&[]);
     for secs in 1..=5000 {
         log.write(secs, &format!("{secs:99}\n"));
-        cut::bound(&log.path, LIMIT_BYTES).unwrap();
+        trim::trim(&log.path, LIMIT_BYTES).unwrap();
     }
     let all = log.all();
     let kept = (5002 - all.len()..=5000).map(|secs| format!("{secs}@{secs}"));
@@ -195,8 +195,8 @@ fn very_many_short_lines_get_coarser_times_within_the_limit() {
 #[test]
 fn times_follow_a_log_that_is_copied_to_its_front_or_emptied() {
     let mut log = Log::with(&[(10, "a\n"), (20, "b\n"), (30, "c\n"), (40, "d\n")]);
-    cut::copy_tail(&log.path, &log.file, 5).unwrap();
-    log.recorder.as_mut().unwrap().follow_cut(LIMIT_BYTES);
+    trim::copy_tail(&log.path, &log.file, 5).unwrap();
+    log.recorder.as_mut().unwrap().adjust_after_trim(LIMIT_BYTES);
     log.write(50, "e\n");
     assert_eq!(log.all(), ["c@30", "d@40", "e@50"]);
     log.file.set_len(0).unwrap();

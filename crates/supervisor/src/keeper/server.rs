@@ -19,12 +19,12 @@ use tokio::{
 };
 
 use super::state::Event;
-use crate::protocol::{AnyHello, Hello, LINE_LIMIT_BYTES, Reply, Request, UNDERSTAND, VERSION, Welcome};
+use crate::protocol::{AnyHello, Hello, LINE_LIMIT_BYTES, PARSE_REQUEST, Reply, Request, VERSION, Welcome};
 
 /// The maximum number of concurrent clients. Others wait in the listen backlog.
-const GUESTS_LIMIT: u32 = 64;
+const MAX_CLIENTS: u32 = 64;
 /// Timeout for reading each line from a client.
-const PATIENCE: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Counts connected clients.
 #[derive(Debug, Clone)]
@@ -32,18 +32,18 @@ pub(super) struct ClientCount(Arc<Semaphore>);
 
 impl Default for ClientCount {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(GUESTS_LIMIT as usize)))
+        Self(Arc::new(Semaphore::new(MAX_CLIENTS as usize)))
     }
 }
 
 impl ClientCount {
     pub(super) fn any(&self) -> bool {
-        self.0.available_permits() < GUESTS_LIMIT as usize
+        self.0.available_permits() < MAX_CLIENTS as usize
     }
 
     /// Waits up to `limit` for all connections to finish.
-    pub(super) async fn gone_within(&self, limit: Duration) {
-        if timeout(limit, self.0.acquire_many(GUESTS_LIMIT)).await.is_err() {
+    pub(super) async fn wait_until_closed(&self, limit: Duration) {
+        if timeout(limit, self.0.acquire_many(MAX_CLIENTS)).await.is_err() {
             tracing::warn!("a client did not read its reply");
         }
     }
@@ -51,14 +51,14 @@ impl ClientCount {
 
 /// A connection task's handle to the keeper.
 #[derive(Debug, Clone)]
-pub(super) struct Desk {
+pub(super) struct Handler {
     events: mpsc::Sender<Event>,
     observed: watch::Receiver<Observation>,
     log_limit: Arc<AtomicU64>,
     program: PathBuf,
 }
 
-impl Desk {
+impl Handler {
     pub(super) fn new(
         events: mpsc::Sender<Event>,
         observed: watch::Receiver<Observation>,
@@ -68,7 +68,7 @@ impl Desk {
         Self { events, observed, log_limit, program }
     }
 
-    async fn answer(mut self, request: Request) -> Option<Reply> {
+    async fn handle(mut self, request: Request) -> Option<Reply> {
         match request {
             Request::Observe => Some(Reply::Observed(Box::new(self.observed.borrow().clone()))),
             Request::Changed { seen, wait } => {
@@ -79,7 +79,7 @@ impl Desk {
             }
             request => {
                 let (reply, replied) = oneshot::channel();
-                self.events.send(Event::Asked(request, reply)).await.ok()?;
+                self.events.send(Event::Request(request, reply)).await.ok()?;
                 replied.await.ok()
             }
         }
@@ -87,7 +87,7 @@ impl Desk {
 }
 
 /// Accepts and serves clients until the task is aborted.
-pub(super) async fn attend_all(listener: UnixListener, desk: Desk, clients: ClientCount) {
+pub(super) async fn serve(listener: UnixListener, handler: Handler, clients: ClientCount) {
     loop {
         let stream = match listener.accept().await {
             Ok((stream, _)) => stream,
@@ -98,9 +98,9 @@ pub(super) async fn attend_all(listener: UnixListener, desk: Desk, clients: Clie
             }
         };
         let Ok(permit) = clients.0.clone().acquire_owned().await else { return };
-        let desk = desk.clone();
+        let handler = handler.clone();
         tokio::spawn(async move {
-            if let Err(error) = attend(desk, stream).await {
+            if let Err(error) = serve_connection(handler, stream).await {
                 tracing::debug!(%error, "a client left");
             }
             drop(permit);
@@ -108,44 +108,48 @@ pub(super) async fn attend_all(listener: UnixListener, desk: Desk, clients: Clie
     }
 }
 
-async fn attend(desk: Desk, stream: UnixStream) -> io::Result<()> {
+async fn serve_connection(handler: Handler, stream: UnixStream) -> io::Result<()> {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
-    let hello = timeout(PATIENCE, line(&mut read)).await??;
+    let hello = timeout(READ_TIMEOUT, read_line(&mut read)).await??;
     let offered = serde_json::from_slice::<AnyHello>(&hello)?.version;
     if offered != VERSION {
-        return say(&mut write, &Welcome::Refused { offered, spoken: VERSION }).await;
+        return write_message(&mut write, &Welcome::Refused { offered, spoken: VERSION }).await;
     }
     let hello: Hello = serde_json::from_slice(&hello)?;
-    desk.log_limit.store(hello.log_limit_bytes, Ordering::Relaxed);
-    let welcome = Welcome::Ready { version: VERSION, pid: std::process::id(), program: desk.program.clone() };
-    say(&mut write, &welcome).await?;
-    let request = timeout(PATIENCE, line(&mut read)).await??;
+    handler.log_limit.store(hello.log_limit_bytes, Ordering::Relaxed);
+    let welcome =
+        Welcome::Ready { version: VERSION, pid: std::process::id(), program: handler.program.clone() };
+    write_message(&mut write, &welcome).await?;
+    let request = timeout(READ_TIMEOUT, read_line(&mut read)).await??;
     let reply = match serde_json::from_slice(&request) {
         // A disconnect cancels the wait for the reply, but the keeper still executes a queued request.
         Ok(request) => tokio::select! {
-            reply = desk.answer(request) => reply,
+            reply = handler.handle(request) => reply,
             _ = read.read_u8() => return Ok(()),
         },
         Err(source) => Some(Reply::Fault {
             permanent: true,
-            attempted: UNDERSTAND.to_owned(),
+            attempted: PARSE_REQUEST.to_owned(),
             problem: source.to_string(),
         }),
     };
     match reply {
-        Some(reply) => say(&mut write, &reply).await,
+        Some(reply) => write_message(&mut write, &reply).await,
         None => Ok(()),
     }
 }
 
-async fn line(read: &mut BufReader<OwnedReadHalf>) -> io::Result<Vec<u8>> {
+async fn read_line(read: &mut BufReader<OwnedReadHalf>) -> io::Result<Vec<u8>> {
     let mut line = Vec::new();
     read.take(LINE_LIMIT_BYTES).read_until(b'\n', &mut line).await?;
     if line.ends_with(b"\n") { Ok(line) } else { Err(io::ErrorKind::UnexpectedEof.into()) }
 }
 
-async fn say(write: &mut (impl AsyncWriteExt + Unpin), message: &impl serde::Serialize) -> io::Result<()> {
+async fn write_message(
+    write: &mut (impl AsyncWriteExt + Unpin),
+    message: &impl serde::Serialize,
+) -> io::Result<()> {
     let mut line = serde_json::to_vec(message)?;
     line.push(b'\n');
     write.write_all(&line).await

@@ -10,31 +10,31 @@ use std::{
 
 use rustix::{fs::FallocateFlags, io::Errno};
 
-use super::cut;
+use super::trim;
 
 /// The reserved space is the log size limit divided by this, clamped to [`RESERVE_BYTES`].
-const PART: u64 = 16;
-const ROOM_BYTES: RangeInclusive<u64> = (64 << 10)..=(1 << 20);
+const RESERVE_DIVISOR: u64 = 16;
+const RESERVE_BYTES: RangeInclusive<u64> = (64 << 10)..=(1 << 20);
 /// On a full disk, a log is not trimmed below this size.
-const LEAST_BYTES: u64 = 64 << 10;
+const MIN_LOG_BYTES: u64 = 64 << 10;
 
 /// Reserves space past the end of a log. If the disk is full, first drops the older half of the log.
-pub(super) fn keep(path: &Path, limit_bytes: u64) -> io::Result<()> {
+pub(super) fn ensure(path: &Path, limit_bytes: u64) -> io::Result<()> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
     let length = file.metadata()?.len();
-    let room = (limit_bytes / PART).clamp(*ROOM_BYTES.start(), *ROOM_BYTES.end());
-    if reserve(&file, length, room)? {
+    let room = (limit_bytes / RESERVE_DIVISOR).clamp(*RESERVE_BYTES.start(), *RESERVE_BYTES.end());
+    if preallocate(&file, length, room)? {
         return Ok(());
     }
-    let held = length - cut::first(&file, length)?;
-    let left = cut::bound(path, held.max(2 * LEAST_BYTES) - 1)?;
+    let held = length - trim::data_start(&file, length)?;
+    let left = trim::trim(path, held.max(2 * MIN_LOG_BYTES) - 1)?;
     // Reserve only as much as was just freed.
-    reserve(&file, length, held.saturating_sub(left).min(room))?;
+    preallocate(&file, length, held.saturating_sub(left).min(room))?;
     Ok(())
 }
 
 /// Releases the reserved space of a finished log.
-pub(super) fn give_up(path: &Path) -> io::Result<()> {
+pub(super) fn release(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().write(true).open(path)?;
     let before = file.metadata()?;
     file.set_len(before.len())?;
@@ -44,7 +44,7 @@ pub(super) fn give_up(path: &Path) -> io::Result<()> {
 }
 
 /// Preallocates `bytes` past the end of the file. Returns false if the disk or the quota is full.
-pub(super) fn reserve(file: &File, length: u64, bytes: u64) -> io::Result<bool> {
+pub(super) fn preallocate(file: &File, length: u64, bytes: u64) -> io::Result<bool> {
     if bytes == 0 {
         return Ok(true);
     }
@@ -67,12 +67,12 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("log");
         fs::write(&path, "one\n").unwrap();
-        keep(&path, 16 << 20).unwrap();
-        let about = fs::metadata(&path).unwrap();
-        assert_eq!((about.len(), 1 << 20 <= about.blocks() * 512), (4, true));
-        give_up(&path).unwrap();
-        let about = fs::metadata(&path).unwrap();
-        assert_eq!((about.len(), about.blocks() * 512 < 64 << 10), (4, true));
+        ensure(&path, 16 << 20).unwrap();
+        let metadata = fs::metadata(&path).unwrap();
+        assert_eq!((metadata.len(), 1 << 20 <= metadata.blocks() * 512), (4, true));
+        release(&path).unwrap();
+        let metadata = fs::metadata(&path).unwrap();
+        assert_eq!((metadata.len(), metadata.blocks() * 512 < 64 << 10), (4, true));
         assert_eq!(fs::read_to_string(&path).unwrap(), "one\n");
     }
 }

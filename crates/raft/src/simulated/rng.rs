@@ -10,9 +10,9 @@ use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 
 /// Clones share the generator's state.
 #[derive(Clone)]
-pub(super) struct Chance(Arc<Mutex<StdRng>>);
+pub(super) struct SharedRng(Arc<Mutex<StdRng>>);
 
-impl Chance {
+impl SharedRng {
     pub(super) fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(StdRng::seed_from_u64(seed))))
     }
@@ -35,7 +35,7 @@ impl Chance {
     }
 
     /// Picks `count` random items, or all of them if there are fewer.
-    pub(super) fn some<T: Clone>(&self, items: &[T], count: usize) -> Vec<T> {
+    pub(super) fn sample<T: Clone>(&self, items: &[T], count: usize) -> Vec<T> {
         let mut left = items.to_vec();
         while count < left.len() {
             left.remove(usize::try_from(self.number(0..=left.len() as u64 - 1)).unwrap());

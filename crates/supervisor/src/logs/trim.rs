@@ -20,7 +20,7 @@ const COPIED_LIMIT_BYTES: u64 = 4 << 20;
 const LENGTH_LIMIT_BYTES: u64 = 1 << 40;
 
 /// The offset of the first data at or after `from`, if any.
-pub(super) fn data(file: &File, from: u64) -> io::Result<Option<u64>> {
+pub(super) fn next_data(file: &File, from: u64) -> io::Result<Option<u64>> {
     match rustix::fs::seek(file, SeekFrom::Data(from)) {
         Ok(at) => Ok(Some(at)),
         Err(Errno::NXIO) => Ok(None),
@@ -31,7 +31,7 @@ pub(super) fn data(file: &File, from: u64) -> io::Result<Option<u64>> {
 }
 
 /// The offset of the first hole at or after `from`, or the end of the file.
-pub(super) fn hole(file: &File, from: u64, length: u64) -> io::Result<u64> {
+pub(super) fn next_hole(file: &File, from: u64, length: u64) -> io::Result<u64> {
     match rustix::fs::seek(file, SeekFrom::Hole(from)) {
         Ok(at) => Ok(at.min(length)),
         Err(Errno::NXIO | Errno::INVAL | Errno::OPNOTSUPP) => Ok(length),
@@ -40,14 +40,14 @@ pub(super) fn hole(file: &File, from: u64, length: u64) -> io::Result<u64> {
 }
 
 /// The offset of the file's first data, or `length` if it has none.
-pub(crate) fn first(file: &File, length: u64) -> io::Result<u64> {
-    Ok(data(file, 0)?.unwrap_or(length).min(length))
+pub(crate) fn data_start(file: &File, length: u64) -> io::Result<u64> {
+    Ok(next_data(file, 0)?.unwrap_or(length).min(length))
 }
 
 /// Trims a file that exceeds `limit_bytes` to half of the limit. Returns its size, excluding the hole.
-pub(crate) fn bound(path: &Path, limit_bytes: u64) -> io::Result<u64> {
+pub(crate) fn trim(path: &Path, limit_bytes: u64) -> io::Result<u64> {
     let length = match fs::metadata(path) {
-        Ok(about) => about.len(),
+        Ok(metadata) => metadata.len(),
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(0),
         Err(e) => return Err(e),
     };
@@ -55,7 +55,7 @@ pub(crate) fn bound(path: &Path, limit_bytes: u64) -> io::Result<u64> {
         return Ok(length);
     }
     let file = OpenOptions::new().read(true).write(true).open(path)?;
-    let begins = first(&file, length)?;
+    let begins = data_start(&file, length)?;
     if length - begins <= limit_bytes {
         return Ok(length - begins);
     }
@@ -80,7 +80,7 @@ pub(crate) fn bound(path: &Path, limit_bytes: u64) -> io::Result<u64> {
 /// The fallback for file systems without holes: truncates the file, and appends its tail again. Offsets restart at 0.
 /// Writes during the read are lost, and writes between the truncation and the append end up before the tail.
 pub(super) fn copy_tail(path: &Path, file: &File, keep_bytes: u64) -> io::Result<()> {
-    let mut tail = super::end_of(path, usize::try_from(keep_bytes).unwrap_or(usize::MAX))?;
+    let mut tail = super::read_tail(path, usize::try_from(keep_bytes).unwrap_or(usize::MAX))?;
     let line = tail.iter().position(|&byte| byte == b'\n').map_or(0, |at| at + 1);
     tail.drain(..line);
     file.set_len(0)?;

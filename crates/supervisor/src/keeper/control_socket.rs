@@ -17,19 +17,19 @@ use crate::socket::{self, Reach};
 /// Device and inode. These are not reused while the file is open.
 type Identity = (u64, u64);
 
-pub(super) struct Door {
+pub(super) struct ControlSocket {
     dir: PathBuf,
     /// The lock file that this keeper holds. While it is still in the directory, no other keeper listens there.
     lock: Identity,
     socket: Identity,
 }
 
-impl Door {
+impl ControlSocket {
     /// Listens in `dir`, whose `lock` this process holds.
     pub(super) fn open(dir: &Path, lock: &File) -> io::Result<(Self, UnixListener)> {
         let (listener, socket) = listen(dir)?;
-        let door = Self { dir: dir.to_owned(), lock: identity(&lock.metadata()?), socket };
-        Ok((door, listener))
+        let control_socket = Self { dir: dir.to_owned(), lock: identity(&lock.metadata()?), socket };
+        Ok((control_socket, listener))
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -37,8 +37,9 @@ impl Door {
     }
 
     /// Binds a new socket if the file was deleted and this keeper still owns the directory.
-    pub(super) fn mend(&mut self) -> io::Result<Option<UnixListener>> {
-        if found(&self.path()).is_some() || found(&self.dir.join(socket::LOCK)) != Some(self.lock) {
+    pub(super) fn rebind_if_removed(&mut self) -> io::Result<Option<UnixListener>> {
+        if identity_at(&self.path()).is_some() || identity_at(&self.dir.join(socket::LOCK)) != Some(self.lock)
+        {
             return Ok(None);
         }
         let (listener, socket) = listen(&self.dir)?;
@@ -48,7 +49,7 @@ impl Door {
 
     /// Removes the socket if this keeper created it. Call this before dropping the listener, or the inode could be reused.
     pub(super) fn close(&self) {
-        if found(&self.path()) == Some(self.socket) {
+        if identity_at(&self.path()) == Some(self.socket) {
             let _ = fs::remove_file(self.path());
         }
     }
@@ -67,10 +68,10 @@ fn listen(dir: &Path) -> io::Result<(UnixListener, Identity)> {
 }
 
 /// The identity of the file that is currently at `path`.
-fn found(path: &Path) -> Option<Identity> {
-    fs::symlink_metadata(path).ok().map(|about| identity(&about))
+fn identity_at(path: &Path) -> Option<Identity> {
+    fs::symlink_metadata(path).ok().map(|metadata| identity(&metadata))
 }
 
-fn identity(about: &Metadata) -> Identity {
-    (about.dev(), about.ino())
+fn identity(metadata: &Metadata) -> Identity {
+    (metadata.dev(), metadata.ino())
 }

@@ -2,7 +2,7 @@
 
 use std::{fs::File, io, ops::Range, os::unix::fs::FileExt, path::Path};
 
-use super::{LogFile, TimeRange, Writer, below, cut, files, times::Times};
+use super::{LogFile, TimeRange, Writer, files, logs_dir, times::Times, trim};
 
 /// The chunk size for scanning backwards.
 const STEP_BYTES: u64 = 64 << 10;
@@ -52,7 +52,7 @@ pub enum Tail {
 }
 
 impl Wanted {
-    pub(super) fn takes(&self, file: &LogFile) -> bool {
+    pub(super) fn matches(&self, file: &LogFile) -> bool {
         let begins = |prefix: &String| {
             file.label().is_some_and(|label| label.release.as_str().starts_with(prefix.as_str()))
         };
@@ -71,8 +71,8 @@ pub fn last_lines(
     wanted: &Wanted,
     tail: Tail,
 ) -> io::Result<Vec<(Writer, Place)>> {
-    let mut files = files(&below(keeper))?;
-    files.retain(|file| writers.contains(&file.writer) && wanted.takes(file));
+    let mut files = files(&logs_dir(keeper))?;
+    files.retain(|file| writers.contains(&file.writer) && wanted.matches(file));
     let mut places = Vec::new();
     for &writer in writers {
         let newest = files.iter().rev().find(|file| file.writer == writer);
@@ -108,7 +108,7 @@ pub fn last_lines(
 /// The file's length, or 0 if it has just been deleted.
 fn length(file: &LogFile) -> io::Result<u64> {
     match std::fs::metadata(&file.path) {
-        Ok(about) => Ok(about.len()),
+        Ok(metadata) => Ok(metadata.len()),
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(0),
         Err(e) => Err(e),
     }
@@ -117,7 +117,7 @@ fn length(file: &LogFile) -> io::Result<u64> {
 /// Scans backwards, decrementing `left` for each line that starts in `spans`. Returns the offset at which it reaches
 /// zero. `None` means reading from offset 0, so that the reader reports the trimmed part as a gap.
 fn from_end(file: &File, spans: &[Range<u64>], left: &mut u64) -> io::Result<Option<u64>> {
-    let first = cut::first(file, file.metadata()?.len())?;
+    let first = trim::data_start(file, file.metadata()?.len())?;
     let mut bytes = Vec::new();
     for span in spans.iter().rev().filter(|span| first < span.end) {
         if *left == 0 {

@@ -13,20 +13,20 @@ use ports::{
 use rustix::process::Signal;
 use tokio::sync::oneshot;
 
-use super::{held::HeldSocket, state::Keeper};
+use super::{held_socket::HeldSocket, state::Keeper};
 use crate::{
     logs::Writer,
     processes,
     protocol::{Reply, Request},
-    record::{Run, Said, Service, Stage},
+    record::{NotifyState, Run, Service, Stage},
 };
 
 /// The maximum grace period of a stop.
-const GRACE_LIMIT: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_GRACE: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Keeper {
     /// Handles a request. The reply to a stop is deferred until all processes have exited.
-    pub(super) async fn asked(&mut self, request: Request, reply: oneshot::Sender<Reply>) {
+    pub(super) async fn handle_request(&mut self, request: Request, reply: oneshot::Sender<Reply>) {
         let answer = match request {
             Request::Start(launch) | Request::StartInManner(launch) => self.start(*launch, false).await,
             Request::Rescue(launch) => self.rescue(*launch).await,
@@ -63,33 +63,33 @@ impl Keeper {
     }
 
     async fn start(&mut self, mut launch: Launch, is_rescue: bool) -> Result<Reply, Reply> {
-        self.is_welcome(Writer::Service, launch.fence)?;
-        self.is_staying(&launch)?;
-        if let Some(same) = self.running(Writer::Service, &launch)? {
+        self.check_fence(Writer::Service, launch.fence)?;
+        self.check_not_exiting(&launch)?;
+        if let Some(same) = self.check_running(Writer::Service, &launch)? {
             return Ok(same);
         }
-        self.sweep(Writer::Service)
+        self.kill_remaining(Writer::Service)
             .await
             .map_err(|e| Reply::fault("clear what an earlier process left", &e))?;
-        self.service.calm();
+        self.service.reset_backoff();
         // The fence is persisted with the run, before the program starts.
-        *self.newest(Writer::Service) = Some(launch.fence);
+        *self.newest_fence(Writer::Service) = Some(launch.fence);
         let kill_mode = std::mem::take(&mut launch.manner.kill_mode);
         let run = Run { launch, stage: Stage::Begun { session: 0, ticks: 0 } };
         let before = self.record.service.replace(Service {
             run,
             keep: is_rescue,
             restarts: 0,
-            said: Said::default(),
+            said: NotifyState::default(),
             note: None,
             kill_mode,
         });
-        let begun = self.begin(Writer::Service);
+        let begun = self.start_run(Writer::Service);
         if let Err(refusal) = &begun {
             // A failed exec leaves the service stopped. Any other fault restores the previous state.
             self.record.service = if matches!(refusal, Reply::Exec { .. }) { None } else { before };
             if self.record.service.as_ref().is_some_and(|service| service.keep) {
-                self.service.plan_restart(Instant::now());
+                self.service.schedule_restart(Instant::now());
             }
         }
         self.publish();
@@ -97,8 +97,8 @@ impl Keeper {
     }
 
     async fn migrate(&mut self, launch: Launch) -> Result<Reply, Reply> {
-        self.is_welcome(Writer::Migration, launch.fence)?;
-        if let Some(same) = self.running(Writer::Migration, &launch)? {
+        self.check_fence(Writer::Migration, launch.fence)?;
+        if let Some(same) = self.check_running(Writer::Migration, &launch)? {
             return Ok(same);
         }
         if let Some(last) = self.run(Writer::Migration).filter(|last| last.launch.fence == launch.fence) {
@@ -107,15 +107,15 @@ impl Keeper {
             }
             return Err(Reply::Occupied { release: last.launch.release.clone(), fence: launch.fence });
         }
-        self.is_staying(&launch)?;
-        self.sweep(Writer::Migration)
+        self.check_not_exiting(&launch)?;
+        self.kill_remaining(Writer::Migration)
             .await
             .map_err(|e| Reply::fault("clear what an earlier process left", &e))?;
         // The fence is persisted with the run, before the program starts.
-        *self.newest(Writer::Migration) = Some(launch.fence);
+        *self.newest_fence(Writer::Migration) = Some(launch.fence);
         let before = self.record.migrations.clone();
         self.record.push_migration(Run { launch, stage: Stage::Begun { session: 0, ticks: 0 } });
-        let begun = self.begin(Writer::Migration);
+        let begun = self.start_run(Writer::Migration);
         if begun.is_err() {
             self.record.migrations = before;
         }
@@ -124,14 +124,14 @@ impl Keeper {
     }
 
     fn keep_running(&mut self, fence: Fence, keep: bool) -> Result<Reply, Reply> {
-        self.is_welcome(Writer::Service, fence)?;
+        self.check_fence(Writer::Service, fence)?;
         let Some(service) = &mut self.record.service else {
-            self.accept(Writer::Service, fence)?;
+            self.accept_fence(Writer::Service, fence)?;
             return Ok(self.observed());
         };
         let kept = std::mem::replace(&mut service.keep, keep);
         let ended = matches!(service.run.stage, Stage::Ended(_));
-        if let Err(refusal) = self.accept(Writer::Service, fence) {
+        if let Err(refusal) = self.accept_fence(Writer::Service, fence) {
             if let Some(service) = &mut self.record.service {
                 service.keep = kept;
             }
@@ -140,13 +140,13 @@ impl Keeper {
         if !keep {
             self.service.restart_at = None;
         } else if ended && self.service.restart_at.is_none() {
-            self.service.plan_restart(Instant::now());
+            self.service.schedule_restart(Instant::now());
         }
         Ok(self.observed())
     }
 
     async fn stop(&mut self, writer: Writer, fence: Fence, grace: Duration, reply: oneshot::Sender<Reply>) {
-        let accepted = self.is_welcome(writer, fence).and_then(|()| self.forbid_restart(writer, fence));
+        let accepted = self.check_fence(writer, fence).and_then(|()| self.forbid_restart(writer, fence));
         match accepted {
             Ok(()) => self.stop_now(writer, grace, Some(reply)).await,
             Err(refusal) => drop(reply.send(refusal)),
@@ -161,7 +161,7 @@ impl Keeper {
             service.keep = false;
             self.service.restart_at = None;
         }
-        self.accept(writer, fence)
+        self.accept_fence(writer, fence)
     }
 
     /// Sends the stop signal, and schedules SIGKILL after `grace`. If a stop is in progress, the earlier deadline wins.
@@ -171,36 +171,37 @@ impl Keeper {
         grace: Duration,
         reply: Option<oneshot::Sender<Reply>>,
     ) {
-        let until = Instant::now() + grace.min(GRACE_LIMIT);
-        let lane = self.lane_mut(writer);
-        if let Some(stopping) = &mut lane.stopping {
-            stopping.until = stopping.until.min(until);
+        let deadline = Instant::now() + grace.min(MAX_GRACE);
+        let slot = self.slot_mut(writer);
+        if let Some(stopping) = &mut slot.stopping {
+            stopping.deadline = stopping.deadline.min(deadline);
             stopping.waiting.extend(reply);
             return;
         }
-        if lane.alive {
-            lane.expect_end(until, reply);
-            if let Err(error) = self.tell_to_stop(writer) {
+        if slot.alive {
+            slot.begin_stop(deadline, reply);
+            if let Err(error) = self.send_stop_signal(writer) {
                 tracing::warn!(%error, ?writer, "failed to send the stop signal");
             }
             return;
         }
-        if let Err(error) = self.sweep(writer).await {
-            answer(reply, Reply::fault("clear what an earlier process left", &error));
+        if let Err(error) = self.kill_remaining(writer).await {
+            send_reply(reply, Reply::fault("clear what an earlier process left", &error));
             return;
         }
         if writer == Writer::Service && self.record.service.take().is_some() {
-            self.service.calm();
+            self.service.reset_backoff();
             self.publish();
         }
-        answer(reply, self.observed());
+        send_reply(reply, self.observed());
     }
 
     /// With `KillMode::Mixed`, signals only the main process while it is alive. Otherwise signals all remaining processes.
-    pub(super) fn tell_to_stop(&self, writer: Writer) -> io::Result<()> {
-        let signal = self.run(writer).map_or(Signal::TERM, |run| number(run.launch.manner.stop_signal));
-        let lane = self.lane(writer);
-        match lane.identity.filter(|_| lane.alive && self.kill_mode(writer) == KillMode::Mixed) {
+    pub(super) fn send_stop_signal(&self, writer: Writer) -> io::Result<()> {
+        let signal =
+            self.run(writer).map_or(Signal::TERM, |run| signal_number(run.launch.manner.stop_signal));
+        let slot = self.slot(writer);
+        match slot.identity.filter(|_| slot.alive && self.kill_mode(writer) == KillMode::Mixed) {
             Some(first) => processes::signal(first, signal),
             None => self.signal(writer, signal).map(drop),
         }
@@ -214,7 +215,7 @@ impl Keeper {
     }
 
     async fn quit(&mut self, grace: Duration, reply: oneshot::Sender<Reply>) {
-        self.quitting.push(reply);
+        self.quit_waiters.push(reply);
         if let Some(service) = &mut self.record.service {
             service.keep = false;
             self.service.restart_at = None;
@@ -228,27 +229,27 @@ impl Keeper {
 
     fn retire(&mut self) -> Result<Reply, Reply> {
         for writer in [Writer::Service, Writer::Migration] {
-            if let Some(run) = self.run(writer).filter(|_| self.lane(writer).is_busy()) {
+            if let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) {
                 return Err(Reply::Occupied { release: run.launch.release.clone(), fence: run.launch.fence });
             }
         }
-        self.leaving = true;
+        self.exiting = true;
         Ok(Reply::Leaving)
     }
 
     /// Returns the current state if this launch is already running, or `Occupied` if a different one is.
-    fn running(&self, writer: Writer, launch: &Launch) -> Result<Option<Reply>, Reply> {
-        let Some(run) = self.run(writer).filter(|_| self.lane(writer).is_busy()) else { return Ok(None) };
+    fn check_running(&self, writer: Writer, launch: &Launch) -> Result<Option<Reply>, Reply> {
+        let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) else { return Ok(None) };
         let same = (run.launch.fence, &run.launch.release) == (launch.fence, &launch.release);
-        if same && self.lane(writer).stopping.is_none() {
+        if same && self.slot(writer).stopping.is_none() {
             return Ok(Some(self.observed()));
         }
         Err(Reply::Occupied { release: run.launch.release.clone(), fence: run.launch.fence })
     }
 
     /// Refuses to start anything in a keeper that is about to exit.
-    fn is_staying(&self, launch: &Launch) -> Result<(), Reply> {
-        if self.quitting.is_empty() && !self.leaving {
+    fn check_not_exiting(&self, launch: &Launch) -> Result<(), Reply> {
+        if self.quit_waiters.is_empty() && !self.exiting {
             return Ok(());
         }
         Err(Reply::fault(
@@ -257,7 +258,7 @@ impl Keeper {
         ))
     }
 
-    fn newest(&mut self, writer: Writer) -> &mut Option<Fence> {
+    fn newest_fence(&mut self, writer: Writer) -> &mut Option<Fence> {
         match writer {
             Writer::Service => &mut self.record.fence,
             Writer::Migration => &mut self.record.migration_fence,
@@ -265,24 +266,24 @@ impl Keeper {
     }
 
     /// Refuses a fence older than the newest.
-    fn is_welcome(&mut self, writer: Writer, offered: Fence) -> Result<(), Reply> {
-        match *self.newest(writer) {
+    fn check_fence(&mut self, writer: Writer, offered: Fence) -> Result<(), Reply> {
+        match *self.newest_fence(writer) {
             Some(newest) if offered < newest => Err(Reply::Stale { offered, newest }),
             _ => Ok(()),
         }
     }
 
     /// Persists `fence` as the newest one. Must be called before acting on the request.
-    fn accept(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
-        let before = self.newest(writer).replace(fence);
+    fn accept_fence(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
+        let before = self.newest_fence(writer).replace(fence);
         self.save().map_err(|error| {
-            *self.newest(writer) = before;
+            *self.newest_fence(writer) = before;
             Reply::fault(format!("accept fence {fence}"), &error)
         })
     }
 }
 
-pub(crate) fn number(signal: StopSignal) -> Signal {
+pub(crate) fn signal_number(signal: StopSignal) -> Signal {
     match signal {
         StopSignal::Hup => Signal::HUP,
         StopSignal::Int => Signal::INT,
@@ -295,7 +296,7 @@ pub(crate) fn number(signal: StopSignal) -> Signal {
 }
 
 /// Ignores send errors: a client that has disconnected will retry.
-fn answer(reply: Option<oneshot::Sender<Reply>>, with: Reply) {
+fn send_reply(reply: Option<oneshot::Sender<Reply>>, with: Reply) {
     if let Some(reply) = reply {
         let _ = reply.send(with);
     }

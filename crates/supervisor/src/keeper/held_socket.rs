@@ -15,9 +15,9 @@ use std::{
 use nix::sys::socket::{Backlog, listen};
 
 /// How long the socket stays open without a process. After that, refusing clients is better than letting them wait.
-const UNUSED_LIMIT: Duration = Duration::from_secs(20);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Moves stdin to descriptor 3 for `sd_listen_fds`. A shell sets `LISTEN_PID`, because `pre_exec` would be `unsafe`.
-const HAND_OVER: &str = r#"export LISTEN_FDS=1 LISTEN_PID=$$; exec "$0" "$@" 3<&0 </dev/null"#;
+const PASS_SOCKET_SCRIPT: &str = r#"export LISTEN_FDS=1 LISTEN_PID=$$; exec "$0" "$@" 3<&0 </dev/null"#;
 
 /// The service's listening socket, if one is configured.
 #[derive(Debug, Default)]
@@ -28,7 +28,7 @@ pub(super) struct HeldSocket {
 
 impl HeldSocket {
     /// Duplicates the socket at `address` for a new process, binding it if needed. Closes a socket at any other address.
-    pub(super) fn lend(&mut self, address: Option<SocketAddr>) -> io::Result<Option<OwnedFd>> {
+    pub(super) fn fd_for_child(&mut self, address: Option<SocketAddr>) -> io::Result<Option<OwnedFd>> {
         self.listener.take_if(|(held, _)| Some(*held) != address);
         let Some(address) = address else { return Ok(None) };
         let copy = self.copy(address);
@@ -46,17 +46,17 @@ impl HeldSocket {
         Ok(listener.try_clone()?.into())
     }
 
-    /// Closes the socket once it has been unused for [`UNUSED_LIMIT`].
+    /// Closes the socket once it has been unused for [`IDLE_TIMEOUT`].
     pub(super) fn expire(&mut self, is_used: bool, now: Instant) {
         if is_used || self.listener.is_none() {
             self.closes_at = None;
-        } else if *self.closes_at.get_or_insert(now + UNUSED_LIMIT) <= now {
+        } else if *self.closes_at.get_or_insert(now + IDLE_TIMEOUT) <= now {
             *self = Self::default();
         }
     }
 
     /// The time at which [`Self::expire`] must next be called.
-    pub(super) fn due(&self) -> Option<Instant> {
+    pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.closes_at
     }
 }
@@ -64,6 +64,6 @@ impl HeldSocket {
 /// A command that runs `program` with the command's stdin as file descriptor 3.
 pub(super) fn command(program: &Path) -> Command {
     let mut command = Command::new("/bin/sh");
-    command.args(["-c", HAND_OVER]).arg(program);
+    command.args(["-c", PASS_SOCKET_SCRIPT]).arg(program);
     command
 }

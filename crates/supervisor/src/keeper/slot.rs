@@ -14,7 +14,7 @@ use crate::{logs::Recorder, processes::Identity, protocol::Reply};
 /// The backoff for restarting a service that exited unexpectedly.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(10) };
 /// Running for this long resets the backoff.
-const STEADY_AFTER: Duration = Duration::from_secs(30);
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(30);
 
 /// The state of the service or of the migration. Each has at most one main process.
 #[derive(Debug)]
@@ -29,7 +29,7 @@ pub(super) struct ProcessSlot {
     /// Whether the process is our child. The exit status of an adopted process is not available.
     pub(super) owned: bool,
     /// The task that waits for an adopted process to exit.
-    pub(super) vigil: Option<JoinHandle<()>>,
+    pub(super) exit_watcher: Option<JoinHandle<()>>,
     /// The full environment, including environment files. `None` for an adopted process.
     pub(super) environment: Option<BTreeMap<String, String>>,
     pub(super) started: Instant,
@@ -43,7 +43,7 @@ pub(super) struct ProcessSlot {
 #[derive(Debug)]
 pub(super) struct Stopping {
     /// The deadline after which SIGKILL is sent.
-    pub(super) until: Instant,
+    pub(super) deadline: Instant,
     /// The main process's exit status, once known.
     pub(super) exit: Exit,
     /// The clients that are waiting for the stop.
@@ -58,7 +58,7 @@ impl ProcessSlot {
             output: None,
             times: None,
             owned: false,
-            vigil: None,
+            exit_watcher: None,
             environment: None,
             started: Instant::now(),
             stopping: None,
@@ -68,11 +68,11 @@ impl ProcessSlot {
     }
 
     /// Records a started or adopted process.
-    pub(super) fn up(&mut self, identity: Identity, vigil: Option<JoinHandle<()>>) {
+    pub(super) fn set_running(&mut self, identity: Identity, exit_watcher: Option<JoinHandle<()>>) {
         self.identity = Some(identity);
         self.alive = true;
-        self.owned = vigil.is_none();
-        self.vigil = vigil;
+        self.owned = exit_watcher.is_none();
+        self.exit_watcher = exit_watcher;
         self.started = Instant::now();
         self.restart_at = None;
     }
@@ -82,21 +82,22 @@ impl ProcessSlot {
         self.alive || self.stopping.is_some()
     }
 
-    /// Starts tracking a stop. SIGKILL is due at `until`, and `reply` is sent once all processes have exited.
-    pub(super) fn expect_end(&mut self, until: Instant, reply: Option<oneshot::Sender<Reply>>) {
-        self.stopping = Some(Stopping { until, exit: Exit::Unknown, waiting: reply.into_iter().collect() });
+    /// Starts tracking a stop. SIGKILL is due at `deadline`, and `reply` is sent once all processes have exited.
+    pub(super) fn begin_stop(&mut self, deadline: Instant, reply: Option<oneshot::Sender<Reply>>) {
+        self.stopping =
+            Some(Stopping { deadline, exit: Exit::Unknown, waiting: reply.into_iter().collect() });
     }
 
     /// Schedules a restart with exponential backoff.
-    pub(super) fn plan_restart(&mut self, now: Instant) {
-        if now.duration_since(self.started) >= STEADY_AFTER {
+    pub(super) fn schedule_restart(&mut self, now: Instant) {
+        if now.duration_since(self.started) >= BACKOFF_RESET_AFTER {
             self.quick_restarts = 0;
         }
         self.restart_at = Some(now + BACKOFF.next(&mut self.quick_restarts));
     }
 
     /// Cancels a scheduled restart and resets the backoff.
-    pub(super) fn calm(&mut self) {
+    pub(super) fn reset_backoff(&mut self) {
         self.restart_at = None;
         self.quick_restarts = 0;
     }
@@ -108,16 +109,16 @@ mod tests {
 
     #[test]
     fn pauses_double_to_a_limit_and_begin_anew_after_a_steady_run() {
-        let mut lane = ProcessSlot::new();
+        let mut slot = ProcessSlot::new();
         let mut pauses = Vec::new();
         for _ in 0..9 {
-            let now = lane.started + Duration::from_secs(1);
-            lane.plan_restart(now);
-            pauses.push(lane.restart_at.unwrap().duration_since(now).as_millis());
+            let now = slot.started + Duration::from_secs(1);
+            slot.schedule_restart(now);
+            pauses.push(slot.restart_at.unwrap().duration_since(now).as_millis());
         }
         assert_eq!(pauses, [100, 200, 400, 800, 1600, 3200, 6400, 10_000, 10_000]);
-        let now = lane.started + STEADY_AFTER;
-        lane.plan_restart(now);
-        assert_eq!(lane.restart_at.unwrap().duration_since(now), BACKOFF.first);
+        let now = slot.started + BACKOFF_RESET_AFTER;
+        slot.schedule_restart(now);
+        assert_eq!(slot.restart_at.unwrap().duration_since(now), BACKOFF.first);
     }
 }

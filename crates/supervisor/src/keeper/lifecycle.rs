@@ -15,28 +15,28 @@ use super::state::{Event, Keeper};
 use crate::{logs::Writer, protocol::Reply, record::Stage};
 
 /// How often to check for remaining processes during a stop.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How long to wait for killed processes to exit.
-const SWEEP_LIMIT: Duration = Duration::from_secs(2);
-const SAVE_AGAIN: Duration = Duration::from_secs(1);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
+const SAVE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// An idle keeper exits after this long. The next one resumes from the record.
-const IDLE_LIMIT: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const BOTH: [Writer; 2] = [Writer::Service, Writer::Migration];
 
 impl Keeper {
     pub(super) async fn handle(&mut self, event: Event) {
         self.idle_since = Instant::now();
         match event {
-            Event::Asked(request, reply) => self.asked(request, reply).await,
+            Event::Request(request, reply) => self.handle_request(request, reply).await,
             Event::Ended(writer, identity) => {
-                let lane = self.lane(writer);
-                if lane.alive && !lane.owned && lane.identity == Some(identity) {
-                    self.ended(writer, Exit::Unknown).await;
+                let slot = self.slot(writer);
+                if slot.alive && !slot.owned && slot.identity == Some(identity) {
+                    self.on_exit(writer, Exit::Unknown).await;
                 }
             }
-            Event::Wrote => self.wrote(),
-            Event::Said { pid, word, done } => {
-                self.heard(pid, word);
+            Event::LogWritten => self.on_log_write(),
+            Event::Notified { pid, notification, done } => {
+                self.handle_notification(pid, notification);
                 drop(done);
             }
         }
@@ -47,27 +47,27 @@ impl Keeper {
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             let pid = pid.as_raw_nonzero().get().cast_unsigned();
             let is_main = |writer: &Writer| {
-                let lane = self.lane(*writer);
-                lane.alive && lane.owned && lane.identity.is_some_and(|identity| identity.pid == pid)
+                let slot = self.slot(*writer);
+                slot.alive && slot.owned && slot.identity.is_some_and(|identity| identity.pid == pid)
             };
             if let Some(writer) = BOTH.into_iter().find(is_main) {
-                self.ended(writer, exit(status)).await;
+                self.on_exit(writer, exit(status)).await;
             }
         }
     }
 
     /// Handles the exit of a main process. The remaining processes are stopped too, so that no partial service keeps running.
-    async fn ended(&mut self, writer: Writer, exit: Exit) {
+    async fn on_exit(&mut self, writer: Writer, exit: Exit) {
         tracing::info!(?writer, ?exit, "ended");
         // Trim the log once more before closing it.
-        self.look_at_logs();
-        let lane = self.lane_mut(writer);
-        (lane.alive, lane.output) = (false, None);
-        if let Some(stopping) = &mut lane.stopping {
+        self.poll_logs();
+        let slot = self.slot_mut(writer);
+        (slot.alive, slot.output) = (false, None);
+        if let Some(stopping) = &mut slot.stopping {
             stopping.exit = exit;
             // In mixed mode, the remaining processes have not received the stop signal yet.
             if self.kill_mode(writer) == KillMode::Mixed
-                && let Err(error) = self.tell_to_stop(writer)
+                && let Err(error) = self.send_stop_signal(writer)
             {
                 tracing::warn!(%error, "failed to send the stop signal to leftover processes");
             }
@@ -78,10 +78,9 @@ impl Keeper {
         if let Err(error) = self.signal(writer, Signal::KILL) {
             tracing::warn!(%error, "failed to kill leftover processes");
         }
-        let killed = self
-            .cgroup(writer)
-            .and_then(|group| killed_for_memory(group.killed_for_memory(), group.reached_its_memory()));
-        let notes: Vec<String> = killed.into_iter().chain(what_it_left(&exit, left)).collect();
+        let killed =
+            self.cgroup(writer).and_then(|group| oom_note(group.oom_kills(), group.hit_memory_limit()));
+        let notes: Vec<String> = killed.into_iter().chain(leftover_note(&exit, left)).collect();
         let note = Some(notes.join("; ")).filter(|note| !note.is_empty());
         if writer == Writer::Service
             && let Some(service) = &mut self.record.service
@@ -93,25 +92,25 @@ impl Keeper {
         if let Err(error) = self.save() {
             tracing::error!(error = %Chain(&error), "failed to record an exit");
         }
-        if let Err(error) = self.sweep(writer).await {
+        if let Err(error) = self.kill_remaining(writer).await {
             tracing::warn!(%error, "failed to clean up leftover processes");
         }
-        self.look_at_logs();
+        self.poll_logs();
         if writer == Writer::Service && self.record.service.as_ref().is_some_and(|service| service.keep) {
-            self.service.plan_restart(Instant::now());
+            self.service.schedule_restart(Instant::now());
         }
         self.publish();
     }
 
     /// Kills the remaining processes of a program, and waits for them to exit.
-    pub(super) async fn sweep(&mut self, writer: Writer) -> io::Result<()> {
-        let until = Instant::now() + SWEEP_LIMIT;
+    pub(super) async fn kill_remaining(&mut self, writer: Writer) -> io::Result<()> {
+        let deadline = Instant::now() + KILL_TIMEOUT;
         while self.signal(writer, Signal::KILL)? {
-            if Instant::now() >= until {
+            if Instant::now() >= deadline {
                 let pids: Vec<u32> = self.members(writer)?.iter().map(|member| member.pid).collect();
                 return Err(io::Error::other(format!("processes {pids:?} do not die")));
             }
-            tokio::time::sleep(LOOK_AGAIN / 4).await;
+            tokio::time::sleep(STOP_POLL_INTERVAL / 4).await;
         }
         if let Some(group) = self.cgroup(writer) {
             group.remove();
@@ -121,9 +120,9 @@ impl Keeper {
 
     /// Completes a stop once all processes have exited. Sends SIGKILL after the grace period.
     fn finish_stop(&mut self, writer: Writer) {
-        let lane = self.lane(writer);
-        let Some(stopping) = &lane.stopping else { return };
-        let (alive, overdue) = (lane.alive, Instant::now() >= stopping.until);
+        let slot = self.slot(writer);
+        let Some(stopping) = &slot.stopping else { return };
+        let (alive, overdue) = (slot.alive, Instant::now() >= stopping.deadline);
         if alive && !overdue {
             return;
         }
@@ -141,18 +140,18 @@ impl Keeper {
 
     /// Records a completed stop, and replies to the waiting clients.
     fn stopped(&mut self, writer: Writer) {
-        let Some(stopping) = self.lane_mut(writer).stopping.take() else { return };
+        let Some(stopping) = self.slot_mut(writer).stopping.take() else { return };
         if let Some(group) = self.cgroup(writer) {
             group.remove();
         }
         match writer {
             Writer::Service => {
                 self.record.service = None;
-                self.service.calm();
+                self.service.reset_backoff();
             }
             Writer::Migration => self.set_stage(writer, Stage::Ended(stopping.exit)),
         }
-        self.look_at_logs();
+        self.poll_logs();
         self.publish();
         for reply in stopping.waiting {
             // A client that has disconnected will retry.
@@ -166,38 +165,41 @@ impl Keeper {
         let Some(service) = &mut self.record.service else { return };
         let Stage::Ended(exit) = service.run.stage.clone() else { return };
         service.restarts += 1;
-        let cleared = self.sweep(Writer::Service).await;
+        let cleared = self.kill_remaining(Writer::Service).await;
         let begun = cleared.map_err(|e| Reply::fault("clear what an earlier process left", &e));
-        if let Err(refusal) = begun.and_then(|()| self.begin(Writer::Service)) {
+        if let Err(refusal) = begun.and_then(|()| self.start_run(Writer::Service)) {
             tracing::warn!(?refusal, "failed to restart the service");
             if let Some(service) = &mut self.record.service {
-                service.note = Some(format!("it could not be started again: {}", refusal.words()));
+                service.note = Some(format!("it could not be started again: {}", refusal.message()));
             }
             self.set_stage(Writer::Service, Stage::Ended(exit));
             self.service.started = Instant::now();
-            self.service.plan_restart(Instant::now());
+            self.service.schedule_restart(Instant::now());
         }
         self.publish();
     }
 
     /// The time at which [`Keeper::tick`] must next be called.
-    pub(super) fn due(&self) -> Instant {
+    pub(super) fn next_deadline(&self) -> Instant {
         let now = Instant::now();
-        let mut due = now + SAVE_AGAIN;
+        let mut due = now + SAVE_RETRY_INTERVAL;
         if !self.unsaved {
-            due = if self.is_quiet() { self.idle_since + IDLE_LIMIT } else { now + IDLE_LIMIT };
+            due = if self.is_idle() { self.idle_since + IDLE_TIMEOUT } else { now + IDLE_TIMEOUT };
         }
-        for lane in [&self.service, &self.migration] {
-            if lane.alive {
+        for slot in [&self.service, &self.migration] {
+            if slot.alive {
                 due = due.min(self.logs_due).min(self.times_due.unwrap_or(due));
             }
-            if let Some(stopping) = &lane.stopping {
-                let waits = lane.alive && now < stopping.until;
-                due = due.min(if waits { stopping.until } else { now + LOOK_AGAIN });
+            if let Some(stopping) = &slot.stopping {
+                let waits = slot.alive && now < stopping.deadline;
+                due = due.min(if waits { stopping.deadline } else { now + STOP_POLL_INTERVAL });
             }
-            due = lane.restart_at.map_or(due, |at| due.min(at));
+            due = slot.restart_at.map_or(due, |at| due.min(at));
         }
-        [self.listen_again, self.tell_at, self.socket.due()].into_iter().flatten().fold(due, Instant::min)
+        [self.rebind_at, self.publish_status_at, self.socket.next_deadline()]
+            .into_iter()
+            .flatten()
+            .fold(due, Instant::min)
     }
 
     /// Handles all expired timers.
@@ -208,15 +210,15 @@ impl Keeper {
             self.restart().await;
         }
         if self.logs_due <= now {
-            self.look_at_logs();
+            self.poll_logs();
         } else if self.times_due.is_some_and(|at| at <= now) {
             self.record_times();
         }
-        if self.listen_again.is_some_and(|at| at <= now) {
-            self.listen_on();
+        if self.rebind_at.is_some_and(|at| at <= now) {
+            self.rebind_notify();
         }
-        if self.tell_at.is_some_and(|at| at <= now) {
-            self.tell_status();
+        if self.publish_status_at.is_some_and(|at| at <= now) {
+            self.publish_status();
         }
         if self.unsaved
             && let Err(error) = self.save()
@@ -229,31 +231,31 @@ impl Keeper {
     }
 
     /// Best effort: without reserved space, the program's writes fail when the disk is full.
-    pub(super) fn keep_room(&self, writer: Writer) {
-        if let Err(error) = self.logs.keep_room(writer, self.log_limit_bytes()) {
+    pub(super) fn reserve_log_space(&self, writer: Writer) {
+        if let Err(error) = self.logs.reserve_log_space(writer, self.log_limit_bytes()) {
             tracing::warn!(%error, ?writer, "failed to reserve disk space for a log");
         }
     }
 
-    fn is_quiet(&self) -> bool {
+    fn is_idle(&self) -> bool {
         !self.service.is_busy() && !self.migration.is_busy() && self.service.restart_at.is_none()
     }
 
     /// Whether the keeper should exit. Also replies to pending `Quit` requests once everything has stopped.
     pub(super) fn is_done(&mut self) -> bool {
-        if !self.quitting.is_empty() && self.is_quiet() {
-            for reply in self.quitting.drain(..) {
+        if !self.quit_waiters.is_empty() && self.is_idle() {
+            for reply in self.quit_waiters.drain(..) {
                 let _ = reply.send(Reply::Leaving);
             }
-            self.leaving = true;
+            self.exiting = true;
         }
-        let idle = self.is_quiet() && !self.unsaved && !self.clients.any();
-        self.leaving || idle && self.idle_since.elapsed() >= IDLE_LIMIT
+        let idle = self.is_idle() && !self.unsaved && !self.clients.any();
+        self.exiting || (idle && self.idle_since.elapsed() >= IDLE_TIMEOUT)
     }
 }
 
 /// Describes OOM kills, caused by either the service's limit or the host's memory.
-fn killed_for_memory(processes: u64, by_its_limit: bool) -> Option<String> {
+fn oom_note(processes: u64, by_its_limit: bool) -> Option<String> {
     let why = if by_its_limit { "it had reached limits.memory_bytes" } else { "the host was out of memory" };
     match processes {
         0 => None,
@@ -263,7 +265,7 @@ fn killed_for_memory(processes: u64, by_its_limit: bool) -> Option<String> {
 }
 
 /// Describes the processes that remained after the main process exited.
-fn what_it_left(exit: &Exit, left: usize) -> Option<String> {
+fn leftover_note(exit: &Exit, left: usize) -> Option<String> {
     let processes = match left {
         0 => return None,
         1 => "1 process".to_owned(),
