@@ -1,6 +1,6 @@
 //! The JSON format of votes, log entries and snapshot metadata, on disk and between peers.
 //!
-//! Promise: these bytes do not depend on the version of openraft. Released agents send and store them, so the names
+//! Guarantees: these bytes do not depend on the version of openraft. Released agents send and store them, so the names
 //! and the order of fields must not change. `golden/` has a sample of each.
 
 #[cfg(test)]
