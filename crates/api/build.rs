@@ -1,6 +1,6 @@
 //! Compiles every file under `/proto` with protox, so that no `protoc` is needed to build.
 //!
-//! Answers are written as JSON by what is derived here: a field has its own name there, and a word of a closed list is a word.
+//! Also derives the JSON form of the messages: fields keep their proto names, and enum values are written as strings.
 
 use std::{env, fmt::Write as _, fs, path::PathBuf};
 
@@ -8,8 +8,8 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, FileDescriptorSet, field_descriptor_proto::Type};
 use tonic_prost_build::Builder;
 
-/// Messages that are one value in JSON. The crate says which.
-const VALUES: [&str; 3] = ["Cursor", "Fence", "Release"];
+/// Messages that serialize as a single string, with a manual `Serialize` implementation.
+const STRING_MESSAGES: [&str; 3] = ["Cursor", "Fence", "Release"];
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let root = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("../../proto");
@@ -26,25 +26,25 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
     fs::write(out.join("texts.rs"), messages.map(texts).collect::<String>())?;
-    as_json(tonic_prost_build::configure(), &descriptors).compile_fds(descriptors)?;
+    derive_json(tonic_prost_build::configure(), &descriptors).compile_fds(descriptors)?;
     Ok(())
 }
 
-fn as_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder {
+fn derive_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder {
     let messages =
         descriptors.file.iter().flat_map(|file| file.message_type.iter().map(move |it| (file.package(), it)));
-    for (package, message) in messages.filter(|(_, message)| !VALUES.contains(&message.name())) {
+    for (package, message) in messages.filter(|(_, message)| !STRING_MESSAGES.contains(&message.name())) {
         let path = format!(".{package}.{}", message.name());
         let derived = "#[derive(serde::Serialize)]\n#[serde(rename_all = \"snake_case\")]";
         builder = builder.type_attribute(&path, derived);
         for field in &message.field {
             let with = match (field.r#type(), field.name()) {
                 (Type::Enum, _) => {
-                    let list = field.type_name().rsplit('.').next().unwrap_or_default();
-                    format!("crate::words::write::<crate::v1::{list}, _, _>")
+                    let enum_name = field.type_name().rsplit('.').next().unwrap_or_default();
+                    format!("crate::enum_names::serialize::<crate::v1::{enum_name}, _, _>")
                 }
-                // People and programs know a rollout as `r12`.
-                (Type::Uint64, "rollout") => "crate::words::write_rollout".to_owned(),
+                // Rollout ids are displayed as `r12`.
+                (Type::Uint64, "rollout") => "crate::enum_names::serialize_rollout".to_owned(),
                 _ => continue,
             };
             let attribute = format!("#[serde(serialize_with = \"{with}\")]");
@@ -52,8 +52,8 @@ fn as_json(mut builder: Builder, descriptors: &FileDescriptorSet) -> Builder {
         }
     }
     for part in ["git_rev", "ci_run", "author"] {
-        let said = "#[serde(skip_serializing_if = \"String::is_empty\")]";
-        builder = builder.field_attribute(format!("Provenance.{part}"), said);
+        let skip_if_empty = "#[serde(skip_serializing_if = \"String::is_empty\")]";
+        builder = builder.field_attribute(format!("Provenance.{part}"), skip_if_empty);
     }
     builder = builder.field_attribute("Policy.knows_gates", "#[serde(skip)]");
     builder.field_attribute("Operator.caller", "#[serde(skip_serializing_if = \"Option::is_none\")]")
@@ -69,17 +69,17 @@ fn texts(message: &DescriptorProto) -> String {
         .collect();
     let mut body = String::new();
     for field in message.field.iter().filter(|field| matches!(field.r#type(), Type::String | Type::Message)) {
-        let own = field.name();
+        let field_name = field.name();
         let oneof = field.oneof_index.filter(|_| !field.proto3_optional());
         let _ = match oneof.and_then(|at| message.oneof_decl.get(usize::try_from(at).ok()?)) {
             Some(oneof) => {
-                let (group, kind, variant) = (oneof.name(), camel_case(oneof.name()), camel_case(own));
+                let (group, kind, variant) = (oneof.name(), camel_case(oneof.name()), camel_case(field_name));
                 writeln!(
                     body,
-                    "if let Some(v1::{module}::{kind}::{variant}(it)) = &mut self.r#{group} {{ it.edit_texts({own:?}, edit); }}"
+                    "if let Some(v1::{module}::{kind}::{variant}(it)) = &mut self.r#{group} {{ it.edit_texts({field_name:?}, edit); }}"
                 )
             }
-            None => writeln!(body, "self.r#{own}.edit_texts({own:?}, edit);"),
+            None => writeln!(body, "self.r#{field_name}.edit_texts({field_name:?}, edit);"),
         };
     }
     let edit = if body.is_empty() { "_" } else { "edit" };

@@ -6,9 +6,11 @@
 //!
 //! This crate makes no decisions: logic that chooses what happens to a service belongs in `model`.
 //!
+//! The top-level modules form layers, and each imports only those below it. docs/ARCHITECTURE.md lists them in order.
+//!
 //! # After a lost majority
 //!
-//! `cluster::recovery` builds a new cluster from one voter's log or from a backup. It does not edit the old cluster's
+//! `membership::recovery` builds a new cluster from one voter's log or from a backup. It does not edit the old cluster's
 //! membership, as etcd's `--force-new-cluster` does: if the old majority came back, it would be accepted as a peer with
 //! a conflicting log.
 //!
@@ -17,7 +19,7 @@
 //!   clock that was set back would produce old fences.
 //! - Hosts of the old cluster switch to the new one when they learn of it, even a majority that was only partitioned.
 //!   Any other rule could split the fleet. With TLS, such a majority first requires confirmation from a member or from
-//!   two hosts (`cluster::recovery::verify_news`); until then there are two clusters.
+//!   two hosts (`membership::recovery::verify_successor`); until then there are two clusters.
 //! - An agent that switches restarts itself with `exec`. It keeps its pid, so the service manager does not notice, and
 //!   no task of the old cluster keeps running.
 
@@ -28,14 +30,19 @@ mod context;
 mod distribution;
 mod grpc;
 mod leader;
-mod monitoring;
+mod log_record;
+mod membership;
+mod metrics;
+mod notifications;
 mod services;
 mod startup;
+mod state_dir;
+mod status;
 mod system;
 mod tasks;
 mod trust;
 
-use model::{HostId, fleet::Declaration};
+use model::HostId;
 use raft::{InvalidNodeId, NodeId};
 
 pub use self::startup::command_line::main;
@@ -49,15 +56,4 @@ pub(crate) fn node_id(host: &HostId, state: &str) -> Result<NodeId, InvalidNodeI
 
 pub(crate) fn host_of(node: &str) -> Option<HostId> {
     node.rsplit_once('.')?.0.parse().ok()
-}
-
-/// The part of a service's configuration that this host declares to the fleet.
-fn declaration(service: &config::Service) -> Declaration {
-    Declaration {
-        port: service.address.port(),
-        probe: service.probe.as_ref().map(ToString::to_string),
-        balancer: service.balancer.as_ref().map(adapters::declared),
-        channel: service.channel.as_ref().map(|channel| channel.url.to_string()),
-        backs_up: service.programs.before_migrate.is_some(),
-    }
 }

@@ -34,7 +34,7 @@ pub(crate) trait Periodic: Send + 'static {
 #[derive(Debug, Clone)]
 pub(crate) struct TaskStatus {
     pub(crate) name: String,
-    /// When it last recorded a result, or else when it started.
+    /// The time of the task's last result, or else of its start.
     pub(crate) last_run: Instant,
     /// When a run last succeeded.
     pub(crate) last_success: Option<Instant>,
@@ -45,7 +45,7 @@ pub(crate) struct TaskStatus {
 }
 
 impl TaskStatus {
-    /// For how long all its runs have failed.
+    /// How long the task has been failing continuously.
     pub(crate) fn failing_for(&self) -> Duration {
         self.failing_since.map_or(Duration::ZERO, |since| self.last_run - since)
     }
@@ -55,7 +55,7 @@ impl TaskStatus {
 #[derive(Clone)]
 pub(crate) struct Tasks {
     table: Arc<Mutex<Table>>,
-    /// Ends the agent with this reason.
+    /// Setting a reason here shuts the agent down.
     failed: watch::Sender<Option<String>>,
 }
 
@@ -71,8 +71,8 @@ impl Tasks {
         Self { table: Arc::default(), failed }
     }
 
-    /// Wraps `body` as a named task, for the caller to spawn or await. A panic ends the agent: restarted, it resumes from its disk,
-    /// which is better than an agent that has lost a part.
+    /// Wraps `body` as a named task, for the caller to spawn or await. A panic shuts the agent down, because restarting
+    /// from the state on disk is safer than running without the task.
     pub(crate) fn run<'a, F>(&self, name: String, body: impl FnOnce(Task) -> F) -> BoxFuture<'a, ()>
     where
         F: Future<Output = ()> + Send + 'a,
@@ -113,7 +113,7 @@ impl Tasks {
         })
     }
 
-    /// The tasks that run now.
+    /// The status of each running task.
     pub(crate) fn statuses(&self) -> Vec<TaskStatus> {
         lock(&self.table).running.values().cloned().collect()
     }
@@ -174,7 +174,7 @@ mod tests {
 
     use super::*;
 
-    /// Takes its results from the test, and says when it is ready for the next.
+    /// A periodic task that receives its results from the test, and signals when it is ready for the next.
     struct Scripted {
         results: mpsc::Receiver<Result<(), String>>,
         ready: mpsc::Sender<()>,

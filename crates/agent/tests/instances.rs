@@ -1,4 +1,4 @@
-//! Several instances with real keepers, and agents that die between two of their calls.
+//! Tests multiple instances with real keepers, including agent crashes between two keeper calls.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,11 +18,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use supervisor::KeeperClient;
 use tempfile::TempDir;
 
-/// Longest wait for anything.
-const PATIENCE: Duration = Duration::from_secs(30);
+/// The timeout for every wait.
+const TIMEOUT: Duration = Duration::from_secs(30);
 const GRACE: Duration = Duration::from_secs(10);
 
-/// A directory with keepers in it, and all that they run. Everything of it is killed in the end.
+/// A temporary directory with keepers and their services. Dropping it kills all of them.
 struct World {
     dir: TempDir,
 }
@@ -51,13 +51,13 @@ impl World {
         })
     }
 
-    /// What an agent has that is started now.
+    /// The supervisors of a newly started agent.
     fn agent(&self, wanted: usize) -> Supervisors<KeeperClient> {
         let count = Count::open(self.path(), wanted).unwrap();
         Supervisors::new(|number| self.keeper(number), count, 8080)
     }
 
-    /// A service that writes down its port and number, and stays. A shell that runs it is found by its script's path.
+    /// A service that records its port and instance number, and keeps running. Its script's path identifies its process.
     fn launch(&self, revision: u64, release: &str) -> Launch {
         let program = self.path().join(format!("serve-{release}"));
         let script =
@@ -79,9 +79,9 @@ impl World {
         }
     }
 
-    /// What the instances of a release have said, once so many have.
+    /// Waits for the given number of a release's instances to start, and returns their records.
     async fn said(&self, release: &str, count: usize) -> BTreeSet<String> {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let text = fs::read_to_string(self.path().join(format!("said-{release}"))).unwrap_or_default();
             let lines: BTreeSet<String> = text.lines().map(str::to_owned).collect();
@@ -90,13 +90,13 @@ impl World {
             }
             assert!(
                 Instant::now() < deadline,
-                "deadline has elapsed: waited {PATIENCE:?} until {count} of {release} said: {lines:?}"
+                "deadline has elapsed: waited {TIMEOUT:?} until {count} of {release} said: {lines:?}"
             );
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }
 
-    /// The processes of this world: keepers and services.
+    /// The keeper and service processes of this test.
     fn processes(&self) -> Vec<Pid> {
         let dir = self.path().as_os_str().as_encoded_bytes();
         let pids =
@@ -111,7 +111,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        // Keepers first: they would start services again. A second look finds what was started between.
+        // Kill keepers first, or they would restart services. A second scan finds processes started in between.
         for _ in 0..3 {
             self.processes().into_iter().for_each(|pid| {
                 let _ = kill_process(pid, Signal::KILL);
@@ -150,7 +150,7 @@ async fn they_outlive_their_agent_and_what_was_broken_off_is_gone_on_with() {
     let said: BTreeSet<String> = (0..3).map(|n| format!("{n} at {}", 8080 + n)).collect();
     assert_eq!(world.said("a", 3).await, said);
 
-    // An agent died after the first of three stops; another one sees a service that runs, and stops it.
+    // The agent crashed after the first of three stops. The next agent sees a running service, and stops it.
     world.keeper(0).stop(fence(2), GRACE).await.unwrap();
     let agent = world.agent(3);
     let seen = agent.observe().await.unwrap();
@@ -159,7 +159,7 @@ async fn they_outlive_their_agent_and_what_was_broken_off_is_gone_on_with() {
     let seen = agent.stop(fence(2), GRACE).await.unwrap();
     assert_eq!((seen.process, pids(&agent.observe().await.unwrap())), (Process::Stopped, vec![]));
 
-    // An agent died after the second of three starts; another one sees one that is not over, and completes it.
+    // The agent crashed after the second of three starts. The next agent sees an incomplete start, and completes it.
     for number in [0, 2] {
         let mut launch = world.launch(2, "b");
         launch
@@ -186,17 +186,17 @@ async fn one_that_dies_is_told_of_and_kept_running_alone() {
     let pid = Pid::from_raw(before[1].cast_signed()).unwrap();
     let change = seen.change;
     kill_process(pid, Signal::KILL).unwrap();
-    let wait = tokio::time::timeout(PATIENCE, agent.changed(change));
+    let wait = tokio::time::timeout(TIMEOUT, agent.changed(change));
     let seen = wait.await.expect("its end is told").unwrap();
     assert!(matches!(seen.process, Process::Exited { exit: Exit::Signal(9), .. }), "{seen:?}");
     assert_eq!(pids(&seen), before[..1]);
 
     let mut seen = agent.keep_running(fence(1), true).await.unwrap();
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !runs(&seen) {
         assert!(
             Instant::now() < deadline,
-            "deadline has elapsed: waited {PATIENCE:?} until it runs again: {seen:?}"
+            "deadline has elapsed: waited {TIMEOUT:?} until it runs again: {seen:?}"
         );
         seen = agent.changed(seen.change).await.unwrap();
     }

@@ -1,78 +1,74 @@
-//! The table of calls: who may make one, who answers it, whether it may be sent again, whether it owes a reason, and how long it may take.
+//! The rules for each public API call: required role, routing, retry safety, whether it needs a reason, and timeout.
 //!
-//! Agents and clients go by it, and docs/api.md is written from it.
+//! Agents and clients both use this table, and the one in docs/api.md is generated from it.
 //!
-//! Absent on purpose: what agents ask of each other. Each of these calls is made in one place, which knows how long it can wait.
+//! Out of scope: calls between agents. Each has a single call site, which sets its own timeout.
 
 use std::time::Duration;
 
 use model::Role;
 
-/// Who answers a call. Whoever else is asked passes it on.
+/// The agents that can serve a call. Other agents forward it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Answers {
-    /// The leader, and nobody without a majority.
+pub enum ServedBy {
+    /// The leader. The call fails without a quorum.
     Leader,
-    /// The leader; without one any agent, from its replica, and marked as stale.
+    /// The leader. Without one, any agent responds from its replica and marks the response as stale.
     LeaderOrStale,
     /// Any member of the Raft group.
     Member,
-    /// The agent that is asked.
-    Asked,
+    /// The agent that receives the call.
+    Receiver,
 }
 
-/// Whether a call may be sent again when its answer was lost.
+/// Whether a call can be retried after its response was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Repeat {
-    /// It changes nothing.
-    Question,
-    /// Twice is the same as once.
-    Freely,
-    /// The second time could meet the next rollout, or the next grant.
+pub enum Retry {
+    /// Safe to retry, because the call changes nothing.
+    ReadOnly,
+    /// Safe to retry, because a duplicate has no further effect.
+    Idempotent,
+    /// Unsafe to retry: a duplicate could apply to the next rollout or grant.
     Never,
 }
 
-/// What holds for a call.
+/// One row of the call table.
 #[derive(Debug, Clone, Copy)]
 pub struct Rules {
-    /// Its name in the protocol.
+    /// The gRPC method name.
     pub name: &'static str,
-    /// Who may make it.
+    /// The minimum role of the caller.
     pub role: Role,
-    /// Who answers.
-    pub answers: Answers,
-    /// Whether it may be sent again.
-    pub repeat: Repeat,
-    /// Whether `by.reason` is required: somebody's word takes the place of evidence.
+    pub served_by: ServedBy,
+    pub retry: Retry,
+    /// Whether `by.reason` is required, as it is for manual overrides.
     pub owes_reason: bool,
-    /// Longest wait for the answer, or for the beginning of a stream.
-    pub limit: Duration,
+    /// The timeout for the response, or for the start of a stream.
+    pub timeout: Duration,
 }
 
 macro_rules! table {
-    ($($name:ident $role:ident $answers:ident $repeat:ident $reason:literal $seconds:literal)+) => {
-        /// Every call, by its name in the protocol.
+    ($($name:ident $role:ident $served_by:ident $retry:ident $reason:literal $seconds:literal)+) => {
+        /// A method of the public API.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-        #[expect(missing_docs, reason = "the protocol says what each is for")]
         pub enum Call {
             $($name,)+
         }
 
         impl Call {
-            /// All of them, in the order of the table.
+            /// All calls, in table order.
             pub const ALL: &[Self] = &[$(Self::$name,)+];
 
-            /// What holds for it.
             #[must_use]
             pub const fn rules(self) -> &'static Rules {
                 match self {
                     $(Self::$name => const { &Rules {
                         name: stringify!($name),
                         role: Role::$role,
-                        answers: Answers::$answers,
-                        repeat: Repeat::$repeat,
+                        served_by: ServedBy::$served_by,
+                        retry: Retry::$retry,
                         owes_reason: $reason,
-                        limit: Duration::from_secs($seconds),
+                        timeout: Duration::from_secs($seconds),
                     } },)+
                 }
             }
@@ -81,97 +77,97 @@ macro_rules! table {
 }
 
 table! {
-    // call            who may   who answers    again     reason  seconds
-    Push               Deployer  Leader         Freely    false   120
-    Fetch              Deployer  Asked          Question  false   5
-    PlanUpload         Deployer  Asked          Freely    false   120
-    Upload             Deployer  Asked          Freely    false   30
-    CountCopies        Viewer    Asked          Question  false   15
-    PreviewPush        Deployer  Leader         Question  false   120
-    Rollback           Deployer  Leader         Never     false   5
-    RollbackAndQuarantine Operator Leader       Never     true    5
-    Restart            Deployer  Leader         Never     false   5
-    Reboot             Deployer  Leader         Never     false   5
-    Witness            Deployer  Asked          Question  false   12
-    Watch              Viewer    Member         Question  false   5
-    Status             Viewer    LeaderOrStale  Question  false   5
-    History            Viewer    LeaderOrStale  Question  false   4
-    Events             Viewer    Member         Question  false   5
-    Logs               Viewer    Asked          Question  false   5
-    Run                Operator  Asked          Never     false   120
-    ListRuns           Operator  Asked          Question  false   5
-    ReadRun            Operator  Asked          Question  false   5
-    StopRun            Operator  Asked          Freely    false   30
-    Pause              Deployer  Leader         Never     false   5
-    Resume             Deployer  Leader         Never     false   5
-    Abort              Deployer  Leader         Never     false   5
-    Approve            Deployer  Leader         Never     false   5
-    OpenGate           Operator  Leader         Freely    true    5
-    Freeze             Operator  Leader         Freely    true    5
-    Thaw               Operator  Leader         Never     false   5
-    AddQuarantine      Operator  Leader         Freely    true    5
-    Statement          Viewer    Asked          Question  false   30
-    Sign               Deployer  Leader         Freely    false   30
-    SetPolicy          Operator  Leader         Freely    false   5
-    ResolveMigration   Operator  Leader         Never     true    5
-    Contract           Operator  Leader         Never     false   5
-    SetSchema          Operator  Leader         Never     true    5
-    ReleaseQuarantine  Operator  Leader         Never     true    5
-    BreakLock          Operator  Leader         Never     true    5
-    ExcludeHost        Operator  Leader         Freely    true    5
-    IncludeHost        Operator  Leader         Freely    false   5
-    DrainHost          Operator  Leader         Freely    false   5
-    DrainServices      Operator  Leader         Freely    false   5
-    Stop               Operator  Leader         Freely    true    5
-    Start              Operator  Leader         Freely    false   5
-    AdmitHost          Operator  Leader         Freely    false   5
-    RemoveHost         Operator  Leader         Freely    true    5
-    ClusterBootstrap   Admin     Asked          Freely    true    5
-    ClusterBackup      Admin     LeaderOrStale  Question  false   60
-    ClusterRecover     Admin     Asked          Never     true    60
-    RequireTls         Admin     Leader         Freely    false   10
-    RaiseLevel         Admin     Leader         Freely    true    5
-    AddBan             Admin     Leader         Freely    false   10
-    LiftBan            Admin     Leader         Freely    false   5
-    ListBans           Viewer    LeaderOrStale  Question  false   5
-    ClusterShow        Viewer    LeaderOrStale  Question  false   5
-    WhoAmI             Viewer    Asked          Question  false   5
+    // call                role      served by      retry       reason  seconds
+    Push                   Deployer  Leader         Idempotent  false   120
+    Fetch                  Deployer  Receiver       ReadOnly    false   5
+    PlanUpload             Deployer  Receiver       Idempotent  false   120
+    Upload                 Deployer  Receiver       Idempotent  false   30
+    CountCopies            Viewer    Receiver       ReadOnly    false   15
+    PreviewPush            Deployer  Leader         ReadOnly    false   120
+    Rollback               Deployer  Leader         Never       false   5
+    RollbackAndQuarantine  Operator  Leader         Never       true    5
+    Restart                Deployer  Leader         Never       false   5
+    Reboot                 Deployer  Leader         Never       false   5
+    Witness                Deployer  Receiver       ReadOnly    false   12
+    Watch                  Viewer    Member         ReadOnly    false   5
+    Status                 Viewer    LeaderOrStale  ReadOnly    false   5
+    History                Viewer    LeaderOrStale  ReadOnly    false   4
+    Events                 Viewer    Member         ReadOnly    false   5
+    Logs                   Viewer    Receiver       ReadOnly    false   5
+    Run                    Operator  Receiver       Never       false   120
+    ListRuns               Operator  Receiver       ReadOnly    false   5
+    ReadRun                Operator  Receiver       ReadOnly    false   5
+    StopRun                Operator  Receiver       Idempotent  false   30
+    Pause                  Deployer  Leader         Never       false   5
+    Resume                 Deployer  Leader         Never       false   5
+    Abort                  Deployer  Leader         Never       false   5
+    Approve                Deployer  Leader         Never       false   5
+    OpenGate               Operator  Leader         Idempotent  true    5
+    Freeze                 Operator  Leader         Idempotent  true    5
+    Thaw                   Operator  Leader         Never       false   5
+    AddQuarantine          Operator  Leader         Idempotent  true    5
+    Statement              Viewer    Receiver       ReadOnly    false   30
+    Sign                   Deployer  Leader         Idempotent  false   30
+    SetPolicy              Operator  Leader         Idempotent  false   5
+    ResolveMigration       Operator  Leader         Never       true    5
+    Contract               Operator  Leader         Never       false   5
+    SetSchema              Operator  Leader         Never       true    5
+    ReleaseQuarantine      Operator  Leader         Never       true    5
+    BreakLock              Operator  Leader         Never       true    5
+    ExcludeHost            Operator  Leader         Idempotent  true    5
+    IncludeHost            Operator  Leader         Idempotent  false   5
+    DrainHost              Operator  Leader         Idempotent  false   5
+    DrainServices          Operator  Leader         Idempotent  false   5
+    Stop                   Operator  Leader         Idempotent  true    5
+    Start                  Operator  Leader         Idempotent  false   5
+    AdmitHost              Operator  Leader         Idempotent  false   5
+    RemoveHost             Operator  Leader         Idempotent  true    5
+    ClusterBootstrap       Admin     Receiver       Idempotent  true    5
+    ClusterBackup          Admin     LeaderOrStale  ReadOnly    false   60
+    ClusterRecover         Admin     Receiver       Never       true    60
+    RequireTls             Admin     Leader         Idempotent  false   10
+    RaiseLevel             Admin     Leader         Idempotent  true    5
+    AddBan                 Admin     Leader         Idempotent  false   10
+    LiftBan                Admin     Leader         Idempotent  false   5
+    ListBans               Viewer    LeaderOrStale  ReadOnly    false   5
+    ClusterShow            Viewer    LeaderOrStale  ReadOnly    false   5
+    WhoAmI                 Viewer    Receiver       ReadOnly    false   5
 }
 
 impl Call {
-    /// The call with this name in the protocol.
+    /// Looks up a call by its gRPC method name.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|call| call.rules().name == name)
     }
 
-    /// The call at this path of HTTP.
+    /// Looks up a call by its HTTP path.
     pub(crate) fn at(path: &str) -> Option<Self> {
         path.rsplit('/').next().and_then(Self::named)
     }
 
-    /// Whether it becomes an entry of the log.
+    /// Whether the call is proposed to the Raft log.
     #[must_use]
     pub fn is_proposed(self) -> bool {
-        self.rules().answers == Answers::Leader && self.rules().repeat != Repeat::Question
+        self.rules().served_by == ServedBy::Leader && self.rules().retry != Retry::ReadOnly
     }
 
-    /// Whether an agent may pass the call itself on to another one.
+    /// Whether an agent may forward the request itself, as opposed to a proposal.
     #[must_use]
     pub fn is_forwarded(self) -> bool {
         self == Self::ClusterRecover
-            || (self.rules().repeat == Repeat::Question && self.rules().answers != Answers::Asked)
+            || (self.rules().retry == Retry::ReadOnly && self.rules().served_by != ServedBy::Receiver)
     }
 
-    /// Whether its caller signs it, because another agent may have to check the caller's role.
+    /// Whether the caller signs the call, so that another agent can check the caller's role.
     #[must_use]
     pub fn is_signed(self) -> bool {
         Role::Viewer < self.rules().role && (self.is_proposed() || self.is_forwarded())
     }
 }
 
-/// The calls that have the fleet do something and are answered with "done": what each is called in code, its message, and its row. Whoever serves or
-/// makes them gives a macro that turns this list into what it needs.
+/// Invokes the given macro with the list of calls that return `OperateResponse`. Each entry has the method name, the
+/// request type and the [`Call`] variant.
 #[macro_export]
 macro_rules! operations {
     ($make:ident) => {
@@ -207,12 +203,12 @@ macro_rules! operations {
     };
 }
 
-/// Serves what [`operations!`] lists, in an implementation of the generated trait: each call goes to `serve`, which takes its
-/// [`Operation`](crate::Operation).
+/// Implements the server methods for [`operations!`]. Each wraps its request in an [`Operation`](crate::Operation) and
+/// calls `self.serve`.
 #[macro_export]
 macro_rules! serve_operations {
     ($($name:ident $message:ident $call:ident,)+) => {$(
-        /// As the attribute of the block makes it of an asynchronous function; it does not look into macros.
+        /// Desugared manually, because `#[async_trait]` does not rewrite macro output.
         fn $name<'a, 'b>(
             &'a self,
             request: ::tonic::Request<$crate::v1::$message>,
@@ -251,25 +247,25 @@ mod tests {
         assert_eq!(rows.len(), Call::ALL.len(), "a call has two rows");
     }
 
-    /// The rows of the calls that people and tools make, as docs/api.md shows them.
+    /// Renders the call table for docs/api.md.
     fn page() -> String {
         let mut page =
             "| call | role | answered by | after a lost answer | `by.reason` | seconds |\n|---|---|---|---|---|---|\n"
                 .to_owned();
         for rules in Call::ALL.iter().map(|call| call.rules()) {
-            let answers = match rules.answers {
-                Answers::Leader => "the leader",
-                Answers::LeaderOrStale => "the leader, else stale",
-                Answers::Member => "a member",
-                Answers::Asked => "the agent asked",
+            let served_by = match rules.served_by {
+                ServedBy::Leader => "the leader",
+                ServedBy::LeaderOrStale => "the leader, else stale",
+                ServedBy::Member => "a member",
+                ServedBy::Receiver => "the agent asked",
             };
-            let repeat = match rules.repeat {
-                Repeat::Question | Repeat::Freely => "repeat",
-                Repeat::Never => "look first",
+            let retry = match rules.retry {
+                Retry::ReadOnly | Retry::Idempotent => "repeat",
+                Retry::Never => "look first",
             };
             let reason = if rules.owes_reason { "required" } else { "" };
-            let (name, role, seconds) = (rules.name, rules.role, rules.limit.as_secs());
-            writeln!(page, "| `{name}` | {role} | {answers} | {repeat} | {reason} | {seconds} |").unwrap();
+            let (name, role, seconds) = (rules.name, rules.role, rules.timeout.as_secs());
+            writeln!(page, "| `{name}` | {role} | {served_by} | {retry} | {reason} | {seconds} |").unwrap();
         }
         page
     }

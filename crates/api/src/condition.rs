@@ -1,35 +1,34 @@
-//! Whether a service is well, judged from its status. It needs no field that released agents lack.
+//! Derives a service's health from its status, using only fields that all released agents send.
 
 use std::fmt;
 
 use crate::v1::{Availability, HostPhase, HostStatus, RolloutWord, ServiceStatus};
 
-/// How a service is, in one word.
+/// A service's overall health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Condition {
-    /// Every host that should serve does, or is in the middle of an orderly change.
+    /// Every expected host is in service, or in a change that is proceeding normally.
     Ok,
-    /// An operator has stopped it.
+    /// An operator has stopped the service.
     Stopped,
-    /// Some hosts that should serve do not.
+    /// Some expected hosts are out of service.
     Degraded,
-    /// None does.
+    /// No host is in service.
     Down,
 }
 
-/// A service's condition, with the numbers behind it.
+/// A service's condition and host counts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Capacity {
-    /// The verdict.
     pub condition: Condition,
     /// Hosts in service.
     pub serving: usize,
-    /// Hosts that should be: those that have a release or have failed to start one, and are neither drained nor excluded.
+    /// Hosts that should be in service: they have a release or failed to start one, and are neither drained nor excluded.
     pub expected: usize,
 }
 
 impl Condition {
-    /// The word for programs.
+    /// The machine-readable name.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -40,7 +39,7 @@ impl Condition {
         }
     }
 
-    /// Whether `status --check` fails for it.
+    /// Whether this condition makes `status --check` fail.
     #[must_use]
     pub fn is_alarming(self) -> bool {
         matches!(self, Self::Degraded | Self::Down)
@@ -60,25 +59,25 @@ impl fmt::Display for Capacity {
 }
 
 impl ServiceStatus {
-    /// How many hosts serve, and whether that is enough.
+    /// Counts the hosts in service, and derives the condition.
     #[must_use]
     pub fn capacity(&self) -> Capacity {
         if self.is_system() {
             return self.system_capacity();
         }
         // While another host serves, one that is still fetching its first release raises no alarm.
-        let is_dark = self.completed.is_some() && !self.hosts.iter().any(HostStatus::serves);
+        let none_serves = self.completed.is_some() && !self.hosts.iter().any(HostStatus::serves);
         let should_serve = |host: &&HostStatus| {
             let has_release = host.current.is_some()
                 || (self.completed.is_some() && (host.counted || host.last_failure.is_some()));
-            (has_release || is_dark) && host.parked.is_none() && host.excluded.is_none()
+            (has_release || none_serves) && host.parked.is_none() && host.excluded.is_none()
         };
         let hosts: Vec<&HostStatus> = self.hosts.iter().filter(should_serve).collect();
         let serving = hosts.iter().filter(|host| host.serves()).count();
-        let failing = hosts.iter().filter(|host| !host.serves() && !host.changes_in_order()).count();
+        let failing = hosts.iter().filter(|host| !host.serves() && !host.is_changing_normally()).count();
         let condition = match (failing, serving) {
             _ if self.stopped.is_some() => Condition::Stopped,
-            _ if is_dark && self.hosts.is_empty() => Condition::Down,
+            _ if none_serves && self.hosts.is_empty() => Condition::Down,
             (0, _) => Condition::Ok,
             (_, 0) => Condition::Down,
             _ => Condition::Degraded,
@@ -86,17 +85,17 @@ impl ServiceStatus {
         Capacity { condition, serving, expected: hosts.len() }
     }
 
-    /// A host needs no system release to be well, and may be silent while it reboots.
+    /// For `@system`, a host is healthy even without a release, and may be silent while it reboots.
     fn system_capacity(&self) -> Capacity {
         let is_halted = self.active.as_ref().is_some_and(|it| it.phase_word() == RolloutWord::Halted);
-        let is_well = |host: &&HostStatus| match host.phase() {
+        let is_healthy = |host: &&HostStatus| match host.phase() {
             _ if host.system.as_ref().is_some_and(|system| system.damaged) => false,
             Some(HostPhase::Stuck) => false,
             None | Some(HostPhase::Granted) => host.silent_ms.is_none(),
-            Some(_) => host.silent_ms.is_none() || !is_halted && self.awaits_return_of(host),
+            Some(_) => host.silent_ms.is_none() || (!is_halted && self.awaits_return_of(host)),
         };
         let hosts = || self.hosts.iter().filter(|host| host.excluded.is_none());
-        let (serving, expected) = (hosts().filter(is_well).count(), hosts().count());
+        let (serving, expected) = (hosts().filter(is_healthy).count(), hosts().count());
         let condition = if serving == expected { Condition::Ok } else { Condition::Degraded };
         Capacity { condition, serving, expected }
     }
@@ -113,11 +112,11 @@ impl HostStatus {
         self.availability() == Availability::In && self.silent_ms.is_none() && !is_looping
     }
 
-    fn changes_in_order(&self) -> bool {
-        let is_orderly = |phase| !matches!(phase, HostPhase::Granted | HostPhase::Stuck);
+    fn is_changing_normally(&self) -> bool {
+        let is_progressing = |phase| !matches!(phase, HostPhase::Granted | HostPhase::Stuck);
         // If the host does not return from a system change, `@system` raises the alarm.
         let may_be_silent = self.change.as_ref().is_some_and(|change| change.for_system);
-        self.phase().is_some_and(is_orderly) && (self.silent_ms.is_none() || may_be_silent)
+        self.phase().is_some_and(is_progressing) && (self.silent_ms.is_none() || may_be_silent)
     }
 }
 

@@ -1,4 +1,4 @@
-//! A place in the order of events. A client resumes after the last one it has seen.
+//! A position in the event stream. A client resumes after the last cursor that it received.
 
 use std::{cmp::Ordering, fmt, str::FromStr};
 
@@ -7,7 +7,7 @@ use model::Revision;
 use crate::v1::Cursor;
 
 impl Cursor {
-    /// The place after every event of `revision`.
+    /// The position after all events of `revision`.
     #[must_use]
     pub fn end_of(revision: Revision) -> Self {
         Self { revision: revision.0, index: u32::MAX }
@@ -26,7 +26,7 @@ impl Ord for Cursor {
     }
 }
 
-/// As `42.0`, or `42` for the place after every event of log entry 42.
+/// Formats as `42.0`, or as `42` for the position after all events of revision 42.
 impl fmt::Display for Cursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.index {
@@ -36,7 +36,6 @@ impl fmt::Display for Cursor {
     }
 }
 
-/// Text that is no cursor.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("cursor {0:?}: must be a revision such as 42, or a revision and an index such as 42.0")]
 pub struct InvalidCursor(String);

@@ -1,35 +1,35 @@
-//! What the command line ends with. Scripts rely on these numbers, so they never change their meaning.
+//! The command line's exit codes. Scripts rely on them, so their meanings never change.
 
 use std::fmt;
 
-/// How a command ended.
+/// The result of a command.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Exit {
-    /// 0: it was done; a rollout that was waited for has completed.
+    /// 0: success. If the command waited for a rollout, the rollout has completed.
     Done,
     /// 1: the rollout failed, was rolled back or was aborted.
     Failed,
-    /// 2: the roll back failed as well, and a host is out.
+    /// 2: the rollback also failed, and a host is out of service.
     RollbackFailed,
     /// 3: the rollout is halted until an operator decides.
     Halted,
-    /// 4: a newer push took the rollout's place.
+    /// 4: a newer push superseded the rollout.
     Superseded,
-    /// 5: what was asked for was refused, and nothing was changed.
+    /// 5: the request was refused, and nothing was changed.
     Rejected,
-    /// 64: the command line makes no sense.
+    /// 64: invalid arguments.
     Usage,
-    /// 69: no agent answers, or those that do have no quorum.
+    /// 69: no agent is reachable, or there is no quorum.
     Unavailable,
-    /// 75: gave up waiting; the rollout goes on.
+    /// 75: the wait timed out; the rollout continues.
     GaveUp,
-    /// 130: interrupted from the keyboard; the rollout goes on.
+    /// 130: interrupted from the keyboard; the rollout continues.
     Interrupted,
 }
 
 impl Exit {
-    /// Every way to end, in the order of their codes.
+    /// All variants, ordered by code.
     pub const ALL: [Self; 10] = [
         Self::Done,
         Self::Failed,
@@ -43,7 +43,7 @@ impl Exit {
         Self::Interrupted,
     ];
 
-    /// The number that the process ends with.
+    /// The process exit code.
     #[must_use]
     pub fn code(self) -> u8 {
         match self {
@@ -60,14 +60,13 @@ impl Exit {
         }
     }
 
-    /// The way to end that has this number.
     #[must_use]
     pub fn from_code(code: u8) -> Option<Self> {
         Self::ALL.into_iter().find(|exit| exit.code() == code)
     }
 }
 
-/// In words, for `--help` and the documentation.
+/// The description for `--help` and the documentation.
 impl fmt::Display for Exit {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match self {

@@ -1,4 +1,4 @@
-//! An agent with scripted answers, for the tests of clients. It listens on loopback, on a port of its own.
+//! An agent with scripted responses, for testing clients. It listens on a free loopback port.
 
 use std::{
     collections::VecDeque,
@@ -16,73 +16,67 @@ use crate::{
     v1::{self, cluster_backup_response::Item, events_response, logs_response, watch_response},
 };
 
-/// One thing that a scripted stream does.
+/// One step of a scripted stream.
 #[derive(Debug, Clone)]
 pub enum Play<T> {
     /// Sends a message.
     Say(T),
     /// Sends a message of a kind that only newer agents know.
     Newer,
-    /// Breaks off with this status, or as if the agent had died.
+    /// Fails the stream with this status, or as if the agent had crashed.
     Cut(Option<Status>),
-    /// Says nothing for so long.
+    /// Sends nothing for this long.
     Silence(Duration),
-    /// Stays open and silent.
+    /// Keeps the stream open without sending anything.
     Stay,
 }
 
-/// What the agent answers, and what it was asked.
+/// The responses to send, and the requests received. A call whose response is `None` fails with `UNAVAILABLE`.
 #[derive(Default)]
 pub struct Script {
-    /// To the next calls that have an archive fetched, one each; after them, it is there.
+    /// The responses to successive `Fetch` calls. After the last, the download is complete.
     pub fetches: VecDeque<Result<v1::Fetched, Status>>,
-    /// To a push and a roll back; unavailable where there is none.
+    /// The response to a push, rollback, restart or reboot.
     pub push: Option<Result<v1::PushResponse, Status>>,
-    /// To a question what a push would do; unavailable where there is none.
     pub preview: Option<Result<v1::PreviewPushResponse, Status>>,
-    /// To a question for the status; unavailable where there is none.
     pub status: Option<Result<v1::StatusResponse, Status>>,
-    /// To the next questions for the status, one each; after them, `status`.
+    /// The responses to successive `Status` calls. After the last, `status` applies.
     pub statuses: VecDeque<v1::StatusResponse>,
-    /// After `statuses`, questions for the status are taken and never answered; so are watches after `watches`.
+    /// Makes `Status` and `Watch` calls hang once `statuses` or `watches` is empty.
     pub silent: bool,
-    /// To a question for the history.
     pub history: v1::HistoryResponse,
-    /// To a question for the cluster; unavailable where there is none.
     pub cluster: Option<Result<v1::ClusterShowResponse, Status>>,
-    /// To a question for a backup, the file itself; unavailable where there is none.
+    /// The backup's metadata and content.
     pub backup: Option<(v1::Backup, Vec<u8>)>,
-    /// To a recovery; unavailable where there is none.
     pub recovery: Option<Result<v1::ClusterRecoverResponse, Status>>,
-    /// Whatever operators ask is refused with this; done where there is none.
+    /// If set, all operations fail with this status.
     pub refusal: Option<Status>,
-    /// One for each watch, in order; unavailable when they are used up.
+    /// The steps of successive `Watch` calls.
     pub watches: VecDeque<Vec<Play<watch_response::Item>>>,
-    /// To watches once those are used up, where it is another refusal.
+    /// The error for `Watch` calls once `watches` is empty. Defaults to `UNAVAILABLE`.
     pub no_watch: Option<Status>,
-    /// The same as `watches` for streams of events.
+    /// The steps of successive `Events` calls.
     pub events: VecDeque<Vec<Play<events_response::Item>>>,
-    /// The same for streams of output.
+    /// The steps of successive `Logs` calls.
     pub logs: VecDeque<Vec<Play<logs_response::Item>>>,
-    /// Every push received.
+    /// The received `Push` requests.
     pub pushed: Vec<v1::PushRequest>,
-    /// Every roll back received.
+    /// The received `Rollback` requests.
     pub rolled_back: Vec<v1::RollbackRequest>,
-    /// The requests of `RollbackAndQuarantine`.
+    /// The received `RollbackAndQuarantine` requests.
     pub rolled_back_and_quarantined: Vec<v1::RollbackRequest>,
-    /// Every watch received.
+    /// The received `Watch` requests.
     pub watched: Vec<v1::WatchRequest>,
-    /// Every stream of events asked for.
+    /// The received `Events` requests.
     pub followed: Vec<v1::EventsRequest>,
-    /// Every stream of output asked for.
+    /// The received `Logs` requests.
     pub read: Vec<v1::LogsRequest>,
-    /// Whatever operators asked, in order.
+    /// The other received operator requests, in order.
     pub operated: Vec<Operated>,
 }
 
-/// What an operator asked.
+/// A recorded operator request.
 #[derive(Debug, Clone, PartialEq)]
-#[expect(missing_docs, reason = "each is named as its call is")]
 #[expect(clippy::large_enum_variant, reason = "a test records only a few")]
 pub enum Operated {
     Restart(v1::RestartRequest),
@@ -93,7 +87,7 @@ pub enum Operated {
     Operation(Operation),
 }
 
-/// An agent with scripted answers. Ends when it is dropped.
+/// An agent with scripted responses. It stops when dropped.
 pub struct FakeAgent {
     address: Address,
     script: Arc<Mutex<Script>>,
@@ -101,30 +95,29 @@ pub struct FakeAgent {
 }
 
 impl FakeAgent {
-    /// Starts one.
+    /// Starts serving `script`.
     ///
     /// # Panics
-    /// When no port of the loopback device is free.
+    /// Panics if no loopback port is free.
     pub async fn start(script: Script) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port on loopback");
         let address = listener.local_addr().expect("an address of its own").to_string();
         let script = Arc::new(Mutex::new(script));
-        let server =
-            tonic::transport::Server::builder().add_service(crate::server(Playing(Arc::clone(&script))));
+        let server = tonic::transport::Server::builder()
+            .add_service(crate::server(ScriptedService(Arc::clone(&script))));
         let serving = tokio::spawn(async move {
-            // Ends by being dropped; a fault shows in the client that is tested.
+            // Runs until aborted. A server error surfaces in the client under test.
             let _ = server.serve_with_incoming(TcpListenerStream::new(listener)).await;
         });
         Self { address: address.parse().expect("an address"), script, serving }
     }
 
-    /// Where it listens.
     #[must_use]
     pub fn address(&self) -> &Address {
         &self.address
     }
 
-    /// What it answers from now on, and what it was asked.
+    /// Locks the script, to change responses or inspect requests.
     pub fn script(&self) -> MutexGuard<'_, Script> {
         self.script.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -136,7 +129,7 @@ impl Drop for FakeAgent {
     }
 }
 
-struct Playing(Arc<Mutex<Script>>);
+struct ScriptedService(Arc<Mutex<Script>>);
 
 type Messages<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -144,23 +137,23 @@ fn unscripted() -> Status {
     Status::unavailable("nothing is scripted")
 }
 
-impl Playing {
+impl ScriptedService {
     fn script(&self) -> MutexGuard<'_, Script> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn pushed(&self) -> Result<Response<v1::PushResponse>, Status> {
-        let answer = self.script().push.clone().unwrap_or_else(|| Err(unscripted()));
-        answer.map(Response::new)
+        let response = self.script().push.clone().unwrap_or_else(|| Err(unscripted()));
+        response.map(Response::new)
     }
 
     async fn serve(&self, request: Request<Operation>) -> Result<Response<v1::OperateResponse>, Status> {
         self.operated(Operated::Operation(request.into_inner()))
     }
 
-    fn operated(&self, asked: Operated) -> Result<Response<v1::OperateResponse>, Status> {
+    fn operated(&self, received: Operated) -> Result<Response<v1::OperateResponse>, Status> {
         let mut script = self.script();
-        script.operated.push(asked);
+        script.operated.push(received);
         match &script.refusal {
             Some(refusal) => Err(refusal.clone()),
             None => Ok(Response::new(v1::OperateResponse { revision: 43 })),
@@ -199,43 +192,42 @@ where
     Ok(Response::new(Box::pin(messages)))
 }
 
-/// The answer to every call of one kind.
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[tonic::async_trait]
-impl v1::deployinator_server::Deployinator for Playing {
+impl v1::deployinator_server::Deployinator for ScriptedService {
     type WatchStream = Messages<v1::WatchResponse>;
     type EventsStream = Messages<v1::EventsResponse>;
     type LogsStream = Messages<v1::LogsResponse>;
 
-    async fn push(&self, request: Request<v1::PushRequest>) -> Answer<v1::PushResponse> {
+    async fn push(&self, request: Request<v1::PushRequest>) -> RpcResult<v1::PushResponse> {
         self.script().pushed.push(request.into_inner());
         self.pushed()
     }
 
-    async fn fetch(&self, _: Request<v1::FetchRequest>) -> Answer<v1::FetchResponse> {
+    async fn fetch(&self, _: Request<v1::FetchRequest>) -> RpcResult<v1::FetchResponse> {
         let fetched = self.script().fetches.pop_front().transpose()?;
         Ok(Response::new(v1::FetchResponse { fetched }))
     }
 
-    async fn plan_upload(&self, _: Request<v1::PlanUploadRequest>) -> Answer<v1::PlanUploadResponse> {
+    async fn plan_upload(&self, _: Request<v1::PlanUploadRequest>) -> RpcResult<v1::PlanUploadResponse> {
         Ok(Response::new(v1::PlanUploadResponse { in_place: true, ..Default::default() }))
     }
 
-    async fn upload(&self, _: Request<v1::UploadRequest>) -> Answer<v1::UploadResponse> {
+    async fn upload(&self, _: Request<v1::UploadRequest>) -> RpcResult<v1::UploadResponse> {
         Err(unscripted())
     }
 
-    async fn count_copies(&self, _: Request<v1::CountCopiesRequest>) -> Answer<v1::CountCopiesResponse> {
+    async fn count_copies(&self, _: Request<v1::CountCopiesRequest>) -> RpcResult<v1::CountCopiesResponse> {
         Err(unscripted())
     }
 
-    async fn preview_push(&self, _: Request<v1::PreviewPushRequest>) -> Answer<v1::PreviewPushResponse> {
-        let answer = self.script().preview.clone().unwrap_or_else(|| Err(unscripted()));
-        answer.map(Response::new)
+    async fn preview_push(&self, _: Request<v1::PreviewPushRequest>) -> RpcResult<v1::PreviewPushResponse> {
+        let response = self.script().preview.clone().unwrap_or_else(|| Err(unscripted()));
+        response.map(Response::new)
     }
 
-    async fn rollback(&self, request: Request<v1::RollbackRequest>) -> Answer<v1::PushResponse> {
+    async fn rollback(&self, request: Request<v1::RollbackRequest>) -> RpcResult<v1::PushResponse> {
         self.script().rolled_back.push(request.into_inner());
         self.pushed()
     }
@@ -243,12 +235,12 @@ impl v1::deployinator_server::Deployinator for Playing {
     async fn rollback_and_quarantine(
         &self,
         request: Request<v1::RollbackRequest>,
-    ) -> Answer<v1::PushResponse> {
+    ) -> RpcResult<v1::PushResponse> {
         self.script().rolled_back_and_quarantined.push(request.into_inner());
         self.pushed()
     }
 
-    async fn watch(&self, request: Request<v1::WatchRequest>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, request: Request<v1::WatchRequest>) -> RpcResult<Self::WatchStream> {
         let (plays, silent, refusal) = {
             let mut script = self.script();
             script.watched.push(request.into_inner());
@@ -261,21 +253,21 @@ impl v1::deployinator_server::Deployinator for Playing {
         }
     }
 
-    async fn status(&self, _: Request<v1::StatusRequest>) -> Answer<v1::StatusResponse> {
-        let answer = {
+    async fn status(&self, _: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
+        let response = {
             let mut script = self.script();
             let next = script.statuses.pop_front().map(Ok);
             if next.is_none() && script.silent { None } else { Some(next.or_else(|| script.status.clone())) }
         };
-        let Some(answer) = answer else { return std::future::pending().await };
-        answer.unwrap_or_else(|| Err(unscripted())).map(Response::new)
+        let Some(response) = response else { return std::future::pending().await };
+        response.unwrap_or_else(|| Err(unscripted())).map(Response::new)
     }
 
-    async fn history(&self, _: Request<v1::HistoryRequest>) -> Answer<v1::HistoryResponse> {
+    async fn history(&self, _: Request<v1::HistoryRequest>) -> RpcResult<v1::HistoryResponse> {
         Ok(Response::new(self.script().history.clone()))
     }
 
-    async fn events(&self, request: Request<v1::EventsRequest>) -> Answer<Self::EventsStream> {
+    async fn events(&self, request: Request<v1::EventsRequest>) -> RpcResult<Self::EventsStream> {
         let plays = {
             let mut script = self.script();
             script.followed.push(request.into_inner());
@@ -284,7 +276,7 @@ impl v1::deployinator_server::Deployinator for Playing {
         play(plays, |item| v1::EventsResponse { item })
     }
 
-    async fn logs(&self, request: Request<v1::LogsRequest>) -> Answer<Self::LogsStream> {
+    async fn logs(&self, request: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
         let plays = {
             let mut script = self.script();
             script.read.push(request.into_inner());
@@ -296,33 +288,33 @@ impl v1::deployinator_server::Deployinator for Playing {
     type RunStream = Messages<v1::RunResponse>;
     type ReadRunStream = Messages<v1::RunResponse>;
 
-    async fn run(&self, _: Request<Streaming<v1::RunRequest>>) -> Answer<Self::RunStream> {
+    async fn run(&self, _: Request<Streaming<v1::RunRequest>>) -> RpcResult<Self::RunStream> {
         Err(unscripted())
     }
 
-    async fn list_runs(&self, _: Request<v1::ListRunsRequest>) -> Answer<v1::ListRunsResponse> {
+    async fn list_runs(&self, _: Request<v1::ListRunsRequest>) -> RpcResult<v1::ListRunsResponse> {
         Err(unscripted())
     }
 
-    async fn read_run(&self, _: Request<v1::ReadRunRequest>) -> Answer<Self::ReadRunStream> {
+    async fn read_run(&self, _: Request<v1::ReadRunRequest>) -> RpcResult<Self::ReadRunStream> {
         Err(unscripted())
     }
 
-    async fn stop_run(&self, _: Request<v1::StopRunRequest>) -> Answer<v1::RunStatus> {
+    async fn stop_run(&self, _: Request<v1::StopRunRequest>) -> RpcResult<v1::RunStatus> {
         Err(unscripted())
     }
 
-    async fn restart(&self, request: Request<v1::RestartRequest>) -> Answer<v1::PushResponse> {
+    async fn restart(&self, request: Request<v1::RestartRequest>) -> RpcResult<v1::PushResponse> {
         self.script().operated.push(Operated::Restart(request.into_inner()));
         self.pushed()
     }
 
-    async fn reboot(&self, request: Request<v1::RebootRequest>) -> Answer<v1::PushResponse> {
+    async fn reboot(&self, request: Request<v1::RebootRequest>) -> RpcResult<v1::PushResponse> {
         self.script().operated.push(Operated::Reboot(request.into_inner()));
         self.pushed()
     }
 
-    async fn witness(&self, request: Request<v1::WitnessRequest>) -> Answer<v1::WitnessResponse> {
+    async fn witness(&self, request: Request<v1::WitnessRequest>) -> RpcResult<v1::WitnessResponse> {
         self.operated(Operated::Witness(request.get_ref().clone(), request.remote_addr()))?;
         Ok(Response::new(v1::WitnessResponse { nonce: "nonce".into() }))
     }
@@ -330,7 +322,7 @@ impl v1::deployinator_server::Deployinator for Playing {
     async fn cluster_bootstrap(
         &self,
         request: Request<v1::ClusterBootstrapRequest>,
-    ) -> Answer<v1::ClusterBootstrapResponse> {
+    ) -> RpcResult<v1::ClusterBootstrapResponse> {
         self.operated(Operated::Bootstrap(request.into_inner()))?;
         Ok(Response::new(v1::ClusterBootstrapResponse {}))
     }
@@ -340,7 +332,7 @@ impl v1::deployinator_server::Deployinator for Playing {
     async fn cluster_backup(
         &self,
         _: Request<v1::ClusterBackupRequest>,
-    ) -> Answer<Self::ClusterBackupStream> {
+    ) -> RpcResult<Self::ClusterBackupStream> {
         let (about, file) = self.script().backup.clone().ok_or_else(unscripted)?;
         let items = [Item::About(about), Item::Content(file)];
         let items = items.map(|item| Ok(v1::ClusterBackupResponse { item: Some(item) }));
@@ -350,40 +342,40 @@ impl v1::deployinator_server::Deployinator for Playing {
     async fn cluster_recover(
         &self,
         request: Request<Streaming<v1::ClusterRecoverRequest>>,
-    ) -> Answer<v1::ClusterRecoverResponse> {
-        let (mut parts, mut asked) = (request.into_inner(), Vec::new());
+    ) -> RpcResult<v1::ClusterRecoverResponse> {
+        let (mut parts, mut received) = (request.into_inner(), Vec::new());
         while let Some(part) = parts.message().await? {
-            asked.push(part);
+            received.push(part);
         }
-        let dry_run = asked.first().is_some_and(|first| first.dry_run);
+        let dry_run = received.first().is_some_and(|first| first.dry_run);
         let mut script = self.script();
-        script.operated.push(Operated::Recover(asked));
-        let mut answer = script.recovery.clone().unwrap_or_else(|| Err(unscripted()))?;
+        script.operated.push(Operated::Recover(received));
+        let mut response = script.recovery.clone().unwrap_or_else(|| Err(unscripted()))?;
         if dry_run {
-            answer.cluster.clear();
+            response.cluster.clear();
         }
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
-    async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> Answer<v1::WhoAmIResponse> {
+    async fn who_am_i(&self, _: Request<v1::WhoAmIRequest>) -> RpcResult<v1::WhoAmIResponse> {
         let [name, known_by, role, answered_by] = ["ann", "certificate", "operator", "h1"].map(str::to_owned);
         Ok(Response::new(v1::WhoAmIResponse { name, known_by, role, answered_by, ..Default::default() }))
     }
 
-    async fn list_bans(&self, _: Request<v1::ListBansRequest>) -> Answer<v1::ListBansResponse> {
+    async fn list_bans(&self, _: Request<v1::ListBansRequest>) -> RpcResult<v1::ListBansResponse> {
         let by = Some(model::fleet::Operator::new("ann", "lost laptop").into());
         let [kind, name, note] = ["person", "bob", "deployer"].map(str::to_owned);
         let bans = vec![v1::Ban { kind, name, by, at_ms: 0, note }];
         Ok(Response::new(v1::ListBansResponse { bans, answered_by: "h1".into(), ..Default::default() }))
     }
 
-    async fn statement(&self, _: Request<v1::StatementRequest>) -> Answer<v1::StatementResponse> {
+    async fn statement(&self, _: Request<v1::StatementRequest>) -> RpcResult<v1::StatementResponse> {
         Err(unscripted())
     }
 
-    async fn cluster_show(&self, _: Request<v1::ClusterShowRequest>) -> Answer<v1::ClusterShowResponse> {
-        let answer = self.script().cluster.clone().unwrap_or_else(|| Err(unscripted()));
-        answer.map(Response::new)
+    async fn cluster_show(&self, _: Request<v1::ClusterShowRequest>) -> RpcResult<v1::ClusterShowResponse> {
+        let response = self.script().cluster.clone().unwrap_or_else(|| Err(unscripted()));
+        response.map(Response::new)
     }
 
     operations!(serve_operations);

@@ -1,4 +1,4 @@
-//! Short ids, durations and lists, for text that people read.
+//! Human-readable formatting of ids, durations and lists.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -13,7 +13,7 @@ const STORE_HASH: usize = 32;
 /// How much of that hash a short id keeps.
 const SHORT_STORE_HASH: usize = 6;
 
-/// Enough of a release's id to recognise it. A store path has its name and version behind a long hash.
+/// Abbreviates a release id. For a store path, keeps the start of the hash and of the name.
 #[must_use]
 pub fn short(release: &str) -> String {
     if let Some((hash, name)) = release.split_once('-').filter(|(hash, _)| hash.len() == STORE_HASH) {
@@ -28,7 +28,7 @@ fn system_name(name: &str) -> Option<&str> {
     if !name.starts_with("nixos-system-") {
         return name.strip_suffix(".json").filter(|stem| *stem == "deployinator-index");
     }
-    // A NixOS host name has no dot, and a version such as 25.05 has.
+    // A NixOS host name has no dot, so the first dot belongs to the version, such as 25.05.
     let before_version = name.split_once('.').and_then(|(start, _)| start.rsplit_once('-'));
     Some(before_version.map_or(name, |(start, _)| start))
 }
@@ -88,7 +88,7 @@ pub fn shortened(text: &str) -> String {
     out
 }
 
-/// A time that has passed or is left, short: "9.5 s", "90 s", "3 min 20 s", "2 h 5 min".
+/// Formats a duration: "9.5 s", "90 s", "3 min 20 s", "2 h 5 min".
 #[must_use]
 pub fn seconds(ms: u64) -> String {
     match ms / 1000 {
@@ -99,7 +99,7 @@ pub fn seconds(ms: u64) -> String {
     }
 }
 
-/// The first of them by name, and how many more there are.
+/// Joins the first `shown` names, followed by "and N more" if there are others.
 #[must_use]
 pub fn some_of(names: &[impl AsRef<str>], shown: usize) -> String {
     let named: Vec<&str> = names.iter().take(shown).map(AsRef::as_ref).collect();

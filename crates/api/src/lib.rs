@@ -1,18 +1,18 @@
-//! The gRPC edge: messages built from `/proto`, conversions to and from the model, and the typed client.
+//! The gRPC API: messages generated from `/proto`, conversions to and from the model, and the typed client.
 //!
-//! Promise: the command line does everything through [`Client`], and a client generated from `/proto` can do the same.
-//! A stream that continues at another agent misses nothing and repeats nothing, and reports events that are lost.
+//! Guarantees: the command line does everything through [`Client`], and a client generated from `/proto` can do the same.
+//! A stream that resumes at another agent neither skips nor repeats items, and reports events that are no longer retained.
 //!
-//! Answers are the types that are generated from the protocol, here and at whoever reads them: a new field needs no other place in this crate.
+//! Responses use the generated types throughout, so a new field needs no change in this crate.
 //!
-//! Absent on purpose: how an answer is laid out. That is for the caller; the words in it are from here, so that all say the same.
+//! Out of scope: the layout of output. This crate provides only the shared wording, so that all clients agree.
 
-mod answers;
 pub mod calls;
 mod client;
 mod condition;
 mod convert;
 mod cursor;
+mod enum_names;
 pub mod exit;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
@@ -23,29 +23,29 @@ mod operation;
 pub mod refusal;
 #[cfg(test)]
 mod released;
+mod responses;
 mod texts;
 pub mod view;
 pub mod warrant;
-mod words;
 
-pub use answers::{Dated, Stale};
 pub use calls::Call;
 pub use client::{
-    Address, Attempt, Client, ClientError, DEFAULT_PORT, Events, InvalidAddress, Logs, Patience, RunOutput,
-    SHOW_WHO_YOU_ARE, Step, Waits, Watch,
+    AUTHENTICATION_HINT, Address, Attempt, Client, ClientError, DEFAULT_PORT, Events, InvalidAddress, Logs,
+    RunOutput, Step, Timeouts, Waits, Watch,
 };
 pub use condition::{Capacity, Condition};
 pub use convert::{
-    Invalid, Push, advised, asker, failed, millis, reasons, rollback_and_quarantine, service, write_outcome,
-    write_provenance,
+    Invalid, Push, advised, failed, millis, outcome_to_wire, parse_operator, reasons,
+    rollback_and_quarantine, service, write_provenance,
 };
 pub use cursor::InvalidCursor;
+pub use enum_names::{code, word};
 pub use exit::Exit;
-pub use logs::{LogPlaces, LogSpot};
+pub use logs::{LogPositions, LogSpot};
 pub use operation::Operation;
+pub use responses::{Dated, Stale};
 pub use texts::{Edit, Texts};
 pub use warrant::Signing;
-pub use words::{code, word};
 
 /// The messages, clients and servers of `deployinator.v1`, as generated.
 #[allow(missing_docs, clippy::all, unreachable_pub)]
@@ -53,22 +53,22 @@ pub mod v1 {
     tonic::include_proto!("deployinator.v1");
 }
 
-/// The name under which calls take the hosts' system.
+/// The service name that selects the hosts' operating system.
 pub use model::SYSTEM;
 
 /// The descriptors of all proto files, for server reflection.
 pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
 
-/// Largest message that a client or server takes or gives. A picture of a large fleet with the tails of its failures fits.
+/// The maximum message size in either direction. It fits the status of a large fleet, including failure output.
 pub const MESSAGE_LIMIT_BYTES: usize = 8 * 1024 * 1024;
 
-/// Largest Raft message, both ways.
+/// The maximum size of a Raft message in either direction.
 pub const PEER_LIMIT_BYTES: usize = 64 << 20;
 
-/// Largest backup that is written, and that is taken. Far above what the bounds of the state allow.
+/// The maximum size of a backup to write or restore. It is well above the state's own size limits.
 pub const BACKUP_LIMIT_BYTES: usize = 256 << 20;
 
-/// The public service around its implementation, with the message limits that clients expect.
+/// Wraps an implementation of the public service, with the message limits that clients expect.
 pub fn server<T: v1::deployinator_server::Deployinator>(
     service: T,
 ) -> v1::deployinator_server::DeployinatorServer<T> {

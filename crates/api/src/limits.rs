@@ -17,16 +17,16 @@ use tonic::{
 
 use crate::{Call, Invalid, warrant::first_message};
 
-const REQUEST_BYTES: usize = 256 << 10;
-/// A request for logs lists a place for each program of each host. Uploads list a closure, or carry a chunk.
-const LARGE_REQUEST_BYTES: usize = 4 << 20;
-/// Above the number of hosts and places that a request for logs may have.
-const FIELDS: usize = 40_000;
+const MAX_REQUEST_BYTES: usize = 256 << 10;
+/// A log request lists a position for each program on each host. Uploads list a closure, or carry a chunk.
+const MAX_LARGE_REQUEST_BYTES: usize = 4 << 20;
+/// Exceeds the number of hosts and positions that a log request may have.
+const MAX_FIELDS: usize = 40_000;
 
-/// Is told of each refusal, with the extensions of the request.
+/// Called for each refusal, with the request's extensions.
 pub type OnRefusal = fn(Call, &Extensions, &Status);
 
-/// The public service, behind the limits.
+/// Middleware that enforces the request limits on the public service.
 #[derive(Debug, Clone)]
 pub struct Limited<S> {
     service: S,
@@ -34,7 +34,6 @@ pub struct Limited<S> {
 }
 
 impl<S> Limited<S> {
-    /// Wraps the service.
     pub fn new(service: S, on_refusal: OnRefusal) -> Self {
         Self { service, on_refusal }
     }
@@ -82,7 +81,7 @@ where
 
 async fn checked(call: Call, body: Body) -> Result<Body, Status> {
     let is_large = matches!(call, Call::Logs | Call::PlanUpload | Call::Upload);
-    let limit = if is_large { LARGE_REQUEST_BYTES } else { REQUEST_BYTES };
+    let limit = if is_large { MAX_LARGE_REQUEST_BYTES } else { MAX_REQUEST_BYTES };
     let body = http_body_util::Limited::new(body, limit).collect().await.map_err(|error| {
         if error.is::<LengthLimitError>() {
             return Invalid::new("request", format!("must be at most {limit} bytes long")).into();
@@ -90,9 +89,9 @@ async fn checked(call: Call, body: Body) -> Result<Body, Status> {
         Status::from_error(error)
     })?;
     let body = body.to_bytes();
-    if FIELDS < fields(first_message(&body).unwrap_or_default()).take(FIELDS + 1).count() {
+    if MAX_FIELDS < fields(first_message(&body).unwrap_or_default()).take(MAX_FIELDS + 1).count() {
         return Err(
-            Invalid::new("request", format!("must have at most {FIELDS} entries in its lists")).into()
+            Invalid::new("request", format!("must have at most {MAX_FIELDS} entries in its lists")).into()
         );
     }
     Ok(Body::new(Full::new(body)))

@@ -1,44 +1,43 @@
-//! What programs wrote: which output it is, and where a reader is in each.
+//! Identifies logs, tracks a reader's position in each, and validates log requests.
 
 use std::collections::BTreeMap;
 
 use model::{HostId, ServiceName};
 
 use crate::{
-    convert::{Invalid, named},
+    convert::{Invalid, parse_id},
     v1::{self, LogPlace, LogStream, logs_response::Item},
 };
 
-/// Most hosts that a request names.
+/// The maximum number of hosts in a request.
 const HOSTS_LIMIT: usize = 1024;
-/// Most places that a request names: a few for each host of a large fleet.
+/// The maximum number of positions in a request: a few for each host of a large fleet.
 const PLACES_LIMIT: usize = 32_768;
 
-/// Where output stands: one program of one instance on one host.
+/// Identifies the log of one program of one instance on one host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LogSpot {
-    /// The host.
     pub host: String,
-    /// The instance; 0 where there is one only.
+    /// 0 if the service has a single instance.
     pub instance: u32,
     /// The program, as a [`LogStream`].
     pub stream: i32,
 }
 
 impl LogSpot {
-    /// The number of the first instance at a service's second port. Clients that know one port see more instances.
+    /// The number of the first instance on a service's second port. Older clients show these as additional instances.
     pub const BESIDE: u32 = 100;
 }
 
 impl LogPlace {
-    /// The place behind so many bytes of an attempt.
+    /// The position `offset` bytes into the output of `attempt`.
     #[must_use]
     pub fn at(spot: &LogSpot, attempt: u64, offset: u64) -> Self {
         let LogSpot { host, instance, stream } = spot.clone();
         Self { host, instance, stream, attempt, offset }
     }
 
-    /// Where the output stands.
+    /// The log that this position refers to.
     #[must_use]
     pub fn spot(&self) -> LogSpot {
         LogSpot { host: self.host.clone(), instance: self.instance, stream: self.stream }
@@ -46,31 +45,31 @@ impl LogPlace {
 }
 
 impl v1::LogLines {
-    /// Where they stand.
+    /// The log that these lines belong to.
     #[must_use]
     pub fn spot(&self) -> LogSpot {
         LogSpot { host: self.host.clone(), instance: self.instance, stream: self.stream }
     }
 }
 
-/// Where a reader is, at each spot: one for each host, instance and program, however long it reads.
+/// A reader's position in each log. Its size depends only on the number of logs.
 #[derive(Debug, Clone, Default)]
-pub struct LogPlaces(BTreeMap<LogSpot, (u64, u64)>);
+pub struct LogPositions(BTreeMap<LogSpot, (u64, u64)>);
 
-impl LogPlaces {
-    /// What comes before this place is behind the reader.
-    pub fn go_to(&mut self, place: &LogPlace) {
+impl LogPositions {
+    /// Sets the position in one log.
+    pub fn seek(&mut self, place: &LogPlace) {
         self.0.insert(place.spot(), (place.attempt, place.offset));
     }
 
-    /// Attempt and offset at a spot, where that is known.
+    /// The attempt and offset in a log, if known.
     #[must_use]
     pub fn at(&self, spot: &LogSpot) -> Option<(u64, u64)> {
         self.0.get(spot).copied()
     }
 
-    /// Takes note of where lines and gaps have brought the reader.
-    pub fn pass(&mut self, item: &Item) {
+    /// Advances the position past the lines or the gap in `item`.
+    pub fn advance(&mut self, item: &Item) {
         match item {
             Item::Host(_) => (),
             Item::Lines(lines) => {
@@ -78,11 +77,11 @@ impl LogPlaces {
                     self.0.insert(lines.spot(), (lines.attempt, last.next));
                 }
             }
-            Item::Gap(gap) => gap.to.iter().for_each(|to| self.go_to(to)),
+            Item::Gap(gap) => gap.to.iter().for_each(|to| self.seek(to)),
         }
     }
 
-    /// All of them, as a request has them.
+    /// All positions, for the `after` field of a request.
     #[must_use]
     pub fn all(&self) -> Vec<LogPlace> {
         self.0.iter().map(|(spot, (attempt, offset))| LogPlace::at(spot, *attempt, *offset)).collect()
@@ -90,35 +89,34 @@ impl LogPlaces {
 }
 
 impl v1::LogsRequest {
-    /// The service that is asked about, once everything else makes sense.
+    /// Validates the request, and returns its service name.
     ///
     /// # Errors
-    /// The field that does not.
+    /// Fails if a field is invalid.
     pub fn check(&self) -> Result<ServiceName, Invalid> {
-        few("hosts", self.hosts.len(), HOSTS_LIMIT)?;
-        few("after", self.after.len(), PLACES_LIMIT)?;
+        check_count("hosts", self.hosts.len(), HOSTS_LIMIT)?;
+        check_count("after", self.after.len(), PLACES_LIMIT)?;
         if self.since_ms.zip(self.until_ms).is_some_and(|(since, until)| until < since) {
             return Err(Invalid::new("since_ms", "must not be later than until_ms"));
         }
         for host in &self.hosts {
-            named::<HostId>("hosts", host)?;
+            parse_id::<HostId>("hosts", host)?;
         }
         let known = |stream: i32| LogStream::try_from(stream).ok();
         if known(self.stream).is_none() {
             return Err(Invalid::new("stream", format!("{} is not known to this version", self.stream)));
         }
         for place in &self.after {
-            named::<HostId>("after.host", &place.host)?;
+            parse_id::<HostId>("after.host", &place.host)?;
             if known(place.stream).is_none_or(|stream| stream == LogStream::Unspecified) {
                 return Err(Invalid::new("after.stream", "must be serve or migrate"));
             }
         }
-        named("service", &self.service)
+        parse_id("service", &self.service)
     }
 }
 
-/// Refuses a list that is too long, before it is read.
-fn few(field: &str, count: usize, limit: usize) -> Result<(), Invalid> {
+fn check_count(field: &str, count: usize, limit: usize) -> Result<(), Invalid> {
     let too_many = || Invalid::new(field, format!("must have at most {limit} entries, but has {count}"));
     (count <= limit).then_some(()).ok_or_else(too_many)
 }
@@ -135,7 +133,7 @@ mod tests {
             v1::LogsRequest { service: "web".into(), hosts, after, ..Default::default() }
         };
         assert_eq!(query(1024, vec![place(); 32_768]).check().unwrap().as_str(), "web");
-        for (wire, said) in [
+        for (wire, expected) in [
             (query(1025, vec![]), "hosts: must have at most 1024 entries, but has 1025"),
             (query(0, vec![place(); 32_769]), "after: must have at most 32768 entries, but has 32769"),
             (query(0, vec![LogPlace { stream: 0, ..place() }]), "after.stream: must be serve or migrate"),
@@ -145,7 +143,7 @@ mod tests {
                 "since_ms: must not be later than until_ms",
             ),
         ] {
-            assert_eq!(wire.check().unwrap_err().to_string(), said);
+            assert_eq!(wire.check().unwrap_err().to_string(), expected);
         }
     }
 }

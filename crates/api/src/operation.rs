@@ -1,4 +1,4 @@
-//! What is asked of the fleet and answered with "done": everything but what begins a rollout.
+//! Operations: requests that change the fleet's state without starting a rollout.
 
 use model::{
     HostId, RolloutId,
@@ -10,23 +10,24 @@ use tonic::{Response, Status};
 use crate::{
     SYSTEM, Signing,
     calls::Call,
-    convert::{Given as _, Invalid, asker, gate_name, named, needed, policy_sender, read},
+    convert::{
+        FromWire as _, Invalid, gate_name, parse_id, parse_operator, parse_policy_operator, parse_required,
+        required,
+    },
     operations,
     v1::{self, ban_request::Subject, break_lock_request, deployinator_client::DeployinatorClient},
 };
 
 macro_rules! define {
     ($($name:ident $message:ident $call:ident,)+) => {
-        /// One such request, named as its call.
+        /// An operation's request. Each variant is named after its call.
         #[derive(Debug, Clone, PartialEq)]
-        #[expect(missing_docs, reason = "the protocol says what each is for")]
         #[expect(clippy::large_enum_variant, reason = "there is one for each call, and none is stored")]
         pub enum Operation {
             $($call(v1::$message),)+
         }
 
         impl Operation {
-            /// The call that asks for it.
             #[must_use]
             pub fn call(&self) -> Call {
                 match self {
@@ -57,14 +58,14 @@ macro_rules! define {
 operations!(define);
 
 impl Operation {
-    /// The service that it is about, if it is about one.
+    /// The service that the operation applies to, if any.
     #[must_use]
     pub fn service(&self) -> Option<&str> {
-        self.told().0
+        self.describe().0
     }
 
-    /// The service that it is about, if it is about one; and what it asks, in words, as errors name it.
-    pub(crate) fn told(&self) -> (Option<&str>, String) {
+    /// Returns the service, if any, and a description for error messages.
+    pub(crate) fn describe(&self) -> (Option<&str>, String) {
         let (service, what) = match self {
             Self::Pause(it) => (&it.service, format!("pause the rollout of {}", it.service)),
             Self::Resume(it) => (&it.service, format!("resume the rollout of {}", it.service)),
@@ -112,16 +113,16 @@ impl Operation {
     }
 }
 
-/// What the fleet is to do. Who made the call is not for the request to say.
+/// Validates the request and converts it. The authenticated caller is never taken from the request.
 impl TryFrom<Operation> for Act {
     type Error = Invalid;
 
-    fn try_from(asked: Operation) -> Result<Self, Invalid> {
-        match asked {
+    fn try_from(operation: Operation) -> Result<Self, Invalid> {
+        match operation {
             Operation::Pause(it) => ask(&it.service, it.by, Request::Pause),
             Operation::Resume(it) => ask(&it.service, it.by, Request::Resume),
             Operation::Abort(it) => {
-                let by = Operator { basis: it.basis.map(Into::into), ..asker(it.by)? };
+                let by = Operator { basis: it.basis.map(Into::into), ..parse_operator(it.by)? };
                 ask_as(&it.service, by, Request::Abort { leave: it.leave })
             }
             Operation::Approve(it) => {
@@ -132,8 +133,8 @@ impl TryFrom<Operation> for Act {
                 let gate = gate_name(it.gate)?;
                 ask(&it.service, it.by, Request::OpenGate { rollout: RolloutId(it.rollout), gate })
             }
-            Operation::Freeze(it) => Ok(Self::Freeze { by: asker(it.by)? }),
-            Operation::Thaw(it) => Ok(Self::Thaw { by: asker(it.by)? }),
+            Operation::Freeze(it) => Ok(Self::Freeze { by: parse_operator(it.by)? }),
+            Operation::Thaw(it) => Ok(Self::Thaw { by: parse_operator(it.by)? }),
             Operation::Contract(it) => ask(&it.service, it.by, Request::Contract),
             Operation::SetSchema(it) => set_schema(it),
             Operation::RaiseLevel(it) => ask(SYSTEM, it.by, Request::AllowLevel),
@@ -143,55 +144,65 @@ impl TryFrom<Operation> for Act {
             Operation::Sign(it) => {
                 let signature = Signature { content: it.content, armored: it.signature.into() };
                 signature.check_form().map_err(|problem| Invalid::new("signature", problem))?;
-                ask(&it.service, it.by, Request::Sign { release: named("release", &it.release)?, signature })
+                ask(
+                    &it.service,
+                    it.by,
+                    Request::Sign { release: parse_id("release", &it.release)?, signature },
+                )
             }
             Operation::SetPolicy(it) => {
-                let by = policy_sender(it.by, it.policy.as_ref())?;
-                ask_as(&it.service, by, Request::SetPolicy { policy: read("policy", it.policy)? })
+                let by = parse_policy_operator(it.by, it.policy.as_ref())?;
+                ask_as(&it.service, by, Request::SetPolicy { policy: parse_required("policy", it.policy)? })
             }
             Operation::ResolveMigration(it) => {
-                let verdict = model::fleet::Verdict::read("verdict", it.verdict)?;
-                let release = named("release", &it.release)?;
+                let verdict = model::fleet::Verdict::from_wire("verdict", it.verdict)?;
+                let release = parse_id("release", &it.release)?;
                 ask(&it.service, it.by, Request::ResolveMigration { release, verdict })
             }
             Operation::AddQuarantine(it) => {
-                ask(&it.service, it.by, Request::Quarantine { release: named("release", &it.release)? })
+                ask(&it.service, it.by, Request::Quarantine { release: parse_id("release", &it.release)? })
             }
             Operation::ReleaseQuarantine(it) => {
-                let release = named("release", &it.release)?;
+                let release = parse_id("release", &it.release)?;
                 ask(&it.service, it.by, Request::ReleaseQuarantine { release })
             }
-            Operation::BreakLock(it) => ask(&it.service, it.by, broken(it.lock, it.expected_fence)?),
+            Operation::BreakLock(it) => ask(&it.service, it.by, break_lock(it.lock, it.expected_fence)?),
             Operation::ExcludeHost(it) => ask_of_host(it, |host| Request::Exclude { host }),
             Operation::IncludeHost(it) => ask_of_host(it, |host| Request::Include { host }),
             Operation::DrainHost(it) => ask_of_host(it, |host| Request::Drain { host }),
             Operation::AdmitHost(it) => ask_of_host(it, |host| Request::Admit { host }),
             Operation::RemoveHost(it) => {
-                let host = named("host", &it.host)?;
-                Ok(Self::Depart { host, evidence: Evidence::Removed(asker(it.by)?) })
+                let host = parse_id("host", &it.host)?;
+                Ok(Self::Depart { host, evidence: Evidence::Removed(parse_operator(it.by)?) })
             }
-            Operation::AddBan(it) => Ok(Self::Ban { ban: banned(it.subject)?, by: asker(it.by)? }),
-            Operation::LiftBan(it) => Ok(Self::LiftBan { ban: banned(it.subject)?, by: asker(it.by)? }),
-            Operation::RequireTls(it) => Ok(Self::RequireTls { required: !it.undo, by: asker(it.by)? }),
+            Operation::AddBan(it) => {
+                Ok(Self::Ban { ban: parse_ban(it.subject)?, by: parse_operator(it.by)? })
+            }
+            Operation::LiftBan(it) => {
+                Ok(Self::LiftBan { ban: parse_ban(it.subject)?, by: parse_operator(it.by)? })
+            }
+            Operation::RequireTls(it) => {
+                Ok(Self::RequireTls { required: !it.undo, by: parse_operator(it.by)? })
+            }
         }
     }
 }
 
 fn ask(service: &str, by: Option<v1::Operator>, request: Request) -> Result<Act, Invalid> {
-    ask_as(service, asker(by)?, request)
+    ask_as(service, parse_operator(by)?, request)
 }
 
 fn ask_as(service: &str, by: Operator, request: Request) -> Result<Act, Invalid> {
-    Ok(Act::Ask { service: named("service", service)?, by, request })
+    Ok(Act::Ask { service: parse_id("service", service)?, by, request })
 }
 
 fn ask_of_host(wire: v1::HostRequest, request: fn(HostId) -> Request) -> Result<Act, Invalid> {
-    ask(&wire.service, wire.by, request(named("host", &wire.host)?))
+    ask(&wire.service, wire.by, request(parse_id("host", &wire.host)?))
 }
 
 fn set_schema(wire: v1::SetSchemaRequest) -> Result<Act, Invalid> {
-    let undo = wire.undo.iter().map(|id| named("undo", id)).collect::<Result<_, _>>()?;
-    let generation = needed("generation", wire.generation)?;
+    let undo = wire.undo.iter().map(|id| parse_id("undo", id)).collect::<Result<_, _>>()?;
+    let generation = required("generation", wire.generation)?;
     ask(
         &wire.service,
         wire.by,
@@ -203,20 +214,20 @@ fn drain_services(wire: v1::DrainServicesRequest) -> Result<Act, Invalid> {
     if wire.services.iter().any(|name| name == SYSTEM) {
         return Err(Invalid::new("services", "@system cannot be drained: name only services"));
     }
-    let services = wire.services.iter().map(|name| named("services", name)).collect::<Result<_, _>>()?;
-    Ok(Act::DrainHost { host: named("host", &wire.host)?, services, by: asker(wire.by)? })
+    let services = wire.services.iter().map(|name| parse_id("services", name)).collect::<Result<_, _>>()?;
+    Ok(Act::DrainHost { host: parse_id("host", &wire.host)?, services, by: parse_operator(wire.by)? })
 }
 
-fn banned(subject: Option<Subject>) -> Result<Ban, Invalid> {
-    match needed("subject", subject)? {
+fn parse_ban(subject: Option<Subject>) -> Result<Ban, Invalid> {
+    match required("subject", subject)? {
         Subject::Person(name) => Ban::person(&name).map_err(|error| Invalid::new("person", error.problem)),
-        Subject::Host(host) => named("host", &host).map(Ban::Host),
-        Subject::Key(key) => named("key", &key).map(Ban::Key),
+        Subject::Host(host) => parse_id("host", &host).map(Ban::Host),
+        Subject::Key(key) => parse_id("key", &key).map(Ban::Key),
     }
 }
 
 fn subject(request: &v1::BanRequest) -> String {
-    banned(request.subject.clone()).map_or_else(|_| "an invalid subject".into(), String::from)
+    parse_ban(request.subject.clone()).map_or_else(|_| "an invalid subject".into(), String::from)
 }
 
 impl From<Ban> for Subject {
@@ -229,10 +240,10 @@ impl From<Ban> for Subject {
     }
 }
 
-fn broken(lock: Option<break_lock_request::Lock>, fence: Option<v1::Fence>) -> Result<Request, Invalid> {
+fn break_lock(lock: Option<break_lock_request::Lock>, fence: Option<v1::Fence>) -> Result<Request, Invalid> {
     use break_lock_request::Lock as Wire;
-    let lock = match needed("lock", lock)? {
-        Wire::SlotOf(host) => Lock::SlotOf(named("slot_of", &host)?),
+    let lock = match required("lock", lock)? {
+        Wire::SlotOf(host) => Lock::SlotOf(parse_id("slot_of", &host)?),
         Wire::Migration(true) => Lock::Migration,
         Wire::Migration(false) => return Err(Invalid::new("migration", "must be true")),
     };
@@ -249,8 +260,8 @@ mod tests {
 
     use super::*;
 
-    /// What is asked of `web`, or the field that makes no sense.
-    fn asked(operation: Operation) -> Result<Request, String> {
+    /// Converts an operation on `web`. The error is the name of the invalid field.
+    fn convert(operation: Operation) -> Result<Request, String> {
         match Act::try_from(operation) {
             Ok(Act::Ask { service, request, .. }) => {
                 assert_eq!(service.as_str(), "web");
@@ -261,7 +272,7 @@ mod tests {
         }
     }
 
-    fn broken(lock: break_lock_request::Lock, expected_fence: Option<v1::Fence>) -> Operation {
+    fn break_lock(lock: break_lock_request::Lock, expected_fence: Option<v1::Fence>) -> Operation {
         Operation::BreakLock(v1::BreakLockRequest {
             service: "web".into(),
             by: None,
@@ -276,11 +287,14 @@ mod tests {
         let fence = Fence { incarnation: Incarnation(2), revision: Revision(17) };
         let host = || "h1".parse().unwrap();
         let slot = || Wire::SlotOf("h1".into());
-        assert_eq!(asked(broken(slot(), None)), Ok(Request::BreakSlot { host: host() }));
+        assert_eq!(convert(break_lock(slot(), None)), Ok(Request::BreakSlot { host: host() }));
         for (wire, lock) in [(slot(), Lock::SlotOf(host())), (Wire::Migration(true), Lock::Migration)] {
-            assert_eq!(asked(broken(wire, Some(fence.into()))), Ok(Request::BreakGrant { lock, fence }));
+            assert_eq!(
+                convert(break_lock(wire, Some(fence.into()))),
+                Ok(Request::BreakGrant { lock, fence })
+            );
         }
-        assert_eq!(asked(broken(Wire::Migration(false), None)), Err("migration".into()));
+        assert_eq!(convert(break_lock(Wire::Migration(false), None)), Err("migration".into()));
     }
 
     #[test]
@@ -302,8 +316,8 @@ mod tests {
         let expected =
             Act::Ask { service: "web".parse().unwrap(), by: Operator::new("ada", "as told"), request };
         assert_eq!(Act::try_from(resolve(v1::Verdict::Retry)), Ok(expected));
-        assert_eq!(asked(resolve(v1::Verdict::Unspecified)), Err("verdict".into()));
-        let nobody = v1::PauseRequest { service: "a b".into(), by: None };
-        assert_eq!(asked(Operation::Pause(nobody)), Err("service".into()));
+        assert_eq!(convert(resolve(v1::Verdict::Unspecified)), Err("verdict".into()));
+        let invalid = v1::PauseRequest { service: "a b".into(), by: None };
+        assert_eq!(convert(Operation::Pause(invalid)), Err("service".into()));
     }
 }

@@ -1,4 +1,4 @@
-//! How "no" travels: a gRPC status with the exit code and the next step in its metadata.
+//! Encodes refusals as gRPC statuses, with the exit code and a suggested next step in the metadata.
 
 use std::net::SocketAddr;
 
@@ -6,25 +6,25 @@ use model::{ServiceName, fleet::Refusal, output::redact};
 use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{
-    answers::Stale,
     convert::{Invalid, set_schema},
     exit::Exit,
+    responses::Stale,
 };
 
-/// Metadata key of the exit code that the command line ends with.
+/// Metadata key of the command line's exit code.
 pub const EXIT_KEY: &str = "deployinator-exit";
-/// Metadata key of the next step, in words. ASCII only.
+/// Metadata key of the suggested next step. ASCII only.
 pub const NEXT_KEY: &str = "deployinator-next";
 
-/// Metadata key that an answer has when what was asked for may still be done: a leader may have taken it, and its answer was lost.
-pub const UNSURE_KEY: &str = "deployinator-unsure";
-/// Metadata key of the address of the agent that takes the call without a signature.
-pub const ASK_KEY: &str = "deployinator-ask";
+/// Metadata key that marks an unknown result: a leader may have accepted the request, but its response was lost.
+pub const RESULT_UNKNOWN_KEY: &str = "deployinator-unsure";
+/// Metadata key of the address of an agent that accepts the call without a signature.
+pub const REDIRECT_KEY: &str = "deployinator-ask";
 
-/// Longest text of a refusal. It travels in a header, and clients take 16 KiB of these at most, each byte that is not ASCII as three.
+/// The message is sent in a header. Clients accept 16 KiB of headers, and percent-encoding triples each non-ASCII byte.
 const TEXT_LIMIT_BYTES: usize = 4096;
 
-fn bounded(mut text: String) -> String {
+fn truncated(mut text: String) -> String {
     if TEXT_LIMIT_BYTES < text.len() {
         text.truncate(text.floor_char_boundary(TEXT_LIMIT_BYTES));
         text.push('…');
@@ -32,10 +32,10 @@ fn bounded(mut text: String) -> String {
     text
 }
 
-/// "No", with an exit code and, where there is one, a next step.
+/// Builds a refusal with an exit code and an optional next step.
 #[must_use]
 pub fn status(code: Code, exit: Exit, text: impl Into<String>, next: Option<&str>) -> Status {
-    let mut status = Status::new(code, bounded(redact(&text.into()).into_owned()));
+    let mut status = Status::new(code, truncated(redact(&text.into()).into_owned()));
     let metadata = status.metadata_mut();
     metadata.insert(EXIT_KEY, MetadataValue::from(u32::from(exit.code())));
     let ascii: Option<String> =
@@ -46,7 +46,7 @@ pub fn status(code: Code, exit: Exit, text: impl Into<String>, next: Option<&str
     status
 }
 
-/// What helps while no majority of the voters answers.
+/// The suggested next step when no majority of the voters is reachable.
 #[must_use]
 pub fn without_majority(missing: &[String]) -> String {
     if missing.is_empty() {
@@ -60,41 +60,41 @@ pub fn without_majority(missing: &[String]) -> String {
     )
 }
 
-/// The answer when no majority of voters is there: `UNAVAILABLE`, exit code 69.
+/// No majority of the voters is reachable: `UNAVAILABLE`, exit code 69.
 #[must_use]
 pub fn no_quorum(stale: &Stale) -> Status {
     let text = format!("no quorum: {}", stale.reason);
     status(Code::Unavailable, Exit::Unavailable, text, Some(&without_majority(&stale.missing)))
 }
 
-/// The answer of an agent that has yet to see the rollout that is to be watched: `OUT_OF_RANGE`, exit code 69.
+/// The agent has not replicated the requested rollout yet: `OUT_OF_RANGE`, exit code 69.
 #[must_use]
 pub fn behind(text: impl Into<String>) -> Status {
     status(Code::OutOfRange, Exit::Unavailable, text, Some("retry, or use another agent"))
 }
 
-/// The answer when a leader may have taken what was asked for, and its answer was lost: `UNAVAILABLE`, exit code 69.
+/// A leader may have accepted the request, but its response was lost: `UNAVAILABLE`, exit code 69.
 #[must_use]
 pub fn answer_lost(text: impl Into<String>) -> Status {
     let next = "a push is safe to repeat; for other commands, check the result first: `deployinator events`";
     let mut status = status(Code::Unavailable, Exit::Unavailable, text, Some(next));
-    status.metadata_mut().insert(UNSURE_KEY, MetadataValue::from_static("1"));
+    status.metadata_mut().insert(RESULT_UNKNOWN_KEY, MetadataValue::from_static("1"));
     status
 }
 
-/// Whether what was asked for may still be done.
+/// Whether the request may still take effect.
 #[must_use]
-pub fn is_unsure(status: &Status) -> bool {
-    status.metadata().contains_key(UNSURE_KEY)
+pub fn is_result_unknown(status: &Status) -> bool {
+    status.metadata().contains_key(RESULT_UNKNOWN_KEY)
 }
 
-/// The answer to somebody whom this agent does not know: `UNAUTHENTICATED`. Another agent may, while a fleet goes over to TLS.
+/// The caller is not authenticated: `UNAUTHENTICATED`. Another agent may accept it while the fleet is migrating to TLS.
 #[must_use]
 pub fn unknown(text: impl Into<String>, next: &str) -> Status {
     status(Code::Unauthenticated, Exit::Rejected, text, Some(next))
 }
 
-/// The answer to a request that was refused for a reason that the fleet machine does not know: not a release, say.
+/// A refusal that does not come from the fleet machine, such as for a source that is not a release.
 #[must_use]
 pub fn rejected(text: impl Into<String>, next: Option<&str>) -> Status {
     status(Code::FailedPrecondition, Exit::Rejected, text, next)
@@ -102,9 +102,9 @@ pub fn rejected(text: impl Into<String>, next: Option<&str>) -> Status {
 
 /// Adds the agent to ask instead.
 #[must_use]
-pub fn asking(agent: SocketAddr, mut status: Status) -> Status {
+pub fn with_redirect(agent: SocketAddr, mut status: Status) -> Status {
     if let Ok(address) = agent.to_string().parse() {
-        status.metadata_mut().insert(ASK_KEY, address);
+        status.metadata_mut().insert(REDIRECT_KEY, address);
     }
     status
 }
@@ -115,19 +115,19 @@ impl From<Invalid> for Status {
     }
 }
 
-/// The answer when the fleet machine said no.
+/// Converts a refusal from the fleet machine.
 #[must_use]
 pub fn refused(refusal: &Refusal) -> Status {
-    answer(refusal, None)
+    to_status(refusal, None)
 }
 
-/// The same to something about this service, which the next step then names.
+/// Like [`refused`], but names `service` in the suggested next step.
 #[must_use]
 pub fn refused_of(service: &ServiceName, refusal: &Refusal) -> Status {
-    answer(refusal, Some(service))
+    to_status(refusal, Some(service))
 }
 
-fn answer(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
+fn to_status(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
     if matches!(refusal, Refusal::UnknownService { service, .. } if service.is_system()) {
         let next = "add a [system] table to the hosts' configuration, and restart their agents; the fleet needs level 3";
         return status(
@@ -147,7 +147,7 @@ fn answer(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
     status(code, Exit::Rejected, refusal.to_string(), next(refusal, service).as_deref())
 }
 
-/// What the asker can do about it.
+/// The suggested next step for a refusal.
 fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
     let of = service.map_or("SERVICE", ServiceName::as_str);
     Some(match refusal {
@@ -219,14 +219,14 @@ fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
     })
 }
 
-/// The exit code that came with a status, if one did.
+/// The exit code in a status's metadata, if any.
 #[must_use]
 pub fn exit_of(status: &Status) -> Option<Exit> {
     let text = status.metadata().get(EXIT_KEY)?.to_str().ok()?;
     Exit::from_code(text.parse().ok()?)
 }
 
-/// The next step that came with a status, if one did.
+/// The suggested next step in a status's metadata, if any.
 #[must_use]
 pub fn next_of(status: &Status) -> Option<String> {
     Some(status.metadata().get(NEXT_KEY)?.to_str().ok()?.to_owned())

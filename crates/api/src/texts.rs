@@ -4,15 +4,15 @@ use model::output;
 
 use crate::v1;
 
-/// Changes a string. It gets the name of the field too.
+/// Edits a string in place. The first argument is the field name.
 pub type Edit = fn(&str, &mut String);
 
-/// A message, or a part of one.
+/// A message or field whose strings can be edited.
 pub trait Texts {
-    /// Calls `edit` for each string in it. `field` is the name of the field that holds it.
+    /// Calls `edit` for each string. `field` is the name of the field that holds `self`.
     fn edit_texts(&mut self, field: &str, edit: Edit);
 
-    /// Hides the credentials in web addresses.
+    /// Redacts credentials in URLs.
     fn redact(&mut self) {
         self.edit_texts("", |_, text| {
             if output::has_token(text) {
@@ -21,8 +21,8 @@ pub trait Texts {
         });
     }
 
-    /// Makes it safe to print. Only a program's last output and an alarm's query keep their line breaks: the first is printed
-    /// with a mark before each line, the second as a quoted string.
+    /// Makes all strings safe to print. Only `tail` and `query` keep their line breaks, because a tail is printed with a
+    /// prefix on each line, and a query as a quoted string.
     fn neutralize(&mut self) {
         self.edit_texts("", |field, text| {
             *text = if matches!(field, "tail" | "query") {
@@ -52,7 +52,7 @@ impl<T: Texts> Texts for Vec<T> {
     }
 }
 
-/// A description, and the file that follows it.
+/// Edits a backup's metadata, but not its content.
 impl Texts for (v1::Backup, Vec<u8>) {
     fn edit_texts(&mut self, field: &str, edit: Edit) {
         self.0.edit_texts(field, edit);

@@ -12,22 +12,22 @@ use crate::{
 pub enum State {
     /// The status is stale, because no leader answers.
     Unknown,
-    /// No host serves.
+    /// No host is in service.
     Down,
-    /// Some hosts that should serve do not.
+    /// Some expected hosts are out of service.
     Degraded,
     /// A hold needs a person.
     NeedsPerson,
     /// A rollout or another change is in progress.
     InProgress,
-    /// An operator has stopped it.
+    /// An operator has stopped the service.
     Stopped,
     /// None of the above.
     Ok,
 }
 
 impl State {
-    /// The name for programs, such as `needs_person`.
+    /// The machine-readable name, such as `needs_person`.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -43,7 +43,7 @@ impl State {
 }
 
 impl StatusResponse {
-    /// The worst state of its services and `@system`. A fleet is `Stopped` only if all its services are.
+    /// The worst state among all services and `@system`. A fleet is `Stopped` only if all its services are.
     #[must_use]
     pub fn state(&self) -> State {
         match self.with_system().map(|service| self.state_of(service)).min() {
@@ -53,7 +53,6 @@ impl StatusResponse {
         }
     }
 
-    /// The state of one of its services.
     #[must_use]
     pub fn state_of(&self, service: &ServiceStatus) -> State {
         match service.capacity().condition {
@@ -83,7 +82,7 @@ impl ServiceStatus {
 }
 
 impl Hold {
-    /// Whether it needs a person. Unlike the field `needs_person`, this also works with agents before 0.3.0.
+    /// Whether the hold needs a person. Unlike the field `needs_person`, this also works with agents before 0.3.0.
     #[must_use]
     pub fn waits_for_person(&self) -> bool {
         // These are the holds of released agents, so the list never grows.
@@ -101,9 +100,8 @@ impl Hold {
 /// Holds that differ only in their host.
 #[derive(Debug, Clone, PartialEq)]
 pub struct HoldGroup<'a> {
-    /// The first of them.
     pub first: &'a Hold,
-    /// The hosts of the others.
+    /// The hosts of the remaining holds.
     pub others: Vec<&'a str>,
 }
 

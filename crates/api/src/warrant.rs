@@ -1,4 +1,4 @@
-//! Signed calls. A call reaches the leader through any agent, so its caller signs it: that agent can then neither make one up nor alter it.
+//! Signed calls. Any agent may forward a call to the leader, so the caller signs it to prevent forgery and tampering.
 
 use std::{
     task::{Context, Poll},
@@ -23,17 +23,17 @@ use tonic::{
 
 use crate::{Call, Operation, Push, v1};
 
-/// How long a signed call counts.
-pub const LIFE: Duration = Duration::from_secs(5 * 60);
+/// How long a signed call is valid.
+pub const LIFETIME: Duration = Duration::from_secs(5 * 60);
 /// Metadata key of the warrant.
 const KEY: &str = "deployinator-warrant-bin";
-/// What gRPC puts before a message.
+/// The length of gRPC's message header.
 const PREFIX_BYTES: usize = 5;
-/// Metadata has room for this. A longer request has a field that is too long, and is refused for that.
+/// The largest request that fits in metadata. A larger one exceeds a field limit, and is refused anyway.
 const REQUEST_LIMIT_BYTES: usize = 11 << 10;
 const NUMBER_LIMIT_BYTES: usize = 64;
 
-/// A connection that signs what changes the fleet. Any generated client can use it.
+/// A channel that signs the calls that require it. Any generated client can use it.
 #[derive(Debug, Clone)]
 pub struct Signing {
     channel: Channel,
@@ -41,7 +41,7 @@ pub struct Signing {
 }
 
 impl Signing {
-    /// With the credentials that the connection has shown; without any nothing is signed.
+    /// `credentials` must be those that the channel authenticated with. With `None`, calls are not signed.
     #[must_use]
     pub fn new(channel: Channel, credentials: Option<Credentials>) -> Self {
         Self { channel, credentials }
@@ -58,7 +58,7 @@ impl Service<http::Request<Body>> for Signing {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        // It is this one that is ready, not its clone.
+        // Take the channel that was polled for readiness, and leave the clone behind.
         let Self { mut channel, credentials } = std::mem::replace(self, self.clone());
         let call = Call::at(request.uri().path()).filter(|call| call.is_signed());
         Box::pin(async move {
@@ -98,7 +98,7 @@ pub fn sign(credentials: &Credentials, call: Call, request: &[u8], now: SystemTi
         call: call.rules().name.into(),
         request: request.to_vec(),
         number: format!("{:032x}", rand::random::<u128>()),
-        ends_ms: tls::wall_time(now + LIFE).0,
+        ends_ms: tls::wall_time(now + LIFETIME).0,
     };
     let call = call.encode_to_vec();
     Some(v1::Warrant { signature: credentials.sign(&call)?, call, certificates: Vec::new() })
@@ -110,22 +110,20 @@ pub fn of(metadata: &MetadataMap) -> Option<v1::Warrant> {
     Message::decode(metadata.get_bin(KEY)?.to_bytes().ok()?).ok()
 }
 
-/// What a key has signed. Whose key that is, and what its owner may do, is not known yet.
+/// A call with a valid signature. The key's owner and role have not been checked yet.
 #[derive(Debug, Clone)]
 pub struct Signed {
-    /// The key.
     pub key: KeyId,
-    /// The fleet that it is for.
+    /// The fleet that the call is addressed to.
     pub fleet: String,
-    /// The call.
     pub call: Call,
-    /// Its number, and its end.
+    /// The call's unique id and expiry.
     pub ticket: Ticket,
     request: Vec<u8>,
 }
 
 impl Signed {
-    /// Nothing unless the key of the warrant's first certificate has signed it.
+    /// Decodes a warrant. Returns `None` unless it was signed by the key of its first certificate.
     #[must_use]
     pub fn read(warrant: &v1::Warrant) -> Option<Self> {
         let key = Purpose::Call.signer(warrant.certificates.first()?, &warrant.call, &warrant.signature)?;
@@ -141,7 +139,7 @@ impl Signed {
         M::decode(&self.request[..]).is_ok_and(|signed| signed == *request)
     }
 
-    /// What the fleet is to do. A push names only a source: `release` says what that stands for.
+    /// Converts the signed request to an act. For a push, `release` resolves the source to a release.
     pub fn act(&self, release: impl FnOnce(&Push) -> Option<Release>) -> Option<Act> {
         let request = &self.request[..];
         match self.call {

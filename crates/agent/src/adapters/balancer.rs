@@ -1,14 +1,32 @@
 //! The `balancer.kind` of a service: its adapter, and its declaration to the fleet.
 
-use std::{path::Path, sync::Arc};
+use std::{path::Path, sync::Arc, time::Duration};
 
 use config::Balancer as BalancerSettings;
 use model::ServiceName;
-use ports::Balancer;
+use ports::{Balancer, Fault, Target, TargetHealth};
 use supervisor::responder::ResponderClient;
 
 use super::Adapters;
-use crate::cluster::link::Link;
+
+/// Reads target health through the leader, which queries the balancer's API once for all hosts.
+#[ports::async_trait]
+pub(crate) trait LeaderHealth: Send + Sync {
+    /// This host's health in a target group, at most `age` old, and the result's actual age. `target` has the port that
+    /// is registered in the group. Returns `None` if no leader can answer.
+    ///
+    /// Fails if AWS is throttling. This host must then not call AWS itself.
+    #[cfg_attr(
+        not(feature = "aws"),
+        allow(dead_code, reason = "only AWS has groups that the leader asks about")
+    )]
+    async fn target_health(
+        &self,
+        group: &str,
+        target: &Target,
+        age: Duration,
+    ) -> Result<Option<(TargetHealth, Duration)>, Fault>;
+}
 
 impl Adapters {
     /// The balancer of a service whose first instance listens on `port`. The adapter may keep files in `dir`.
@@ -18,13 +36,13 @@ impl Adapters {
         settings: &BalancerSettings,
         port: u16,
         dir: &Path,
-        (link, responder): (&Link, Option<&Arc<ResponderClient>>),
+        (leader, responder): (Arc<dyn LeaderHealth>, Option<&Arc<ResponderClient>>),
     ) -> Arc<dyn Balancer> {
         match settings {
             BalancerSettings::Local { url, group } => {
                 Arc::new(localbalancer::Client::new(url, group).expect("the configuration was checked"))
             }
-            BalancerSettings::Aws { groups } => self.aws().balancer(groups, port, dir, link),
+            BalancerSettings::Aws { groups } => self.aws().balancer(groups, port, dir, leader),
             BalancerSettings::Check(_) => responder.expect("this kind has a responder").clone(),
             BalancerSettings::Program(program) => Arc::new(self.program_balancer(service, program)),
         }

@@ -6,9 +6,7 @@ use ports::{
 };
 
 use super::{AdapterError, Adapters, web};
-use crate::configuration::Configuration;
-
-pub(super) const S3_KEY: &str = "channel.url = \"s3://…\"";
+use crate::configuration::{Configuration, features::S3_KEY};
 
 impl Adapters {
     /// The channel at `address`, which another host may have declared.

@@ -25,7 +25,7 @@ pub(crate) enum MetadataError {
     #[error("find the address of {host}: it has no {kind}; assign one, or set inventory.address")]
     NoAddress {
         host: HostId,
-        /// The kind of address, in words.
+        /// The display name of the address kind.
         kind: &'static str,
     },
     /// The request to the metadata service failed.

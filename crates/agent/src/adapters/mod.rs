@@ -9,13 +9,14 @@ mod aws;
 mod balancer;
 mod channel;
 mod headers;
+mod identity;
 mod instance;
 #[cfg(not(feature = "aws"))]
 mod no_aws;
 mod origin;
 mod programs;
-// Outside `aws`, so that its tests run without the SDK.
 pub(crate) mod static_inventory;
+// Outside `aws`, so that its tests run without the SDK.
 #[cfg(any(test, feature = "aws"))]
 mod target_registrations;
 mod web;
@@ -23,7 +24,7 @@ mod web;
 use std::sync::Arc;
 
 use config::{Inventory as InventorySettings, Settings};
-use ports::{BalancerGroups, Inventory, Lifecycle, SecretSource, channel::Address};
+use ports::{BalancerGroups, Inventory, Lifecycle, SecretSource};
 
 #[cfg(feature = "aws")]
 use self::aws::Aws;
@@ -31,20 +32,25 @@ use self::aws::Aws;
 use self::no_aws::Aws;
 pub(crate) use self::{
     alarms::alarm_warnings,
-    balancer::{declared, target_groups_in},
+    balancer::{LeaderHealth, declared, target_groups_in},
     headers::headers_for,
+    identity::CloudIdentity,
     instance::{CHECK_TIMEOUT, STARTUP_TIMEOUT, SettingsError, resolve_settings},
     programs::{balancer_program_warnings, program_inventory},
 };
 use crate::{
-    adapters::static_inventory::StaticInventory, configuration::Configuration, trust::keys::CloudIdentity,
+    adapters::static_inventory::StaticInventory,
+    configuration::{
+        Configuration,
+        features::{NeedsAws, key_needing_aws},
+    },
 };
 
 /// Why an adapter cannot be built.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdapterError {
     /// This build has no AWS clients.
-    #[error("{0} needs AWS, but this build has no AWS support; build with --features aws")]
+    #[error("{}", NeedsAws(.0))]
     NoAws(&'static str),
     /// No region is configured or discoverable.
     #[error(
@@ -70,7 +76,7 @@ pub(crate) struct Adapters {
 }
 
 impl Adapters {
-    /// Connects to what the configuration needs.
+    /// Connects to AWS if the configuration needs it.
     pub(crate) async fn open(settings: &Settings) -> Result<Self, AdapterError> {
         let Some(key) = key_needing_aws(settings) else { return Ok(Self::default()) };
         Ok(Self { aws: Some(Aws::open(settings, key).await?), ..Self::default() })
@@ -97,7 +103,7 @@ impl Adapters {
         matches!(settings.inventory, InventorySettings::Ec2(_)).then(|| self.aws().lifecycle())
     }
 
-    /// The calls that a leader makes about whole target groups.
+    /// The leader's operations on whole target groups.
     pub(crate) fn balancer_groups(&self) -> Option<Arc<dyn BalancerGroups>> {
         self.aws.as_ref().map(Aws::balancer_groups)
     }
@@ -130,35 +136,6 @@ impl Adapters {
             None => Aws::discover(purpose).await,
         }
     }
-}
-
-/// The first key of the configuration that needs AWS.
-pub(crate) fn key_needing_aws(settings: &Settings) -> Option<&'static str> {
-    keys_needing_aws(settings).next()
-}
-
-fn keys_needing_aws(settings: &Settings) -> impl Iterator<Item = &'static str> {
-    let any = |test: fn(&config::Service) -> bool| settings.services.values().any(test);
-    let channels =
-        settings.services.values().map(|it| &it.channel).chain(settings.system.iter().map(|it| &it.channel));
-    let in_bucket = channels.flatten().any(|channel| matches!(channel.url, Address::S3 { .. }));
-    [
-        ("inventory.kind = \"ec2\"", matches!(settings.inventory, InventorySettings::Ec2(_))),
-        (
-            "balancer.kind = \"aws\"",
-            any(|service| matches!(service.balancer, Some(config::Balancer::Aws { .. }))),
-        ),
-        (channel::S3_KEY, in_bucket),
-        ("service.NAME.secrets", any(|service| !service.secrets.is_empty())),
-        ("alarms.cloudwatch", settings.alarms.cloudwatch),
-    ]
-    .into_iter()
-    .filter_map(|(key, is_used)| is_used.then_some(key))
-}
-
-/// One error for each setting that this build cannot serve.
-pub(crate) fn unsupported(settings: &Settings) -> Vec<AdapterError> {
-    keys_needing_aws(settings).filter(|_| !cfg!(feature = "aws")).map(AdapterError::NoAws).collect()
 }
 
 #[cfg(all(test, not(feature = "aws")))]

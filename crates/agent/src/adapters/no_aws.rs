@@ -11,8 +11,7 @@ use ports::{
     origin::{Opened, Resume},
 };
 
-use super::{AdapterError, instance::MetadataError};
-use crate::{cluster::link::Link, trust::keys::CloudIdentity};
+use super::{AdapterError, CloudIdentity, LeaderHealth, instance::MetadataError};
 
 /// Has no values: each constructor fails with the key that needs AWS.
 #[derive(Clone)]
@@ -35,7 +34,13 @@ impl Aws {
         match *self {}
     }
 
-    pub(super) fn balancer(&self, _: &[TargetGroup], _: u16, _: &Path, _: &Link) -> Arc<dyn Balancer> {
+    pub(super) fn balancer(
+        &self,
+        _: &[TargetGroup],
+        _: u16,
+        _: &Path,
+        _: Arc<dyn LeaderHealth>,
+    ) -> Arc<dyn Balancer> {
         match *self {}
     }
 

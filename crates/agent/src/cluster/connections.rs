@@ -72,7 +72,7 @@ impl Connections {
     }
 
     /// Closes idle connections. [`Self::to`] does that too; this is for an agent that makes no calls.
-    pub(crate) fn give_up_unused(&self) {
+    pub(crate) fn close_idle(&self) {
         self.open
             .lock()
             .unwrap_or_else(PoisonError::into_inner)

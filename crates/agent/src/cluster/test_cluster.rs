@@ -24,6 +24,7 @@ use tonic::{
 
 use crate::cluster::{
     connections::Connections,
+    leadership::Leadership,
     link::{Link, LinkDeps},
     peers::Peers,
 };
@@ -88,13 +89,12 @@ pub(crate) async fn two_nodes(dir: &Path) -> (Link, Arc<AtomicBool>) {
     tokio::spawn(async move { second.status().wait_for(|now| now.role == Role::Stopped).await.map(drop) });
     let (host, cluster) = ("h1".parse().unwrap(), "blue".parse().unwrap());
     let peers = Peers::open(dir.join("peers.json"));
-    let (requests, _) = tokio::sync::mpsc::channel(1);
     let deps = LinkDeps {
         me: first_address,
         peers,
         connections: Connections::default(),
-        requests,
-        leadership: crate::leader::Leadership::default(),
+        on_successor: Arc::new(drop),
+        leadership: Leadership::default(),
     };
     (Link::new(host, "h1.run".to_owned(), cluster, first, deps), offline)
 }

@@ -2,6 +2,7 @@
 //!
 //! Invalid files never change the settings in use.
 
+pub(crate) mod features;
 pub(crate) mod service;
 
 use std::{
@@ -13,8 +14,6 @@ use std::{
 use config::{Files, Instance, Inventory, Settings};
 use tokio::sync::watch;
 use tracing::{error, info};
-
-use crate::adapters;
 
 /// Prefixes of the keys that a reload applies. All others need a restart of the agent.
 const RELOADABLE_PREFIXES: [&str; 6] =
@@ -66,7 +65,7 @@ impl Configuration {
         }))
     }
 
-    /// The file or directory that it is read from.
+    /// The configuration file or directory.
     pub(crate) fn path(&self) -> &Path {
         &self.0.path
     }
@@ -107,11 +106,11 @@ impl Configuration {
             });
             format!("is invalid at {}; run `deployinatord check` for details", location.unwrap_or_default())
         })?;
-        if let Err(refusal) = crate::startup::preflight::check_settings(&new) {
+        if let Err(refusal) = features::check_settings(&new) {
             return Err(format!("cannot be used: {}", refusal.to_string().replace('\n', "; ")));
         }
         if let Some(key) =
-            adapters::key_needing_aws(&new).filter(|_| adapters::key_needing_aws(started).is_none())
+            features::key_needing_aws(&new).filter(|_| features::key_needing_aws(started).is_none())
         {
             return Err(format!("uses AWS for the first time ({key}), which needs a restart of the agent"));
         }

@@ -50,7 +50,7 @@ impl Scope {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Situation<'a> {
     pub(crate) scope: Scope,
-    /// The keys with which its process was started.
+    /// The keys with which the running process was started.
     pub(crate) started: &'a Keys,
     /// Whether a reload has asked for the wanted balancer. Otherwise it is only in the files.
     pub(crate) is_balancer_reloaded: bool,
@@ -98,7 +98,7 @@ impl Table {
             if is_adjusted && key.starts_with("balancer") { Scope::Agent } else { Scope::of(key) }
         };
         if self.keys.get("address") == wanted.keys.get("address") {
-            // Its default follows `agent.listen`, which changes only with a restart.
+            // This setting's default follows `agent.listen`, which changes only with a restart.
             new.address.set_ip(old.address.ip());
         }
         if scope < Scope::Checks {
@@ -125,7 +125,7 @@ impl Table {
         if let Some(Balancer::Check(check)) = &mut new.balancer
             && !keys.contains_key("balancer.address")
         {
-            // Its default follows the address in use, not one that is pending.
+            // This setting's default follows the address in use, not a pending one.
             check.listen.set_ip(new.address.ip());
         }
         Self { settings: new, keys }

@@ -62,7 +62,7 @@ impl PeerSource for Distribution {
         if was_running && last_error.is_empty() {
             return Ok(());
         }
-        // This stays if the caller gives up.
+        // This error remains if the caller cancels the fetch.
         "the transfer was interrupted".clone_into(&mut last_error);
         let fetched = self.fetch_and_import(service, release, progress).await;
         *last_error = fetched.as_ref().err().map(|error| Chain(&**error).to_string()).unwrap_or_default();

@@ -4,13 +4,14 @@
 //! [`tracker`]. The service's hosts [`download`] its pieces along two trees, and pass each piece on as it arrives. A host that comes
 //! later asks any host that has the release to export it.
 //!
-//! The members of a system index travel like releases of their own.
+//! The members of a system index are distributed as separate releases.
 //!
 //! Nothing here is replicated, or survives the agent. The stores verify every release, so a faulty peer can only delay it.
 
 mod download;
 mod fetch;
 mod parcel;
+pub(crate) mod refusal;
 mod seed;
 pub(crate) mod serve;
 pub(crate) mod spares;

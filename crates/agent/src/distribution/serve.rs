@@ -63,7 +63,7 @@ impl Registry {
         if request.pieces.iter().any(|piece| parcel.manifest.pieces() <= *piece as usize) {
             return Err(Status::invalid_argument("the parcel has no such piece"));
         }
-        // A weak reference, so that the stream ends when this host gives its own download up.
+        // A weak reference, so that the stream ends when this host abandons its own download.
         let state =
             (Arc::downgrade(&parcel), parcel.present.subscribe(), request.pieces.into_iter().peekable());
         let chunks = stream::try_unfold(state, |(parcel, mut present, mut wanted)| async move {

@@ -41,7 +41,7 @@ impl Distribution {
         Ok(client.check(request.clone()).await?.into_inner())
     }
 
-    /// This host's answer.
+    /// This host's response to a survey.
     pub(crate) async fn check(&self, request: &CheckRequest) -> Result<HostCopy, Status> {
         let (service, release) = parse_key(&request.service, &request.release)?;
         if request.source.is_empty() {

@@ -52,16 +52,16 @@ pub(crate) struct ServiceInfo {
     pub(crate) hosts: Vec<Peer>,
     /// The releases that were pushed to the service, as uploads: their sources may contain tokens.
     pub(crate) pushed: BTreeMap<ReleaseId, Release>,
-    /// The same for offers. Any host can make one, so it does not entitle that host to an export.
+    /// The releases on offer. Any host can make an offer, so an offer does not entitle that host to an export.
     pub(crate) offered: BTreeMap<ReleaseId, Release>,
     pub(crate) last_completed: Option<ReleaseId>,
 }
 
-/// Where one host gets a release.
+/// The sources from which one host downloads a release.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Route {
     pub(super) offer: Option<OfferRoute>,
-    /// Hosts that may be able to export it, most likely first.
+    /// Hosts that may be able to export the release, most likely first.
     pub(super) holders: Vec<Peer>,
     /// The releases that a parcel may refer to.
     pub(super) bases: Vec<ReleaseId>,
@@ -69,7 +69,7 @@ pub(super) struct Route {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct OfferRoute {
-    /// `None` while the seed packs it.
+    /// `None` while the seed is packing the parcel.
     pub(super) parcel: Option<Digest>,
     /// For each tree, the host's parent, its further ancestors, and the seed.
     pub(super) sources: [Vec<Peer>; TREES],
@@ -131,7 +131,7 @@ impl Tracker {
         caller: &HostId,
         query: &Query,
     ) -> Result<Vec<u8>, Status> {
-        // Not the fleet's level, which a new cluster raises only a moment after it has formed.
+        // Do not use the fleet level: a new cluster raises it only shortly after forming.
         if let Some((host, _)) = fleet.present().find(|(_, host)| host.level < LEVEL_3) {
             return Err(Status::unimplemented(format!("the agent on {host} is older than 0.3.0")));
         }

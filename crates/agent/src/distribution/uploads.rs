@@ -24,8 +24,10 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-use super::{Distribution, Key, LEADER_TIMEOUT, lock, parcel::Digest, seed::Content, spool::Spool};
-use crate::grpc::public::refusals;
+use super::{
+    Distribution, Key, LEADER_TIMEOUT, lock, parcel::Digest, refusal::not_a_release, seed::Content,
+    spool::Spool,
+};
 
 /// How long an interrupted upload can be resumed.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(3600);
@@ -64,7 +66,7 @@ pub(crate) fn parse_key(service: &str, release: &str) -> Result<(ServiceName, Re
 }
 
 impl Distribution {
-    /// Why this host takes no uploads for a service, if so.
+    /// The reason that this host refuses uploads for a service, if any.
     fn upload_obstacle(&self, (service, release): &Key) -> Option<String> {
         let settings = self.context.configuration.settings();
         if settings.release_rules(service).is_none() {
@@ -94,7 +96,7 @@ impl Distribution {
         let missing =
             self.store(&service)?.parcels().missing(&release, &bases, &closure.collect::<Vec<_>>()).await;
         let plan = PlanUploadResponse { host: self.link.host().to_string(), ..Default::default() };
-        Ok(match missing.map_err(|error| refusals::not_a_release(&error))? {
+        Ok(match missing.map_err(|error| not_a_release(&error))? {
             None if service.is_system() => {
                 unsupported("the hosts' system.kind is for another kind of release")
             }
@@ -188,7 +190,7 @@ impl Distribution {
             let (this, id, upload) = (self.clone(), id.clone(), upload.clone());
             self.context.tasks.spawn("upload import", async move {
                 let result = this.import_upload(id.0.clone(), upload.spool.clone()).await;
-                // From now on the seed answers for it. An error stays until the client has seen it.
+                // The seed serves the release from now on. An error is kept until the client has seen it.
                 if result.is_ok() {
                     lock(&this.uploads).remove(&id);
                 }
@@ -207,10 +209,10 @@ impl Distribution {
         let bases: Vec<ReleaseId> = info.pushed.into_keys().collect();
         let imported = self.store(service)?.parcels().import(release, &bases, Box::new(spool.at(0))).await;
         let imported = imported.map_err(|error| match error {
-            NotARelease::Invalid { .. } => refusals::not_a_release(&error),
+            NotARelease::Invalid { .. } => not_a_release(&error),
             NotARelease::Fault(fault) => self.host_failure(&Chain(&fault).to_string()),
         })?;
-        let uploaded = imported.release.map_err(|error| refusals::not_a_release(&error))?;
+        let uploaded = imported.release.map_err(|error| not_a_release(&error))?;
         // The upload of a release that was pushed before may rely on this host's old copy of it.
         let content = if imported.suits_other_hosts && !bases.contains(release) {
             Content::Uploaded(spool)

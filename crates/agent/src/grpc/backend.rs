@@ -3,9 +3,9 @@
 use tokio::sync::mpsc;
 
 use super::public::status_cache::StatusCache;
-use crate::{
-    cluster::forming::{Holds, request::FormingRequest},
-    context::AgentHandle,
+use crate::membership::{
+    forming::{Holds, request::FormingRequest},
+    handle::AgentHandle,
 };
 
 /// The gRPC services' access to the rest of the agent.

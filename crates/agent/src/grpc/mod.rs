@@ -17,6 +17,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio_util::sync::CancellationToken;
 use tonic::{Status, codegen::http::Extensions, service::interceptor::InterceptedService, transport::Server};
 
+use self::internal::reachability::ReachabilityService;
 pub(crate) use self::{
     backend::Backend,
     listener::{
@@ -26,7 +27,6 @@ pub(crate) use self::{
     },
     public::status_cache::StatusCache,
 };
-use crate::system::witness::ReachabilityService;
 
 /// Enough for hundreds of SSH keys.
 const WITNESS_LIMIT_BYTES: usize = 256 << 10;

@@ -3,38 +3,35 @@
 //! No task assumes that it is the only leader: the fleet machine validates every step again, and each plan names the
 //! revision it is based on.
 
-mod bans;
+mod announcement;
 pub(crate) mod gates;
-mod host_drift;
 mod release_channels;
 mod target_sweep;
 mod voters;
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use futures_util::future::OptionFuture;
 use model::{
-    HostId, Revision, ServiceName, Timestamp,
+    Revision, ServiceName, Timestamp,
     fleet::{Act, Fleet, Reply},
-    host::Sighting,
-    planner::{self, Hold, Plan, Sightings, Successors, TimedHold},
+    planner::{self, Plan, Sightings, Successors},
 };
 use raft::{RaftStatus, Role};
-use tls::Expiry;
 use tokio::sync::{Notify, watch};
 use tracing::{info, warn};
 
-pub(crate) use self::host_drift::{HostProfile, HostProfiles};
-pub(crate) use self::release_channels::{TASK_PREFIX as CHANNEL_TASK_PREFIX, followed};
+use self::announcement::Announcement;
+pub(crate) use self::release_channels::TASK_PREFIX as CHANNEL_TASK_PREFIX;
 use crate::{
-    cluster::{link::Link, recovery::announce::Announcement, throttle::Throttle},
+    cluster::{
+        leadership::{LeaderState, Leadership},
+        link::Link,
+        throttle::Throttle,
+    },
     context::Context,
     distribution::Distribution,
-    monitoring::notifications,
+    notifications,
     tasks::Task,
 };
 use host::clock;
@@ -46,127 +43,6 @@ const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
 /// Pause before retrying an uncommitted plan, if the state has not changed.
 const UNCOMMITTED_PAUSE: Duration = Duration::from_millis(200);
-
-/// A host's status report for each of its services. The values are in `Arc`s because a `BTreeMap` allocates room for
-/// eleven even if it has one.
-pub(crate) type ServiceReports = BTreeMap<ServiceName, Arc<Sighting>>;
-
-/// The leader's in-memory state; empty while this agent is not the leader. Clones share it.
-#[derive(Clone, Default)]
-pub(crate) struct Leadership {
-    inner: Arc<Mutex<Option<LeaderState>>>,
-    replan: Arc<Notify>,
-}
-
-struct LeaderState {
-    sightings: Sightings,
-    holds: Vec<(Hold, Option<Duration>)>,
-    reports: BTreeMap<HostId, (Timestamp, ServiceReports)>,
-    troubles: BTreeMap<ServiceName, String>,
-    setups: HostProfiles,
-    /// Hosts that were refused because their certificates have expired.
-    expired: BTreeMap<HostId, Expiry>,
-}
-
-impl LeaderState {
-    fn new(sightings: Sightings) -> Self {
-        let (holds, reports, troubles, setups, expired) = Default::default();
-        Self { sightings, holds, reports, troubles, setups, expired }
-    }
-}
-
-/// A snapshot of the leader's unreplicated state.
-pub(crate) struct View {
-    /// The reasons why rollouts are waiting.
-    pub(crate) holds: Vec<TimedHold>,
-    /// The age and content of each host's last status report.
-    pub(crate) hosts: BTreeMap<HostId, (Duration, ServiceReports)>,
-    /// The silent hosts, and how long each has been silent.
-    pub(crate) silent: BTreeMap<HostId, Duration>,
-    /// The error of each service whose channel cannot be read.
-    pub(crate) troubles: BTreeMap<ServiceName, String>,
-    pub(crate) setups: HostProfiles,
-    /// Hosts that were refused because their certificates have expired.
-    pub(crate) expired: BTreeMap<HostId, Expiry>,
-}
-
-impl Leadership {
-    /// Records a host's status report. Returns `false`, and ignores the report, if this agent is not the leader.
-    pub(crate) fn record_report(&self, host: &HostId, reports: ServiceReports, profile: HostProfile) -> bool {
-        let now = clock::now();
-        let mut inner = self.lock();
-        let Some(leadership) = inner.as_mut() else { return false };
-        let was_silent = !leadership.sightings.heard(host) || leadership.sightings.is_silent(host, now);
-        leadership.sightings.hear(host, now);
-        leadership.reports.insert(host.clone(), (now, reports));
-        leadership.setups.0.insert(host.clone(), profile);
-        leadership.expired.remove(host);
-        if was_silent {
-            self.replan.notify_one();
-        }
-        true
-    }
-
-    /// The profiles of the fleet's current hosts; empty if this agent is not the leader.
-    pub(crate) fn setups(&self, fleet: &Fleet) -> HostProfiles {
-        self.lock().as_ref().map(|state| state.setups.present(fleet)).unwrap_or_default()
-    }
-
-    pub(crate) fn is_silent(&self, host: &HostId) -> bool {
-        self.lock().as_ref().is_some_and(|state| state.sightings.is_silent(host, clock::now()))
-    }
-
-    fn reported_within(&self, limit: Duration) -> BTreeSet<HostId> {
-        let (now, inner) = (clock::now(), self.lock());
-        let reports = inner.iter().flat_map(|leadership| &leadership.reports);
-        reports.filter(|(_, (at, _))| now.since(*at) < limit).map(|(host, _)| host.clone()).collect()
-    }
-
-    /// Whether this agent is the leader.
-    pub(crate) fn is_leader(&self) -> bool {
-        self.lock().is_some()
-    }
-
-    /// Returns `None` if this agent is not the leader.
-    pub(crate) fn view(&self) -> Option<View> {
-        let now = clock::now();
-        let mut inner = self.lock();
-        let LeaderState { sightings, holds, reports, troubles, setups, expired } = inner.as_mut()?;
-        let holds = sightings.time(holds, now);
-        let hosts =
-            reports.iter().map(|(host, (at, reports))| (host.clone(), (now.since(*at), reports.clone())));
-        let (silent, troubles, setups) = (sightings.silences(now), troubles.clone(), setups.clone());
-        Some(View { holds, hosts: hosts.collect(), silent, troubles, setups, expired: expired.clone() })
-    }
-
-    /// Notes that a host has called with an expired certificate. A new leader would otherwise see only its silence.
-    pub(crate) fn note_expired(&self, host: HostId, expiry: Expiry) {
-        if let Some(state) = self.lock().as_mut() {
-            state.expired.insert(host, expiry);
-        }
-    }
-
-    /// Sets or clears the error of a service's channel.
-    fn set_channel_error(&self, service: &ServiceName, error: Option<String>) {
-        let mut inner = self.lock();
-        let Some(LeaderState { troubles, .. }) = inner.as_mut() else { return };
-        match error {
-            Some(why) => troubles.insert(service.clone(), why),
-            None => troubles.remove(service),
-        };
-    }
-
-    /// The status report history and the current time, for planning ahead. Returns `None` if this agent is not the
-    /// leader.
-    pub(crate) fn sightings(&self) -> Option<(Sightings, Timestamp)> {
-        let now = clock::now();
-        self.lock().as_ref().map(|leadership| (leadership.sightings.clone(), now))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<LeaderState>> {
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
 
 /// Runs the leader's tasks whenever this node is the leader, until the agent stops.
 pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Distribution>) {
@@ -185,7 +61,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
         }
         // The benchmarks parse this message.
         info!("this agent leads");
-        *leadership.lock() = Some(LeaderState::new(Sightings::new(silent_after, clock::now())));
+        leadership.begin(Sightings::new(silent_after, clock::now()));
         inventory.set_leading(true);
         let sweep = context
             .adapters
@@ -202,7 +78,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
             () = notifications::run(&context, &link) => (),
             () = tasks.run("channels".into(), |_| release_channels::run(&link, leadership, &context, &distribution)) => (),
         }
-        *leadership.lock() = None;
+        leadership.end();
         link.set_successors(Successors::default());
         inventory.set_leading(false);
         info!("this agent lost leadership");
@@ -262,21 +138,22 @@ async fn wait<A>(
 }
 
 fn decide(link: &Link, leadership: &Leadership, fleet: &Fleet) -> Plan {
-    // Before the lock is taken, because looking up a zone may read a file.
+    // Read the windows before taking the lock, because looking up a time zone may read a file.
     let windows: Vec<_> =
         planner::wanted_windows(fleet).into_iter().map(|it| (it, gates::sight_window(it))).collect();
     let now = clock::now();
-    let mut inner = leadership.lock();
-    let Some(LeaderState { sightings, holds, .. }) = inner.as_mut() else { return Plan::default() };
-    sightings.set_voters(link.host().clone(), link.voter_hosts());
-    sightings.observe(fleet, now);
-    for (window, reading) in windows {
-        sightings.see_window(window, reading, now);
-    }
-    let mut plan = planner::plan(fleet, sightings, now);
-    sightings.time(&plan.holds, now);
-    *holds = std::mem::take(&mut plan.holds);
-    plan
+    let planned = leadership.update(|LeaderState { sightings, holds, .. }| {
+        sightings.set_voters(link.host().clone(), link.voter_hosts());
+        sightings.observe(fleet, now);
+        for (window, reading) in windows {
+            sightings.see_window(window, reading, now);
+        }
+        let mut plan = planner::plan(fleet, sightings, now);
+        sightings.time(&plan.holds, now);
+        *holds = std::mem::take(&mut plan.holds);
+        plan
+    });
+    planned.unwrap_or_default()
 }
 
 /// Plans that the fleet machine rejected entirely. They are retried after a pause, so that a disagreement with the

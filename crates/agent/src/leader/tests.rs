@@ -2,13 +2,21 @@
 
 use std::sync::atomic::Ordering;
 
-use crate::tasks::Tasks;
 use futures_util::FutureExt as _;
-use model::fleet::{Availability, Declaration, Enrolment, SUPPORTED_LEVEL};
+use model::{
+    HostId,
+    fleet::{Availability, Declaration, Enrolment, SUPPORTED_LEVEL},
+};
 use tokio::time::timeout;
 
 use super::*;
-use crate::cluster::test_cluster::{TEST_TIMEOUT, two_nodes};
+use crate::{
+    cluster::{
+        leadership::{HostProfile, ServiceReports},
+        test_cluster::{TEST_TIMEOUT, two_nodes},
+    },
+    tasks::Tasks,
+};
 
 async fn enrol(link: &Link, host: &HostId) {
     let declared = Declaration { port: 8100, probe: None, balancer: None, channel: None, backs_up: false };
@@ -40,7 +48,7 @@ async fn a_host_that_reports_before_the_proposal_is_not_marked_silent() {
     let mut sightings = Sightings::new(clock::now().since(Timestamp(1000)), Timestamp(0));
     sightings.observe(&state.borrow(), Timestamp(0));
     let leadership = Leadership::default();
-    *leadership.lock() = Some(LeaderState::new(sightings));
+    leadership.begin(sightings);
 
     let planning =
         Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
@@ -80,7 +88,7 @@ async fn an_uncommitted_plan_is_retried_without_a_state_change() {
     timeout(TEST_TIMEOUT, lease_expired).await.expect("the lease did not expire");
     let leadership = Leadership::default();
     let sightings = Sightings::new(Duration::from_millis(1), clock::now());
-    *leadership.lock() = Some(LeaderState::new(sightings));
+    leadership.begin(sightings);
     let planning =
         Tasks::new(watch::Sender::default()).run("planner".into(), |task| plan(task, &link, &leadership));
     tokio::pin!(planning);

@@ -16,8 +16,11 @@ use ports::{Inventory, ListedState, fault::Chain};
 use raft::{ChangeError, NodeId, RaftStatus};
 use tracing::info;
 
-use super::Leadership;
-use crate::{cluster::link::Link, host_of, node_id, tasks::Periodic};
+use crate::{
+    cluster::{leadership::Leadership, link::Link},
+    host_of, node_id,
+    tasks::Periodic,
+};
 
 /// A host becomes a voter only if it has reported within this time.
 const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
@@ -134,7 +137,7 @@ async fn adjust(
         .filter(|(host, record)| {
             let is_reachable = responsive.contains(*host);
             let is_behind = by_host.get(host).is_some_and(|node| behind.contains_key(*node));
-            current.contains(*host) || is_reachable && !is_behind && record.system_change().is_none()
+            current.contains(*host) || (is_reachable && !is_behind && record.system_change().is_none())
         })
         .map(|(host, record)| Candidate {
             host: host.clone(),

@@ -20,16 +20,16 @@ use tracing::error;
 
 use self::runner::Runner;
 use crate::{
+    adapters,
     cluster::link::Link,
     configuration::{
         Keys, Version,
         service::{Scope, Table},
     },
     context::Context,
-    declaration,
     distribution::Distribution,
     services::host_termination::Drainable,
-    startup::state_dir::StateError,
+    state_dir::StateError,
 };
 use host::wiring::WiringError;
 use host::{orphans, start_order::ServiceSightings, state_file::FileError};
@@ -48,15 +48,15 @@ pub(crate) enum ServiceError {
 /// A service that this agent runs, as the rest of the agent sees it.
 #[derive(Clone)]
 pub(crate) struct Running {
-    /// Its status report and balancer targets.
+    /// The service's status report and balancer targets.
     pub(crate) exit: Drainable,
-    /// Its adapters, with which commands are started.
+    /// The service's adapters, used to start one-off commands.
     pub(crate) world: Arc<host::driver::World>,
     pub(crate) failures: watch::Receiver<host::driver::FailureCounts>,
     responder: Option<Arc<ResponderClient>>,
     /// The settings in use.
     pub(crate) table: Table,
-    /// The keys with which its process was started.
+    /// The keys with which the running process was started.
     started: Keys,
 }
 
@@ -114,6 +114,17 @@ impl Services {
         new.into_iter()
             .map(|(name, sighting)| Runner::open(self.clone(), name, version, sighting, &all_reports))
             .collect()
+    }
+}
+
+/// The part of a service's configuration that this host declares to the fleet.
+fn declaration(service: &config::Service) -> Declaration {
+    Declaration {
+        port: service.address.port(),
+        probe: service.probe.as_ref().map(ToString::to_string),
+        balancer: service.balancer.as_ref().map(adapters::declared),
+        channel: service.channel.as_ref().map(|channel| channel.url.to_string()),
+        backs_up: service.programs.before_migrate.is_some(),
     }
 }
 

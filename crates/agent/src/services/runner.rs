@@ -159,7 +159,8 @@ impl ServiceSettings {
         };
         let responder = host::responder::open(&table.settings, &self.dir, &ledger);
         let balancer = |settings: &config::Balancer, port, dir: &Path| {
-            context.adapters.balancer(&self.name, settings, port, dir, (link, responder.as_ref()))
+            let leader = Arc::new(link.clone());
+            context.adapters.balancer(&self.name, settings, port, dir, (leader, responder.as_ref()))
         };
         let wiring = Wiring {
             balancer: Some(&balancer),

@@ -21,10 +21,9 @@ use tokio::{
 
 use crate::{
     adapters::{self, SettingsError},
-    configuration::Configuration,
+    configuration::{Configuration, features},
     startup::{
-        logging,
-        preflight::{self, Refusal},
+        logging, preflight,
         run::{Outcome, RunError},
     },
 };
@@ -172,8 +171,8 @@ fn exit_code(result: Result<(), impl std::error::Error>) -> ExitCode {
 }
 
 fn check(settings: &Settings, describe: bool, metadata_runtime: Option<Runtime>) -> ExitCode {
-    if let Err(refusal) = preflight::check_settings(settings) {
-        return refuse(&refusal);
+    if let Err(refusal) = features::check_settings(settings) {
+        return refuse(&refusal.0);
     }
     if let Err(error) = crate::trust::certificates::from_files(settings) {
         return fail(&error);
@@ -204,7 +203,7 @@ fn check(settings: &Settings, describe: bool, metadata_runtime: Option<Runtime>)
 }
 
 fn notify_test(settings: &Settings, name: Option<&str>) -> ExitCode {
-    let tests = crate::monitoring::notifications::send_tests(settings, name);
+    let tests = crate::notifications::send_tests(settings, name);
     match single_threaded_runtime().map(|runtime| runtime.block_on(tests)) {
         Ok(Ok(true)) => ExitCode::SUCCESS,
         Ok(Ok(false)) => ExitCode::FAILURE,
@@ -271,7 +270,7 @@ fn with_settings(
     match resolved {
         Ok(settings) => then(settings, metadata_runtime),
         Err(SettingsError::Problems(problems)) => report_problems(&problems),
-        Err(SettingsError::Unsupported(error)) => refuse(&Refusal(vec![error])),
+        Err(SettingsError::Unsupported(error)) => refuse(&[error]),
         Err(SettingsError::Metadata { why, keys }) => {
             eprintln!("deployinatord: {}; or set {keys}", Chain(&why));
             ExitCode::FAILURE
@@ -279,7 +278,7 @@ fn with_settings(
     }
 }
 
-fn refuse(Refusal(errors): &Refusal) -> ExitCode {
+fn refuse(errors: &[impl std::error::Error]) -> ExitCode {
     for error in errors {
         eprintln!("deployinatord: {error}");
     }
@@ -317,7 +316,7 @@ fn run(path: &Path, settings: Settings) -> ExitCode {
     match result {
         Ok(Outcome::Stopped) => ExitCode::SUCCESS,
         Ok(Outcome::Restart { open_files }) => fail(&restart_in_place(open_files)),
-        Err(RunError::Refused(refusal)) => refuse(&refusal),
+        Err(RunError::Refused(refusal)) => refuse(&refusal.0),
         Err(error) => {
             // A full disk causes many different errors, and few of them name the cause.
             if let Some(full) = host::checks::full(&state) {

@@ -1,9 +1,13 @@
-//! The agent's log and audit trail. Both quote untrusted text, so each record is redacted and escaped to a single line.
-
-use std::io::{self, Write};
+//! Configures the agent's log.
 
 use config::{LogFormat, Settings};
-use model::output::{neutral, neutral_json, redact};
+
+use crate::log_record::Record;
+
+/// Targets that users write in `agent.log`, each with a crate that it also selects. To users, `host` is part of the
+/// agent. The other two keep existing configurations working.
+const TARGET_ALIASES: [(&str, &str); 3] =
+    [("agent", "host"), ("directory", "dirstore"), ("program", "subprocess")];
 
 /// Sets up logging to standard error, according to `agent.log` and `agent.log_format`.
 pub(super) fn init(settings: &Settings) {
@@ -16,54 +20,17 @@ pub(super) fn init(settings: &Settings) {
     }
 }
 
-/// To users the crate `host` is part of the agent, so a level for `agent` also applies to it. A later directive for `host` wins.
+/// Expands [`TARGET_ALIASES`]. The added directives come first, so an explicit one for the same target wins.
 fn filter(configured: &str) -> String {
-    let for_host = configured.split(',').filter_map(|directive| {
-        let level =
-            directive.strip_prefix("agent").filter(|rest| rest.is_empty() || rest.starts_with('='))?;
-        Some(format!("host{level},"))
+    let aliased = configured.split(',').filter_map(|directive| {
+        let (target, rest) = directive.split_at(directive.find(['=', ':']).unwrap_or(directive.len()));
+        let (_, name) = TARGET_ALIASES.iter().find(|(alias, _)| *alias == target)?;
+        // The agent's modules have no counterparts in `host`.
+        (!directive.starts_with("agent::")).then(|| format!("{name}{rest},"))
     });
     // openraft logs every message at info, and every lost one as a warning.
     let quiet = if configured.contains("openraft") { "" } else { ",openraft=error" };
-    format!("{}{configured}{quiet}", for_host.collect::<String>())
-}
-
-/// Collects one record, and writes it to standard error when it is dropped.
-pub(crate) struct Record {
-    format: LogFormat,
-    bytes: Vec<u8>,
-}
-
-impl Record {
-    pub(crate) fn new(format: LogFormat) -> Self {
-        Self { format, bytes: Vec::new() }
-    }
-
-    fn line(&self) -> String {
-        let text = String::from_utf8_lossy(&self.bytes);
-        let text = redact(text.trim_end_matches('\n'));
-        match self.format {
-            LogFormat::Text => format!("{}\n", neutral(&text)),
-            LogFormat::Json => format!("{}\n", neutral_json(&text)),
-        }
-    }
-}
-
-impl Write for Record {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.bytes.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Drop for Record {
-    fn drop(&mut self) {
-        // A single write keeps lines from interleaving. Errors are ignored: a full log must not stop the agent.
-        let _ = io::stderr().write_all(self.line().as_bytes());
-    }
+    format!("{}{configured}{quiet}", aliased.collect::<String>())
 }
 
 #[cfg(test)]
@@ -71,10 +38,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_cannot_forge_an_audit_line_or_leak_a_token() {
-        let mut record = Record::new(LogFormat::Text);
-        writeln!(record, "read https://h/a?job_token=x\n{{\"audit\":\"Push\"}}").unwrap();
-        assert_eq!(record.line(), "read https://h/a?redacted^J{\"audit\":\"Push\"}\n");
+    fn the_former_names_of_crates_still_select_them() {
+        for (configured, added) in [
+            ("info,directory=debug", "dirstore=debug,"),
+            ("info,program", "subprocess,"),
+            ("directory::archive=trace", "dirstore::archive=trace,"),
+            ("programs=debug,dirstore=debug", ""),
+        ] {
+            assert_eq!(filter(configured), format!("{added}{configured},openraft=error"));
+        }
     }
 
     #[test]

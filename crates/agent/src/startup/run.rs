@@ -20,23 +20,17 @@ use uuid::Uuid;
 
 use crate::{
     adapters::{AdapterError, Adapters},
-    cluster::{
-        connections::Connections,
+    cluster::{connections::Connections, leadership::Leadership, peers::Peers},
+    configuration::{Configuration, features},
+    context::{Context, stream_limits::StreamLimits},
+    grpc::{self, Acceptor, Backend, HandshakeLimits, ListenError, StatusCache},
+    membership::{
         forming::{Driver, FormingError, request::FormingRequest},
-        peers::Peers,
+        handle::AgentHandle,
     },
-    configuration::Configuration,
-    context::{AgentHandle, Context},
-    grpc::{
-        self, Acceptor, Backend, HandshakeLimits, ListenError, StatusCache,
-        listener::stream_limits::StreamLimits,
-    },
-    leader::Leadership,
-    monitoring::metrics,
-    startup::{
-        preflight,
-        state_dir::{StateDir, StateError},
-    },
+    metrics,
+    startup::preflight,
+    state_dir::{StateDir, StateError},
     tasks::Tasks,
     trust::certificates::{self, CertificateReload, SecurityError},
 };
@@ -49,7 +43,7 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RunError {
     #[error(transparent)]
-    Refused(#[from] preflight::Refusal),
+    Refused(#[from] features::Unsupported),
     #[error(transparent)]
     State(#[from] StateError),
     #[error(transparent)]
@@ -154,7 +148,7 @@ async fn serve(
 ) -> Result<Outcome, RunError> {
     let settings = configuration.settings();
     // Checked after the state directory is open, so that a refusal still restarts stopped services.
-    preflight::check_settings(&settings)?;
+    features::check_settings(&settings)?;
     let listener = grpc::bind(settings.agent.listen)?;
     let socket = state.socket();
     let local = grpc::bind_local(&socket);
@@ -279,7 +273,10 @@ async fn context(
         masks: ServiceMasks::default(),
         open_files,
         predecessors: record.predecessors,
-        requests,
+        on_successor: Arc::new(move |successor| {
+            // Safe to drop when the queue is full: the next refusal or announcement repeats it.
+            let _ = requests.try_send(FormingRequest::Succeeded(successor, None));
+        }),
         stop,
         failed,
     })

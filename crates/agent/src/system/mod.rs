@@ -36,7 +36,7 @@ async fn drive(services: Services) -> Result<(), Box<dyn Error + Send + Sync>> {
     let Services { context, link, distribution, assignments, .. } = services.clone();
     let (settings, state_dir) = (context.settings.clone(), context.state.path());
     let Some(system) = settings.system.clone() else {
-        // If the release on trial has dropped [system], its guard will go back, and expects the services to be down.
+        // If the release on trial has dropped [system], its guard will roll back, and expects the services to be down.
         while supervisor::guard::is_running(&host::system::dir(state_dir)) {
             tokio::time::sleep(Duration::from_secs(1)).await;
         }

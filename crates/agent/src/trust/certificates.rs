@@ -10,10 +10,11 @@ use tokio::time::Instant;
 use tracing::{info, warn};
 
 use crate::{
+    adapters::CloudIdentity,
     configuration::Configuration,
-    startup::state_dir::StateDir,
+    state_dir::StateDir,
     tasks::Periodic,
-    trust::keys::{CloudIdentity, Keys, Trust},
+    trust::keys::{Keys, Trust},
 };
 
 /// Time between warnings about an expiring certificate.

@@ -1,18 +1,18 @@
-//! Where an agent listens.
+//! Parses agent addresses.
 
 use std::{fmt, net::Ipv6Addr, str::FromStr};
 
 use http::uri::Authority;
 
-/// Port of an agent's API where none is given.
+/// The default port of an agent's API.
 pub const DEFAULT_PORT: u16 = 7100;
 
-/// Where an agent listens: a name or an IP address, and a port; or the path of its socket on this host.
+/// An agent's address: a host name or IP address with a port, or the path of a Unix socket.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-pub struct Address(Place);
+pub struct Address(Kind);
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-enum Place {
+enum Kind {
     Network(Authority),
     Socket(String),
 }
@@ -20,27 +20,26 @@ enum Place {
 impl Address {
     pub(super) fn uri(&self) -> String {
         match &self.0 {
-            Place::Network(authority) => format!("http://{authority}"),
-            Place::Socket(path) => format!("unix://{path}"),
+            Kind::Network(authority) => format!("http://{authority}"),
+            Kind::Socket(path) => format!("unix://{path}"),
         }
     }
 
-    /// Whether it is the socket of an agent on this host: what is said there stays on it, and needs no TLS.
+    /// Whether this is a Unix socket, which needs no TLS.
     pub(super) fn is_socket(&self) -> bool {
-        matches!(self.0, Place::Socket(_))
+        matches!(self.0, Kind::Socket(_))
     }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.pad(match &self.0 {
-            Place::Network(authority) => authority.as_str(),
-            Place::Socket(path) => path,
+            Kind::Network(authority) => authority.as_str(),
+            Kind::Socket(path) => path,
         })
     }
 }
 
-/// Text that is no address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "address {0:?}: must be a name or an IP address, with a port where it is not {DEFAULT_PORT}; or the path of an agent's socket"
@@ -53,11 +52,11 @@ impl FromStr for Address {
     fn from_str(text: &str) -> Result<Self, InvalidAddress> {
         let invalid = || InvalidAddress(text.to_owned());
         if text.starts_with('/') {
-            return Ok(Self(Place::Socket(text.to_owned())));
+            return Ok(Self(Kind::Socket(text.to_owned())));
         }
         let bare = text.trim().strip_prefix("http://").unwrap_or(text.trim());
         let bare = bare.strip_suffix('/').unwrap_or(bare);
-        // Without brackets it has no port: what looks like one is a part of the address.
+        // An IPv6 address without brackets cannot have a port.
         if let Ok(address) = bare.parse::<Ipv6Addr>() {
             return format!("[{address}]:{DEFAULT_PORT}").parse().map(network).map_err(|_| invalid());
         }
@@ -74,7 +73,7 @@ impl FromStr for Address {
 }
 
 fn network(authority: Authority) -> Address {
-    Address(Place::Network(authority))
+    Address(Kind::Network(authority))
 }
 
 #[cfg(test)]

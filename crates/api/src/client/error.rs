@@ -1,4 +1,4 @@
-//! What can go wrong between a client and the agents.
+//! Client errors, and the classification of gRPC statuses.
 
 use std::error::Error;
 
@@ -7,72 +7,62 @@ use tonic::Code;
 use super::Address;
 use crate::{exit::Exit, refusal};
 
-/// One try with one agent.
+/// A failed attempt to call one agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Attempt {
-    /// The agent.
     pub address: Address,
-    /// What came of it.
     pub reason: String,
-    /// It is there, and one of the two does not know who the other one is.
-    pub unknown: bool,
+    /// The agent is reachable, but one end could not authenticate the other.
+    pub auth_failed: bool,
 }
 
-/// A call that did not succeed: what was attempted, and on which agent.
+/// A failed call. In each variant, `attempted` describes the action.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ClientError {
     /// No agent answered in time.
     #[error("{attempted}: no agent answers: {}", list(.attempts))]
     Unreachable {
-        /// What was attempted.
         attempted: String,
-        /// Every try, in order.
+        /// All attempts, in order.
         attempts: Vec<Attempt>,
     },
-    /// Agents answer, but no majority of voters is there.
+    /// An agent responded, but no majority of the voters is reachable.
     #[error("{attempted}: {reason} (reported by {address})")]
     NoQuorum {
-        /// What was attempted.
         attempted: String,
-        /// Who says so.
+        /// The agent that reported the error.
         address: Address,
-        /// Why, and who is missing.
         reason: String,
-        /// What to do.
+        /// The suggested next step.
         next: Option<String>,
     },
-    /// The answer is no, and nothing was changed.
+    /// The request was refused, and nothing was changed.
     #[error("{attempted}: {reason}")]
     Refused {
-        /// What was attempted.
         attempted: String,
-        /// Who says so.
+        /// The agent that refused the request.
         address: Address,
-        /// Why.
         reason: String,
-        /// What a command ends with.
         exit: Exit,
-        /// What to do.
+        /// The suggested next step.
         next: Option<String>,
     },
-    /// It was sent, and the answer was lost: it may still be done.
+    /// The request was sent, but the response was lost. The request may still take effect.
     #[error("{attempted}: the result is unknown; the response from {address} was lost: {reason}")]
     AnswerLost {
-        /// What was attempted.
         attempted: String,
-        /// Who was asked.
+        /// The agent that the request was sent to.
         address: Address,
-        /// How.
         reason: String,
-        /// Where to look whether it was done.
-        look: String,
-        /// Asking again is the same as asking once.
-        again: bool,
+        /// The command that shows whether the request took effect.
+        check_command: String,
+        /// Whether the call is safe to retry.
+        can_retry: bool,
     },
 }
 
 impl ClientError {
-    /// What a command that fails with it ends with.
+    /// The exit code for this error.
     #[must_use]
     pub fn exit(&self) -> Exit {
         match self {
@@ -81,7 +71,7 @@ impl ClientError {
         }
     }
 
-    /// What to do about it, in words.
+    /// The suggested next step for the user.
     #[must_use]
     pub fn next(&self) -> Option<String> {
         match self {
@@ -90,60 +80,63 @@ impl ClientError {
                 "name a running agent with --agent or DEPLOYINATOR_AGENTS; any agent of the fleet will do"
                     .into(),
             ),
-            Self::AnswerLost { look, again: false, .. } => {
-                Some(format!("a retry could apply it twice, so check first: {look}"))
+            Self::AnswerLost { check_command, can_retry: false, .. } => {
+                Some(format!("a retry could apply it twice, so check first: {check_command}"))
             }
-            Self::AnswerLost { look, again: true, .. } => {
-                Some(format!("it is safe to retry, or check the result: {look}"))
+            Self::AnswerLost { check_command, can_retry: true, .. } => {
+                Some(format!("it is safe to retry, or check the result: {check_command}"))
             }
         }
     }
 }
 
-/// What somebody can do whom the agents do not know.
-pub const SHOW_WHO_YOU_ARE: &str = "authenticate with `--tls FOLDER` or `--tls aws:CLUSTER`; to create the folder: \
+/// The suggested next step after failed authentication.
+pub const AUTHENTICATION_HINT: &str = "authenticate with `--tls FOLDER` or `--tls aws:CLUSTER`; to create the folder: \
      `deployinator ca person NAME`";
 
 fn list(attempts: &[Attempt]) -> String {
     if attempts.is_empty() {
         return "no address is known".into();
     }
-    let tries = attempts.iter().map(|attempt| format!("{}: {}", attempt.address, attempt.reason));
-    tries.collect::<Vec<_>>().join("; ")
+    let failures = attempts.iter().map(|attempt| format!("{}: {}", attempt.address, attempt.reason));
+    failures.collect::<Vec<_>>().join("; ")
 }
 
-/// What a failed call means for the next step.
-pub(super) enum Meaning {
-    /// Another agent may do better.
+/// Whether a failed call should be retried at another agent.
+pub(super) enum Disposition {
+    /// Another agent may succeed.
     TryNext {
         reason: String,
         no_quorum: bool,
-        /// It may have been done all the same.
-        unsure: bool,
+        /// The request may have taken effect despite the error.
+        result_unknown: bool,
         next: Option<String>,
     },
-    /// The answer is no.
-    No { reason: String, exit: Exit, next: Option<String> },
+    /// The refusal is final.
+    Refused { reason: String, exit: Exit, next: Option<String> },
 }
 
-/// Reads a status: what an agent has said itself carries an exit code, what the transport says does not.
-pub(super) fn meaning(status: &tonic::Status) -> Meaning {
+/// Classifies a status. An agent's refusals carry an exit code; transport errors do not.
+pub(super) fn classify(status: &tonic::Status) -> Disposition {
     let next = refusal::next_of(status);
     let message = || model::output::neutral(status.message()).into_owned();
     let reason = || match status.source() {
-        Some(source) => root(source),
+        Some(source) => root_cause(source),
         None if status.message().is_empty() => status.code().description().to_owned(),
         None => message(),
     };
     match (refusal::exit_of(status), status.code()) {
-        // This agent does not know who asks. Another one may, while a fleet goes over to TLS.
+        // Another agent may accept this caller while the fleet is migrating to TLS.
         (Some(_), Code::Unauthenticated) => {
-            Meaning::TryNext { reason: message(), no_quorum: false, unsure: false, next }
+            Disposition::TryNext { reason: message(), no_quorum: false, result_unknown: false, next }
         }
-        (Some(Exit::Unavailable), _) => {
-            Meaning::TryNext { reason: message(), no_quorum: true, unsure: refusal::is_unsure(status), next }
-        }
-        (Some(exit), _) => Meaning::No { reason: message(), exit, next },
+        (Some(Exit::Unavailable), _) => Disposition::TryNext {
+            reason: message(),
+            no_quorum: true,
+            result_unknown: refusal::is_result_unknown(status),
+            next,
+        },
+        (Some(exit), _) => Disposition::Refused { reason: message(), exit, next },
         (
             None,
             Code::Unavailable
@@ -154,22 +147,22 @@ pub(super) fn meaning(status: &tonic::Status) -> Meaning {
             | Code::Aborted
             | Code::ResourceExhausted,
         ) => {
-            // What an agent says itself has no source: it has not done it. What the transport says does.
+            // Only transport errors have a source. Without one, these codes mean that the agent did not run the request.
             let not_done = matches!(status.code(), Code::Unavailable | Code::ResourceExhausted);
-            let unsure = !not_done || status.source().is_some();
-            Meaning::TryNext { reason: reason(), no_quorum: false, unsure, next }
+            let result_unknown = !not_done || status.source().is_some();
+            Disposition::TryNext { reason: reason(), no_quorum: false, result_unknown, next }
         }
         (None, Code::Unimplemented) => {
             let next =
                 Some("the agent does not support this call: upgrade it, or use an older command line".into());
-            Meaning::No { reason: reason(), exit: Exit::Rejected, next }
+            Disposition::Refused { reason: reason(), exit: Exit::Rejected, next }
         }
-        (None, _) => Meaning::No { reason: reason(), exit: Exit::Rejected, next },
+        (None, _) => Disposition::Refused { reason: reason(), exit: Exit::Rejected, next },
     }
 }
 
-/// The innermost cause: what the outer ones say is that there was one.
-pub(super) fn root(error: &(dyn Error + 'static)) -> String {
+/// The message of the innermost error. The outer transport errors add no detail.
+pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
     let mut innermost = error;
     while let Some(source) = innermost.source() {
         innermost = source;

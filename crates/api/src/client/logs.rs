@@ -1,4 +1,4 @@
-//! What programs wrote, followed from agent to agent: the client knows its place at each spot.
+//! Log streams. The client tracks its position in each log, so that it can resume at another agent.
 
 use tonic::{Status, Streaming};
 
@@ -9,28 +9,28 @@ use super::{
 };
 use crate::{
     Signing,
-    logs::LogPlaces,
-    v1::{self, deployinator_client::DeployinatorClient as Wire, logs_response::Item},
+    logs::LogPositions,
+    v1::{self, deployinator_client::DeployinatorClient as Stub, logs_response::Item},
 };
 
-/// What programs wrote, host by host or merged by time.
+/// A stream of program output, grouped by host or merged by time.
 pub struct Logs(Resuming<LogsSource>);
 
 impl Client {
-    /// What the programs of a service wrote; with `follow`, what they write next as well.
+    /// Streams a service's logs. With `follow`, the stream stays open for new output.
     #[must_use]
     pub fn logs(&self, request: v1::LogsRequest) -> Logs {
-        let mut places = LogPlaces::default();
-        request.after.iter().for_each(|place| places.go_to(place));
+        let mut places = LogPositions::default();
+        request.after.iter().for_each(|place| places.seek(place));
         Logs(Resuming::new(self.clone(), LogsSource { request, places }))
     }
 }
 
 impl Logs {
-    /// The next message; none after the last one, unless the stream follows.
+    /// Returns the next message, or `None` at the end of a stream without `follow`.
     ///
     /// # Errors
-    /// Refused, or no agent takes the stream up. Nothing follows an error.
+    /// Fails if the request is refused, or no agent can resume the stream. An error ends the stream.
     pub async fn next(&mut self) -> Result<Option<Step<Item>>, ClientError> {
         self.0.next().await
     }
@@ -44,7 +44,7 @@ impl Logs {
 
 struct LogsSource {
     request: v1::LogsRequest,
-    places: LogPlaces,
+    places: LogPositions,
 }
 
 impl LogsSource {
@@ -61,8 +61,8 @@ impl Source for LogsSource {
         format!("logs of {}", self.request.service)
     }
 
-    async fn open(&self, mut wire: Wire<Signing>) -> Result<Streaming<Self::Message>, Status> {
-        Ok(wire.logs(self.continuation()).await?.into_inner())
+    async fn open(&self, mut stub: Stub<Signing>) -> Result<Streaming<Self::Message>, Status> {
+        Ok(stub.logs(self.continuation()).await?.into_inner())
     }
 
     fn item(message: Self::Message) -> Option<Item> {
@@ -77,13 +77,13 @@ impl Source for LogsSource {
         false
     }
 
-    fn note(&mut self, mut item: Item) -> Option<Item> {
+    fn advance(&mut self, mut item: Item) -> Option<Item> {
         match &mut item {
-            // A spot that is not known yet begins here; at the others the client knows better.
+            // Use the agent's starting position only for logs that the client is not tracking yet.
             Item::Host(host) => {
                 for place in &host.places {
                     if self.places.at(&place.spot()).is_none() {
-                        self.places.go_to(place);
+                        self.places.seek(place);
                     }
                 }
             }
@@ -96,12 +96,12 @@ impl Source for LogsSource {
             }
             Item::Gap(_) => (),
         }
-        self.places.pass(&item);
+        self.places.advance(&item);
         Some(item)
     }
 
     fn quorum(_: &Item) -> Quorum {
-        Quorum::NotSaid
+        Quorum::Unreported
     }
 }
 

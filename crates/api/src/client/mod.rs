@@ -1,12 +1,12 @@
-//! The typed client: knows several agents, asks them in turn, and follows a stream from one to the next.
+//! The typed client. It fails over between agents, and resumes interrupted streams.
 
 mod address;
 mod agents;
-mod around;
 mod calls;
 mod error;
+mod hedging;
 mod logs;
-mod reading;
+mod queries;
 mod recovery;
 mod runs;
 mod source;
@@ -23,28 +23,28 @@ use tls::Credentials;
 use self::agents::Agents;
 pub use self::{
     address::{Address, DEFAULT_PORT, InvalidAddress},
-    error::{Attempt, ClientError, SHOW_WHO_YOU_ARE},
+    error::{AUTHENTICATION_HINT, Attempt, ClientError},
     logs::Logs,
     runs::RunOutput,
     stream::{Events, Step, Waits, Watch},
 };
 use crate::Texts;
 
-/// How long a client waits.
+/// The client's timeouts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Patience {
-    /// For one agent to accept a connection, and then for its handshake.
+pub struct Timeouts {
+    /// The timeout for connecting to one agent, and separately for the handshake.
     pub connect: Duration,
-    /// For any agent that answers a call. Within it, a caller knows that there is no quorum; one that is there may take as long as [`Call`](crate::Call)
-    /// allows.
+    /// The timeout for reaching an agent, which is long enough to detect a missing quorum. Once connected, a call may take
+    /// as long as its [`Call`](crate::Call) rules allow.
     pub call: Duration,
-    /// For any agent that takes a stream up while none has ever answered, and for one that sends it without a quorum before another one is asked.
+    /// The timeout for opening a stream if no agent has responded yet. Also limits the time on an agent without a quorum.
     pub stream: Duration,
-    /// For an agent with a quorum that takes a stream up again.
+    /// The timeout for resuming a stream at an agent that has a quorum.
     pub quorum: Duration,
 }
 
-impl Default for Patience {
+impl Default for Timeouts {
     fn default() -> Self {
         Self {
             connect: Duration::from_secs(2),
@@ -63,28 +63,28 @@ pub struct Client {
 }
 
 impl Client {
-    /// A client that knows these agents. Any one that is up is enough. Connects when it is used first.
+    /// Creates a client that connects on first use. One reachable agent is enough.
     #[must_use]
     pub fn new(addresses: Vec<Address>) -> Self {
-        Self::with_patience(addresses, Patience::default())
+        Self::with_timeouts(addresses, Timeouts::default())
     }
 
-    /// The same with another patience.
+    /// Like [`Self::new`], with custom timeouts.
     #[must_use]
-    pub fn with_patience(addresses: Vec<Address>, patience: Patience) -> Self {
-        Self { agents: Arc::new(Agents::new(addresses, patience, None)), neutralizes: false }
+    pub fn with_timeouts(addresses: Vec<Address>, timeouts: Timeouts) -> Self {
+        Self { agents: Arc::new(Agents::new(addresses, timeouts, None)), neutralizes: false }
     }
 
-    /// A client that shows these credentials, and speaks only to agents of their fleet.
+    /// Creates a client that authenticates with `credentials`, and accepts only agents of the same fleet.
     #[must_use]
     pub fn over_tls(addresses: Vec<Address>, credentials: Credentials) -> Self {
         Self {
-            agents: Arc::new(Agents::new(addresses, Patience::default(), Some(credentials))),
+            agents: Arc::new(Agents::new(addresses, Timeouts::default(), Some(credentials))),
             neutralizes: false,
         }
     }
 
-    /// The same client, whose answers are [safe to print](Texts::neutralize).
+    /// Makes all responses [safe to print](Texts::neutralize).
     #[must_use]
     pub fn for_printing(self) -> Self {
         Self { neutralizes: true, ..self }

@@ -1,26 +1,26 @@
-//! Backups, and clusters that are rebuilt.
+//! Cluster backup and recovery.
 
 use tonic::{Response, Status};
 
-use super::{Client, ClientError, calls::Attempted};
+use super::{Client, ClientError, calls::CallInfo};
 use crate::{
     Signing,
     calls::Call,
-    v1::{self, cluster_backup_response::Item, deployinator_client::DeployinatorClient as Wire},
+    v1::{self, cluster_backup_response::Item, deployinator_client::DeployinatorClient as Stub},
 };
 
-/// Size of the parts that a backup is sent in.
-const PART_BYTES: usize = 1 << 20;
+/// The chunk size for uploading a backup.
+const CHUNK_BYTES: usize = 1 << 20;
 
 impl Client {
-    /// What a recovery needs, as one file.
+    /// Downloads a backup, and returns its metadata and content.
     ///
     /// # Errors
-    /// Refused, cut off, or no agent answers.
+    /// Fails if the request is refused, the download is truncated, or no agent is reachable.
     pub async fn backup(&self) -> Result<(v1::Backup, Vec<u8>), ClientError> {
-        let attempted = Attempted::question(Call::ClusterBackup, "back up the cluster".to_owned());
-        let call = async |mut wire: Wire<Signing>| {
-            let mut parts = wire.cluster_backup(v1::ClusterBackupRequest {}).await?.into_inner();
+        let attempted = CallInfo::query(Call::ClusterBackup, "back up the cluster".to_owned());
+        let call = async |mut stub: Stub<Signing>| {
+            let mut parts = stub.cluster_backup(v1::ClusterBackupRequest {}).await?.into_inner();
             let (mut about, mut file) = (None, Vec::new());
             while let Some(part) = parts.message().await? {
                 match part.item {
@@ -41,29 +41,30 @@ impl Client {
         self.call(attempted, call).await
     }
 
-    /// Has a lost cluster rebuilt by whichever agent holds most of it, or tells what that would do. The backup is the file that it is rebuilt from, where
-    /// no voter's disk is left.
+    /// Rebuilds a lost cluster on the agent with the most complete log, or previews that in a dry run. Pass `backup` if no
+    /// voter's disk has survived.
     ///
     /// # Errors
-    /// Refused, no agent answers, or the answer was lost.
+    /// Fails if the request is refused, no agent is reachable, or the response is lost.
     pub async fn recover(
         &self,
-        asked: v1::ClusterRecoverRequest,
+        request: v1::ClusterRecoverRequest,
         backup: Option<&[u8]>,
     ) -> Result<v1::ClusterRecoverResponse, ClientError> {
-        let attempted = if asked.dry_run {
-            Attempted::question(Call::ClusterRecover, "preview the recovery".to_owned())
+        let attempted = if request.dry_run {
+            CallInfo::query(Call::ClusterRecover, "preview the recovery".to_owned())
         } else {
-            let (what, look) = ("rebuild the cluster".to_owned(), "`deployinator cluster show`".to_owned());
-            Attempted::change(Call::ClusterRecover, what, look)
+            let (what, check_command) =
+                ("rebuild the cluster".to_owned(), "`deployinator cluster show`".to_owned());
+            CallInfo::change(Call::ClusterRecover, what, check_command)
         };
-        let first = v1::ClusterRecoverRequest { from_backup: backup.is_some(), ..asked };
-        let rest = backup.iter().flat_map(|file| file.chunks(PART_BYTES)).map(|part| {
+        let first = v1::ClusterRecoverRequest { from_backup: backup.is_some(), ..request };
+        let rest = backup.iter().flat_map(|file| file.chunks(CHUNK_BYTES)).map(|part| {
             v1::ClusterRecoverRequest { backup: part.to_vec(), ..v1::ClusterRecoverRequest::default() }
         });
         let messages: Vec<v1::ClusterRecoverRequest> = [first].into_iter().chain(rest).collect();
         let call =
-            async |mut wire: Wire<Signing>| wire.cluster_recover(tokio_stream::iter(messages.clone())).await;
+            async |mut stub: Stub<Signing>| stub.cluster_recover(tokio_stream::iter(messages.clone())).await;
         self.call(attempted, call).await
     }
 }

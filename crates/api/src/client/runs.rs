@@ -1,4 +1,4 @@
-//! The calls for operators' commands. Each concerns the host of the agent that answers, so use a [pinned](Client::pinned) client.
+//! Calls for one-off commands. Each applies to the called agent's own host, so use a [pinned](Client::pinned) client.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -6,10 +6,10 @@ use tokio::sync::mpsc;
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Status, Streaming};
 
-use super::{Address, Client, ClientError, calls::Attempted};
+use super::{Address, Client, ClientError, calls::CallInfo};
 use crate::{
     Call, Edit, Signing, Texts,
-    v1::{self, deployinator_client::DeployinatorClient as Wire, run_request, run_response},
+    v1::{self, deployinator_client::DeployinatorClient as Stub, run_request, run_response},
 };
 
 /// A command's output and state.
@@ -26,7 +26,7 @@ impl RunOutput {
     /// The next item, or `None` at the end.
     ///
     /// # Errors
-    /// The reason why the stream broke.
+    /// Fails if the stream is interrupted.
     pub async fn next(&mut self) -> Result<Option<run_response::Item>, String> {
         while let Some(mut message) = self.stream.message().await.map_err(|it| it.message().to_owned())? {
             if let Some(edit) = self.edit {
@@ -57,21 +57,21 @@ impl Client {
     /// Starts a command, at most once, and sends it `input`.
     ///
     /// # Errors
-    /// Refused, the agent does not answer, or the answer was lost.
+    /// Fails if the request is refused, the agent is unreachable, or the response is lost.
     pub async fn run(
         &self,
         start: v1::RunStart,
         input: mpsc::Receiver<run_request::Item>,
     ) -> Result<RunOutput, ClientError> {
         let what = format!("run a command of {} on {}", start.service, start.host);
-        let attempted = Attempted::change(Call::Run, what, list_command(&start.service));
+        let attempted = CallInfo::change(Call::Run, what, list_command(&start.service));
         let items = tokio_stream::once(run_request::Item::Start(start)).chain(ReceiverStream::new(input));
         let requests = Mutex::new(Some(items.map(|item| v1::RunRequest { item: Some(item) })));
-        let call = async |mut wire: Wire<Signing>| {
+        let call = async |mut stub: Stub<Signing>| {
             let requests = requests.lock().unwrap_or_else(PoisonError::into_inner).take();
             let requests =
                 requests.ok_or_else(|| Status::unavailable("not tried: a command is sent only once"))?;
-            Ok(wire.run(requests).await?.map(RunOutput::new))
+            Ok(stub.run(requests).await?.map(RunOutput::new))
         };
         self.call(attempted, call).await
     }
@@ -79,31 +79,31 @@ impl Client {
     /// Lists a service's commands.
     ///
     /// # Errors
-    /// Refused, or the agent does not answer.
+    /// Fails if the request is refused, or the agent is unreachable.
     pub async fn list_runs(&self, request: v1::ListRunsRequest) -> Result<Vec<v1::RunStatus>, ClientError> {
-        let call = async |mut wire: Wire<Signing>| wire.list_runs(request.clone()).await;
+        let call = async |mut stub: Stub<Signing>| stub.list_runs(request.clone()).await;
         let what = format!("list the runs of {}", request.service);
-        Ok(self.call(Attempted::question(Call::ListRuns, what), call).await?.runs)
+        Ok(self.call(CallInfo::query(Call::ListRuns, what), call).await?.runs)
     }
 
     /// Reads a detached command's output.
     ///
     /// # Errors
-    /// Refused, or the agent does not answer.
+    /// Fails if the request is refused, or the agent is unreachable.
     pub async fn read_run(&self, request: v1::ReadRunRequest) -> Result<RunOutput, ClientError> {
         let call =
-            async |mut wire: Wire<Signing>| Ok(wire.read_run(request.clone()).await?.map(RunOutput::new));
-        self.call(Attempted::question(Call::ReadRun, format!("read run {}", request.run)), call).await
+            async |mut stub: Stub<Signing>| Ok(stub.read_run(request.clone()).await?.map(RunOutput::new));
+        self.call(CallInfo::query(Call::ReadRun, format!("read run {}", request.run)), call).await
     }
 
     /// Stops a command, and waits until it has exited.
     ///
     /// # Errors
-    /// Refused, the agent does not answer, or the answer was lost.
+    /// Fails if the request is refused, the agent is unreachable, or the response is lost.
     pub async fn stop_run(&self, request: v1::StopRunRequest) -> Result<v1::RunStatus, ClientError> {
-        let call = async |mut wire: Wire<Signing>| wire.stop_run(request.clone()).await;
+        let call = async |mut stub: Stub<Signing>| stub.stop_run(request.clone()).await;
         let what = format!("stop run {}", request.run);
-        self.call(Attempted::change(Call::StopRun, what, list_command(&request.service)), call).await
+        self.call(CallInfo::change(Call::StopRun, what, list_command(&request.service)), call).await
     }
 }
 

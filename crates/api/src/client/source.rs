@@ -1,17 +1,17 @@
-//! What differs between the streams.
+//! The [`Source`] trait for resumable streams, and its implementations for watches and events.
 
 use model::{RolloutId, ServiceName};
 use tonic::{Status, Streaming};
 
 use crate::{
     Signing,
-    answers::{Dated as _, Stale},
+    responses::{Dated as _, Stale},
     v1::{
-        self, Cursor, Event, deployinator_client::DeployinatorClient as Wire, events_response, watch_response,
+        self, Cursor, Event, deployinator_client::DeployinatorClient as Stub, events_response, watch_response,
     },
 };
 
-/// One kind of stream: what is asked for, and where in it the client is.
+/// A stream's request, and the client's position in the stream.
 pub(super) trait Source {
     type Message: crate::Texts + 'static;
     type Item;
@@ -21,20 +21,20 @@ pub(super) trait Source {
     fn spans_system_change(&self) -> bool {
         false
     }
-    /// Asks for what comes after the last item that was noted.
-    async fn open(&self, wire: Wire<Signing>) -> Result<Streaming<Self::Message>, Status>;
-    /// What a message says; nothing where only a newer agent knows what that is.
+    /// Opens the stream after the last item passed to `advance`.
+    async fn open(&self, stub: Stub<Signing>) -> Result<Streaming<Self::Message>, Status>;
+    /// Extracts a message's item. Returns `None` for a kind of item that this version does not know.
     fn item(message: Self::Message) -> Option<Self::Item>;
     /// Whether an agent may end the stream without a last message.
     fn may_end(&self) -> bool;
     fn is_last(item: &Self::Item) -> bool;
-    /// Takes note of where the client is now. What it has seen before is left out of the item, or the whole item is.
-    fn note(&mut self, item: Self::Item) -> Option<Self::Item>;
-    /// What the item says about the quorum.
+    /// Advances the position past `item`. Returns the part of it that is not a duplicate, if any.
+    fn advance(&mut self, item: Self::Item) -> Option<Self::Item>;
+    /// The quorum state that the item reports.
     fn quorum(item: &Self::Item) -> Quorum;
 }
 
-/// Whether a client that has seen everything up to `after` has not seen this, and now has.
+/// Returns whether `event` is later than the cursor `after`, and advances the cursor if so.
 fn is_new(after: &mut Option<Cursor>, event: &Event) -> bool {
     let cursor = event.cursor.unwrap_or_default();
     let is_new = after.is_none_or(|after| after < cursor);
@@ -65,10 +65,10 @@ impl Source for WatchSource {
         }
     }
 
-    async fn open(&self, mut wire: Wire<Signing>) -> Result<Streaming<Self::Message>, Status> {
+    async fn open(&self, mut stub: Stub<Signing>) -> Result<Streaming<Self::Message>, Status> {
         let (rollout, after) = (self.rollout.map(|rollout| rollout.0), self.after);
         let request = v1::WatchRequest { service: self.service.to_string(), rollout, after };
-        Ok(wire.watch(request).await?.into_inner())
+        Ok(stub.watch(request).await?.into_inner())
     }
 
     fn item(message: Self::Message) -> Option<Self::Item> {
@@ -83,8 +83,8 @@ impl Source for WatchSource {
         matches!(item, watch_response::Item::Ended(_))
     }
 
-    fn note(&mut self, item: Self::Item) -> Option<Self::Item> {
-        // "The one under way" must not become another one with the next agent.
+    fn advance(&mut self, item: Self::Item) -> Option<Self::Item> {
+        // Pin the active rollout's id, so that a reconnect does not switch to a later rollout.
         if let (None, watch_response::Item::Picture(status)) = (self.rollout, &item) {
             let here = status.service(self.service.as_str());
             self.rollout = here.and_then(|here| here.active.as_ref()).map(v1::Rollout::followed);
@@ -99,9 +99,9 @@ impl Source for WatchSource {
     fn quorum(item: &Self::Item) -> Quorum {
         match item {
             watch_response::Item::Picture(status) => {
-                status.why_stale().map_or(Quorum::There, Quorum::Missing)
+                status.why_stale().map_or(Quorum::Present, Quorum::Missing)
             }
-            _ => Quorum::NotSaid,
+            _ => Quorum::Unreported,
         }
     }
 }
@@ -120,11 +120,11 @@ impl Source for EventsSource {
         self.service.as_ref().map_or_else(|| "events".to_owned(), |service| format!("events of {service}"))
     }
 
-    async fn open(&self, mut wire: Wire<Signing>) -> Result<Streaming<Self::Message>, Status> {
+    async fn open(&self, mut stub: Stub<Signing>) -> Result<Streaming<Self::Message>, Status> {
         let service = self.service.as_ref().map(ToString::to_string);
         let request =
             v1::EventsRequest { service, after: self.after, follow: self.follow, with_system: true };
-        Ok(wire.events(request).await?.into_inner())
+        Ok(stub.events(request).await?.into_inner())
     }
 
     fn item(message: Self::Message) -> Option<Self::Item> {
@@ -139,7 +139,7 @@ impl Source for EventsSource {
         false
     }
 
-    fn note(&mut self, item: Self::Item) -> Option<Self::Item> {
+    fn advance(&mut self, item: Self::Item) -> Option<Self::Item> {
         let is_new = match &item {
             events_response::Item::Event(event) => is_new(&mut self.after, event),
             events_response::Item::Gap(_) => true,
@@ -148,14 +148,13 @@ impl Source for EventsSource {
     }
 
     fn quorum(_: &Self::Item) -> Quorum {
-        Quorum::NotSaid
+        Quorum::Unreported
     }
 }
 
-/// What a message says about the quorum.
+/// The quorum state that a message reports.
 pub(super) enum Quorum {
-    NotSaid,
-    There,
-    /// There is none, and why.
+    Unreported,
+    Present,
     Missing(Stale),
 }

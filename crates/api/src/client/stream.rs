@@ -1,5 +1,5 @@
-//! Streams that go on with another agent when one is lost, and miss nothing and repeat nothing. Where no agent finds a majority of the
-//! voters they keep trying, and say for whom they wait.
+//! Streams that resume at another agent without losing or repeating items. While there is no quorum, they keep retrying
+//! and report which voters are missing.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tonic::{Code, Status, Streaming};
 
 use super::{
     Address, Attempt, Client, ClientError,
-    error::{Meaning, SHOW_WHO_YOU_ARE, meaning},
+    error::{AUTHENTICATION_HINT, Disposition, classify},
     source::{EventsSource, Quorum, Source, WatchSource},
 };
 use crate::{
@@ -18,57 +18,56 @@ use crate::{
     v1::{Cursor, events_response, watch_response},
 };
 
-/// Pauses after all agents were tried without success.
+/// The backoff between rounds in which every agent failed.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(1) };
-/// Time between two words on what is waited for, while they stay the same.
-const WORD: Duration = Duration::from_secs(10);
-/// How long no agent may answer before that is said.
-const FIRST: Duration = Duration::from_secs(2);
-/// Least time between two words that differ: agents in turn miss different others.
-const NEWS: Duration = Duration::from_secs(5);
+/// The interval between notices with the same reason.
+const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+/// How long all agents must be unreachable before the first notice.
+const FIRST_NOTICE_DELAY: Duration = Duration::from_secs(2);
+/// The minimum interval between notices with different reasons. Each agent may report different missing voters.
+const MIN_NOTICE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What to do when there is no quorum.
-const QUORUM_NEXT: &str = "the rollout continues when a majority of the voters is back; see which are missing: \
+/// The suggested next step when there is no quorum.
+const NO_QUORUM_HINT: &str = "the rollout continues when a majority of the voters is back; see which are missing: \
      `deployinator status`";
-/// What to do when an agent has yet to see the rollout. It may be alone in that.
-const BEHIND_NEXT: &str = "the rollout may still be running: watch it through another agent, with --agent";
+/// The suggested next step when an agent has not replicated the rollout yet. Other agents may have.
+const LAGGING_HINT: &str = "the rollout may still be running: watch it through another agent, with --agent";
 
-/// What comes next from a stream.
+/// An item of a stream, or a notice about its connection.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Step<T> {
-    /// A message.
     Item(T),
-    /// An agent was lost; the stream goes on with another one, if one is found.
+    /// The connection to an agent was lost. The stream tries to resume at another one.
     Lost(Attempt),
-    /// Nobody can say how it goes at present; the stream keeps trying.
+    /// No agent with a quorum is reachable. The stream keeps retrying.
     Waits(Waits),
 }
 
-/// Why nobody can say how it goes.
+/// A notice that a stream is waiting for an agent or a quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Waits {
-    /// Who is missing, in words.
+    /// Names the unreachable agents or voters.
     pub reason: String,
-    /// How long it has lasted.
+    /// The time spent waiting so far.
     pub lasted: Duration,
-    /// How much longer the stream keeps trying; none when it does not give up by itself.
+    /// The time until the stream gives up; `None` if it retries indefinitely.
     pub left: Option<Duration>,
 }
 
-/// One rollout, followed to its end.
+/// A stream that follows one rollout until it ends.
 pub struct Watch(Resuming<WatchSource>);
 
-/// What happens, in order.
+/// An ordered stream of the fleet's events.
 pub struct Events(Resuming<EventsSource>);
 
 impl Client {
-    /// Follows `rollout`, or the one under way, or else the last one, from the event after `after`.
+    /// Follows `rollout`, starting after the cursor `after`. Defaults to the active rollout, or else the latest.
     #[must_use]
     pub fn watch(&self, service: &ServiceName, rollout: Option<RolloutId>, after: Option<Cursor>) -> Watch {
         Watch(Resuming::new(self.clone(), WatchSource { service: service.clone(), rollout, after }))
     }
 
-    /// What happened after `after`, to `service` or to everything; with `follow`, what happens next as well.
+    /// Streams the events of one service or all, starting after `after`. With `follow`, the stream stays open for new events.
     #[must_use]
     pub fn events(&self, service: Option<&ServiceName>, after: Option<Cursor>, follow: bool) -> Events {
         Events(Resuming::new(self.clone(), EventsSource { service: service.cloned(), follow, after }))
@@ -76,74 +75,73 @@ impl Client {
 }
 
 impl Watch {
-    /// Never gives up by itself once an agent has answered: the caller does.
+    /// Retries indefinitely once any agent has responded. The caller applies its own timeout.
     #[must_use]
     pub fn patient(mut self) -> Self {
         self.0.gives_up = false;
         self
     }
 
-    /// The next message; none after the last, which is [`Ended`](watch_response::Item::Ended). Not to be cancelled and called again in
-    /// quick succession, as a connection that is being made is then given up.
+    /// Returns the next message, or `None` after [`Ended`](watch_response::Item::Ended). Cancelling this future aborts any
+    /// connection attempt, so frequent cancellation can prevent progress.
     ///
     /// # Errors
-    /// Refused, or no agent with a quorum takes the stream up for as long as patience lasts. Nothing follows an error.
+    /// Fails if the request is refused, or no agent with a quorum resumes the stream in time. An error ends the stream.
     pub async fn next(&mut self) -> Result<Option<Step<watch_response::Item>>, ClientError> {
         self.0.next().await
     }
 }
 
 impl Events {
-    /// The next message; none after the last one that is kept, unless the stream follows.
+    /// Returns the next message, or `None` at the end of a stream without `follow`.
     ///
     /// # Errors
-    /// As of [`Watch::next`].
+    /// See [`Watch::next`].
     pub async fn next(&mut self) -> Result<Option<Step<events_response::Item>>, ClientError> {
         self.0.next().await
     }
 }
 
-/// A stream that goes on with another agent.
+/// A stream that fails over between agents.
 pub(super) struct Resuming<S: Source> {
     client: Client,
     pub(super) source: S,
     open: Option<(usize, Streaming<S::Message>)>,
-    /// When that was opened.
+    /// The time at which the current stream was opened.
     opened: Instant,
-    /// Whether an agent has shown that it is there, to this stream or to an earlier call. Until then a wrong address is more likely than a
-    /// fleet that is away.
-    found: bool,
-    /// Whether patience has an end.
+    /// Whether any agent has responded to this stream or an earlier call. Until then, a wrong address is more likely than
+    /// an outage.
+    reached_agent: bool,
+    /// Whether an outage eventually times out.
     gives_up: bool,
-    /// Since when nobody can say how it goes, and why.
-    quiet: Option<Quiet>,
-    /// Until when the present agent may go without a quorum.
-    turn_ends: Option<Instant>,
+    outage: Option<Outage>,
+    /// The deadline for the current agent to regain a quorum.
+    failover_at: Option<Instant>,
     retries: u32,
-    /// What agents said in this round who do not know who asks.
-    unknown: Vec<ClientError>,
-    over: bool,
+    /// The authentication failures in this round of attempts.
+    auth_errors: Vec<ClientError>,
+    finished: bool,
 }
 
-/// Nobody can say how it goes.
-struct Quiet {
+/// A period in which no agent with a quorum is reachable.
+struct Outage {
     since: Instant,
-    /// Who is missing, in words, who says so, and what to do; none while no agent answers.
+    /// The reporting agent, its reason and the suggested next step; `None` until an agent reports a missing quorum.
     no_quorum: Option<(Address, String, &'static str)>,
-    /// What came of the last round of asking.
+    /// The failures in the last round of attempts.
     attempts: Vec<Attempt>,
-    /// What was said last, and when.
-    said: Option<(Instant, String)>,
+    /// The time and text of the last notice.
+    last_notice: Option<(Instant, String)>,
 }
 
-impl Quiet {
+impl Outage {
     fn reason(&self) -> String {
         match &self.no_quorum {
             Some((_, reason, _)) => reason.clone(),
             None => {
-                let tries =
+                let failures =
                     self.attempts.iter().map(|attempt| format!("{}: {}", attempt.address, attempt.reason));
-                format!("no agent answers: {}", tries.collect::<Vec<_>>().join("; "))
+                format!("no agent answers: {}", failures.collect::<Vec<_>>().join("; "))
             }
         }
     }
@@ -152,26 +150,26 @@ impl Quiet {
 impl<S: Source> Resuming<S> {
     pub(super) fn new(client: Client, source: S) -> Self {
         Self {
-            found: client.agents.has_answered(),
+            reached_agent: client.agents.has_answered(),
             client,
             source,
             open: None,
             opened: Instant::now(),
             gives_up: true,
-            quiet: None,
-            turn_ends: None,
+            outage: None,
+            failover_at: None,
             retries: 0,
-            unknown: Vec::new(),
-            over: false,
+            auth_errors: Vec::new(),
+            finished: false,
         }
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<Step<S::Item>>, ClientError> {
         loop {
-            if self.over {
+            if self.finished {
                 return Ok(None);
             }
-            if let Some(waits) = self.word()? {
+            if let Some(waits) = self.due_notice()? {
                 return Ok(Some(Step::Waits(waits)));
             }
             let Some((agent, stream)) = &mut self.open else {
@@ -179,43 +177,45 @@ impl<S: Source> Resuming<S> {
                 continue;
             };
             let agent = *agent;
-            let message = match self.turn_ends {
+            let message = match self.failover_at {
                 Some(end) => timeout_at(end, stream.message()).await,
                 None => Ok(stream.message().await),
             };
             match message {
-                Err(_) => self.pass_on(agent),
+                Err(_) => self.fail_over(agent),
                 Ok(Ok(Some(message))) => {
                     let item = S::item(self.client.received(message));
-                    if let Some(item) = item.and_then(|item| self.take(agent, item)) {
+                    if let Some(item) = item.and_then(|item| self.accept(agent, item)) {
                         return Ok(Some(Step::Item(item)));
                     }
                 }
-                Ok(Ok(None)) if self.source.may_end() => self.over = true,
+                Ok(Ok(None)) if self.source.may_end() => self.finished = true,
                 Ok(Ok(None)) => {
-                    return self.lose(agent, &Status::unavailable("the agent ended the stream")).map(Some);
+                    return self
+                        .disconnect(agent, &Status::unavailable("the agent ended the stream"))
+                        .map(Some);
                 }
-                Ok(Err(status)) => return self.lose(agent, &status).map(Some),
+                Ok(Err(status)) => return self.disconnect(agent, &status).map(Some),
             }
         }
     }
 
-    /// Takes note of what was said. What was seen before is passed over.
-    fn take(&mut self, agent: usize, item: S::Item) -> Option<S::Item> {
+    /// Updates the quorum state and the position. Returns `None` for a duplicate.
+    fn accept(&mut self, agent: usize, item: S::Item) -> Option<S::Item> {
         match S::quorum(&item) {
-            Quorum::There => (self.quiet, self.turn_ends) = (None, None),
+            Quorum::Present => (self.outage, self.failover_at) = (None, None),
             Quorum::Missing(stale) => {
-                let from = (self.address(agent), format!("no quorum: {}", stale.reason), QUORUM_NEXT);
-                self.quiet().no_quorum = Some(from);
+                let from = (self.address(agent), format!("no quorum: {}", stale.reason), NO_QUORUM_HINT);
+                self.outage().no_quorum = Some(from);
                 // Another agent may see a quorum.
-                self.turn_ends.get_or_insert(Instant::now() + self.client.agents.patience.stream);
+                self.failover_at.get_or_insert(Instant::now() + self.client.agents.timeouts.stream);
             }
-            // What an agent without a quorum knows is old, and proves none.
-            Quorum::NotSaid if self.turn_ends.is_none() => self.quiet = None,
-            Quorum::NotSaid => (),
+            // Items from an agent without a quorum may be stale, so they do not end the outage.
+            Quorum::Unreported if self.failover_at.is_none() => self.outage = None,
+            Quorum::Unreported => (),
         }
-        let item = self.source.note(item)?;
-        self.over = S::is_last(&item);
+        let item = self.source.advance(item)?;
+        self.finished = S::is_last(&item);
         Some(item)
     }
 
@@ -223,141 +223,143 @@ impl<S: Source> Resuming<S> {
         self.client.agents.address(agent).clone()
     }
 
-    fn quiet(&mut self) -> &mut Quiet {
-        self.quiet.get_or_insert_with(|| Quiet {
+    fn outage(&mut self) -> &mut Outage {
+        self.outage.get_or_insert_with(|| Outage {
             since: Instant::now(),
             no_quorum: None,
             attempts: Vec::new(),
-            said: None,
+            last_notice: None,
         })
     }
 
-    /// What is to be said about the wait, if it is time for that; an error when patience is over.
-    fn word(&mut self) -> Result<Option<Waits>, ClientError> {
-        let patience = self.patience();
-        let Some(quiet) = &mut self.quiet else { return Ok(None) };
-        let lasted = quiet.since.elapsed();
-        if patience.is_some_and(|patience| patience <= lasted) {
-            self.over = true;
-            return Err(self.gave_up(lasted));
+    /// Returns a notice about the outage if one is due. Fails once the outage has timed out.
+    fn due_notice(&mut self) -> Result<Option<Waits>, ClientError> {
+        let limit = self.outage_timeout();
+        let Some(outage) = &mut self.outage else { return Ok(None) };
+        let lasted = outage.since.elapsed();
+        if limit.is_some_and(|limit| limit <= lasted) {
+            self.finished = true;
+            return Err(self.timeout_error(lasted));
         }
-        // An agent that starts again is soon back.
-        let is_short = quiet.no_quorum.is_none() && (quiet.attempts.is_empty() || lasted < FIRST);
-        if !self.found || is_short {
+        // Do not report a brief outage, such as an agent restart.
+        let is_short =
+            outage.no_quorum.is_none() && (outage.attempts.is_empty() || lasted < FIRST_NOTICE_DELAY);
+        if !self.reached_agent || is_short {
             return Ok(None);
         }
-        let reason = quiet.reason();
-        let pause = |said: &str| if said == reason { WORD } else { NEWS };
-        if quiet.said.as_ref().is_some_and(|(at, said)| at.elapsed() < pause(said)) {
+        let reason = outage.reason();
+        let pause =
+            |last_notice: &str| if last_notice == reason { NOTICE_INTERVAL } else { MIN_NOTICE_INTERVAL };
+        if outage.last_notice.as_ref().is_some_and(|(at, last_notice)| at.elapsed() < pause(last_notice)) {
             return Ok(None);
         }
-        quiet.said = Some((Instant::now(), reason.clone()));
-        Ok(Some(Waits { reason, lasted, left: patience.map(|patience| patience.saturating_sub(lasted)) }))
+        outage.last_notice = Some((Instant::now(), reason.clone()));
+        Ok(Some(Waits { reason, lasted, left: limit.map(|limit| limit.saturating_sub(lasted)) }))
     }
 
-    fn patience(&self) -> Option<Duration> {
-        let patience = &self.client.agents.patience;
-        match (self.found, self.gives_up) {
-            (false, _) => Some(patience.stream),
-            (true, true) if self.source.spans_system_change() => Some(super::system::PATIENCE),
-            (true, true) => Some(patience.quorum),
+    fn outage_timeout(&self) -> Option<Duration> {
+        let limit = &self.client.agents.timeouts;
+        match (self.reached_agent, self.gives_up) {
+            (false, _) => Some(limit.stream),
+            (true, true) if self.source.spans_system_change() => Some(super::system::WATCH_TIMEOUT),
+            (true, true) => Some(limit.quorum),
             (true, false) => None,
         }
     }
 
-    fn gave_up(&mut self, lasted: Duration) -> ClientError {
+    fn timeout_error(&mut self, lasted: Duration) -> ClientError {
         let attempted = self.source.attempted();
-        let quiet = self.quiet();
-        match &quiet.no_quorum {
+        let outage = self.outage();
+        match &outage.no_quorum {
             Some((address, reason, next)) => ClientError::NoQuorum {
                 attempted,
                 address: address.clone(),
                 reason: format!("{reason}; waited {} s for it", lasted.as_secs()),
                 next: Some((*next).into()),
             },
-            None => ClientError::Unreachable { attempted, attempts: quiet.attempts.clone() },
+            None => ClientError::Unreachable { attempted, attempts: outage.attempts.clone() },
         }
     }
 
-    /// An election is over by the next turn, or another agent sees the quorum that this one does not.
-    fn pass_on(&mut self, agent: usize) {
-        self.turn_ends = None;
+    /// Switches to the next agent, which may have a quorum. With a single agent, keeps waiting for an election.
+    fn fail_over(&mut self, agent: usize) {
+        self.failover_at = None;
         if 1 < self.client.agents.count() {
             self.open = None;
             self.client.agents.avoid(agent);
         } else {
-            self.turn_ends = Some(Instant::now() + self.client.agents.patience.stream);
+            self.failover_at = Some(Instant::now() + self.client.agents.timeouts.stream);
         }
     }
 
-    fn lose(&mut self, agent: usize, status: &Status) -> Result<Step<S::Item>, ClientError> {
-        // A stream that was silent for long was there all the same: patience begins anew.
-        if self.turn_ends.is_none() && self.client.agents.patience.stream < self.opened.elapsed() {
-            self.quiet = None;
+    fn disconnect(&mut self, agent: usize, status: &Status) -> Result<Step<S::Item>, ClientError> {
+        // A stream that stayed open this long was healthy even if idle, so restart the timeout.
+        if self.failover_at.is_none() && self.client.agents.timeouts.stream < self.opened.elapsed() {
+            self.outage = None;
         }
-        (self.open, self.turn_ends) = (None, None);
-        self.quiet();
+        (self.open, self.failover_at) = (None, None);
+        self.outage();
         let attempt = self.failed(agent, status)?;
         Ok(Step::Lost(attempt))
     }
 
-    /// What a failed try comes to; an error when the answer is no.
+    /// Records a failed attempt. Returns an error if the refusal is final.
     fn failed(&mut self, agent: usize, status: &Status) -> Result<Attempt, ClientError> {
         self.client.agents.avoid(agent);
-        match meaning(status) {
-            Meaning::TryNext { reason, no_quorum, next, .. } => {
+        match classify(status) {
+            Disposition::TryNext { reason, no_quorum, next, .. } => {
                 if status.code() == Code::Unauthenticated {
                     let (attempted, address, reason) =
                         (self.source.attempted(), self.address(agent), reason.clone());
                     let exit = Exit::Rejected;
-                    self.unknown.push(ClientError::Refused { attempted, address, reason, exit, next });
+                    self.auth_errors.push(ClientError::Refused { attempted, address, reason, exit, next });
                 }
-                // It is one of the fleet's, and behind.
+                // A lagging agent still proves that the address is correct.
                 let is_behind = status.code() == Code::OutOfRange;
-                self.found |= is_behind;
+                self.reached_agent |= is_behind;
                 if no_quorum {
-                    let next = if is_behind { BEHIND_NEXT } else { QUORUM_NEXT };
+                    let next = if is_behind { LAGGING_HINT } else { NO_QUORUM_HINT };
                     let from = (self.address(agent), reason.clone(), next);
-                    self.quiet().no_quorum = Some(from);
+                    self.outage().no_quorum = Some(from);
                 }
                 Ok(self.client.agents.attempt(agent, reason))
             }
-            Meaning::No { reason, exit, next } => {
-                self.over = true;
+            Disposition::Refused { reason, exit, next } => {
+                self.finished = true;
                 let (attempted, address) = (self.source.attempted(), self.address(agent));
                 Err(ClientError::Refused { attempted, address, reason, exit, next })
             }
         }
     }
 
-    /// Opens the stream with the first agent that takes it; asks every agent once, and pauses when none does.
+    /// Tries each agent once until the stream opens. Backs off if all of them fail.
     async fn reopen(&mut self) -> Result<(), ClientError> {
-        let round_ends = Instant::now() + self.client.agents.patience.stream;
-        self.quiet();
+        let round_ends = Instant::now() + self.client.agents.timeouts.stream;
+        self.outage();
         let mut attempts = Vec::new();
-        self.unknown.clear();
-        for agent in self.client.agents.in_turn() {
+        self.auth_errors.clear();
+        for agent in self.client.agents.in_order() {
             let left = round_ends.saturating_duration_since(Instant::now());
             match self.try_open(agent, left).await? {
                 Ok(stream) => {
                     self.client.agents.prefer(agent);
                     (self.open, self.opened) = (Some((agent, stream)), Instant::now());
-                    (self.found, self.retries) = (true, 0);
-                    self.quiet().attempts.clear();
+                    (self.reached_agent, self.retries) = (true, 0);
+                    self.outage().attempts.clear();
                     return Ok(());
                 }
                 Err(attempt) => attempts.push(attempt),
             }
         }
-        if self.unknown.len() == attempts.len()
-            && !(self.found && self.source.spans_system_change())
-            && let Some(refused) = self.unknown.pop()
+        if self.auth_errors.len() == attempts.len()
+            && !(self.reached_agent && self.source.spans_system_change())
+            && let Some(refused) = self.auth_errors.pop()
         {
-            self.over = true;
+            self.finished = true;
             return Err(refused);
         }
-        let quiet = self.quiet();
-        quiet.attempts = attempts;
+        let outage = self.outage();
+        outage.attempts = attempts;
         sleep(BACKOFF.next(&mut self.retries)).await;
         Ok(())
     }
@@ -370,26 +372,26 @@ impl<S: Source> Resuming<S> {
         if left.is_zero() {
             return Ok(Err(self.client.agents.attempt(agent, "not tried: timed out")));
         }
-        let wire = match self.client.agents.connect(agent, left).await {
-            Ok(wire) => wire,
+        let stub = match self.client.agents.connect(agent, left).await {
+            Ok(stub) => stub,
             Err(attempt) => {
                 self.client.agents.avoid(agent);
-                if attempt.unknown {
+                if attempt.auth_failed {
                     let (attempted, exit) = (self.source.attempted(), Exit::Rejected);
                     let (address, reason) = (attempt.address.clone(), attempt.reason.clone());
-                    let next = Some(SHOW_WHO_YOU_ARE.into());
-                    self.unknown.push(ClientError::Refused { attempted, address, reason, exit, next });
+                    let next = Some(AUTHENTICATION_HINT.into());
+                    self.auth_errors.push(ClientError::Refused { attempted, address, reason, exit, next });
                 }
                 return Ok(Err(attempt));
             }
         };
-        let opened = timeout(left, self.source.open(wire)).await;
+        let opened = timeout(left, self.source.open(stub)).await;
         let status = match opened {
             Ok(Ok(stream)) => return Ok(Ok(stream)),
             Ok(Err(status)) => status,
             Err(_) => {
-                // Its connection has outlasted a keepalive, so it is there, and slow. The next round begins with another one.
-                self.found |= self.client.agents.patience.stream / 2 < left;
+                // The connection survived a keepalive, so the agent is alive but slow. The next round starts with another one.
+                self.reached_agent |= self.client.agents.timeouts.stream / 2 < left;
                 Status::deadline_exceeded("no answer to the call")
             }
         };

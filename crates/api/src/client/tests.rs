@@ -1,4 +1,4 @@
-//! The client against scripted agents.
+//! Tests of the client against scripted agents.
 
 mod streams;
 
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use model::{Revision, RolloutId, fleet::Refusal};
 use tokio::net::TcpListener;
 
-use super::{Address, Client, ClientError, Patience};
+use super::{Address, Client, ClientError, Timeouts};
 use crate::{
     Dated as _, Operation, Stale,
     exit::Exit,
@@ -15,8 +15,8 @@ use crate::{
     refusal, v1,
 };
 
-/// So short that a test of a client that gives up is quick, so long that a busy machine is no failure.
-const PATIENCE: Patience = Patience {
+/// Short enough to keep timeout tests fast, and long enough for a busy machine.
+const TIMEOUTS: Timeouts = Timeouts {
     connect: Duration::from_secs(2),
     call: Duration::from_secs(5),
     stream: Duration::from_millis(500),
@@ -24,7 +24,7 @@ const PATIENCE: Patience = Patience {
 };
 
 fn client(addresses: &[&Address]) -> Client {
-    Client::with_patience(addresses.iter().map(|address| (*address).clone()).collect(), PATIENCE)
+    Client::with_timeouts(addresses.iter().map(|address| (*address).clone()).collect(), TIMEOUTS)
 }
 
 fn status(revision: u64, stale: Option<Stale>) -> v1::StatusResponse {
@@ -40,23 +40,23 @@ fn pushed() -> v1::PushResponse {
     v1::PushResponse { rollout: 7, ..Default::default() }
 }
 
-/// An address where nobody listens.
-async fn nobody() -> Address {
+/// An address that refuses connections.
+async fn closed_port() -> Address {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     listener.local_addr().unwrap().to_string().parse().unwrap()
 }
 
 #[tokio::test]
 async fn a_call_goes_to_the_next_agent_when_one_is_away() {
-    let there = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
-    let client = client(&[&nobody().await, there.address()]);
+    let live = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
+    let client = client(&[&closed_port().await, live.address()]);
     assert_eq!(client.push(push()).await.unwrap(), pushed());
-    assert_eq!(there.script().pushed[0].source, "/srv/web");
+    assert_eq!(live.script().pushed[0].source, "/srv/web");
 }
 
 #[tokio::test]
 async fn when_nobody_answers_every_try_is_named() {
-    let (one, two) = (nobody().await, nobody().await);
+    let (one, two) = (closed_port().await, closed_port().await);
     let began = Instant::now();
     let error = client(&[&one, &two]).push(push()).await.unwrap_err();
     assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
@@ -69,13 +69,13 @@ async fn when_nobody_answers_every_try_is_named() {
 
 #[tokio::test]
 async fn an_agent_that_takes_connections_and_says_nothing_costs_less_than_five_seconds() {
-    let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address: Address = mute.local_addr().unwrap().to_string().parse().unwrap();
-    let there = FakeAgent::start(Script { status: Some(Ok(status(3, None))), ..Script::default() }).await;
+    let frozen = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address: Address = frozen.local_addr().unwrap().to_string().parse().unwrap();
+    let live = FakeAgent::start(Script { status: Some(Ok(status(3, None))), ..Script::default() }).await;
     let began = Instant::now();
-    let answer = client(&[&address, there.address()]).status(None).await.unwrap();
+    let response = client(&[&address, live.address()]).status(None).await.unwrap();
     assert!(began.elapsed() < Duration::from_secs(5), "deadline has elapsed: took {:?}", began.elapsed());
-    assert_eq!(answer.revision, 3);
+    assert_eq!(response.revision, 3);
 }
 
 #[tokio::test]
@@ -106,7 +106,7 @@ async fn no_quorum_names_who_is_missing_unless_another_agent_has_one() {
     assert_eq!(client.push(push()).await.unwrap(), pushed());
 }
 
-/// A status as the transport makes one when a connection breaks in the middle of a call.
+/// The transport's status for a connection that breaks during a call.
 fn broken() -> tonic::Status {
     tonic::Status::unknown("the connection broke")
 }
@@ -117,7 +117,7 @@ async fn a_roll_back_whose_answer_is_lost_is_not_sent_again() {
     let other = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[lost.address(), other.address()]);
     let error = client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap_err();
-    assert!(matches!(error, ClientError::AnswerLost { again: false, .. }), "{error:?}");
+    assert!(matches!(error, ClientError::AnswerLost { can_retry: false, .. }), "{error:?}");
     assert!(error.to_string().contains("the result is unknown"), "{error}");
     assert!(error.next().unwrap().contains("`deployinator history --service web`"), "{error:?}");
     assert_eq!(error.exit(), Exit::Unavailable);
@@ -131,23 +131,24 @@ async fn what_an_agent_says_it_has_not_done_is_asked_of_the_next_one() {
         FakeAgent::start(Script { push: Some(Err(refusal::no_quorum(&stale))), ..Script::default() }).await;
     let majority = FakeAgent::start(Script { push: Some(Ok(pushed())), ..Script::default() }).await;
     let client = client(&[minority.address(), majority.address()]);
-    let answer = client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap();
-    assert_eq!(answer, pushed());
+    let response = client.rollback(&"web".parse().unwrap(), Default::default(), None).await.unwrap();
+    assert_eq!(response, pushed());
 }
 
 #[tokio::test]
 async fn what_a_leader_may_have_taken_is_told_as_such_and_not_as_a_lost_majority() {
-    let unsure = || refusal::answer_lost("the leader's answer was lost");
-    let script = || Script { push: Some(Err(unsure())), refusal: Some(unsure()), ..Script::default() };
+    let result_unknown = || refusal::answer_lost("the leader's answer was lost");
+    let script =
+        || Script { push: Some(Err(result_unknown())), refusal: Some(result_unknown()), ..Script::default() };
     let (one, two) = (FakeAgent::start(script()).await, FakeAgent::start(script()).await);
     let client = client(&[one.address(), two.address()]);
     let error = client.push(push()).await.unwrap_err();
-    assert!(matches!(error, ClientError::AnswerLost { again: true, .. }), "{error:?}");
+    assert!(matches!(error, ClientError::AnswerLost { can_retry: true, .. }), "{error:?}");
     assert_eq!(two.script().pushed.len(), 1, "a push may be sent again");
 
     let pause = Operation::Pause(v1::PauseRequest { service: "web".into(), by: None });
     let error = client.operate(pause).await.unwrap_err();
-    assert!(matches!(error, ClientError::AnswerLost { again: false, .. }), "{error:?}");
+    assert!(matches!(error, ClientError::AnswerLost { can_retry: false, .. }), "{error:?}");
     let asked = one.script().operated.len() + two.script().operated.len();
     assert_eq!(asked, 1, "a pause may meet the next rollout");
 }
@@ -158,12 +159,12 @@ async fn a_stale_status_is_given_only_when_there_is_no_better_one() {
     let old = FakeAgent::start(Script { status: Some(Ok(status(3, stale()))), ..Script::default() }).await;
     let older = FakeAgent::start(Script { status: Some(Ok(status(2, stale()))), ..Script::default() }).await;
     let client = client(&[older.address(), old.address()]);
-    let answer = client.status(None).await.unwrap();
-    assert_eq!((answer.revision, answer.why_stale()), (3, stale()));
+    let response = client.status(None).await.unwrap();
+    assert_eq!((response.revision, response.why_stale()), (3, stale()));
 
     old.script().status = Some(Ok(status(4, None)));
-    let answer = client.status(None).await.unwrap();
-    assert_eq!((answer.revision, answer.why_stale()), (4, None));
+    let response = client.status(None).await.unwrap();
+    assert_eq!((response.revision, response.why_stale()), (4, None));
 }
 
 #[tokio::test]

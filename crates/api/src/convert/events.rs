@@ -1,11 +1,11 @@
-//! Events. A client that does not know one in fields still has its name, sentence and tail.
+//! Converts events. A client that does not know an event's `detail` can still show its `kind`, `text` and `tail`.
 
 use model::fleet::{Event, EventKind, Evidence, MigrationState, Settled, Task};
 
 use super::{
-    rollouts::{write_kind, write_outcome},
+    enums::ToWire,
+    rollouts::{kind_to_wire, outcome_to_wire},
     types::failed,
-    words::Word,
 };
 use crate::v1::{self, event::Detail};
 
@@ -20,28 +20,28 @@ impl From<&Event> for v1::Event {
             kind: event.kind.name().to_owned(),
             text: super::system::sentence(event).unwrap_or_else(|| event.kind.to_string()),
             tail: event.kind.tail().to_owned(),
-            detail: write_detail(event),
+            detail: detail_to_wire(event),
         }
     }
 }
 
-fn write_detail(event: &Event) -> Option<Detail> {
+fn detail_to_wire(event: &Event) -> Option<Detail> {
     let id = |release: Option<model::ReleaseId>| release.map(String::from);
     Some(match event.kind.clone() {
         EventKind::RolloutBegan { release, why, by } => {
-            let (kind, rollback_of, aborted) = write_kind(why);
+            let (kind, rollback_of, aborted) = kind_to_wire(why);
             let by = Some(by.into());
             Detail::RolloutBegan(v1::RolloutBegan { release: id(release), kind, rollback_of, aborted, by })
         }
         EventKind::RolloutMoved { phase } => Detail::RolloutMoved(phase.into()),
         EventKind::RolloutEnded { outcome } => {
-            let (outcome, superseded_by) = write_outcome(&outcome);
+            let (outcome, superseded_by) = outcome_to_wire(&outcome);
             Detail::RolloutEnded(v1::RolloutEnded { outcome, superseded_by })
         }
         EventKind::Paused { by } => Detail::Paused(by.into()),
         EventKind::Resumed { by } => Detail::Resumed(by.into()),
         EventKind::WaveStarted { wave, hosts } => {
-            Detail::WaveStarted(v1::WaveStarted { wave, hosts: super::each(hosts) })
+            Detail::WaveStarted(v1::WaveStarted { wave, hosts: super::convert_all(hosts) })
         }
         EventKind::WaveSoaked { wave } => Detail::WaveSoaked(wave),
         EventKind::Staged { release } => Detail::Staged(release.into()),
@@ -59,15 +59,15 @@ fn write_detail(event: &Event) -> Option<Detail> {
             Detail::Granted(v1::Granted { fence: Some(fence.into()), to: id(to) })
         }
         EventKind::HostMoved { from, to, reason } => {
-            Detail::HostMoved(v1::HostMoved { from: from.write(), to: to.write(), reason })
+            Detail::HostMoved(v1::HostMoved { from: from.to_wire(), to: to.to_wire(), reason })
         }
         EventKind::HostFailed { release, failure } => {
             Detail::HostFailed(failed(event.host.as_ref()?, release.as_ref(), &failure))
         }
-        EventKind::HostSettled { release, end } => Detail::HostSettled(write_settled(id(release), end)),
+        EventKind::HostSettled { release, end } => Detail::HostSettled(settled_to_wire(id(release), end)),
         EventKind::Availability { availability, reason, tail } => {
             Detail::Availability(v1::AvailabilityChanged {
-                availability: availability.write(),
+                availability: availability.to_wire(),
                 reason,
                 tail: tail.to_string(),
             })
@@ -104,7 +104,7 @@ fn moved(release: model::ReleaseId, state: MigrationState) -> v1::MigrationMoved
     v1::MigrationMoved { release: release.into(), state: Some(state.into()) }
 }
 
-fn write_settled(release: Option<String>, end: Settled) -> v1::HostSettled {
+fn settled_to_wire(release: Option<String>, end: Settled) -> v1::HostSettled {
     let (word, reason) = match end {
         Settled::Changed => (v1::SettledWord::Changed, String::new()),
         Settled::Reverted => (v1::SettledWord::Reverted, String::new()),

@@ -1,4 +1,4 @@
-//! Gates and alarms: as a policy states them, and as they apply to a rollout.
+//! Converts gates and alarms: their definitions in a policy, and their status in a rollout.
 
 use model::{
     fleet::{Freeze, Operator},
@@ -7,10 +7,10 @@ use model::{
 };
 
 use super::{
-    Invalid, millis,
-    policy::time,
-    text,
-    words::{Word, maybe_word},
+    Invalid, check_length,
+    enums::{ToWire, optional_enum},
+    millis,
+    policy::parse_duration,
 };
 use crate::v1;
 
@@ -18,19 +18,19 @@ const NAME_LIMIT_BYTES: usize = 64;
 
 /// Reads the gate that a request names. The fleet checks that it exists.
 pub(crate) fn gate_name(name: String) -> Result<String, Invalid> {
-    text("gate", name, NAME_LIMIT_BYTES)
+    check_length("gate", name, NAME_LIMIT_BYTES)
 }
 
 impl From<Gate> for v1::Gate {
     fn from(Gate { name, at, approvals, self_approval, window }: Gate) -> Self {
-        Self { name, at: at.write(), approvals, self_approval, window: window.map(Into::into) }
+        Self { name, at: at.to_wire(), approvals, self_approval, window: window.map(Into::into) }
     }
 }
 
 impl TryFrom<v1::Gate> for Gate {
     type Error = Invalid;
     fn try_from(v1::Gate { name, at, approvals, self_approval, window }: v1::Gate) -> Result<Self, Invalid> {
-        let at = maybe_word("at", at)?.unwrap_or_default();
+        let at = optional_enum("at", at)?.unwrap_or_default();
         Ok(Self { name, at, approvals, self_approval, window: window.map(Into::into) })
     }
 }
@@ -49,7 +49,7 @@ impl From<v1::Window> for Window {
 
 impl From<Alarm> for v1::Alarm {
     fn from(Alarm { name, source, lasting, then }: Alarm) -> Self {
-        let alarm = Self { name, lasting_ms: Some(millis(lasting)), then: then.write(), ..Self::default() };
+        let alarm = Self { name, lasting_ms: Some(millis(lasting)), then: then.to_wire(), ..Self::default() };
         match source {
             AlarmSource::Prometheus { url, query } => {
                 Self { prometheus: Some(url), query: Some(query), ..alarm }
@@ -77,15 +77,15 @@ impl TryFrom<v1::Alarm> for Alarm {
         Ok(Self {
             name: wire.name,
             source,
-            lasting: time("lasting_ms", wire.lasting_ms, DEFAULT_LASTING, WAIT_LIMIT)?,
-            then: maybe_word("then", wire.then)?.unwrap_or_default(),
+            lasting: parse_duration("lasting_ms", wire.lasting_ms, DEFAULT_LASTING, WAIT_LIMIT)?,
+            then: optional_enum("then", wire.then)?.unwrap_or_default(),
         })
     }
 }
 
 impl From<GateStatus> for v1::GateStatus {
     fn from(GateStatus { name, at, state, text }: GateStatus) -> Self {
-        Self { name, at: at.map(Word::write).unwrap_or_default(), state: state.write(), text }
+        Self { name, at: at.map(ToWire::to_wire).unwrap_or_default(), state: state.to_wire(), text }
     }
 }
 

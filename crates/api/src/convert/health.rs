@@ -1,4 +1,4 @@
-//! How well a service is.
+//! Converts a service's health report.
 
 use model::host::health::{Health, Instance, Probe};
 

@@ -1,4 +1,4 @@
-//! A policy: absent fields have their defaults.
+//! Converts policies. Absent fields get their defaults.
 
 use std::{num::NonZeroU32, time::Duration};
 
@@ -9,12 +9,13 @@ use model::{
 use prost::Message;
 
 use super::{
-    Invalid, each, millis, named, read_each,
-    words::{Word, maybe_word},
+    Invalid, convert_all,
+    enums::{ToWire, optional_enum},
+    millis, parse_id, parse_repeated,
 };
 use crate::v1;
 
-/// A signed call travels in a header, which must have room for the whole policy.
+/// A signed call is sent in a header, which must have room for the whole policy.
 const GATES_LIMIT_BYTES: usize = 8 << 10;
 
 impl From<Policy> for v1::Policy {
@@ -27,8 +28,8 @@ impl From<Policy> for v1::Policy {
             soak_ms: Some(millis(policy.soak)),
             wave_soak_ms: Some(millis(policy.wave_soak)),
             failure_tolerance: Some(policy.failure_tolerance),
-            on_failure: policy.on_failure.write(),
-            migrate_per: policy.migrate.write(),
+            on_failure: policy.on_failure.to_wire(),
+            migrate_per: policy.migrate.to_wire(),
             rollback_parallel: Some(policy.rollback_parallel.get()),
             stage_deadline_ms: Some(millis(deadlines.stage)),
             migrate_deadline_ms: Some(millis(deadlines.migrate)),
@@ -47,9 +48,9 @@ impl From<Policy> for v1::Policy {
             schema_of: policy.schema_of.map(Into::into),
             max_unavailable_percent: policy.max_unavailable_percent,
             wave_percent: policy.wave_percent,
-            order: policy.order.write(),
-            gates: each(policy.gates),
-            alarms: each(policy.alarms),
+            order: policy.order.to_wire(),
+            gates: convert_all(policy.gates),
+            alarms: convert_all(policy.alarms),
             knows_gates: true,
         }
     }
@@ -63,42 +64,67 @@ impl TryFrom<v1::Policy> for Policy {
             Some(wave) => Some(count("wave", Some(wave), NonZeroU32::MIN)?),
             None => DEFAULTS.wave,
         };
-        let ours = DEFAULTS.deadlines;
+        let defaults = DEFAULTS.deadlines;
         let policy = Self {
             max_unavailable: count("max_unavailable", wire.max_unavailable, DEFAULTS.max_unavailable)?,
             canary: count("canary", wire.canary, DEFAULTS.canary)?,
             wave,
-            soak: time("soak_ms", wire.soak_ms, DEFAULTS.soak, WAIT_LIMIT)?,
-            wave_soak: time("wave_soak_ms", wire.wave_soak_ms, DEFAULTS.wave_soak, WAIT_LIMIT)?,
+            soak: parse_duration("soak_ms", wire.soak_ms, DEFAULTS.soak, WAIT_LIMIT)?,
+            wave_soak: parse_duration("wave_soak_ms", wire.wave_soak_ms, DEFAULTS.wave_soak, WAIT_LIMIT)?,
             failure_tolerance: hosts(
                 "failure_tolerance",
                 wire.failure_tolerance.unwrap_or(DEFAULTS.failure_tolerance),
             )?,
-            on_failure: maybe_word("on_failure", wire.on_failure)?.unwrap_or(DEFAULTS.on_failure),
-            migrate: maybe_word("migrate_per", wire.migrate_per)?.unwrap_or(DEFAULTS.migrate),
+            on_failure: optional_enum("on_failure", wire.on_failure)?.unwrap_or(DEFAULTS.on_failure),
+            migrate: optional_enum("migrate_per", wire.migrate_per)?.unwrap_or(DEFAULTS.migrate),
             rollback_parallel: count(
                 "rollback_parallel",
                 wire.rollback_parallel,
                 DEFAULTS.rollback_parallel,
             )?,
             deadlines: Deadlines {
-                stage: time("stage_deadline_ms", wire.stage_deadline_ms, ours.stage, WAIT_LIMIT)?,
-                migrate: time("migrate_deadline_ms", wire.migrate_deadline_ms, ours.migrate, WAIT_LIMIT)?,
-                drain: time("drain_deadline_ms", wire.drain_deadline_ms, ours.drain, WAIT_LIMIT)?,
-                healthy: time("healthy_deadline_ms", wire.healthy_deadline_ms, ours.healthy, WAIT_LIMIT)?,
-                join: time("join_deadline_ms", wire.join_deadline_ms, ours.join, WAIT_LIMIT)?,
+                stage: parse_duration(
+                    "stage_deadline_ms",
+                    wire.stage_deadline_ms,
+                    defaults.stage,
+                    WAIT_LIMIT,
+                )?,
+                migrate: parse_duration(
+                    "migrate_deadline_ms",
+                    wire.migrate_deadline_ms,
+                    defaults.migrate,
+                    WAIT_LIMIT,
+                )?,
+                drain: parse_duration(
+                    "drain_deadline_ms",
+                    wire.drain_deadline_ms,
+                    defaults.drain,
+                    WAIT_LIMIT,
+                )?,
+                healthy: parse_duration(
+                    "healthy_deadline_ms",
+                    wire.healthy_deadline_ms,
+                    defaults.healthy,
+                    WAIT_LIMIT,
+                )?,
+                join: parse_duration("join_deadline_ms", wire.join_deadline_ms, defaults.join, WAIT_LIMIT)?,
             },
-            settle: time("settle_ms", wire.settle_ms, DEFAULTS.settle, WAIT_LIMIT)?,
-            stop_grace: time("stop_grace_ms", wire.stop_grace_ms, DEFAULTS.stop_grace, GRACE_LIMIT)?,
+            settle: parse_duration("settle_ms", wire.settle_ms, DEFAULTS.settle, WAIT_LIMIT)?,
+            stop_grace: parse_duration(
+                "stop_grace_ms",
+                wire.stop_grace_ms,
+                DEFAULTS.stop_grace,
+                GRACE_LIMIT,
+            )?,
             beside: wire.beside.unwrap_or(DEFAULTS.beside),
             downtime: wire.downtime,
             contract_after: contract_after(&wire)?,
-            schema_of: wire.schema_of.map(|name| named("schema_of", &name)).transpose()?,
+            schema_of: wire.schema_of.map(|name| parse_id("schema_of", &name)).transpose()?,
             max_unavailable_percent: wire.max_unavailable_percent,
             wave_percent: wire.wave_percent,
-            order: maybe_word("order", wire.order)?.unwrap_or_default(),
-            gates: read_each("gates", wire.gates)?,
-            alarms: read_each("alarms", wire.alarms)?,
+            order: optional_enum("order", wire.order)?.unwrap_or_default(),
+            gates: parse_repeated("gates", wire.gates)?,
+            alarms: parse_repeated("alarms", wire.alarms)?,
         };
         match policy.problems().into_iter().next() {
             Some((field, problem)) => Err(Invalid { field, problem }),
@@ -125,31 +151,31 @@ fn contract_after(wire: &v1::Policy) -> Result<ContractAfter, Invalid> {
         (true, None) => Ok(ContractAfter::Manual),
         (true, Some(_)) => Err(Invalid::new(field, "must be absent with contract_manual")),
         (false, None) => Ok(DEFAULTS.contract_after),
-        (false, wait) => time(field, wait, Duration::ZERO, CONTRACT_LIMIT).map(ContractAfter::Wait),
+        (false, wait) => parse_duration(field, wait, Duration::ZERO, CONTRACT_LIMIT).map(ContractAfter::Wait),
     }
 }
 
-/// A number of hosts, at least 1.
+/// Validates a host count of at least 1.
 fn count(field: &str, value: Option<u32>, default: NonZeroU32) -> Result<NonZeroU32, Invalid> {
     let Some(value) = value else { return Ok(default) };
     NonZeroU32::new(hosts(field, value)?).ok_or_else(|| Invalid::new(field, "must be at least 1"))
 }
 
-/// A number of hosts.
+/// Checks a host count against the upper limit.
 fn hosts(field: &str, value: u32) -> Result<u32, Invalid> {
     let too_many = || Invalid::new(field, format!("must be at most {HOSTS_LIMIT}"));
     (value <= HOSTS_LIMIT).then_some(value).ok_or_else(too_many)
 }
 
-/// A time, at most `most`.
-pub(super) fn time(
+/// Parses a duration in milliseconds, up to `max`.
+pub(super) fn parse_duration(
     field: &str,
     value: Option<u64>,
     default: Duration,
-    most: Duration,
+    max: Duration,
 ) -> Result<Duration, Invalid> {
     let value = value.map_or(default, Duration::from_millis);
     let too_long =
-        || Invalid::new(field, format!("must be at most {} ({} h)", millis(most), most.as_secs() / 3600));
-    (value <= most).then_some(value).ok_or_else(too_long)
+        || Invalid::new(field, format!("must be at most {} ({} h)", millis(max), max.as_secs() / 3600));
+    (value <= max).then_some(value).ok_or_else(too_long)
 }

@@ -1,4 +1,4 @@
-//! What a push would do.
+//! Converts the preview of a push.
 
 use model::{
     HostId,
@@ -6,49 +6,49 @@ use model::{
     planner::preview::{End, Forecast, Going, MigrationAhead, Start, Turn, Wave},
 };
 
-use super::{each, millis, rollouts::write_outcome, words::Word};
+use super::{convert_all, enums::ToWire, millis, rollouts::outcome_to_wire};
 use crate::v1;
 
-/// As it goes. Who answers, what stands against it and what hosts say is for the agent to add.
+/// Fills in only the forecast. The agent adds its own name, any obstacles, and the hosts' reports.
 impl From<Forecast> for v1::PreviewPushResponse {
-    fn from(ahead: Forecast) -> Self {
-        let (start, other) = match ahead.start {
+    fn from(forecast: Forecast) -> Self {
+        let (start, other) = match forecast.start {
             Start::Now => (v1::PreviewStart::Now, None),
             Start::Joins { rollout } => (v1::PreviewStart::Joins, Some(rollout.0)),
             Start::Supersedes { rollout } => (v1::PreviewStart::Supersedes, Some(rollout.0)),
             Start::Waits { rollout } => (v1::PreviewStart::Waits, Some(rollout.0)),
         };
-        let busy = ahead.busy.into_iter();
+        let busy = forecast.busy.into_iter();
         let mut preview = Self {
-            service: ahead.service.into(),
-            release: Some(ahead.release.into()),
+            service: forecast.service.into(),
+            release: Some(forecast.release.into()),
             start: start.into(),
-            downtime: ahead.downtime,
+            downtime: forecast.downtime,
             other,
-            replaces: ahead.replaces.map(|rollout| rollout.0),
-            max_unavailable: ahead.max_unavailable,
-            out: reasons(ahead.out),
+            replaces: forecast.replaces.map(|rollout| rollout.0),
+            max_unavailable: forecast.max_unavailable,
+            out: reasons(forecast.out),
             busy: busy
-                .map(|(host, phase)| v1::HostBusy { host: host.into(), phase: phase.write() })
+                .map(|(host, phase)| v1::HostBusy { host: host.into(), phase: phase.to_wire() })
                 .collect(),
-            there: each(ahead.there),
-            fetch: each(ahead.fetch),
-            migration: Some(ahead.migration.into()),
-            waves: each(ahead.waves),
-            left_out: reasons(ahead.left_out),
+            there: convert_all(forecast.there),
+            fetch: convert_all(forecast.fetch),
+            migration: Some(forecast.migration.into()),
+            waves: convert_all(forecast.waves),
+            left_out: reasons(forecast.left_out),
             ..Self::default()
         };
-        preview.ends(&ahead.end);
+        preview.ends(&forecast.end);
         preview
     }
 }
 
 impl v1::PreviewPushResponse {
-    /// How it would end, and what `push --dry-run` ends with: 0 when the push would go through, or 3 when it would wait and nothing that is known
-    /// ends that by itself.
+    /// Sets the predicted outcome and the exit code of `push --dry-run`: 0 if the push would succeed, or 3 if it would
+    /// block on a hold that does not clear by itself.
     pub fn ends(&mut self, end: &End) {
         let (word, exit_code, (outcome, superseded_by)) = match end {
-            End::Over(outcome) => (v1::PreviewEnd::Over, outcome.exit_code(), write_outcome(outcome)),
+            End::Over(outcome) => (v1::PreviewEnd::Over, outcome.exit_code(), outcome_to_wire(outcome)),
             End::Held => (v1::PreviewEnd::Held, EXIT_HALTED, Default::default()),
             End::Cut => (v1::PreviewEnd::Cut, 0, Default::default()),
         };
@@ -58,14 +58,14 @@ impl v1::PreviewPushResponse {
 }
 
 impl From<MigrationAhead> for v1::MigrationAhead {
-    fn from(ahead: MigrationAhead) -> Self {
+    fn from(forecast: MigrationAhead) -> Self {
         let word = |word: v1::MigrationAheadWord| Self { word: word.into(), ..Self::default() };
-        match ahead {
+        match forecast {
             MigrationAhead::NotNeeded => word(v1::MigrationAheadWord::NotNeeded),
             MigrationAhead::Done => word(v1::MigrationAheadWord::Done),
             MigrationAhead::NotReached => word(v1::MigrationAheadWord::NotReached),
             MigrationAhead::Runs { per, hosts } => {
-                Self { per: per.write(), hosts: each(hosts), ..word(v1::MigrationAheadWord::Runs) }
+                Self { per: per.to_wire(), hosts: convert_all(hosts), ..word(v1::MigrationAheadWord::Runs) }
             }
         }
     }
@@ -76,9 +76,9 @@ impl From<Wave> for v1::WaveAhead {
         Self {
             number: wave.number,
             canary: wave.canary,
-            turns: each(wave.turns),
+            turns: convert_all(wave.turns),
             soak_ms: millis(wave.soak),
-            waiting: each(wave.waiting),
+            waiting: convert_all(wave.waiting),
         }
     }
 }
@@ -91,7 +91,6 @@ impl From<Turn> for v1::TurnAhead {
     }
 }
 
-/// Hosts, each with a reason.
 pub fn reasons(hosts: impl IntoIterator<Item = (HostId, String)>) -> Vec<v1::HostReason> {
     hosts.into_iter().map(|(host, reason)| v1::HostReason { host: host.into(), reason }).collect()
 }

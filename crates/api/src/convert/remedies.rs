@@ -1,4 +1,4 @@
-//! What somebody can do about a wait: for people as a command line, for programs as the call.
+//! Renders the remedies for a hold, as command lines and as API calls.
 
 use model::{
     HostId, ReleaseId, ServiceName,
@@ -8,10 +8,10 @@ use model::{
 
 use crate::{Call, v1};
 
-/// As it can be typed.
+/// The command line for a remedy.
 fn command(remedy: &Remedy) -> String {
-    let named = |host: &Option<HostId>| host.as_ref().map_or("HOST".to_owned(), HostId::to_string);
-    let (does, owes_reason) = match remedy {
+    let host_name = |host: &Option<HostId>| host.as_ref().map_or("HOST".to_owned(), HostId::to_string);
+    let (arguments, needs_reason) = match remedy {
         Remedy::Contract(service) => (format!("contract --service {service}"), false),
         Remedy::SetSchema(generation, service) => (set_schema(*generation, service.as_str()), true),
         Remedy::Approve(rollout, service) => (format!("approve {rollout} --service {service}"), false),
@@ -38,35 +38,35 @@ fn command(remedy: &Remedy) -> String {
         }
         Remedy::Sign(release, service) => (format!("sign {release} --service {service} --key FILE"), false),
         Remedy::Admit(host) => (format!("hosts admit {host}"), false),
-        Remedy::Exclude(host, None) => (format!("hosts exclude {}", named(host)), true),
+        Remedy::Exclude(host, None) => (format!("hosts exclude {}", host_name(host)), true),
         Remedy::Exclude(host, Some(service)) => {
-            (format!("hosts exclude {} --service {service}", named(host)), true)
+            (format!("hosts exclude {} --service {service}", host_name(host)), true)
         }
-        Remedy::Remove(host) => (format!("hosts remove {}", named(host)), true),
+        Remedy::Remove(host) => (format!("hosts remove {}", host_name(host)), true),
         Remedy::FormWithout(host) => (format!("cluster bootstrap --without {host}"), true),
     };
-    let reason = if owes_reason { " --reason WHY" } else { "" };
-    format!("deployinator {does}{reason}")
+    let reason = if needs_reason { " --reason WHY" } else { "" };
+    format!("deployinator {arguments}{reason}")
 }
 
 pub(crate) fn set_schema(generation: u32, service: &str) -> String {
     format!("schema set {generation} --service {service}")
 }
 
-/// In one text, with each remedy as it can be typed.
+/// Renders advice as text, with each remedy as a command line.
 #[must_use]
 pub fn advised(advice: &Advice) -> String {
     advice.text(|remedy| format!("`{}`", command(remedy)))
 }
 
-/// Those that do something about a wait of this service, as calls. What is only a look is none.
+/// The remedies for a hold of `service`, as API calls. Read-only remedies are omitted.
 pub(super) fn remedies(advice: &Advice, service: &ServiceName) -> Vec<v1::Remedy> {
     advice.remedies().filter_map(|remedy| call(remedy, service)).collect()
 }
 
 fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
-    type About<'a> = (Call, Option<&'a HostId>, Option<&'a ReleaseId>, Option<Verdict>);
-    let (call, host, release, verdict): About<'_> = match remedy {
+    type CallFields<'a> = (Call, Option<&'a HostId>, Option<&'a ReleaseId>, Option<Verdict>);
+    let (call, host, release, verdict): CallFields<'_> = match remedy {
         Remedy::ListLocks(_) => return None,
         Remedy::Contract(_) => (Call::Contract, None, None, None),
         Remedy::SetSchema(..) => (Call::SetSchema, None, None, None),

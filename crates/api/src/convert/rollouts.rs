@@ -1,22 +1,22 @@
-//! A rollout and its phases. The waits that were committed so far are the leader's own and are not sent.
+//! Converts rollouts and their phases. Committed timer progress is internal to the leader, and is not sent.
 
 use model::{
     fleet::{Downtime, Halt, Halting, Outcome, Rollout, RolloutKind, RolloutPhase},
     system::Reboot,
 };
 
-use super::{asked::write_provenance, types::failed, words::Word};
+use super::{enums::ToWire, requests::write_provenance, types::failed};
 use crate::v1;
 
 impl From<Rollout> for v1::Rollout {
     fn from(rollout: Rollout) -> Self {
-        let (kind, rollback_of, aborted) = write_kind(rollout.kind);
-        let phase = write_phase(&rollout);
+        let (kind, rollback_of, aborted) = kind_to_wire(rollout.kind);
+        let phase = phase_to_wire(&rollout);
         let Downtime { requested, stopped, irreversible, .. } = rollout.downtime;
         let parts = rollout.parts.into_iter().map(|(host, part)| v1::Part {
             host: host.into(),
             wave: part.wave,
-            state: part.state.write(),
+            state: part.state.to_wire(),
         });
         let release = rollout.target.as_ref().map(|target| &target.id);
         let failures =
@@ -40,18 +40,18 @@ impl From<Rollout> for v1::Rollout {
             ended_ms: rollout.ended.map(|ended| ended.0),
             provenance: write_provenance(rollout.provenance),
             reboot: rollout.reboot.map(|reboot| v1::Reboot { if_needed: reboot == Reboot::IfNeeded }),
-            joint: super::each(rollout.joint),
+            joint: super::convert_all(rollout.joint),
             downtime: (requested || stopped).then_some(v1::Downtime { stopped, irreversible }),
             gates: Vec::new(),
-            approvals: super::each(rollout.gating.approvals.into_iter().map(|it| (it.gate, it.by))),
-            overrides: super::each(rollout.gating.opened),
+            approvals: super::convert_all(rollout.gating.approvals.into_iter().map(|it| (it.gate, it.by))),
+            overrides: super::convert_all(rollout.gating.opened),
             fired_alarm: rollout.gating.fired,
         }
     }
 }
 
 /// The command line of 0.1.0 rejects a whole status if a halt has no `why` that it knows.
-fn write_phase(rollout: &Rollout) -> v1::RolloutPhase {
+fn phase_to_wire(rollout: &Rollout) -> v1::RolloutPhase {
     use v1::halt::Why;
     let mut phase = v1::RolloutPhase::from(rollout.phase.clone());
     if let Some(halt) = &mut phase.halt {
@@ -62,8 +62,8 @@ fn write_phase(rollout: &Rollout) -> v1::RolloutPhase {
     phase
 }
 
-/// Why a rollout is made: the word, the rollout that is rolled back, and whether that was aborted.
-pub(super) fn write_kind(kind: RolloutKind) -> (i32, Option<u64>, bool) {
+/// Returns the wire fields `kind`, `rollback_of` and `aborted`.
+pub(super) fn kind_to_wire(kind: RolloutKind) -> (i32, Option<u64>, bool) {
     let (word, of, aborted) = match kind {
         RolloutKind::Push => (v1::RolloutKind::Push, None, false),
         RolloutKind::RollbackOf { rollout, aborted } => {
@@ -97,16 +97,16 @@ impl From<RolloutPhase> for v1::RolloutPhase {
             }
             RolloutPhase::Ended { outcome } => {
                 let exit_code = Some(outcome.exit_code().into());
-                let (outcome, superseded_by) = write_outcome(&outcome);
+                let (outcome, superseded_by) = outcome_to_wire(&outcome);
                 Self { outcome, superseded_by, exit_code, ..word(Word::Ended) }
             }
         }
     }
 }
 
-/// How a rollout ended: the word, and the rollout that took its place.
+/// Returns the wire fields `outcome` and `superseded_by`.
 #[must_use]
-pub fn write_outcome(outcome: &Outcome) -> (i32, Option<u64>) {
+pub fn outcome_to_wire(outcome: &Outcome) -> (i32, Option<u64>) {
     let word = match outcome {
         Outcome::Completed => v1::Outcome::Completed,
         Outcome::FailedInMigration => v1::Outcome::FailedInMigration,

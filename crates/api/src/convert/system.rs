@@ -1,4 +1,4 @@
-//! The wording of the system's events, where that of a service would mislead.
+//! Rewords the events of `@system` where the text for a service would be misleading.
 
 use model::{
     ReleaseId,

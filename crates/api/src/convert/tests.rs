@@ -1,4 +1,4 @@
-//! What is asked: what it becomes, and what is refused.
+//! Tests of request conversion and validation.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use model::{
     policy::{ContractAfter, MigratePer, OnFailure},
 };
 
-use super::{Given as _, Push, words::Word};
+use super::{FromWire as _, Push, enums::ToWire};
 use crate::v1;
 
 #[test]
@@ -59,24 +59,24 @@ fn what_is_too_long_or_too_large_is_refused_with_its_field() {
         (policy(v1::Policy { stop_grace_ms: year_ms, ..Default::default() }), "policy.stop_grace_ms: "),
         (policy(v1::Policy { join_deadline_ms: year_ms, ..Default::default() }), "policy.join_deadline_ms: "),
     ] {
-        let told = Push::try_from(wire).unwrap_err().to_string();
-        assert!(told.starts_with(expected) && told.len() < 400, "{expected:?}: {told}");
+        let message = Push::try_from(wire).unwrap_err().to_string();
+        assert!(message.starts_with(expected) && message.len() < 400, "{expected:?}: {message}");
     }
-    let most = v1::PushRequest {
+    let largest = v1::PushRequest {
         source: format!("/{}", "x".repeat(4095)),
         by: by(&"n".repeat(256), &"r".repeat(2048)),
         provenance: from(&"c".repeat(512)),
         ..push()
     };
-    assert!(Push::try_from(most).is_ok());
+    assert!(Push::try_from(largest).is_ok());
 }
 
 #[test]
 fn a_push_names_what_is_pushed_and_a_word_that_is_not_known_is_refused() {
     let wire = v1::PushRequest { service: "web".into(), ..v1::PushRequest::default() };
     assert_eq!(Push::try_from(wire).unwrap_err().field, "source");
-    let asked = v1::Policy { on_failure: 99, ..v1::Policy::default() };
-    let refused = Policy::try_from(asked).unwrap_err().to_string();
+    let request = v1::Policy { on_failure: 99, ..v1::Policy::default() };
+    let refused = Policy::try_from(request).unwrap_err().to_string();
     assert_eq!(refused, "on_failure: 99 is not known to this version");
 }
 
@@ -104,10 +104,10 @@ fn fields_that_a_policy_does_not_have_are_the_defaults() {
 #[test]
 fn words_are_the_same_on_the_wire_and_in_the_model() {
     for phase in PhaseKind::ALL {
-        assert_eq!(crate::word::<v1::HostPhase>(phase.write()), phase.word());
+        assert_eq!(crate::word::<v1::HostPhase>(phase.to_wire()), phase.word());
     }
-    assert_eq!(Verdict::read("verdict", Verdict::Retry.write()), Ok(Verdict::Retry));
-    assert!(Verdict::read("verdict", 0).unwrap_err().to_string().contains("is required"));
+    assert_eq!(Verdict::from_wire("verdict", Verdict::Retry.to_wire()), Ok(Verdict::Retry));
+    assert!(Verdict::from_wire("verdict", 0).unwrap_err().to_string().contains("is required"));
 }
 
 #[test]

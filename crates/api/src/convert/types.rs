@@ -1,4 +1,4 @@
-//! What requests, answers and events share.
+//! Converts the types that requests, responses and events share.
 
 use model::{
     Fence, HostId, Incarnation, Release, ReleaseId, Revision, Schema,
@@ -7,9 +7,10 @@ use model::{
 };
 
 use super::{
-    Invalid, millis, named,
+    Invalid,
+    enums::ToWire,
+    millis, parse_id,
     remedies::{advised, remedies},
-    words::Word,
 };
 use crate::v1;
 
@@ -32,7 +33,7 @@ impl TryFrom<v1::Release> for Release {
     type Error = Invalid;
     fn try_from(release: v1::Release) -> Result<Self, Invalid> {
         let v1::Release { id, source, migrates, schema } = release;
-        Ok(Self { id: named("id", &id)?, source, migrates, schema: schema.map(Into::into) })
+        Ok(Self { id: parse_id("id", &id)?, source, migrates, schema: schema.map(Into::into) })
     }
 }
 
@@ -60,13 +61,13 @@ impl From<v1::Fence> for Fence {
     }
 }
 
-/// How a release failed on a host.
+/// Converts a release's failure on a host to the wire type.
 #[must_use]
 pub fn failed(host: &HostId, release: Option<&ReleaseId>, failure: &Failure) -> v1::HostFailure {
     v1::HostFailure {
         host: host.to_string(),
-        phase: failure.phase.write(),
-        cause: failure.cause.write(),
+        phase: failure.phase.to_wire(),
+        cause: failure.cause.to_wire(),
         reason: failure.reason.clone(),
         tail: failure.tail.to_string(),
         release: release.map(ToString::to_string),

@@ -1,6 +1,6 @@
 //! Reads an alarm from its source.
 //!
-//! Promise: only sources that this host's `[alarms]` allows are contacted, and each reading has a time limit. Redirects
+//! Guarantees: only sources that this host's `[alarms]` allows are contacted, and each reading has a timeout. Redirects
 //! are not followed. No reason quotes a web server's response, because every viewer can read it.
 
 mod prometheus;
@@ -19,7 +19,7 @@ use super::{Adapters, headers::headers_for, programs::in_table};
 const HEADERS_KEY: &str = "alarms.headers";
 
 impl Adapters {
-    /// Takes one reading. It is unknown after any failure.
+    /// Reads an alarm once. Any failure gives an unknown reading.
     pub(crate) async fn read_alarm(
         &self,
         query: &AlarmQuery,

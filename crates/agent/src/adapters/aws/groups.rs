@@ -1,4 +1,4 @@
-//! The leader's calls about whole target groups.
+//! Operations on whole target groups, which only the leader performs.
 
 use std::{collections::BTreeSet, net::IpAddr, time::Duration};
 

@@ -30,7 +30,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::trust::keys::CloudIdentity;
+use crate::adapters::CloudIdentity;
 
 /// Limits concurrent STS calls, because unauthenticated callers can trigger them.
 const MAX_STS_CALLS: usize = 16;

@@ -18,8 +18,7 @@ use ports::{
 };
 
 use self::{identity::AwsIdentity, targets::Targets};
-use super::{AdapterError, instance::MetadataError};
-use crate::{cluster::link::Link, trust::keys::CloudIdentity};
+use super::{AdapterError, CloudIdentity, LeaderHealth, instance::MetadataError};
 
 /// Shorter than the limit for the whole check, so that the errors found by then are reported.
 const SECRETS_CHECK_TIMEOUT: Duration = Duration::from_secs(8);
@@ -79,9 +78,9 @@ impl Aws {
         groups: &[TargetGroup],
         port: u16,
         dir: &Path,
-        link: &Link,
+        leader: Arc<dyn LeaderHealth>,
     ) -> Arc<dyn Balancer> {
-        Arc::new(Targets::new(self, groups, port, dir, link.clone()))
+        Arc::new(Targets::new(self, groups, port, dir, leader))
     }
 
     pub(super) fn balancer_groups(&self) -> Arc<dyn BalancerGroups> {

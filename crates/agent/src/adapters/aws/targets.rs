@@ -4,15 +4,14 @@
 //! during a change, and when the leader cannot answer: there is no leader, it runs an older release, or it may not query the
 //! group.
 
-use std::{net::SocketAddr, path::Path, time::Duration};
+use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use config::TargetGroup;
 use futures_util::future::join_all;
 use ports::{Balancer, Fault, Target, TargetHealth, balancer::combine_health};
 
 use super::Aws;
-use crate::adapters::target_registrations::Registrations;
-use crate::cluster::link::Link;
+use crate::adapters::{LeaderHealth, target_registrations::Registrations};
 use host::clock;
 
 pub(crate) struct Targets {
@@ -20,16 +19,22 @@ pub(crate) struct Targets {
     groups: Vec<TargetGroup>,
     /// The port of the service's first instance.
     first_port: u16,
-    link: Link,
+    leader: Arc<dyn LeaderHealth>,
     registrations: Registrations,
 }
 
 impl Targets {
     /// `dir` is the service's directory.
-    pub(super) fn new(aws: &Aws, groups: &[TargetGroup], first_port: u16, dir: &Path, link: Link) -> Self {
+    pub(super) fn new(
+        aws: &Aws,
+        groups: &[TargetGroup],
+        first_port: u16,
+        dir: &Path,
+        leader: Arc<dyn LeaderHealth>,
+    ) -> Self {
         let registrations = Registrations::open(dir);
         let direct = aws.target_groups(groups, first_port, &registrations.before(clock::now()));
-        Self { direct, groups: groups.to_vec(), first_port, link, registrations }
+        Self { direct, groups: groups.to_vec(), first_port, leader, registrations }
     }
 
     /// The target's health according to the leader, with the age of the oldest answer. Returns `None` unless the leader can
@@ -43,7 +48,7 @@ impl Targets {
         let queries = self.groups.iter().map(|group| async move {
             let address = SocketAddr::new(target.address.ip(), group.port.saturating_add(port_offset));
             let group_target = Target { host: target.host.clone(), address };
-            self.link.standing(&group.arn, &group_target, age).await
+            self.leader.target_health(&group.arn, &group_target, age).await
         });
         let answers: Vec<_> = join_all(queries).await.into_iter().collect::<Result<_, Fault>>()?;
         let Some(answers) = answers.into_iter().collect::<Option<Vec<_>>>() else { return Ok(None) };

@@ -8,22 +8,16 @@ use tokio::time::sleep;
 use tonic::{Code, Response, Status, transport::Channel};
 
 use super::{Link, VERSION};
+use crate::adapters::LeaderHealth;
 
 /// Timeout of one query. The leader may have to call the external API first.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum pause before the retry. Elections usually take less.
 const MAX_RETRY_PAUSE: Duration = Duration::from_secs(3);
 
-impl Link {
-    /// This host's health in a target group, at most `age` old, and the result's actual age. `target` has the port that
-    /// is registered in the group. Returns `None` if no leader can answer.
-    ///
-    /// Fails if AWS is throttling. This host must then not call AWS itself.
-    #[cfg_attr(
-        not(feature = "aws"),
-        allow(dead_code, reason = "only AWS has groups that the leader asks about")
-    )]
-    pub(crate) async fn standing(
+#[ports::async_trait]
+impl LeaderHealth for Link {
+    async fn target_health(
         &self,
         group: &str,
         target: &Target,
@@ -61,7 +55,9 @@ impl Link {
             }
         }
     }
+}
 
+impl Link {
     /// The agent addresses in the leader's inventory, or `None` if no leader can answer.
     pub(crate) async fn listed(&self) -> Option<BTreeSet<SocketAddr>> {
         let request =

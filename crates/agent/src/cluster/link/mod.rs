@@ -12,23 +12,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::leader::Leadership;
-use api::v1::agent_client::AgentClient;
-use model::{ClusterId, HostId, fleet::Fleet};
-use raft::{Node, Role};
-use tokio::{sync::mpsc, time::timeout};
-use tonic::{Code, Status, transport::Channel};
-
 use crate::{
     cluster::{
         connections::Connections,
-        forming::request::FormingRequest,
+        leadership::Leadership,
         lost_answers::may_be_taken,
         peers::Peers,
-        recovery::successor::{MEMBERS_KEY, Successor},
+        successor::{MEMBERS_KEY, Successor, SuccessorHandler},
     },
     host_of, node_id,
 };
+use api::v1::agent_client::AgentClient;
+use model::{ClusterId, HostId, fleet::Fleet};
+use raft::{Node, Role};
+use tokio::time::timeout;
+use tonic::{Code, Status, transport::Channel};
 
 /// Version of the protocol between agents.
 pub(crate) const VERSION: u32 = 1;
@@ -66,7 +64,7 @@ pub(crate) struct LinkDeps {
     pub(crate) peers: Peers,
     pub(crate) connections: Connections,
     /// Notifies the forming driver when this cluster has been replaced.
-    pub(crate) requests: mpsc::Sender<FormingRequest>,
+    pub(crate) on_successor: SuccessorHandler,
     pub(crate) leadership: Leadership,
 }
 
@@ -234,8 +232,7 @@ impl Link {
     /// If the refusal names a cluster that replaced this one, asks the forming driver to switch to it.
     pub(crate) fn learn(&self, refusal: &Status) {
         if let Some(successor) = Successor::of(refusal) {
-            // Safe to drop when the queue is full: the next refusal repeats it.
-            let _ = self.inner.deps.requests.try_send(FormingRequest::Succeeded(successor, None));
+            (self.inner.deps.on_successor)(successor);
         }
         let named = refusal.metadata().get(MEMBERS_KEY).and_then(|value| value.to_str().ok());
         let addresses = named.into_iter().flat_map(|named| named.split(','));

@@ -6,7 +6,7 @@ use api::v1::SightRequest;
 use tonic::Code;
 
 use super::{CALL_TIMEOUT, Link, Redirect, VERSION, within};
-use crate::leader::HostProfile;
+use crate::cluster::leadership::HostProfile;
 
 /// Timeout of a call to the relay. A relay answers without waiting for the leader, and there must be time to reach
 /// another one before the host counts as silent.

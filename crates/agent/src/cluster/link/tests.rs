@@ -44,7 +44,7 @@ async fn a_follower_in_a_large_fleet_backs_off_without_a_leader() {
     assert!(
         timeout(
             min_pause,
-            link.send_status(b"{}", &crate::leader::HostProfile::new(String::new(), &[], None))
+            link.send_status(b"{}", &crate::cluster::leadership::HostProfile::new(String::new(), &[], None))
         )
         .await
         .is_err(),

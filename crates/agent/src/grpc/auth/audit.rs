@@ -14,7 +14,7 @@ use model::{
 use serde_json::{Value, json};
 use tonic::Status;
 
-use crate::startup::logging::Record;
+use crate::log_record::Record;
 use host::clock;
 
 /// The caller, as recorded in an audit line.
@@ -104,7 +104,7 @@ impl Audit {
         let result = match outcome {
             Ok(_) if pending.state == State::Announced => return,
             Ok(_) => "done".to_owned(),
-            Err(status) if refusal::is_unsure(status) => format!("unknown: {}", status.message()),
+            Err(status) if refusal::is_result_unknown(status) => format!("unknown: {}", status.message()),
             Err(status) => format!("refused: {}", status.message()),
         };
         pending.write(act, &result, State::Closed);

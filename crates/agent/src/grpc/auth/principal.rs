@@ -140,7 +140,7 @@ impl Principal {
             _ if needs <= self.role() => Ok(()),
             _ => Err(denied(
                 format!("{self} is known here as viewer, and this needs {needs}"),
-                api::SHOW_WHO_YOU_ARE,
+                api::AUTHENTICATION_HINT,
             )),
         }
     }
@@ -200,5 +200,8 @@ pub(crate) fn require_authenticated(mut request: Request<()>) -> Result<Request<
 }
 
 fn unauthenticated(why: &str) -> Status {
-    api::refusal::unknown(format!("this agent cannot authenticate the caller: {why}"), api::SHOW_WHO_YOU_ARE)
+    api::refusal::unknown(
+        format!("this agent cannot authenticate the caller: {why}"),
+        api::AUTHENTICATION_HINT,
+    )
 }

@@ -7,7 +7,7 @@ use model::{
 use tonic::Status;
 
 use super::principal::Principal;
-use crate::context::Membership;
+use crate::membership::handle::Membership;
 
 /// A host may propose only on its own behalf. The leader's commands are accepted from any member, because the proposer
 /// may have just lost leadership.

@@ -3,10 +3,10 @@
 
 use api::{
     Call, Exit, Push,
-    calls::Repeat,
+    calls::Retry,
     refusal,
     v1::Warrant,
-    warrant::{LIFE, Signed},
+    warrant::{LIFETIME, Signed},
 };
 use model::{
     HostId, Release, Role, ServiceName,
@@ -117,8 +117,8 @@ pub(crate) fn forwarded(
         // After `UNAUTHENTICATED` a client tries its next agent, which may be this one. A recovery must never be
         // retried automatically.
         let code =
-            if call.rules().repeat == Repeat::Never { Code::PermissionDenied } else { Code::Unauthenticated };
-        refusal::asking(*advertise, refusal::status(code, Exit::Rejected, text, Some(&next)))
+            if call.rules().retry == Retry::Never { Code::PermissionDenied } else { Code::Unauthenticated };
+        refusal::with_redirect(*advertise, refusal::status(code, Exit::Rejected, text, Some(&next)))
     })
 }
 
@@ -130,7 +130,7 @@ fn signer(context: &Context, fleet: &Fleet, warrant: &Warrant) -> Result<(Signed
         return Err(format!("the call was signed for the fleet {:?}", signed.fleet));
     }
     // A leader with a wrong clock uses the time of the other hosts.
-    let now = context.leadership.setups(fleet).time(clock::wall());
+    let now = context.leadership.profiles(fleet).time(clock::wall());
     if !is_timely(signed.ticket.ends, now) {
         return Err(
             "the call was signed more than 5 minutes before or after the hosts' time: correct your clock"
@@ -177,7 +177,7 @@ fn check_unsigned(proposer: &HostId, is_voter: bool, act: &Act) -> Option<Checke
 
 /// The caller's clock may be ahead by as much as it may be behind.
 fn is_timely(ends: WallTime, now: WallTime) -> bool {
-    ends.0.checked_sub(now.0).is_some_and(|remaining| u128::from(remaining) <= 2 * LIFE.as_millis())
+    ends.0.checked_sub(now.0).is_some_and(|remaining| u128::from(remaining) <= 2 * LIFETIME.as_millis())
 }
 
 /// The release that a signed source resolves to. Only the agent that was called has read the source; hosts verify it

@@ -7,10 +7,7 @@ use model::{HostId, fleet::Fleet};
 use ports::{FaultKind, Target, fault::Chain};
 use tonic::Status;
 
-use crate::{
-    adapters::target_groups_in,
-    context::{Context, Membership},
-};
+use crate::{adapters::target_groups_in, context::Context, membership::handle::Membership};
 
 /// The health of the calling host in a target group.
 pub(crate) async fn standing(

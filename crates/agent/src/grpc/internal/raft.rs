@@ -6,8 +6,10 @@ use model::{ClusterId, HostId};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status};
 
-use crate::cluster::forming::request::FormingRequest;
-use crate::grpc::{Backend, auth::principal::Principal};
+use crate::{
+    grpc::{Backend, auth::principal::Principal},
+    membership::forming::request::FormingRequest,
+};
 
 /// Checks Raft messages before they reach this agent's node.
 pub(crate) struct Gate {

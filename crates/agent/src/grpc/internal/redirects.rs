@@ -6,9 +6,9 @@ use crate::{
     cluster::{
         link::{LEADER_KEY, Redirect},
         lost_answers::TAKEN_KEY,
-        recovery::successor::MEMBERS_KEY,
+        successor::MEMBERS_KEY,
     },
-    context::Membership,
+    membership::handle::Membership,
 };
 
 pub(crate) fn redirect_status(redirect: Redirect) -> Status {

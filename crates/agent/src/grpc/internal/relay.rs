@@ -148,7 +148,7 @@ impl Relay {
             let is_wanted = self.is_wanted();
             let sightings = {
                 let mut batch = self.lock();
-                if !is_wanted || batch.waiting.is_empty() && batch.failing.is_none() {
+                if !is_wanted || (batch.waiting.is_empty() && batch.failing.is_none()) {
                     *batch = Batch::default();
                     return;
                 }

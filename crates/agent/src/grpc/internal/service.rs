@@ -28,22 +28,21 @@ use super::{
     redirects::{not_leader, not_member, redirect_status},
     relay::{MAX_STATUS_BYTES, Relay},
 };
-use crate::grpc::{
-    Backend,
-    auth::{
-        principal::{Principal, RemoteEnd},
-        proposers::{check_proposer, is_restore_by_member},
-        signed_calls,
-    },
-};
 use crate::{
     cluster::{
-        forming::request::FormingRequest,
+        leadership::{HostProfile, ServiceReports},
         link::VERSION,
-        recovery::{successor::Successor, survey},
+        successor::Successor,
     },
-    context::Membership,
-    leader::{HostProfile, ServiceReports},
+    grpc::{
+        Backend,
+        auth::{
+            principal::{Principal, RemoteEnd},
+            proposers::{check_proposer, is_restore_by_member},
+            signed_calls,
+        },
+    },
+    membership::{forming::request::FormingRequest, handle::Membership, recovery::survey},
 };
 use host::clock;
 

@@ -7,9 +7,9 @@ use tonic::{Request, Response, Status};
 
 use super::leader_queries::malformed;
 use crate::{
-    context::AgentHandle,
     distribution::{Distribution, serve::Chunks, uploads::parse_key},
     grpc::auth::principal::Principal,
+    membership::handle::AgentHandle,
 };
 
 type RpcResult<T> = Result<Response<T>, Status>;

@@ -8,7 +8,15 @@ use std::{
     time::Duration,
 };
 
-use crate::configuration::Configuration;
+use super::handshake_limits::{HandshakeLimits, Permit};
+use crate::{
+    cluster::{leadership::Leadership, peers::Peers},
+    configuration::Configuration,
+    grpc::auth::{
+        audit::Subject,
+        principal::{Presented, Principal, RemoteEnd},
+    },
+};
 use model::fleet::Caller;
 use tls::{Credentials, Wire};
 use tokio::{
@@ -21,12 +29,6 @@ use tokio_util::either::Either;
 use tonic::transport::server::{Connected, TcpConnectInfo};
 use tracing::{debug, info};
 
-use super::handshake_limits::{HandshakeLimits, Permit};
-use crate::grpc::auth::{
-    audit::Subject,
-    principal::{Presented, Principal, RemoteEnd},
-};
-use crate::{cluster::peers::Peers, leader::Leadership};
 use host::checks;
 
 /// How long an unauthenticated connection stays open: long enough to deliver the refusal.

@@ -3,4 +3,3 @@
 pub(crate) mod accept;
 pub(crate) mod connection;
 pub(crate) mod handshake_limits;
-pub(crate) mod stream_limits;

@@ -21,17 +21,18 @@ use model::{
 use tonic::{Request, Response, Status};
 
 use super::{forwarded::Forwarded, refusals, resolve_release::RecentFetches, staleness::stale};
-use crate::grpc::{
-    auth::{
-        audit::{Audit, Subject},
-        principal::{Presented, Principal, RemoteEnd},
-        recorded_caller, scope, signed_calls,
-    },
-    backend::Backend,
-};
 use crate::{
     cluster::link::LinkError,
-    context::{Context, Membership},
+    context::Context,
+    grpc::{
+        auth::{
+            audit::{Audit, Subject},
+            principal::{Presented, Principal, RemoteEnd},
+            recorded_caller, scope, signed_calls,
+        },
+        backend::Backend,
+    },
+    membership::handle::Membership,
 };
 
 /// Short enough that the caller learns within five seconds that there is no quorum.
@@ -302,7 +303,7 @@ impl Dispatcher {
                     .link
                     .leader()
                     .into_iter()
-                    .fold(refused, |refused, leader| refusal::asking(leader, refused)))
+                    .fold(refused, |refused, leader| refusal::with_redirect(leader, refused)))
             }
             Ok((_, Reply::Refused(refused))) => Err(match service {
                 Some(service) => refusal::refused_of(&service, &refused),

@@ -18,15 +18,16 @@ use model::{
 use tonic::Status;
 
 use super::{
-    answers::system::without_previous_apply,
     dispatch::{Dispatcher, Incoming},
     forwarded::Forwarded,
-    routing::{Client, Source},
+    routing::Client,
 };
 use crate::{
-    context::Membership,
+    cluster::leadership::View,
     grpc::auth::{principal::Principal, scope},
-    leader::{View, gates::sight_window},
+    leader::gates::sight_window,
+    membership::handle::Membership,
+    status::{Source, system::without_previous_apply},
 };
 
 pub(crate) async fn push(
@@ -148,7 +149,7 @@ fn describe(
         revision: fleet.revision.0,
         holds: simulated.holds.into_iter().map(hold).collect(),
         gates: simulated.gates.into_iter().map(Into::into).collect(),
-        troubles: reasons(troubles(view, &service)),
+        troubles: reasons(host_problems(view, &service)),
         no_previous_apply: without_previous_apply(fleet, &service),
         ..simulated.ahead.into()
     };
@@ -206,7 +207,7 @@ fn hold((hold, ends_in): (Hold, Option<Duration>)) -> v1::Hold {
 }
 
 /// Problems that hosts report, such as an unreachable balancer or a failing probe.
-fn troubles(view: &View, service: &ServiceName) -> Vec<(HostId, String)> {
+fn host_problems(view: &View, service: &ServiceName) -> Vec<(HostId, String)> {
     let reported = view.hosts.iter().filter_map(|(host, (_, seen))| {
         let trouble = seen.get(service)?.trouble.clone()?;
         Some((host.clone(), trouble))

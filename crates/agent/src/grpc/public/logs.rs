@@ -16,11 +16,12 @@ use tokio::{
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::Status;
 
-use super::{answers::find_service, dispatch::Dispatcher, refusals, routing::Streamed, staleness::stale};
-use crate::grpc::backend::Backend;
+use super::{dispatch::Dispatcher, refusals, routing::Streamed, staleness::stale};
 use crate::{
-    context::Membership,
+    grpc::backend::Backend,
+    membership::handle::Membership,
     services::logs::{Channel, Cursors, Gone, Host, Inlets, LocalLogs},
+    status::find_service,
 };
 
 /// How often to check for hosts that have joined or left.
@@ -50,7 +51,7 @@ pub(crate) async fn all_hosts(
 ) -> Result<LogStream, Status> {
     let membership = dispatcher.membership()?;
     let service = request.check()?;
-    super::answers::system::check_is_service(service.as_str())?;
+    crate::status::system::check_is_service(service.as_str())?;
     let permit = dispatcher.context().stream_limits.caller()?;
     let hosts = hosts_of(dispatcher, &membership, &service, &request.hosts).await?;
     for host in request.hosts.iter().filter_map(|named| named.parse().ok()) {

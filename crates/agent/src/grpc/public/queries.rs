@@ -9,12 +9,12 @@ use super::{
         cluster::cluster,
         history::history,
         service_name,
-        status::status,
     },
     dispatch::{Dispatcher, Incoming},
     forming_status,
     routing::{Client, Streamed},
 };
+use crate::status::response::status;
 
 impl Dispatcher {
     /// The current status of one service, or of all.

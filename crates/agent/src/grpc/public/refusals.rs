@@ -5,27 +5,7 @@ use model::{
     Revision, RolloutId, ServiceName,
     forming::{self, FormingHold},
 };
-use ports::{fault::Chain, store::NotARelease};
 use tonic::{Code, Status};
-
-/// The pushed source could not be resolved to a release.
-pub(crate) fn not_a_release(error: &NotARelease) -> Status {
-    let text = Chain(error).to_string();
-    match error {
-        // The source may still be a valid release, and another agent's store may be able to read it.
-        NotARelease::Fault(_) => refusal::status(
-            Code::Unavailable,
-            Exit::Unavailable,
-            text,
-            Some(
-                "nothing was changed: push again, or use another agent with --agent; this agent may have a disk problem, or be unable to reach the release",
-            ),
-        ),
-        NotARelease::Invalid { next, .. } => {
-            refusal::status(Code::InvalidArgument, Exit::Rejected, text, Some(next))
-        }
-    }
-}
 
 pub(crate) fn no_such_rollout(service: &ServiceName, rollout: RolloutId) -> Status {
     let text = format!("{service} has no rollout {rollout}, or it was dropped from the history");
@@ -74,25 +54,4 @@ pub(crate) fn not_formed_because(holds: &[FormingHold], why: &str) -> Status {
     };
     let text = format!("this agent is not in a cluster yet: {why}");
     refusal::status(Code::Unavailable, Exit::Unavailable, text, Some(&next))
-}
-
-#[cfg(test)]
-mod tests {
-    use ports::fault::{Fault, FaultKind};
-
-    use super::*;
-
-    #[test]
-    fn a_store_fault_is_retryable_and_not_a_rejection() {
-        let fault = NotARelease::Fault(Fault::new(
-            FaultKind::Transient,
-            "read /srv/releases/42",
-            "input/output error",
-        ));
-        let status = not_a_release(&fault);
-        assert_eq!((status.code(), refusal::exit_of(&status)), (Code::Unavailable, Some(Exit::Unavailable)));
-        assert!(status.message().contains("input/output error"), "{}", status.message());
-        assert!(refusal::next_of(&status).unwrap().contains("push again"));
-        assert!(!refusal::is_unsure(&status), "nothing was proposed");
-    }
 }

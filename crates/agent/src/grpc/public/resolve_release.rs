@@ -12,11 +12,8 @@ use model::{Release, ReleaseId, RolloutId, ServiceName, fleet::Refusal};
 use ports::ReleaseStore as _;
 use tonic::Status;
 
-use super::{
-    dispatch::{Dispatcher, Incoming},
-    refusals,
-};
-use crate::context::Membership;
+use super::dispatch::{Dispatcher, Incoming};
+use crate::{distribution::refusal::not_a_release, membership::handle::Membership};
 use host::store::{HostStore, sources};
 
 /// How long to wait for an archive before reporting progress to the caller.
@@ -67,10 +64,7 @@ impl Dispatcher {
             }
             return self.resolve_upload(&push.service, id).await;
         }
-        self.store_for(&push.service)?
-            .resolve(&push.source)
-            .await
-            .map_err(|error| refusals::not_a_release(&error))
+        self.store_for(&push.service)?.resolve(&push.source).await.map_err(|error| not_a_release(&error))
     }
 
     /// Fetches an archive, and reports the progress.
@@ -84,7 +78,7 @@ impl Dispatcher {
         check_declared(&*self.membership()?, &push)?;
         self.check_source(&incoming, &push)?;
         let progress = self.store_for(&push.service)?.prepare(&push.source, FETCH_WAIT).await;
-        let progress = progress.map_err(|error| refusals::not_a_release(&error))?;
+        let progress = progress.map_err(|error| not_a_release(&error))?;
         match progress {
             Some(_) if self.fetches.is_new(incoming.caller.to_string(), push.source) => {
                 incoming.audit.announce();
@@ -123,7 +117,7 @@ impl Dispatcher {
         let settings = self.context().configuration.settings();
         push.services()
             .try_for_each(|service| sources::check(&settings, service, &push.source, incoming.is_limited()))
-            .map_err(|error| refusals::not_a_release(&error))
+            .map_err(|error| not_a_release(&error))
     }
 
     /// Looks up a release id among the service's past rollouts. This lets a release be pushed again after its source

@@ -1,11 +1,11 @@
-//! Routes a query: this agent answers it, or forwards it to another. [`api::calls::Answers`] says which agents may
+//! Routes a query: this agent answers it, or forwards it to another. [`api::calls::ServedBy`] says which agents may
 //! answer.
 
 use std::{collections::VecDeque, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
 
 use api::{
-    Exit, Stale,
-    calls::Answers,
+    Exit,
+    calls::ServedBy,
     refusal,
     v1::{self, deployinator_client::DeployinatorClient},
 };
@@ -19,7 +19,7 @@ use super::{
     refusals,
     staleness::stale,
 };
-use crate::{context::Membership, leader::View};
+use crate::{cluster::leadership::View, membership::handle::Membership, status::Source};
 
 /// The timeout for a query that only the leader can answer. It applies even if the call allows more, because the leader
 /// may be frozen.
@@ -42,27 +42,6 @@ pub(crate) type Client = DeployinatorClient<Channel>;
 
 /// A stream of responses.
 pub(crate) type Streamed<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
-
-/// The data that a local response is built from.
-pub(crate) enum Source {
-    /// This agent is the leader, confirmed by a majority.
-    Leader(View),
-    /// A replica that may be stale, because no leader responds.
-    Stale(Stale),
-    /// This agent's own state, which is sufficient for this call.
-    Own,
-}
-
-impl Source {
-    /// The leader's view, and the reason that the response may be stale.
-    pub(crate) fn into_parts(self) -> (Option<View>, Option<Stale>) {
-        match self {
-            Self::Leader(view) => (Some(view), None),
-            Self::Stale(stale) => (None, Some(stale)),
-            Self::Own => (None, None),
-        }
-    }
-}
 
 /// A response that another agent may have built from a stale replica.
 pub(crate) trait Freshness {
@@ -117,7 +96,7 @@ impl Dispatcher {
     {
         let membership = self.membership()?;
         let rules = incoming.call.rules();
-        let needs_leader = rules.answers == Answers::Leader;
+        let needs_leader = rules.served_by == ServedBy::Leader;
         let max_wait = match incoming.forwarded {
             // The forwarding agent has already waited for the leader, and will not wait long for this response.
             Forwarded::ToAnyone => LEADER_HEAD_START,
@@ -125,16 +104,16 @@ impl Dispatcher {
             _ => LEADER_PREFERRED_TIMEOUT,
         };
         let forwarder =
-            Forwarder { membership: &membership, incoming, forward, limit: max_wait.min(rules.limit / 2) };
-        match rules.answers {
-            Answers::Asked => return local(membership, Source::Own).await,
-            Answers::Member => {
+            Forwarder { membership: &membership, incoming, forward, limit: max_wait.min(rules.timeout / 2) };
+        match rules.served_by {
+            ServedBy::Receiver => return local(membership, Source::Own).await,
+            ServedBy::Member => {
                 return match forwarder.member().await? {
                     Some(answer) => Ok(answer),
                     None => local(membership, Source::Own).await,
                 };
             }
-            Answers::Leader | Answers::LeaderOrStale => (),
+            ServedBy::Leader | ServedBy::LeaderOrStale => (),
         }
         if let Some(view) = self.confirmed_view(&membership, forwarder.limit).await {
             return local(membership, Source::Leader(view)).await;

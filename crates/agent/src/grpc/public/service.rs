@@ -18,8 +18,10 @@ use super::{
     routing::Streamed,
     runs, streams,
 };
-use crate::cluster::forming::request::FormingRequest;
-use crate::grpc::auth::{principal::Principal, scope};
+use crate::{
+    grpc::auth::{principal::Principal, scope},
+    membership::forming::request::FormingRequest,
+};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -150,7 +152,7 @@ impl Dispatcher {
     ) -> Result<v1::ClusterBootstrapResponse, Status> {
         incoming.audit.announce();
         let v1::ClusterBootstrapRequest { without, by } = incoming.message.clone();
-        let by = api::asker(by)?;
+        let by = api::parse_operator(by)?;
         // If no host is left out, this only makes the agent query the others again, so it needs no reason.
         let by = if without.is_empty() { by } else { incoming.by(by)? };
         let parse_host = |host: &String| {

@@ -6,7 +6,7 @@ use api::Stale;
 use tokio::time::timeout;
 use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
 
-use crate::{context::Membership, host_of};
+use crate::{host_of, membership::handle::Membership};
 
 const HEALTH_CHECK_TIMEOUT: Duration = Duration::from_millis(700);
 

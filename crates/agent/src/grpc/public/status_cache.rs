@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use crate::tasks::Tasks;
+use crate::{membership::handle::Membership, tasks::Tasks};
 use api::v1;
 use model::{Revision, ServiceName, fleet::Fleet};
 use tokio::{
@@ -15,14 +15,12 @@ use tokio::{
 };
 use tonic::Status;
 
-use crate::context::Membership;
-
 const REFRESH_INTERVAL: Duration = Duration::from_millis(500);
 /// The minimum time between refreshes that state changes trigger.
 const MIN_REFRESH_INTERVAL: Duration = Duration::from_millis(100);
-/// Both intervals grow by their base value for each this many watchers.
+/// Both intervals grow by their base value for each multiple of this number of watchers.
 const WATCHERS_PER_STEP: usize = 100;
-/// The same for hosts, because a status has a row for each.
+/// The intervals also grow with the number of hosts, because a status has a row for each.
 const HOSTS_PER_STEP: usize = 200;
 /// How long [`Subscription::latest`] waits for a sufficiently recent status.
 const LATEST_TIMEOUT: Duration = Duration::from_secs(3);

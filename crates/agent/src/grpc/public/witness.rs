@@ -17,7 +17,7 @@ impl Dispatcher {
         request: v1::WitnessRequest,
         ends: Option<(SocketAddr, SocketAddr)>,
     ) -> Result<v1::WitnessResponse, Status> {
-        // Only up front: during a trial the old system's settings apply, and this agent has the new ones.
+        // Check only before the trial: during it the old system's settings apply, but this agent has the new ones.
         if request == v1::WitnessRequest::default() {
             self.check_needs_witness()?;
         }

@@ -22,7 +22,7 @@ const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(200);
 /// A reading expires after this many polls that each reach their time limit.
 const VALID_POLLS: u32 = 3;
 
-/// Dropping it ends the task, and kills a program that it runs.
+/// Aborts the task when dropped, which also kills any alarm program that is running.
 struct Poller {
     query: watch::Sender<AlarmQuery>,
     task: AbortHandle,
@@ -76,9 +76,7 @@ async fn poll(context: Arc<Context>, link: Link, queries: watch::Receiver<AlarmQ
             logged = Some(reading.clone());
         }
         let valid_for = (settings.poll + time_limit(settings, &query.alarm.source)) * VALID_POLLS;
-        if let Some(state) = context.leadership.lock().as_mut() {
-            state.sightings.see_alarm(&query, reading, asked_at, valid_for);
-        }
+        context.leadership.update(|state| state.sightings.see_alarm(&query, reading, asked_at, valid_for));
         context.leadership.replan.notify_one();
         sleep(settings.poll).await;
     }

@@ -12,8 +12,10 @@ use model::{
     policy::Window,
 };
 
-use super::Leadership;
-use crate::{cluster::link::Link, tasks::Periodic};
+use crate::{
+    cluster::{leadership::Leadership, link::Link},
+    tasks::Periodic,
+};
 
 /// Refuses a policy with a window that cannot open, or with an alarm that this host's files do not allow.
 pub(crate) fn check_policy(policy: &Policy, settings: &Settings) -> Result<(), String> {

@@ -6,7 +6,6 @@
 mod poller;
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
     time::Duration,
@@ -22,8 +21,12 @@ use tokio::{
 use tracing::warn;
 
 use self::poller::ChannelPoller;
-use super::Leadership;
-use crate::{cluster::link::Link, context::Context, distribution::Distribution};
+use crate::{
+    cluster::{leadership::Leadership, link::Link},
+    context::Context,
+    distribution::Distribution,
+    status::channels::{channels, followed},
+};
 
 /// How long to wait for a new cluster's hosts to enrol before pushing the first release to those that have.
 const ENROLMENT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -119,13 +122,6 @@ async fn wait_for_hosts(state: &mut watch::Receiver<Arc<Fleet>>, expected: usize
     let _ = timeout(ENROLMENT_TIMEOUT, state.wait_for(is_ready)).await;
 }
 
-/// The channel to poll for a service. If its hosts disagree, as while the channel is being changed or removed, the most
-/// common declaration wins.
-pub(crate) fn followed(fleet: &Fleet, service: &ServiceName) -> Option<String> {
-    let (url, _) = channels(fleet, service).into_iter().max_by_key(|(url, hosts)| (*hosts, Reverse(*url)))?;
-    url.map(str::to_owned)
-}
-
 /// Whether a single non-member declares `url` and must not be trusted with it. It must not choose what other hosts run,
 /// or make the leader read the leader's own files and ports.
 fn is_untrusted(fleet: &Fleet, service: &ServiceName, url: &str, members: &[HostId]) -> bool {
@@ -134,15 +130,6 @@ fn is_untrusted(fleet: &Fleet, service: &ServiceName, url: &str, members: &[Host
     let is_lone = matches!((hosts.next(), hosts.next()), (Some((host, _)), None) if !members.contains(host));
     let is_remote = url.starts_with("s3://") || url.starts_with("https://");
     is_lone && (!is_remote || 1 < fleet.declaring(service).count())
-}
-
-/// Counts the hosts that declare each channel. Declaring none counts as a choice too.
-fn channels<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> BTreeMap<Option<&'a str>, usize> {
-    let mut hosts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
-    for url in fleet.declaring(service).map(|(_, here)| here.declaration.channel.as_deref()) {
-        *hosts.entry(url).or_default() += 1;
-    }
-    hosts
 }
 
 /// The poll interval from this host's configuration if it declares the same channel, or else the default.

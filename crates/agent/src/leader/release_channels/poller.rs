@@ -17,9 +17,13 @@ use ports::{
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
-use super::Leadership;
-use crate::leader::PROPOSAL_TIMEOUT;
-use crate::{cluster::link::Link, context::Context, distribution::Distribution, tasks::Task};
+use crate::{
+    cluster::{leadership::Leadership, link::Link},
+    context::Context,
+    distribution::Distribution,
+    leader::PROPOSAL_TIMEOUT,
+    tasks::Task,
+};
 use host::store::sources;
 
 const POLL_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,17 +6,17 @@ use std::{
 };
 
 use api::{
-    LogPlaces,
+    LogPositions,
     v1::{LogPlace, logs_response::Item},
 };
 use model::HostId;
 
 /// A caller's position in each log of one host. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct HostCursor(Arc<Mutex<LogPlaces>>);
+pub(crate) struct HostCursor(Arc<Mutex<LogPositions>>);
 
 impl HostCursor {
-    fn lock(&self) -> MutexGuard<'_, LogPlaces> {
+    fn lock(&self) -> MutexGuard<'_, LogPositions> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -27,8 +27,8 @@ impl HostCursor {
     pub(super) fn note(&self, item: &Item) {
         let mut places = self.lock();
         match item {
-            Item::Host(host) => host.places.iter().for_each(|place| places.go_to(place)),
-            Item::Lines(_) | Item::Gap(_) => places.pass(item),
+            Item::Host(host) => host.places.iter().for_each(|place| places.seek(place)),
+            Item::Lines(_) | Item::Gap(_) => places.advance(item),
         }
     }
 }
@@ -42,7 +42,7 @@ impl Cursors {
     pub(crate) fn new(after: &[LogPlace]) -> Self {
         let mut all = Self::default();
         for place in after {
-            all.0.entry(place.host.clone()).or_default().lock().go_to(place);
+            all.0.entry(place.host.clone()).or_default().lock().seek(place);
         }
         all
     }

@@ -1,4 +1,4 @@
-//! Merges the streams of several hosts into one. `order` decides; this file waits, and bounds the memory.
+//! Merges the streams of several hosts into one. `order` selects the next item; this file handles waits and buffer limits.
 
 mod order;
 
@@ -36,7 +36,7 @@ pub(crate) struct Inlet {
 struct Arrival {
     source: usize,
     item: Item,
-    /// Its part of the host's share, which is freed when it has been sent.
+    /// The item's part of the host's buffer share, released once the item is sent.
     space: OwnedSemaphorePermit,
 }
 

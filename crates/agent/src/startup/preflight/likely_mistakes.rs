@@ -4,13 +4,14 @@ use std::fs;
 
 use config::Settings;
 
-/// The names that may stand alone in `agent.log`: the crates that log.
-const LOG_TARGETS: [&str; 18] = [
+/// The names that may stand alone in `agent.log`: the crates that log, and their aliases.
+const LOG_TARGETS: [&str; 21] = [
     "agent",
     "api",
     "aws",
     "channel",
     "directory",
+    "dirstore",
     "h2",
     "host",
     "hyper",
@@ -18,8 +19,10 @@ const LOG_TARGETS: [&str; 18] = [
     "oidc",
     "openraft",
     "probe",
+    "program",
     "raft",
     "rustls",
+    "subprocess",
     "supervisor",
     "tls",
     "tonic",

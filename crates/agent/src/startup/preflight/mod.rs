@@ -1,6 +1,6 @@
 //! The checks that `deployinatord check` and `deployinatord run` share.
 //!
-//! A refusal stops the agent. A warning does not: an unmet requirement prevents a service from starting, or the setting is skipped.
+//! A warning does not stop the agent: an unmet requirement prevents a service from starting, or the setting is skipped.
 
 pub(crate) mod inventory;
 mod likely_mistakes;
@@ -14,19 +14,7 @@ use rustix::fs::Access;
 use host::checks::service;
 use supervisor::cgroup::{Delegation, NoCgroups};
 
-use crate::adapters::{self, AdapterError};
-
-/// Valid settings that this build cannot run with.
-#[derive(Debug, thiserror::Error)]
-#[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n"))]
-pub(crate) struct Refusal(pub(crate) Vec<AdapterError>);
-
-/// Refuses every setting with which this build would not start on any host. It must not depend on this host's files,
-/// users or network: NixOS runs `check` in a build sandbox.
-pub(crate) fn check_settings(settings: &Settings) -> Result<(), Refusal> {
-    let unsupported = adapters::unsupported(settings);
-    if unsupported.is_empty() { Ok(()) } else { Err(Refusal(unsupported)) }
-}
+use crate::adapters;
 
 /// All warnings, for `deployinatord check` and the startup log. Changes nothing.
 pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, NoCgroups>) -> Vec<String> {
@@ -46,7 +34,7 @@ pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, NoCgrou
         .chain(service::warnings(settings, cgroups.as_ref()))
         .chain(adapters::balancer_program_warnings(settings))
         .chain(adapters::alarm_warnings(&settings.alarms))
-        .chain(crate::monitoring::notifications::warnings(settings))
+        .chain(crate::notifications::warnings(settings))
         .chain(likely_mistakes::warnings(settings))
         .chain(unsafe_defaults::warnings(settings, rustix::process::geteuid().is_root()))
         .chain(host::orphans::notices(settings).into_iter().map(|notice| format!("this host {notice}")))

@@ -2,9 +2,6 @@
 //!
 //! The witness is another agent, a waiting command line in a fleet of one, or this agent if `system.witnesses` is 0.
 
-mod challenges;
-mod pacing;
-mod service;
 mod ssh;
 mod sshd;
 #[cfg(test)]
@@ -12,10 +9,7 @@ mod tests;
 
 use std::{
     net::SocketAddr,
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
+    sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
@@ -26,8 +20,6 @@ use model::HostId;
 use tokio::time::{sleep, timeout};
 use tonic::{Status, transport::Channel};
 
-pub(crate) use self::service::ReachabilityService;
-use self::{challenges::Challenges, pacing::Pacing};
 use crate::{
     cluster::link::{Link, within},
     context::Context,
@@ -38,20 +30,9 @@ const WITNESSES_PER_ATTEMPT: usize = 3;
 const STAGGER: Duration = Duration::from_millis(700);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const KNOCK_TIMEOUT: Duration = Duration::from_secs(3);
-/// Covers the witness's knock, its pause for sshd's sake, and its SSH connection.
+/// Covers the witness's `Knock` call, its pause to avoid sshd's penalties, and its SSH connection.
 const CALL_BACK_TIMEOUT: Duration = Duration::from_secs(12);
 const COMMAND_LINE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// This agent's state as a host that needs a witness, and as the witness of others.
-#[derive(Default)]
-pub(crate) struct Witnesses {
-    /// Challenges that agents answer.
-    for_agents: Challenges,
-    /// Challenges that a command line answers.
-    pub(crate) for_clients: Challenges,
-    failed_attempts: AtomicUsize,
-    pacing: Pacing,
-}
 
 /// Makes one attempt. Returns the SSH host keys that the witness saw.
 pub(crate) async fn confirm(
@@ -136,7 +117,7 @@ async fn ask(
 }
 
 /// The witness's checks. SSH comes second, so that it is tried only on a machine whose agent has asked for it.
-async fn examine(
+pub(crate) async fn examine(
     context: &Context,
     host: &HostId,
     address: SocketAddr,
@@ -149,7 +130,7 @@ async fn examine(
     ssh::check(&context.witnesses.pacing, address.ip(), request).await
 }
 
-/// Never a pooled connection: a firewall lets established ones pass.
+/// Always opens a new connection, because a firewall lets established ones pass.
 fn connect(context: &Context, address: SocketAddr, host: Option<HostId>) -> ReachabilityClient<Channel> {
     ReachabilityClient::new(
         context.connections.connect(address, host, |it| it.connect_timeout(CONNECT_TIMEOUT)),

@@ -15,7 +15,8 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{one_line, pacing::Pacing};
+use super::one_line;
+use crate::context::witnesses::pacing::Pacing;
 
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// No further login is tried after this time.
@@ -40,7 +41,7 @@ const OPTIONS: [&str; 10] = [
 ];
 
 enum Answer {
-    /// With the host keys.
+    /// Contains the server's host keys.
     Accepted(Vec<String>),
     Rejected,
     Failed(String),

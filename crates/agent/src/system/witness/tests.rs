@@ -13,7 +13,8 @@ use api::v1::{CallBackRequest, SshLogin};
 use futures_util::FutureExt as _;
 use tokio::{net::TcpListener, process::Command};
 
-use super::{challenges::Challenges, pacing::Pacing, ssh, sshd};
+use super::{ssh, sshd};
+use crate::context::witnesses::{challenges::Challenges, pacing::Pacing};
 
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 const NOBODY: u32 = 65534;

@@ -15,7 +15,12 @@ use std::{
     time::{Duration, Instant, SystemTime},
 };
 
-use crate::configuration::Configuration;
+use crate::{
+    adapters::CloudIdentity,
+    cluster::link::Link,
+    configuration::Configuration,
+    trust::roles::{self, Person},
+};
 use config::Settings;
 use model::{
     fleet::Ticket,
@@ -26,10 +31,6 @@ use tls::{Answer, Binding, Book, Credentials, Entry, Identity, Notary, Proof};
 use tracing::{info, warn};
 
 pub(crate) use self::{queries::Question, sync::keep};
-use crate::{
-    cluster::link::Link,
-    trust::roles::{self, Person},
-};
 use host::clock;
 
 /// Claims that identify a CI job in the audit trail.
@@ -38,16 +39,6 @@ const AUDITED_CLAIMS: [&str; 6] = ["sub", "run_id", "actor", "job_id", "user_log
 const CLAIM_LIMIT_BYTES: usize = 512;
 /// Minimum time between warnings, because unauthenticated callers can trigger them.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
-
-/// Proves and verifies identities through the cloud that the fleet runs in.
-#[ports::async_trait]
-pub(crate) trait CloudIdentity: Send + Sync {
-    /// A proof of this instance's identity, bound to one key and one connection.
-    async fn prove(&self, binding: Binding) -> Result<String, String>;
-
-    /// The owner of a proof that came from the address `at`.
-    async fn verify(&self, proof: &str, binding: Binding, at: IpAddr) -> Result<Owner, String>;
-}
 
 /// The keys that this agent knows, and the means to verify new ones.
 pub(crate) struct Keys {

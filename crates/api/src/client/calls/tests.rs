@@ -1,4 +1,4 @@
-//! What calls come to when several agents were asked.
+//! Tests of failover between agents.
 
 use model::{RolloutId, fleet::Refusal};
 
@@ -28,10 +28,10 @@ async fn what_may_still_be_done_stays_so_when_the_next_agent_refuses() {
     let lost = answers(Err(refusal::answer_lost("a leader was given it"))).await;
     let no = answers(Err(refusal::refused(&Refusal::NotNow("not now".into())))).await;
     let error = outcome([&lost, &no]).await.unwrap_err();
-    assert!(matches!(error, ClientError::AnswerLost { again: true, .. }), "{error:?}");
+    assert!(matches!(error, ClientError::AnswerLost { can_retry: true, .. }), "{error:?}");
     assert_eq!(error.exit(), Exit::Unavailable, "5 would say that nothing was changed");
     assert_eq!((lost.script().pushed.len(), no.script().pushed.len()), (1, 1));
-    // Refused before anything was lost, it is a refusal.
+    // A refusal is final if no earlier response was lost.
     let error = outcome([&no, &lost]).await.unwrap_err();
     assert!(matches!(error, ClientError::Refused { .. }), "{error:?}");
 }
@@ -40,19 +40,19 @@ async fn what_may_still_be_done_stays_so_when_the_next_agent_refuses() {
 async fn what_may_still_be_done_is_done_when_the_next_agent_says_so() {
     let lost = answers(Err(refusal::answer_lost("a leader was given it"))).await;
     let pushed = PushResponse { rollout: 7, joined: true, ..Default::default() };
-    let there = answers(Ok(pushed.clone())).await;
-    assert_eq!(outcome([&lost, &there]).await, Ok(pushed));
+    let live = answers(Ok(pushed.clone())).await;
+    assert_eq!(outcome([&lost, &live]).await, Ok(pushed));
 }
 
 #[tokio::test]
 async fn an_agent_whose_store_is_in_trouble_is_passed_over() {
     let next = Some("push again");
     let fault = refusal::status(tonic::Code::Unavailable, Exit::Unavailable, "read /srv/web: i/o", next);
-    let sick = answers(Err(fault)).await;
+    let faulty = answers(Err(fault)).await;
     let pushed = PushResponse { rollout: 7, joined: false, ..Default::default() };
-    let well = answers(Ok(pushed.clone())).await;
-    assert_eq!(outcome([&sick, &well]).await, Ok(pushed));
-    let error = outcome([&sick, &sick]).await.unwrap_err();
+    let healthy = answers(Ok(pushed.clone())).await;
+    assert_eq!(outcome([&faulty, &healthy]).await, Ok(pushed));
+    let error = outcome([&faulty, &faulty]).await.unwrap_err();
     assert_eq!((error.exit(), error.next().as_deref()), (Exit::Unavailable, next));
     assert!(error.to_string().contains("read /srv/web: i/o"), "{error}");
 }
@@ -64,8 +64,8 @@ async fn an_agent_with_no_room_for_another_stream_is_passed_over() {
     let full = FakeAgent::start(Script { watches: [play].into(), ..Script::default() }).await;
     let gap = v1::Gap::default();
     let play = vec![Play::Say(Item::Gap(gap)), Play::Stay];
-    let well = FakeAgent::start(Script { watches: [play].into(), ..Script::default() }).await;
-    let client = Client::new(vec![full.address().clone(), well.address().clone()]);
+    let healthy = FakeAgent::start(Script { watches: [play].into(), ..Script::default() }).await;
+    let client = Client::new(vec![full.address().clone(), healthy.address().clone()]);
     let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     loop {
         match watch.next().await.unwrap().expect("it goes on") {

@@ -15,7 +15,7 @@ fn reached(place: LogPlace) -> Play<Item> {
     Play::Say(Item::Host(LogHost { host, reached: true, places: vec![place], ..Default::default() }))
 }
 
-/// Lines that end at these places.
+/// Lines that end at the given offsets.
 fn lines(host: &str, attempt: u64, ends: &[u64]) -> Play<Item> {
     let line = |next: &u64| LogLine {
         offset: next - 5,
@@ -40,7 +40,7 @@ fn request() -> LogsRequest {
     LogsRequest { service: "web".into(), tail_lines: 10, follow: true, ..Default::default() }
 }
 
-/// What is shown until this line comes: lines, and what else there is.
+/// Collects a summary of each message, up to the line `until`.
 async fn shown(logs: &mut Logs, until: (&str, u64, u64)) -> Vec<String> {
     let mut shown = Vec::new();
     let last = format!("{} {} {}", until.0, until.1, until.2);
@@ -67,7 +67,7 @@ async fn the_next_agent_is_told_every_place_and_nothing_is_shown_twice() {
         lines("h1", 2, &[15, 20]),
         Play::Cut(None),
     ];
-    // It sends a little more than it was asked for.
+    // The second agent repeats lines that the client already has.
     let second = vec![
         reached(place("h1", 2, 20)),
         lines("h1", 2, &[15, 20]),
@@ -103,11 +103,11 @@ async fn after_a_gap_the_place_is_where_it_ends_even_if_that_is_further_back() {
 
 #[tokio::test]
 async fn without_follow_the_end_is_the_end() {
-    let there = agent(vec![reached(place("h1", 2, 0)), lines("h1", 2, &[5])]).await;
-    let client = Client::new(vec![there.address().clone()]);
+    let live = agent(vec![reached(place("h1", 2, 0)), lines("h1", 2, &[5])]).await;
+    let client = Client::new(vec![live.address().clone()]);
     let request = LogsRequest { follow: false, after: vec![place("h1", 2, 0)], ..request() };
     let mut logs = client.logs(request);
     assert_eq!(shown(&mut logs, ("h1", 2, 5)).await, ["h1", "h1 2 5"]);
     assert_eq!(logs.next().await.unwrap(), None);
-    assert_eq!(there.script().read[0].after, [place("h1", 2, 0)]);
+    assert_eq!(live.script().read[0].after, [place("h1", 2, 0)]);
 }

@@ -1,4 +1,4 @@
-//! Watches and events, which go on at another agent.
+//! Tests of failover for watches and event streams.
 
 use super::*;
 use crate::{
@@ -11,12 +11,11 @@ fn event(revision: u64) -> Event {
     Event { cursor: Some(Cursor { revision, index: 0 }), ..Event::default() }
 }
 
-/// The log entry that an event came with.
 fn revision(event: &Event) -> u64 {
     event.cursor.unwrap().revision
 }
 
-fn say(revision: u64) -> Play<WatchItem> {
+fn send_event(revision: u64) -> Play<WatchItem> {
     Play::Say(WatchItem::Event(event(revision)))
 }
 
@@ -28,13 +27,15 @@ fn ended() -> Play<WatchItem> {
 #[tokio::test]
 async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
     let first = FakeAgent::start(Script {
-        watches: [vec![say(8), say(9), Play::Cut(None)]].into(),
+        watches: [vec![send_event(8), send_event(9), Play::Cut(None)]].into(),
         ..Script::default()
     })
     .await;
-    let second =
-        FakeAgent::start(Script { watches: [vec![say(9), say(10), ended()]].into(), ..Script::default() })
-            .await;
+    let second = FakeAgent::start(Script {
+        watches: [vec![send_event(9), send_event(10), ended()]].into(),
+        ..Script::default()
+    })
+    .await;
     let mut watch = client(&[first.address(), second.address()]).watch(
         &"web".parse().unwrap(),
         Some(RolloutId(7)),
@@ -56,7 +57,7 @@ async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
     assert_eq!((asked.rollout, asked.after), (Some(7), Some(Cursor { revision: 9, index: 0 })));
 }
 
-/// Follows a rollout to its end, which `late` tells only once the watch has said that it waits. One that finds no agent gives up unsaid.
+/// Watches a rollout until it ends. `late` sends the result only after the watch has reported that it is waiting.
 async fn follow_to_the_end(client: &Client, late: Option<&FakeAgent>) {
     let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).patient();
     loop {
@@ -111,7 +112,7 @@ async fn an_agent_that_stays_behind_is_not_taken_for_a_lost_majority() {
 #[tokio::test]
 async fn a_gap_is_handed_on() {
     let gap = v1::Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
-    let plays = vec![Play::Say(WatchItem::Gap(gap)), say(20), ended()];
+    let plays = vec![Play::Say(WatchItem::Gap(gap)), send_event(20), ended()];
     let agent = FakeAgent::start(Script { watches: [plays].into(), ..Script::default() }).await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), None, None);
     assert_eq!(watch.next().await.unwrap(), Some(Step::Item(WatchItem::Gap(gap))));
@@ -119,9 +120,11 @@ async fn a_gap_is_handed_on() {
 
 #[tokio::test]
 async fn a_watch_that_nobody_takes_up_ends_with_every_try() {
-    let agent =
-        FakeAgent::start(Script { watches: [vec![say(8), Play::Cut(None)]].into(), ..Script::default() })
-            .await;
+    let agent = FakeAgent::start(Script {
+        watches: [vec![send_event(8), Play::Cut(None)]].into(),
+        ..Script::default()
+    })
+    .await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     assert!(matches!(watch.next().await.unwrap(), Some(Step::Item(WatchItem::Event(_)))));
     assert!(matches!(watch.next().await.unwrap(), Some(Step::Lost(_))));
@@ -151,9 +154,9 @@ fn picture(stale: bool) -> Play<WatchItem> {
 
 #[tokio::test]
 async fn a_watch_leaves_an_agent_without_a_quorum_for_one_that_has_it() {
-    let without = vec![say(8), picture(true), Play::Stay];
+    let without = vec![send_event(8), picture(true), Play::Stay];
     let one = FakeAgent::start(Script { watches: [without].into(), ..Script::default() }).await;
-    let with = vec![picture(false), say(9), ended()];
+    let with = vec![picture(false), send_event(9), ended()];
     let two = FakeAgent::start(Script { watches: [with].into(), ..Script::default() }).await;
     let mut watch =
         client(&[one.address(), two.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
@@ -186,13 +189,14 @@ async fn a_watch_ends_when_no_agent_finds_a_quorum() {
     };
     assert_eq!(error.exit(), Exit::Unavailable);
     assert!(error.to_string().contains("no quorum: h2 is away"), "{error}");
-    assert!(PATIENCE.quorum <= began.elapsed(), "gave up after {:?}", began.elapsed());
+    assert!(TIMEOUTS.quorum <= began.elapsed(), "gave up after {:?}", began.elapsed());
     assert!(waited.iter().all(|waits| waits.left.is_some()) && !waited.is_empty(), "{waited:?}");
 }
 
 #[tokio::test]
 async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
-    let (first, last) = (vec![say(8), picture(true), Play::Stay], vec![picture(false), say(9), ended()]);
+    let (first, last) =
+        (vec![send_event(8), picture(true), Play::Stay], vec![picture(false), send_event(9), ended()]);
     let agent = FakeAgent::start(Script { watches: [first].into(), ..Script::default() }).await;
     let back = FakeAgent::start(Script::default()).await;
     let addresses = [agent.address(), back.address()];
@@ -204,8 +208,8 @@ async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
             Step::Waits(waits) => {
                 assert_eq!(waits.left, None);
-                // The fleet comes back when an impatient watch has gone.
-                back.script().watches.extend(last.take_if(|_| PATIENCE.quorum < waits.lasted));
+                // Restore the quorum only after a watch with the normal timeout would have failed.
+                back.script().watches.extend(last.take_if(|_| TIMEOUTS.quorum < waits.lasted));
             }
             Step::Item(_) | Step::Lost(_) => (),
         }
@@ -217,9 +221,9 @@ async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
 async fn a_stream_that_was_silent_for_long_is_taken_up_again_with_patience() {
     let event = |revision| Play::Say(EventItem::Event(event(revision)));
     let first = vec![event(8), Play::Cut(None)];
-    let silent = vec![Play::Silence(2 * PATIENCE.stream), Play::Cut(None)];
+    let silent = vec![Play::Silence(2 * TIMEOUTS.stream), Play::Cut(None)];
     let first = FakeAgent::start(Script { events: [first].into(), ..Script::default() }).await;
-    // Nothing happens for longer than patience lasts; then this agent is lost too.
+    // The second agent stays idle for longer than the stream timeout, and then disconnects too.
     let second = FakeAgent::start(Script { events: [silent].into(), ..Script::default() }).await;
     let third =
         FakeAgent::start(Script { events: [vec![event(9), Play::Stay]].into(), ..Script::default() }).await;

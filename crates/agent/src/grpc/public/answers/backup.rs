@@ -10,9 +10,12 @@ use tonic::{Status, Streaming};
 
 use super::cluster::member;
 use crate::{
-    cluster::recovery::backup::{self, About, Unwritable, Voter},
-    context::Membership,
-    grpc::public::routing::{Freshness, Source, Streamed},
+    grpc::public::routing::{Freshness, Streamed},
+    membership::{
+        handle::Membership,
+        recovery::backup::{self, About, Unwritable, Voter},
+    },
+    status::Source,
 };
 use host::clock;
 

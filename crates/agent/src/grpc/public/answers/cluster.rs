@@ -6,7 +6,7 @@ use api::{Stale, millis, v1};
 use model::{HostId, fleet::Host};
 use raft::NodeId;
 
-use crate::{context::Membership, grpc::public::routing::Source, host_of, leader::View};
+use crate::{cluster::leadership::View, host_of, membership::handle::Membership, status::Source};
 
 pub(in crate::grpc) fn cluster(membership: &Membership, source: Source) -> v1::ClusterShowResponse {
     let (view, stale) = source.into_parts();
@@ -29,7 +29,7 @@ pub(in crate::grpc) fn cluster(membership: &Membership, source: Source) -> v1::C
         missing,
         hosts: fleet.present().map(|(host, record)| fleet_host(host, record, view.as_ref())).collect(),
         fleet_level: fleet.level,
-        level_held: super::system::level_held(&fleet),
+        level_held: crate::status::system::level_held(&fleet),
     }
 }
 

@@ -4,8 +4,10 @@ use api::{Stale, v1};
 use model::{ServiceName, fleet::Rollout};
 use tonic::Status;
 
-use super::find_service;
-use crate::{context::Membership, grpc::public::routing::Source};
+use crate::{
+    membership::handle::Membership,
+    status::{Source, find_service},
+};
 
 pub(in crate::grpc) fn history(
     membership: &Membership,

@@ -16,12 +16,12 @@ use model::{
 use tonic::Status;
 
 use crate::{
-    cluster::recovery::{
-        successor::Successor,
-        survey::{self, Said},
-    },
-    context::Membership,
+    cluster::successor::Successor,
     grpc::public::dispatch::Dispatcher,
+    membership::{
+        handle::Membership,
+        recovery::survey::{self, SurveyResponse},
+    },
 };
 
 /// Asks the agents, including this one, how much of a cluster's log they have.
@@ -38,12 +38,12 @@ pub(super) async fn survey_agents(
     let mut responses = BTreeMap::new();
     for said in survey::ask(context, cluster, addresses).await {
         match said {
-            Said::Holds { address, holds } => {
+            SurveyResponse::Holds { address, holds } => {
                 responses.insert(address, holds);
             }
             // That cluster is checked separately.
-            Said::Succeeded(successor) if is_own(&successor, own.as_ref()) => {}
-            Said::Succeeded(Successor { succession, .. }) => {
+            SurveyResponse::Succeeded(successor) if is_own(&successor, own.as_ref()) => {}
+            SurveyResponse::Succeeded(Successor { succession, .. }) => {
                 let text =
                     format!("cannot rebuild {cluster}: it was already rebuilt as {}", succession.cluster);
                 let next = "this agent switches to it automatically; check with `deployinator cluster show`";

@@ -19,13 +19,16 @@ use super::{
     unusable,
 };
 use crate::{
-    cluster::recovery::{
-        backup::{self, Backup, Voter},
-        survey,
-        types::RecoveryRequest,
-    },
-    context::{Context, Membership},
+    context::Context,
     grpc::public::dispatch::Dispatcher,
+    membership::{
+        handle::Membership,
+        recovery::{
+            backup::{self, Backup, Voter},
+            survey,
+            types::RecoveryRequest,
+        },
+    },
     node_id,
 };
 

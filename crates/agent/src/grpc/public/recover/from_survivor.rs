@@ -17,8 +17,8 @@ use super::{
     evidence::{by_host, check_lost, names, survey_agents},
 };
 use crate::{
-    cluster::recovery::{survey, types::RecoveryRequest},
     grpc::public::{dispatch::Dispatcher, forwarded::Forwarded},
+    membership::recovery::{survey, types::RecoveryRequest},
 };
 
 /// The agent that should rebuild the cluster.

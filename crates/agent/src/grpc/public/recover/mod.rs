@@ -24,7 +24,7 @@ use self::{
     from_survivor::{Survivor, forward_to, from_survivor},
 };
 use super::dispatch::{self, Dispatcher};
-use crate::cluster::{
+use crate::membership::{
     forming::request::FormingRequest,
     recovery::{
         backup,
@@ -104,7 +104,7 @@ async fn read(
     // Agents never forward a backup, and a signature would not cover the file.
     incoming.check_unaltered(|signed| signed.is_for(&first) && !first.from_backup)?;
     let ClusterRecoverRequest { lost, by, dry_run, from_backup, backup } = first.clone();
-    let by = incoming.by(api::asker(by)?)?;
+    let by = incoming.by(api::parse_operator(by)?)?;
     let parse_host =
         |host: &String| host.parse::<HostId>().map_err(|error| refusal::rejected(error.to_string(), None));
     let lost = lost.iter().map(parse_host).collect::<Result<_, _>>()?;

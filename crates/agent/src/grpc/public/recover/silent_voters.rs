@@ -16,8 +16,8 @@ use model::{ClusterId, HostId};
 use tonic::Status;
 
 use crate::{
-    cluster::recovery::backup::Backup,
-    context::{Context, Membership},
+    context::Context,
+    membership::{handle::Membership, recovery::backup::Backup},
 };
 
 /// One row for each possible voter that has not confirmed that it has no log. `responses` has the confirmations.

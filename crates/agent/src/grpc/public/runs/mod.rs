@@ -69,7 +69,7 @@ pub(super) async fn start(
         log_limit_bytes: running.table.settings.log_limit_bytes,
         open_files: context.open_files,
     };
-    // Before the start, because the command could kill the agent.
+    // Audit before starting, because the command could kill the agent.
     audit.announce();
     let stop = context.stop.clone();
     // A separate task, so that a caller who disconnects cannot leave a run half started.
@@ -164,7 +164,7 @@ fn find(dispatcher: &Dispatcher, service: &ServiceName, id: &str) -> Result<Run,
 }
 
 fn parse_service(name: &str) -> Result<ServiceName, Status> {
-    super::answers::system::check_is_service(name)?;
+    crate::status::system::check_is_service(name)?;
     name.parse::<ServiceName>().map_err(|error| rejected(error.to_string(), None))
 }
 

@@ -1,7 +1,5 @@
 //! The `events` and `watch` streams. Events are numbered by revision, so a client can resume at another agent.
 
-mod advice;
-pub(crate) mod outcome;
 mod sender;
 
 use std::{sync::Arc, time::Duration};
@@ -20,13 +18,17 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::sender::{Gone, Sender};
 use super::{
-    answers::{find_service, service_name},
+    answers::service_name,
     dispatch::{Dispatcher, Incoming},
     refusals,
     routing::{Client, Streamed},
     staleness::stale,
 };
-use crate::{context::Membership, grpc::listener::stream_limits::Permit};
+use crate::{
+    context::stream_limits::Permit,
+    membership::handle::Membership,
+    status::{find_service, outcome},
+};
 
 /// How often a stream checks that its replica is still current.
 const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -264,7 +266,7 @@ async fn find_rollout(
 struct Watcher {
     dispatcher: Dispatcher,
     membership: Arc<Membership>,
-    /// Several for a joint push, in its order.
+    /// A joint push has several services, in the order given.
     services: Vec<ServiceName>,
     rollout: RolloutId,
     to: Sender<v1::WatchResponse>,

@@ -20,18 +20,18 @@ use super::{Arrival, first_time, split_front};
 /// How long a new line is held back: the interval at which hosts poll their files, and as much again for the network.
 const HOLD: Duration = Duration::from_millis(400);
 /// How long a host's backlog may keep the others waiting.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// The patience that a host regains with each item. A long backlog stays in order, but a trickle does not hold up the others.
-const PATIENCE_PER_ITEM: Duration = Duration::from_millis(250);
+const WAIT_BUDGET: Duration = Duration::from_secs(3);
+/// The wait budget that a host regains with each item. A long backlog stays in order, but a slow host cannot stall the others.
+const WAIT_BUDGET_PER_ITEM: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 struct Source {
     /// Each item, with the time when it arrived.
     queue: VecDeque<(Instant, Arrival)>,
     bytes: usize,
-    /// The remaining patience; `None` once its backlog has arrived.
-    patience: Option<Duration>,
-    /// How many of the queued items belong to its backlog.
+    /// The remaining wait budget; `None` once the source's backlog has arrived.
+    wait_budget: Option<Duration>,
+    /// The number of queued items that belong to the backlog.
     backlog: usize,
 }
 
@@ -54,7 +54,9 @@ impl Order {
     /// Waits for the backlogs of the sources numbered below `sources`.
     pub(super) fn new(sources: usize, hold_limit_bytes: usize, merges_by_time: bool) -> Self {
         Self {
-            sources: (0..sources).map(|_| Source { patience: Some(PATIENCE), ..Source::default() }).collect(),
+            sources: (0..sources)
+                .map(|_| Source { wait_budget: Some(WAIT_BUDGET), ..Source::default() })
+                .collect(),
             awaited: (0..sources).collect(),
             hold_limit_bytes,
             merges_by_time,
@@ -68,11 +70,11 @@ impl Order {
         }
         self.change(arrival.source, |source| {
             let ends_backlog = matches!(&arrival.item, Item::Host(host) if host.current || !host.reached);
-            source.backlog += usize::from(source.patience.is_some());
-            source.patience = source
-                .patience
+            source.backlog += usize::from(source.wait_budget.is_some());
+            source.wait_budget = source
+                .wait_budget
                 .filter(|_| !ends_backlog)
-                .map(|left| (left + PATIENCE_PER_ITEM).min(PATIENCE));
+                .map(|left| (left + WAIT_BUDGET_PER_ITEM).min(WAIT_BUDGET));
             source.bytes += arrival.space.num_permits();
             source.queue.push_back((now, arrival));
         });
@@ -108,8 +110,8 @@ impl Order {
     /// How long to wait for an arrival before calling `pop` again.
     pub(super) fn wait(&self, now: Instant) -> Duration {
         let Some((deadline, _)) = self.by_deadline.first() else { return Duration::MAX };
-        let patience = self.awaited.iter().filter_map(|number| self.sources[*number].patience).max();
-        patience.unwrap_or_else(|| deadline.saturating_duration_since(now))
+        let wait_budget = self.awaited.iter().filter_map(|number| self.sources[*number].wait_budget).max();
+        wait_budget.unwrap_or_else(|| deadline.saturating_duration_since(now))
     }
 
     /// Charges a wait to the sources that kept others' lines from being sent.
@@ -119,7 +121,7 @@ impl Order {
         }
         self.awaited.retain(|number| {
             let source = &mut self.sources[*number];
-            source.patience = source.patience.map(|left| left.saturating_sub(time));
+            source.wait_budget = source.wait_budget.map(|left| left.saturating_sub(time));
             source.is_awaited()
         });
     }
@@ -144,15 +146,15 @@ impl Order {
 
 impl Source {
     fn is_awaited(&self) -> bool {
-        self.queue.is_empty() && self.patience.is_some_and(|left| !left.is_zero())
+        self.queue.is_empty() && self.wait_budget.is_some_and(|left| !left.is_zero())
     }
 
-    /// The time and the deadline of its first item.
+    /// The timestamp and deadline of the source's first item.
     fn head(&self, hold_limit_bytes: usize, merges_by_time: bool) -> Option<(Option<u64>, Instant)> {
         let (arrived, arrival) = self.queue.front()?;
         let time = match &arrival.item {
             Item::Lines(batch) if merges_by_time => Some(first_time(batch)),
-            // Equal times leave the order to the sources' numbers.
+            // Ties are broken by source number.
             Item::Lines(_) | Item::Gap(_) if !merges_by_time && 0 < self.backlog => Some(0),
             Item::Lines(_) | Item::Gap(_) | Item::Host(_) => None,
         };
@@ -239,12 +241,12 @@ mod tests {
     fn a_slow_host_is_waited_for_once_and_an_unreachable_one_not_at_all() {
         let mut rig = Rig::new();
         rig.lines(0, &[5]);
-        assert_eq!(rig.order.wait(rig.now), PATIENCE);
-        assert_eq!(rig.pass(PATIENCE), [5]);
+        assert_eq!(rig.order.wait(rig.now), WAIT_BUDGET);
+        assert_eq!(rig.pass(WAIT_BUDGET), [5]);
         assert_eq!(rig.lines(0, &[6]), [6]);
         rig.lines(1, &[1]);
         assert_eq!(rig.lines(0, &[7]), [1]);
-        assert_eq!(rig.order.wait(rig.now), PATIENCE_PER_ITEM);
+        assert_eq!(rig.order.wait(rig.now), WAIT_BUDGET_PER_ITEM);
         assert_eq!(rig.push(1, Item::Host(LogHost::default())), [7]);
     }
 

@@ -1,0 +1,16 @@
+//! The port for a cloud's identity proofs.
+
+use std::net::IpAddr;
+
+use model::key::Owner;
+use tls::Binding;
+
+/// Proves and verifies identities through the cloud that the fleet runs in.
+#[ports::async_trait]
+pub(crate) trait CloudIdentity: Send + Sync {
+    /// A proof of this instance's identity, bound to one key and one connection.
+    async fn prove(&self, binding: Binding) -> Result<String, String>;
+
+    /// The owner of a proof that came from the address `at`.
+    async fn verify(&self, proof: &str, binding: Binding, at: IpAddr) -> Result<Owner, String>;
+}

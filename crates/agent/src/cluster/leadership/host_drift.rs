@@ -1,0 +1,160 @@
+//! Detects differences between hosts in TLS, roles, signature requirements, notification targets and clocks, and
+//! certificates that expire soon.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use model::{
+    HostId,
+    fleet::{Fleet, LEVEL_3},
+    key::KeyId,
+    time::WallTime,
+};
+use tls::{Expiries, Expiry};
+
+/// The reason why a fleet with older agents gets no notifications.
+pub(crate) const LEVEL_NOTICE: &str = "sends no notifications below fleet level 3: upgrade all agents";
+
+/// A clock that is off by more than this is reported. New proofs fail at five minutes.
+const MAX_CLOCK_SKEW_MS: u64 = 120_000;
+
+const MAX_NOTICES: usize = 16;
+const MAX_NOTICE_CHARS: usize = 400;
+const MAX_TARGETS: usize = 64;
+
+/// Facts about a host that accompany each status report.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct HostProfile {
+    /// Notices about differences between the host and its configuration files.
+    pub(crate) notices: Vec<String>,
+    /// A digest of the host's roles; empty without TLS.
+    pub(crate) roles: String,
+    /// How far the host's clock is ahead of the leader's; `None` if its agent is too old to report that.
+    pub(crate) ahead_ms: Option<i64>,
+    /// The keys that the host is known to use.
+    pub(crate) keys: Vec<KeyId>,
+    /// The host's certificate and CA, if they expire soon.
+    pub(crate) expiries: Expiries,
+    /// The services for which the host requires signatures.
+    pub(crate) signed_services: BTreeSet<String>,
+    pub(crate) notify_targets: Vec<String>,
+}
+
+impl HostProfile {
+    /// The profile of a remote host. Its notices are truncated to bound the leader's memory use.
+    pub(crate) fn new(roles: String, notices: &[String], ahead_ms: Option<i64>) -> Self {
+        let truncate =
+            |text: &String| text.chars().filter(|c| !c.is_control()).take(MAX_NOTICE_CHARS).collect();
+        Self {
+            roles,
+            notices: notices.iter().take(MAX_NOTICES).map(truncate).collect(),
+            ahead_ms,
+            ..Self::default()
+        }
+    }
+
+    /// A remote host's notification targets, limited like its notices.
+    pub(crate) fn bounded_targets(names: &[String]) -> Vec<String> {
+        let is_plain = |name: &&String| name.len() <= MAX_NOTICE_CHARS && !name.contains(char::is_control);
+        names.iter().filter(is_plain).take(MAX_TARGETS).cloned().collect()
+    }
+
+    fn notification_notices(&self, level: u32, targets: &BTreeSet<&String>) -> Vec<String> {
+        if level < LEVEL_3 {
+            return self.notify_targets.first().map(|_| LEVEL_NOTICE.to_owned()).into_iter().collect();
+        }
+        let missing = targets.iter().filter(|name| !self.notify_targets.contains(name));
+        missing.map(|name| format!("lacks notify.{name}, whose messages wait while this host leads: configure all hosts alike")).collect()
+    }
+}
+
+/// The profiles of all hosts that have reported to the leader.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct HostProfiles(pub BTreeMap<HostId, HostProfile>);
+
+impl HostProfiles {
+    /// The profiles without departed hosts.
+    pub(crate) fn present(&self, fleet: &Fleet) -> Self {
+        Self(
+            fleet.present().filter_map(|(host, _)| Some((host.clone(), self.0.get(host)?.clone()))).collect(),
+        )
+    }
+
+    /// The hosts without TLS, if any other one has it.
+    pub(crate) fn plaintext(&self) -> Vec<String> {
+        let any_has_tls = self.0.values().any(|profile| !profile.roles.is_empty());
+        self.hosts(|profile| any_has_tls && profile.roles.is_empty())
+    }
+
+    /// The hosts whose roles differ from those of `than`.
+    pub(crate) fn other_roles(&self, than: &HostId) -> Vec<String> {
+        let own = self.0.get(than).map(|profile| &profile.roles).filter(|roles| !roles.is_empty());
+        self.hosts(|profile| own.is_some_and(|own| !profile.roles.is_empty() && profile.roles != *own))
+    }
+
+    /// Whether every host has reported that it does not have this notification target.
+    pub(crate) fn all_lack_target(&self, fleet: &Fleet, name: &String) -> bool {
+        !self.0.is_empty()
+            && fleet
+                .present()
+                .all(|(host, _)| self.0.get(host).is_some_and(|it| !it.notify_targets.contains(name)))
+    }
+
+    /// Each notice, with the hosts that have it. `expired`: hosts that were refused for their certificates.
+    pub(crate) fn notices(&self, fleet: &Fleet, expired: &BTreeMap<HostId, Expiry>) -> Vec<api::v1::Notice> {
+        let mut all: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        let signed: BTreeSet<&String> =
+            self.0.values().flat_map(|profile| &profile.signed_services).collect();
+        let targets =
+            self.0.values().flat_map(|it| &it.notify_targets).chain(fleet.outbox.targets.keys()).collect();
+        for (host, record) in fleet.present() {
+            let profile = self.0.get(host);
+            let expiries = profile.map(|profile| profile.expiries).unwrap_or_default();
+            let certificate = expired.get(host).copied().or(expiries.certificate);
+            let certificate = certificate
+                .map(|it| expiring("certificate", it, "renew it with `deployinator ca host HOST`"));
+            let ca = expiries
+                .ca
+                .map(|it| expiring("CA", it, "replace it, as the guide's page on certificates describes"));
+            let unsigned = record.services.keys().map(ToString::to_string).filter(|service| {
+                signed.contains(service)
+                    && LEVEL_3 <= record.level
+                    && profile.is_some_and(|profile| !profile.signed_services.contains(service))
+            });
+            let unsigned = unsigned.map(|service| format!("runs unsigned releases of {service}, while other hosts require signatures: set service.{service}.signatures"));
+            let own = profile.into_iter().flat_map(|profile| profile.notices.iter().cloned());
+            let notify = profile.into_iter().flat_map(|it| it.notification_notices(fleet.level, &targets));
+            for text in own.chain(certificate).chain(ca).chain(unsigned).chain(notify) {
+                all.entry(text).or_default().push(host.to_string());
+            }
+        }
+        all.into_iter().map(|(text, hosts)| api::v1::Notice { text, hosts }).collect()
+    }
+
+    /// The hosts whose clocks are far from most others.
+    pub(crate) fn wrong_clocks(&self) -> Vec<String> {
+        let median = self.median_ms();
+        self.hosts(|profile| profile.ahead_ms.is_some_and(|ahead| MAX_CLOCK_SKEW_MS < ahead.abs_diff(median)))
+    }
+
+    /// The median time of the hosts, given the leader's time `own`.
+    pub(crate) fn time(&self, own: WallTime) -> WallTime {
+        WallTime(own.0.saturating_add_signed(self.median_ms()))
+    }
+
+    /// The median clock offset. Shifting it takes two hosts, because a single one may lie.
+    fn median_ms(&self) -> i64 {
+        let mut all: Vec<i64> = self.0.values().filter_map(|profile| profile.ahead_ms).collect();
+        all.sort_unstable();
+        if all.len() < 3 { 0 } else { all[all.len() / 2] }
+    }
+
+    fn hosts(&self, wanted: impl Fn(&HostProfile) -> bool) -> Vec<String> {
+        self.0.iter().filter(|(_, profile)| wanted(profile)).map(|(host, _)| host.to_string()).collect()
+    }
+}
+
+/// Names only the day, so that hosts whose certificates were issued together share one notice.
+fn expiring(what: &str, expiry: Expiry, remedy: &str) -> String {
+    let expires = if expiry.has_passed() { "expired" } else { "expires" };
+    format!("its {what} {expires} on {}: {remedy}", expiry.date())
+}

@@ -1,0 +1,166 @@
+//! The leader's unreplicated state: the hosts' status reports and the planner's holds.
+
+mod bans;
+mod host_drift;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use host::clock;
+use model::{
+    HostId, ServiceName, Timestamp,
+    fleet::Fleet,
+    host::Sighting,
+    planner::{Hold, Sightings, TimedHold},
+};
+use tls::Expiry;
+use tokio::sync::Notify;
+
+pub(crate) use self::host_drift::{HostProfile, HostProfiles, LEVEL_NOTICE};
+
+/// A host's status report for each of its services. The values are in `Arc`s because a `BTreeMap` allocates room for
+/// eleven even if it has one.
+pub(crate) type ServiceReports = BTreeMap<ServiceName, Arc<Sighting>>;
+
+/// The leader's in-memory state; empty while this agent is not the leader. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct Leadership {
+    inner: Arc<Mutex<Option<LeaderState>>>,
+    /// Wakes the planner.
+    pub(crate) replan: Arc<Notify>,
+}
+
+pub(crate) struct LeaderState {
+    pub(crate) sightings: Sightings,
+    pub(crate) holds: Vec<(Hold, Option<Duration>)>,
+    reports: BTreeMap<HostId, (Timestamp, ServiceReports)>,
+    channel_errors: BTreeMap<ServiceName, String>,
+    profiles: HostProfiles,
+    /// Hosts that were refused because their certificates have expired.
+    expired: BTreeMap<HostId, Expiry>,
+}
+
+impl LeaderState {
+    fn new(sightings: Sightings) -> Self {
+        let (holds, reports, channel_errors, profiles, expired) = Default::default();
+        Self { sightings, holds, reports, channel_errors, profiles, expired }
+    }
+}
+
+/// A snapshot of the leader's unreplicated state.
+pub(crate) struct View {
+    /// The reasons why rollouts are waiting.
+    pub(crate) holds: Vec<TimedHold>,
+    /// The age and content of each host's last status report.
+    pub(crate) hosts: BTreeMap<HostId, (Duration, ServiceReports)>,
+    /// The silent hosts, and how long each has been silent.
+    pub(crate) silent: BTreeMap<HostId, Duration>,
+    /// The error of each service whose channel cannot be read.
+    pub(crate) channel_errors: BTreeMap<ServiceName, String>,
+    pub(crate) profiles: HostProfiles,
+    /// Hosts that were refused because their certificates have expired.
+    pub(crate) expired: BTreeMap<HostId, Expiry>,
+}
+
+impl Leadership {
+    /// Starts a term as the leader.
+    pub(crate) fn begin(&self, sightings: Sightings) {
+        *self.lock() = Some(LeaderState::new(sightings));
+    }
+
+    /// Discards the state when leadership is lost.
+    pub(crate) fn end(&self) {
+        *self.lock() = None;
+    }
+
+    /// Calls `update` with the state locked. Returns `None` if this agent is not the leader.
+    pub(crate) fn update<T>(&self, update: impl FnOnce(&mut LeaderState) -> T) -> Option<T> {
+        self.lock().as_mut().map(update)
+    }
+
+    /// Records a host's status report. Returns `false`, and ignores the report, if this agent is not the leader.
+    pub(crate) fn record_report(&self, host: &HostId, reports: ServiceReports, profile: HostProfile) -> bool {
+        let now = clock::now();
+        let mut inner = self.lock();
+        let Some(leadership) = inner.as_mut() else { return false };
+        let was_silent = !leadership.sightings.heard(host) || leadership.sightings.is_silent(host, now);
+        leadership.sightings.hear(host, now);
+        leadership.reports.insert(host.clone(), (now, reports));
+        leadership.profiles.0.insert(host.clone(), profile);
+        leadership.expired.remove(host);
+        if was_silent {
+            self.replan.notify_one();
+        }
+        true
+    }
+
+    /// The profiles of the fleet's current hosts; empty if this agent is not the leader.
+    pub(crate) fn profiles(&self, fleet: &Fleet) -> HostProfiles {
+        self.lock().as_ref().map(|state| state.profiles.present(fleet)).unwrap_or_default()
+    }
+
+    pub(crate) fn is_silent(&self, host: &HostId) -> bool {
+        self.lock().as_ref().is_some_and(|state| state.sightings.is_silent(host, clock::now()))
+    }
+
+    pub(crate) fn reported_within(&self, limit: Duration) -> BTreeSet<HostId> {
+        let (now, inner) = (clock::now(), self.lock());
+        let reports = inner.iter().flat_map(|leadership| &leadership.reports);
+        reports.filter(|(_, (at, _))| now.since(*at) < limit).map(|(host, _)| host.clone()).collect()
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.lock().is_some()
+    }
+
+    /// Returns `None` if this agent is not the leader.
+    pub(crate) fn view(&self) -> Option<View> {
+        let now = clock::now();
+        let mut inner = self.lock();
+        let LeaderState { sightings, holds, reports, channel_errors, profiles, expired } = inner.as_mut()?;
+        let holds = sightings.time(holds, now);
+        let hosts =
+            reports.iter().map(|(host, (at, reports))| (host.clone(), (now.since(*at), reports.clone())));
+        let (silent, channel_errors, profiles) =
+            (sightings.silences(now), channel_errors.clone(), profiles.clone());
+        Some(View {
+            holds,
+            hosts: hosts.collect(),
+            silent,
+            channel_errors,
+            profiles,
+            expired: expired.clone(),
+        })
+    }
+
+    /// Notes that a host has called with an expired certificate. A new leader would otherwise see only its silence.
+    pub(crate) fn note_expired(&self, host: HostId, expiry: Expiry) {
+        if let Some(state) = self.lock().as_mut() {
+            state.expired.insert(host, expiry);
+        }
+    }
+
+    /// Sets or clears the error of a service's channel.
+    pub(crate) fn set_channel_error(&self, service: &ServiceName, error: Option<String>) {
+        let mut inner = self.lock();
+        let Some(LeaderState { channel_errors, .. }) = inner.as_mut() else { return };
+        match error {
+            Some(why) => channel_errors.insert(service.clone(), why),
+            None => channel_errors.remove(service),
+        };
+    }
+
+    /// The status report history and the current time, for planning ahead. Returns `None` if this agent is not the
+    /// leader.
+    pub(crate) fn sightings(&self) -> Option<(Sightings, Timestamp)> {
+        let now = clock::now();
+        self.lock().as_ref().map(|leadership| (leadership.sightings.clone(), now))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<LeaderState>> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

@@ -1,0 +1,19 @@
+//! The state that `system::witness` keeps between reachability checks.
+
+pub(crate) mod challenges;
+pub(crate) mod pacing;
+
+use std::sync::atomic::AtomicUsize;
+
+use self::{challenges::Challenges, pacing::Pacing};
+
+/// This agent's state as a host that needs a witness, and as the witness of others.
+#[derive(Default)]
+pub(crate) struct Witnesses {
+    /// Challenges that agents answer.
+    pub(crate) for_agents: Challenges,
+    /// Challenges that a command line answers.
+    pub(crate) for_clients: Challenges,
+    pub(crate) failed_attempts: AtomicUsize,
+    pub(crate) pacing: Pacing,
+}

@@ -1,0 +1,131 @@
+//! Registers this host and its services with the fleet.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use model::{
+    ServiceName,
+    fleet::{Act, Assignment, Declaration, Enrolment, LEVEL_3, Outgrown, Refusal, Reply, supported_level},
+    host::Ledger,
+};
+use ports::fault::Chain;
+use tokio::{sync::watch, time::timeout};
+use tracing::error;
+
+use crate::{
+    cluster::link::Link,
+    context::Context,
+    membership::address_changes,
+    services::{self, RunningServices},
+    tasks::Task,
+};
+use host::{ledger, state_file::FileError};
+
+/// Pause between enrolment attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// How long an enrolment waits for this host's zone. A later answer causes another enrolment.
+const ZONE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time between two comparisons of the enrolled zone with the inventory's.
+const ZONE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// This host's zone. `agent.zone` takes precedence over the inventory.
+async fn own_zone(context: &Context) -> Option<String> {
+    match &context.settings.agent.zone {
+        Some(zone) => Some(zone.clone()),
+        None => timeout(ZONE_TIMEOUT, context.inventory.own_zone()).await.ok().flatten(),
+    }
+}
+
+async fn zone_changes(context: &Context, enrolled: Option<String>) {
+    while own_zone(context).await == enrolled {
+        tokio::time::sleep(ZONE_INTERVAL).await;
+    }
+}
+
+fn enrolment(
+    context: &Context,
+    declares: BTreeMap<ServiceName, Declaration>,
+    zone: Option<String>,
+) -> Result<Enrolment, FileError> {
+    let Context { settings, state, .. } = context;
+    let read = |name: &ServiceName| Ok((name.clone(), ledger::load(&state.service_path(name))?));
+    let ledgers: BTreeMap<ServiceName, Ledger> =
+        declares.keys().map(read).collect::<Result<_, FileError>>()?;
+    let before = ledgers.iter().filter(|(_, ledger)| !ledger.migrated_before.is_empty());
+    let before =
+        before.map(|(name, ledger)| (name.clone(), ledger.migrated_before.iter().cloned().collect()));
+    let migrated = ledgers.iter().filter_map(|(name, ledger)| Some((name.clone(), ledger.migrated()?)));
+    let system_fence = host::system::load_ledger(state.path())?.fence();
+    Ok(Enrolment {
+        host: settings.agent.host.clone(),
+        state: state.state().simple().to_string(),
+        address: settings.agent.advertise,
+        zone,
+        declares,
+        level: supported_level(),
+        obeyed: ledgers
+            .values()
+            .filter_map(Ledger::obeyed)
+            .chain(system_fence.map(|it| it.incarnation))
+            .max(),
+        migrated: migrated.collect(),
+        migrated_before: before.collect(),
+        system: settings.system.as_ref().map(crate::system::declaration),
+    })
+}
+
+/// Enrols this host at startup and whenever its services or its zone change. Enrols again if the fleet does not know the host, or
+/// if a delayed enrolment from an earlier run of the agent has replaced this one.
+pub(crate) async fn enrol(
+    task: Task,
+    context: Arc<Context>,
+    link: Link,
+    mut running: watch::Receiver<RunningServices>,
+    mut assigned: watch::Receiver<Arc<Assignment>>,
+    enrolled: watch::Sender<bool>,
+) {
+    let failed = &context.failed;
+    loop {
+        let zone = own_zone(&context).await;
+        let declares = services::declarations(&running.borrow_and_update());
+        let enrolment = match enrolment(&context, declares.clone(), zone.clone()) {
+            Ok(enrolment) => enrolment,
+            Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
+        };
+        let answer = link.propose(Act::Enrol(enrolment), Duration::from_secs(5)).await;
+        task.record(answer.as_ref().err());
+        match answer {
+            Ok((_, Reply::Refused(Refusal::AgentTooOld { knows, at, .. }))) => {
+                failed.send_replace(Some(Outgrown { knows, at }.to_string()));
+                return;
+            }
+            Ok((_, Reply::Refused(refusal))) => {
+                error!(%refusal, "the fleet rejected this host; remove the old host with `deployinator hosts remove HOST --reason WHY`, or rename this one");
+                tokio::time::sleep(Duration::from_secs(5)).await;
+                continue;
+            }
+            Ok((revision, _)) => {
+                enrolled.send_replace(true);
+                let backs_up = |name| declares.get(&name).is_some_and(|it| it.backs_up);
+                let must_enrol_again = |now: &Arc<Assignment>| {
+                    // Below level 3, the fleet dropped these parts of the enrolment.
+                    let lacks_backup = now.without_backup.iter().cloned().any(backs_up);
+                    let lacks_system =
+                        LEVEL_3 <= now.level && now.system.is_none() && context.settings.system.is_some();
+                    (revision <= now.revision && (lacks_backup || lacks_system))
+                        || now.asks_who(link.proposer(), revision)
+                };
+                address_changes::note_enrolled(&context);
+                let is_running = tokio::select! {
+                    asked = async { assigned.wait_for(must_enrol_again).await.is_ok() } => asked,
+                    changed = async { running.wait_for(|now| services::declarations(now) != declares).await.is_ok() } => changed,
+                    () = zone_changes(&context, zone) => true,
+                };
+                if !is_running {
+                    return;
+                }
+            }
+            Err(error) => tracing::debug!(error = %Chain(&error), "cannot enrol this host"),
+        }
+        tokio::time::sleep(RETRY_PAUSE).await;
+    }
+}

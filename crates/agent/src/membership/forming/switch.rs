@@ -1,0 +1,103 @@
+//! Switches this host from a lost cluster to the recovered one that replaces it.
+
+use std::sync::Arc;
+
+use model::forming::Lineage;
+use tracing::{error, info};
+
+use super::{Driver, FormingError, Next};
+use crate::{
+    cluster::successor::Successor,
+    membership::recovery::{
+        rebuild, survey,
+        types::{Recovered, RecoveryError, RecoveryRequest},
+        verify_successor::is_unconfirmed,
+    },
+};
+use host::state_file;
+
+impl Driver {
+    /// Asks peers whether this host's cluster was recovered while the agent was down. The result arrives as a request.
+    pub(super) fn check_for_recovery(&self) {
+        let Some(cluster) = self.former.cluster().cloned() else { return };
+        let context = Arc::clone(self.handle.shared());
+        tokio::spawn(async move {
+            // If listing fails, the last known members are still asked.
+            if let Ok(listed) = context.inventory.list().await {
+                context.peers.listed(ports::inventory::present(&listed));
+            }
+            survey::at_start(&context, &cluster).await;
+        });
+    }
+
+    /// Handles the announcement of a recovered cluster. Returns whether this host is in it or is switching to it.
+    pub(super) async fn handle_successor(
+        &mut self,
+        successor: Successor,
+    ) -> Result<(bool, Next), FormingError> {
+        let Successor { succession, members } = successor.clone();
+        let Some(current) = self.former.record().succession() else { return Ok((false, Next::Continue)) };
+        match succession.lineage(&current) {
+            Lineage::Same => Ok((true, Next::Continue)),
+            Lineage::Successor => {
+                let context = self.handle.context();
+                if let Some(membership) = self.handle.get()
+                    && is_unconfirmed(context, &membership, &successor).await
+                {
+                    error!(
+                        ours = %current.cluster, theirs = %succession.cluster, at = ?members,
+                        "a single non-voter claims that the cluster was rebuilt, but a majority of the voters still answers, so this host stays. If the recovery is intended, stop the voters' agents until other hosts have switched"
+                    );
+                    return Ok((false, Next::Continue));
+                }
+                context.state.create_raft_dir(&succession.cluster).map_err(FormingError::RaftDir)?;
+                context.peers.are(members.into_iter().collect());
+                info!(from = %current.cluster, to = %succession.cluster, "the cluster was rebuilt; switching to the new one");
+                state_file::write(&self.file, &self.former.record().switched_to(succession))?;
+                if let Some(membership) = self.handle.get() {
+                    // Halt instead of shutting down, so that leadership of the old cluster is not transferred.
+                    membership.link.node().halt().await;
+                }
+                Ok((true, Next::Restart))
+            }
+            Lineage::Rival => {
+                if self.rival.replace(succession.cluster.clone()).as_ref() != Some(&succession.cluster) {
+                    error!(
+                        ours = %current.cluster, theirs = %succession.cluster,
+                        "the old cluster was rebuilt twice: choose one; on each host of the other, one at a time, stop the agent, delete \
+                         forming.json, peers.json and raft from its state directory, and start it"
+                    );
+                }
+                Ok((false, Next::Continue))
+            }
+            Lineage::Predecessor | Lineage::Stranger => Ok((false, Next::Continue)),
+        }
+    }
+
+    /// Recovers a lost cluster, with this host as its only initial member.
+    pub(super) async fn found(
+        &mut self,
+        founding: RecoveryRequest,
+    ) -> (Result<Recovered, RecoveryError>, Next) {
+        if let Err(error) = founding.check(self.former.record()) {
+            return (Err(error), Next::Continue);
+        }
+        // The next run resumes any work in progress, as after a crash.
+        if let Some(membership) = self.handle.get() {
+            membership.link.node().halt().await;
+        }
+        self.handle.shutdown().await;
+        let (context, record) = (Arc::clone(self.handle.shared()), self.former.record().clone());
+        let from = founding.from.clone();
+        let founded = tokio::task::spawn_blocking(move || rebuild::found(&context, &record, founding));
+        let founded = founded.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
+        match &founded {
+            Ok(Recovered { cluster, last }) => {
+                info!(%from, %cluster, %last, "rebuilt the cluster from this host's data");
+            }
+            Err(error) => error!(%from, error = %ports::fault::Chain(error), "cannot rebuild the cluster"),
+        }
+        // The membership is shut down, so the agent restarts even if the recovery failed.
+        (founded, Next::Restart)
+    }
+}

@@ -1,0 +1,203 @@
+//! Starts this host in a cluster: its Raft node, its services and its background tasks.
+
+use std::{
+    path::PathBuf,
+    sync::{Arc, Mutex},
+};
+
+use model::{
+    ClusterId, HostId,
+    fleet::{Assignment, Fleet},
+};
+use raft::{Dial, Node, OpenError, Options, Role, Timers};
+use tokio::{
+    sync::{Notify, watch},
+    task::JoinSet,
+};
+use tracing::info;
+
+use crate::{
+    cluster::{
+        assignments,
+        link::{Link, LinkDeps},
+    },
+    context::Context,
+    distribution::{Distribution, spares},
+    host_of, leader,
+    membership::{
+        address_changes::AddressChanges,
+        enrolment,
+        handle::{AgentHandle, Membership},
+        status_reports,
+    },
+    node_id, notifications,
+    services::{RunningServices, ServiceError, Services, host_termination},
+    trust::keys,
+};
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum JoinError {
+    /// The Raft file could not be opened.
+    #[error("start the Raft node of cluster {cluster}")]
+    Node { cluster: ClusterId, source: OpenError },
+    /// The Raft file is damaged or missing. The node's votes are lost, so it must not restart under the same identity.
+    #[error(
+        "this host's Raft state for cluster {cluster} is lost; its services keep running. To have it join as a new node, run `deployinator hosts remove {host} --reason WHY`, delete identity.json, forming.json, peers.json and raft in {}, and start its agent. If the other voters are not a majority, the removal is refused until you recover the cluster. If a voter is left, run `deployinator cluster recover --lost {host} --reason WHY`. If this host was the only voter, delete the same files, start the agent, and run `deployinator cluster recover --from BACKUP --lost {host} --reason WHY`",
+        dir.display()
+    )]
+    Lost {
+        cluster: ClusterId,
+        host: HostId,
+        /// The state directory.
+        dir: PathBuf,
+        source: Box<OpenError>,
+    },
+    /// The host's saved state could not be read or written.
+    #[error(transparent)]
+    Service(#[from] ServiceError),
+    #[error("this agent is in cluster {ours}, not in {theirs}")]
+    AnotherCluster { ours: ClusterId, theirs: ClusterId },
+}
+
+/// Starts this host in `cluster`. Later calls return the existing membership.
+pub(crate) async fn start(handle: &AgentHandle, cluster: &ClusterId) -> Result<Arc<Membership>, JoinError> {
+    let context = handle.shared().clone();
+    let membership = handle.get_or_start(async || start_membership(context, cluster.clone()).await).await?;
+    if membership.link.cluster() != cluster {
+        return Err(JoinError::AnotherCluster {
+            ours: membership.link.cluster().clone(),
+            theirs: cluster.clone(),
+        });
+    }
+    Ok(membership)
+}
+
+async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<Membership, JoinError> {
+    let Context { settings, peers, connections, leadership, tasks: runner, .. } = &*context;
+    let host = &settings.agent.host;
+    let node = open_node(&context, &cluster).await?;
+    info!(%cluster, node = %node.status().borrow().node, "started in the cluster");
+    let deps = LinkDeps {
+        me: settings.agent.advertise,
+        peers: peers.clone(),
+        connections: connections.clone(),
+        on_successor: context.on_successor.clone(),
+        leadership: leadership.clone(),
+    };
+    let link = Link::new(host.clone(), context.proposer.clone(), cluster, node.clone(), deps);
+    let (assign, assigned) = watch::channel(Arc::new(Assignment::default()));
+    let (set_enrolled, enrolled) = watch::channel(false);
+    let mut tasks = JoinSet::new();
+    let moved = Arc::new(Notify::new());
+    let (roster, running) = watch::channel(RunningServices::new());
+    let distribution = Distribution::new(context.clone(), link.clone());
+    tasks.spawn(
+        runner.run("spare releases".into(), |task| spares::run(task, distribution.clone(), assigned.clone())),
+    );
+    let services = Services {
+        distribution: distribution.clone(),
+        context: context.clone(),
+        link: link.clone(),
+        assignments: assigned.clone(),
+        moved: moved.clone(),
+        roster,
+    };
+    let started = services.clone().start()?;
+    tasks.spawn(runner.run("services".into(), |_| started));
+    tasks.spawn(runner.run("system".into(), |_| crate::system::run(services)));
+    tasks.spawn(runner.run("enrolment".into(), |task| {
+        enrolment::enrol(task, context.clone(), link.clone(), running.clone(), assigned.clone(), set_enrolled)
+    }));
+    tasks.spawn(notifications::warn_below_level(context.clone(), assigned.clone()));
+    // The fleet rejects a second host with the same name, so this host must not act or report until it is enrolled.
+    tasks.spawn(runner.run("termination".into(), |task| {
+        after_enrolment(
+            enrolled.clone(),
+            host_termination::run(task, context.clone(), link.clone(), assigned, running.clone()),
+        )
+    }));
+    tasks.spawn(runner.run("assignments".into(), |_| {
+        after_enrolment(enrolled.clone(), assignments::assignments(link.clone(), assign))
+    }));
+    tasks.spawn(runner.run(status_reports::TASK.into(), |task| {
+        after_enrolment(
+            enrolled.clone(),
+            status_reports::send(task, context.clone(), link.clone(), running.clone(), moved),
+        )
+    }));
+    tasks.spawn(runner.run("raft watchdog".into(), |_| watch_node(node.clone(), context.failed.clone())));
+    tasks.spawn(
+        runner.run("leadership".into(), |_| leader::run(context.clone(), link.clone(), distribution.clone())),
+    );
+    if let Some(trust) = &context.trust {
+        tasks.spawn(runner.run("keys".into(), |_| keys::keep(trust.clone(), link.clone())));
+    }
+    let predecessors = context.predecessors.clone();
+    Ok(Membership {
+        peer: node.peer(),
+        link,
+        distribution,
+        services: running,
+        enrolled,
+        predecessors,
+        tasks: Mutex::new(tasks),
+    })
+}
+
+async fn open_node(context: &Context, cluster: &ClusterId) -> Result<Node<Fleet>, JoinError> {
+    let Context { settings, state, connections, .. } = context;
+    let timers = &settings.timers;
+    let node = node_id(&settings.agent.host, &state.state().simple().to_string());
+    let node = node.expect("a host name and a UUID make a valid node id");
+    let timers = Timers {
+        heartbeat: timers.heartbeat,
+        election_min: timers.election_min,
+        election_max: timers.election_max,
+        ..Timers::default()
+    };
+    let connections = connections.clone();
+    let address_changes = AddressChanges::find(context).await;
+    let dial: Dial = Arc::new(move |node, address, configure| {
+        let host = host_of(node.as_str());
+        Ok(connections.connect(address_changes.address(host.as_ref(), address), host, configure))
+    });
+    let had_file = state.had_raft(cluster);
+    let options = Options {
+        had_file,
+        timers,
+        dial,
+
+        ..Options::new(node, cluster.clone(), state.raft(cluster, !context.predecessors.is_empty()))
+    };
+    let opened = Node::open(options).await.map_err(|source| {
+        let (cluster, host) = (cluster.clone(), settings.agent.host.clone());
+        match source {
+            OpenError::Damaged { .. } | OpenError::Gone { .. } => {
+                JoinError::Lost { cluster, host, dir: state.path().to_owned(), source: source.into() }
+            }
+            source => JoinError::Node { cluster, source },
+        }
+    })?;
+    // Record that the file exists before the node votes or accepts entries.
+    state.record_raft(cluster).map_err(ServiceError::from)?;
+    Ok(opened)
+}
+
+/// Stops the agent when the Raft node stops. A node whose store failed never recovers, and the agent would only appear
+/// healthy.
+async fn watch_node(node: Node<Fleet>, failed: watch::Sender<Option<String>>) {
+    let mut status = node.status();
+    let stopped = status.wait_for(|now| now.role == Role::Stopped).await;
+    let why = stopped.ok().and_then(|now| now.failure.clone());
+    let why = why.map(|why| format!("the Raft node stopped: {why}"));
+    if let Some(why) = node.outgrown().map(str::to_owned).or(why) {
+        failed.send_replace(Some(why));
+    }
+}
+
+/// Runs `then` once the fleet has accepted this host.
+async fn after_enrolment(mut enrolled: watch::Receiver<bool>, then: impl Future<Output = ()>) {
+    if enrolled.wait_for(|enrolled| *enrolled).await.is_ok() {
+        then.await;
+    }
+}

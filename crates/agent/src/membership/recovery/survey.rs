@@ -1,0 +1,154 @@
+//! Asks agents how much of a cluster's log they have.
+
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+
+use api::v1::{HeldVoter, HoldsRequest, HoldsResponse, VoterSet, agent_client::AgentClient};
+use futures_util::{StreamExt as _, stream};
+use model::ClusterId;
+use raft::Role;
+use tokio::time::timeout;
+use tonic::transport::Channel;
+
+use crate::{
+    cluster::{link::VERSION, successor::Successor},
+    context::Context,
+    membership::handle::Membership,
+};
+
+const CALL_TIMEOUT: Duration = Duration::from_millis(1200);
+const MAX_CONCURRENT_CALLS: usize = 64;
+/// Maximum number of agents that a starting agent asks whether its cluster was recovered.
+const MAX_PEERS_AT_START: usize = 16;
+
+/// An agent's answer to the survey.
+#[derive(Debug, Clone)]
+pub(crate) enum SurveyResponse {
+    /// The state of the agent's log.
+    Holds { address: SocketAddr, holds: HoldsResponse },
+    /// The cluster has already been recovered.
+    Succeeded(Successor),
+}
+
+/// Surveys the agents at `addresses`, omitting those that do not answer or belong to another cluster. Passes any
+/// reported recovery on to the forming driver.
+pub(crate) async fn ask(
+    context: &Context,
+    cluster: &ClusterId,
+    addresses: BTreeSet<SocketAddr>,
+) -> Vec<SurveyResponse> {
+    let asked = stream::iter(addresses)
+        .map(|address| ask_one(context, cluster, address, context.connections.to(address)));
+    let answers: Vec<SurveyResponse> =
+        asked.buffer_unordered(MAX_CONCURRENT_CALLS).filter_map(std::future::ready).collect().await;
+    for answer in &answers {
+        if let SurveyResponse::Succeeded(successor) = answer {
+            (context.on_successor)(successor.clone());
+        }
+    }
+    answers
+}
+
+/// Asks one agent without acting on the answer.
+pub(super) async fn ask_one(
+    context: &Context,
+    cluster: &ClusterId,
+    address: SocketAddr,
+    channel: Channel,
+) -> Option<SurveyResponse> {
+    let question = HoldsRequest {
+        version: VERSION,
+        cluster: cluster.to_string(),
+        name: context.settings.cluster.name.to_string(),
+    };
+    match timeout(CALL_TIMEOUT, AgentClient::new(channel).holds(question)).await.ok()? {
+        Ok(holds) => Some(SurveyResponse::Holds { address, holds: holds.into_inner() }),
+        Err(refusal) => Successor::of(&refusal).map(SurveyResponse::Succeeded),
+    }
+}
+
+/// Asks a few peers whether this agent's cluster was recovered while it was down.
+pub(crate) async fn at_start(context: &Context, cluster: &ClusterId) {
+    let me = context.settings.agent.advertise;
+    let others = context.peers.all().into_iter().filter(|address| *address != me).take(MAX_PEERS_AT_START);
+    ask(context, cluster, others.collect()).await;
+}
+
+/// This agent's own answer to the survey.
+pub(crate) fn here(membership: &Membership) -> HoldsResponse {
+    let node = membership.link.node();
+    let status = node.status().borrow().clone();
+    let held = node.held().filter(|_| status.role != Role::Stopped && membership.link.has_replica());
+    HoldsResponse {
+        host: membership.link.host().to_string(),
+        cluster: membership.link.cluster().to_string(),
+        holds: held.is_some(),
+        term: held.map(|held| held.term).unwrap_or_default(),
+        revision: held.map(|held| held.revision.0).unwrap_or_default(),
+        acknowledged: status.last_applied.map(|revision| revision.0).unwrap_or_default(),
+        voters: status
+            .voters
+            .iter()
+            .map(|(node, address)| HeldVoter { node: node.to_string(), address: address.to_string() })
+            .collect(),
+        node: status.node.to_string(),
+        quorums: status
+            .quorums
+            .iter()
+            .map(|set| VoterSet { nodes: set.iter().map(ToString::to_string).collect() })
+            .collect(),
+    }
+}
+
+/// The first responder that the responders could elect under Raft's rules: in each voter set that it knows, a majority
+/// must have a log no newer than its own. Compares node ids, not host names, because a host that lost its disk is a new
+/// node.
+pub(crate) fn electable(responses: &[HoldsResponse]) -> Option<&HoldsResponse> {
+    let held = |it: &HoldsResponse| (it.term, it.revision);
+    let votes = |candidate: &HoldsResponse, set: &VoterSet| {
+        let would_vote = |node: &&String| {
+            responses.iter().any(|it| it.holds && it.node == **node && held(it) <= held(candidate))
+        };
+        set.nodes.len() < 2 * set.nodes.iter().filter(would_vote).count()
+    };
+    responses.iter().find(|it| {
+        let is_voter = it.quorums.iter().any(|set| set.nodes.contains(&it.node));
+        it.holds && is_voter && it.quorums.iter().all(|set| votes(it, set))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The answer of a node with a log up to `revision` and these voter sets.
+    fn holds(node: &str, revision: u64, sets: &[&str]) -> HoldsResponse {
+        let set = |nodes: &&str| VoterSet { nodes: nodes.split_whitespace().map(str::to_owned).collect() };
+        let quorums = sets.iter().map(set).collect();
+        HoldsResponse { node: node.into(), holds: true, revision, quorums, ..Default::default() }
+    }
+
+    #[test]
+    fn a_quorum_exists_if_the_responders_could_elect_a_leader() {
+        let elected = |responses: &[HoldsResponse]| electable(responses).map(|it| it.node.clone());
+        let three = ["a b c"];
+        assert_eq!(elected(&[holds("a", 5, &three), holds("b", 4, &three)]).as_deref(), Some("a"));
+        assert_eq!(elected(&[holds("a", 5, &three)]), None);
+        assert_eq!(elected(&[]), None);
+        // During a membership change both sets count. Here, half of all nodes form a majority of each set.
+        let joint = ["a b c", "a b d"];
+        assert_eq!(elected(&[holds("a", 5, &joint), holds("b", 5, &joint)]).as_deref(), Some("a"));
+        // Here, most of the nodes answer, but they are not a majority of the second set.
+        let apart = ["a b c", "c d e"];
+        assert_eq!(elected(&[holds("a", 5, &apart), holds("b", 5, &apart), holds("d", 5, &apart)]), None);
+        // A change that only one node has does not bind the nodes that have not seen it.
+        let begun = ["a b c", "a d e"];
+        let rest = [holds("a", 6, &begun), holds("b", 5, &three), holds("c", 5, &three)];
+        assert_eq!(elected(&rest).as_deref(), Some("b"));
+        // A node that is far behind lists former voters. Their logs are newer, so they do not elect it.
+        let behind = [holds("a", 1, &three), holds("b", 9, &["b d e"]), holds("c", 9, &["b d e"])];
+        assert_eq!(elected(&behind), None);
+        // A host with a new disk is a new node, and a node without a log cannot vote.
+        let empty = HoldsResponse { holds: false, ..holds("b", 0, &three) };
+        assert_eq!(elected(&[holds("a", 5, &three), empty]), None);
+    }
+}

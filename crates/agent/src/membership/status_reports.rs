@@ -1,0 +1,128 @@
+//! Sends this host's status to the leader, which counts a host without recent reports as silent.
+
+use std::{sync::Arc, time::Duration};
+
+use model::ServiceName;
+use tokio::sync::{Notify, watch};
+use tracing::error;
+
+use crate::{
+    cluster::{
+        leadership::{HostProfile, ServiceReports},
+        link::Link,
+    },
+    context::Context,
+    leader::CHANNEL_TASK_PREFIX,
+    notifications,
+    services::{self, Running, RunningServices},
+    tasks::{Task, Tasks},
+    trust::roles,
+};
+use host::clock;
+
+/// The name of the task that runs [`send`].
+pub(crate) const TASK: &str = "status reports";
+/// Time between two comparisons of this host with its configuration files.
+const NOTICES_INTERVAL: Duration = Duration::from_secs(2);
+/// A task appears in `status` after failing for this long. Shorter failures are normal during elections and restarts.
+const FAILING_NOTICE_AFTER: Duration = Duration::from_secs(300);
+
+/// Notices about background tasks that keep failing. `status` shows the errors of channels elsewhere.
+fn task_notices(tasks: &Tasks) -> impl Iterator<Item = String> + use<> {
+    let failing = tasks.statuses().into_iter().filter(|task| {
+        // A failing receiver appears at once, because no notification can report it.
+        task.name.starts_with(notifications::TASK_PREFIX)
+            || (FAILING_NOTICE_AFTER <= task.failing_for() && !task.name.starts_with(CHANNEL_TASK_PREFIX))
+    });
+    failing.filter_map(|task| {
+        Some(format!(
+            "has a failing background task, {}: {}",
+            task.name,
+            model::output::redact(&task.last_error?)
+        ))
+    })
+}
+
+fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
+    let (settings, credentials) =
+        (context.configuration.settings(), context.trust.as_ref().map(|trust| &trust.credentials));
+    let names = settings.services.keys().cloned().chain([ServiceName::system()]);
+    let signed = names.filter(|name| settings.release_rules(name).is_some_and(|it| it.signatures.is_some()));
+    let notices = services::notices(context, roster).into_iter().chain(context.inventory.notice());
+    HostProfile {
+        roles: credentials.map(|_| roles::digest(&settings)).unwrap_or_default(),
+        notices: notices.chain(task_notices(&context.tasks)).collect(),
+        ahead_ms: Some(0),
+        keys: credentials.map(tls::Credentials::keys).unwrap_or_default(),
+        expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),
+        signed_services: signed.map(|name| name.to_string()).collect(),
+        notify_targets: settings.notify.keys().cloned().collect(),
+    }
+}
+
+pub(crate) async fn send(
+    task: Task,
+    context: Arc<Context>,
+    link: Link,
+    running: watch::Receiver<RunningServices>,
+    moved: Arc<Notify>,
+) {
+    let (interval, mut reloads) = (context.settings.timers.sighting, context.configuration.reloads());
+    let (mut profile, mut checked_at) = (HostProfile::default(), None);
+    loop {
+        let is_reloaded = reloads.borrow_and_update().has_changed();
+        if is_reloaded || checked_at.is_none_or(|at| NOTICES_INTERVAL <= clock::now().since(at)) {
+            checked_at = Some(clock::now());
+            profile = own_profile(&context, &running.borrow().clone());
+        }
+        let report = |(service, it): (&ServiceName, &Running)| {
+            let mut seen = it.exit.seen.borrow().clone()?;
+            seen.health.status =
+                seen.health.status.map(|status| context.masks.of(service).known().excerpt(&status));
+            Some((service.clone(), seen.into()))
+        };
+        let system = context.system_status.borrow().clone().map(|seen| (ServiceName::system(), seen.into()));
+        let reports: ServiceReports = running.borrow().iter().filter_map(report).chain(system).collect();
+        // A leader needs no connection to itself.
+        if context.leadership.record_report(link.host(), reports.clone(), profile.clone()) {
+            task.record(None::<&str>);
+            link.connections().close_idle();
+        } else {
+            match serde_json::to_vec(&reports) {
+                Ok(encoded) => {
+                    task.record(
+                        link.send_status(&encoded, &profile).await.err().map(|redirect| redirect.why),
+                    );
+                }
+                Err(error) => error!(%error, "cannot serialize the status report"),
+            }
+        }
+        tokio::select! {
+            () = clock::tick(interval) => (),
+            () = moved.notified() => (),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_task_that_has_failed_for_long_is_a_notice() {
+        let (failed, failure) = watch::channel(None);
+        let tasks = Tasks::new(failed);
+        let notices = || task_notices(&tasks).collect::<Vec<_>>();
+        let body = |task: Task| async move {
+            task.record(Some("no leader"));
+            assert!(notices().is_empty());
+            tokio::time::sleep(FAILING_NOTICE_AFTER).await;
+            task.record(Some("no leader"));
+            assert_eq!(notices(), ["has a failing background task, enrolment: no leader"]);
+            task.record(None::<&str>);
+            assert!(notices().is_empty());
+        };
+        tasks.run("enrolment".into(), body).await;
+        assert_eq!(*failure.borrow(), None, "an assertion in the task failed");
+    }
+}

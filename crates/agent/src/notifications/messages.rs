@@ -1,0 +1,239 @@
+//! The text of each message: what happened, why, and which command helps. The logs of services are never included.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::{Condition, v1, view::hold_groups};
+use config::NotifyEvent;
+use model::{
+    HostId, RolloutId, ServiceName,
+    fleet::{
+        EXIT_HALTED, Fleet, Rollout, RolloutKind,
+        outbox::{Ending, Message, OutboxChange},
+    },
+    output::{neutral, redact},
+};
+
+use crate::status::outcome;
+
+/// These limits bound the replicated state.
+const MAX_LINES: usize = 5;
+const MAX_LINE_BYTES: usize = 700;
+
+const CATCH_UP: &str =
+    "`deployinator status` shows the current state, and `deployinator events` what has happened";
+
+/// One message for each ended push whose result is final.
+pub(super) fn endings(fleet: &Fleet) -> Vec<OutboxChange> {
+    let mut seen = BTreeSet::new();
+    let messages = fleet.outbox.endings.iter().filter_map(|ending| ended(fleet, ending));
+    let distinct = messages.filter(|it| seen.insert((it.rollout, it.services.clone())));
+    distinct.map(|message| OutboxChange::Ended(Box::new(message))).collect()
+}
+
+/// Reports the same result as `push --wait`. `None` while another service of a joint push has not ended.
+fn ended(fleet: &Fleet, ending: &Ending) -> Option<Message> {
+    let (service, id) = (&ending.service, ending.rollout);
+    let services = outcome::services(fleet, service, id);
+    let rollout = fleet.services.get(service).and_then(|it| it.rollouts.get(&id));
+    let mut message =
+        Message { kind: NotifyEvent::Ended.word().into(), rollout: Some(id), ..Message::default() };
+    let mut word = ending.outcome.word().to_owned();
+    if let Some(rollout) = rollout {
+        let result = outcome::of_all(fleet, &services, id).filter(|it| it.exit() != EXIT_HALTED)?;
+        word = result.outcome().to_string();
+        message.release = rollout.target.as_ref().map(|target| target.id.clone());
+        message.details =
+            lines([result.reason, origin(rollout), rollout.provenance.to_string(), decisions(rollout)]);
+        message.next = lines([result.next]);
+    }
+    let names = services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ");
+    let title = format!("rollout {id} of {names}: {word}");
+    Some(Message { title, outcome: Some(word.replace(' ', "_")), services, ..message })
+}
+
+fn origin(rollout: &Rollout) -> String {
+    let action = match rollout.kind {
+        _ if rollout.reboot.is_some() => "reboot of",
+        RolloutKind::Push => "push of",
+        RolloutKind::Restart => "restart of",
+        RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => "rollback to",
+    };
+    let release = rollout.target.as_ref().map_or("the hosts", |target| target.id.as_str());
+    let reason =
+        if rollout.by.reason.is_empty() { String::new() } else { format!(": {}", rollout.by.reason) };
+    format!("{action} {release} by {}{reason}", rollout.by.attribution())
+}
+
+/// The overrides come first, because a long line is cut off.
+fn decisions(rollout: &Rollout) -> String {
+    let gating = &rollout.gating;
+    let overrides = gating
+        .opened
+        .iter()
+        .map(|(gate, by)| format!("{gate} overridden by {}: {}", by.attribution(), by.reason));
+    let approvals =
+        gating.approvals.iter().map(|it| format!("{} approved by {}", it.gate, it.by.attribution()));
+    overrides.chain(approvals).collect::<Vec<_>>().join("; ")
+}
+
+/// Tells an approver what the rollout deploys, and who asked for it.
+fn approval_subject(rollout: &v1::Rollout) -> [String; 2] {
+    let release = rollout.target.as_ref().map_or("the hosts", |target| target.id.as_str());
+    let action = if rollout.reboot.is_some() { "reboot".to_owned() } else { rollout.kind().to_string() };
+    let by = rollout.by.as_ref().map(v1::Operator::attribution).unwrap_or_default();
+    [
+        format!("{action} of {release} by {by}"),
+        rollout.provenance.as_ref().map(ToString::to_string).unwrap_or_default(),
+    ]
+}
+
+pub(super) fn needs_person(name: &ServiceName, status: &v1::ServiceStatus) -> Message {
+    let mut groups = hold_groups(&status.holds);
+    groups.retain(|group| group.first.waits_for_person());
+    let holds: BTreeSet<String> = groups.iter().map(|group| group.first.name.clone()).collect();
+    let reasons = groups.iter().map(|group| with_others(&group.first.text, group.others.len()));
+    let remedies = groups.iter().map(|group| format!("it waits until {}", group.first.ends_when));
+    let runbooks = holds.iter().map(|hold| format!("`deployinator explain {hold}` prints the runbook"));
+    let rollout = groups.iter().find_map(|group| group.first.rollout);
+    let waiting = status.active.iter().chain(&status.next).find(|it| Some(it.id) == rollout);
+    let failure = waiting.and_then(|it| it.failures.last()).map(|it| format!("{}: {}", it.host, it.reason));
+    let release = waiting.map_or(&status.completed, |it| &it.target);
+    let is_approval = holds.iter().all(|hold| hold == "gate_approval");
+    let subject = waiting.filter(|_| is_approval).into_iter().flat_map(approval_subject);
+    Message {
+        kind: NotifyEvent::NeedsPerson.word().into(),
+        title: format!("{name} needs {}", if is_approval { "an approval" } else { "a person" }),
+        rollout: rollout.map(RolloutId),
+        details: lines(reasons.chain(failure).chain(subject)),
+        next: lines(remedies.chain(runbooks)),
+        holds,
+        ..about(name, release.as_ref())
+    }
+}
+
+pub(super) fn down(name: &ServiceName, status: &v1::ServiceStatus) -> Message {
+    let mut causes = BTreeMap::<&str, Vec<&str>>::new();
+    for host in status.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none()) {
+        let cause = match host.trouble.as_str() {
+            _ if host.silent_ms.is_some() => "its agent does not answer",
+            "" if host.health.as_ref().is_some_and(|health| health.crash_loop) => "the service keeps exiting",
+            "" => "it is not in service",
+            trouble => trouble,
+        };
+        causes.entry(cause).or_default().push(&host.host);
+    }
+    let causes =
+        causes.iter().map(|(cause, hosts)| with_others(&format!("{}: {cause}", hosts[0]), hosts.len() - 1));
+    Message {
+        kind: NotifyEvent::ServiceDown.word().into(),
+        title: format!("{name} is down: {}", in_service(status)),
+        details: lines(causes.chain(status.hosts.is_empty().then(|| "no host declares it".to_owned()))),
+        next: vec![format!(
+            "`deployinator status --service {name}` shows each host, and `deployinator logs --service {name}` the output"
+        )],
+        ..about(name, status.completed.as_ref())
+    }
+}
+
+pub(super) fn recovered(name: &ServiceName, status: &v1::ServiceStatus) -> Message {
+    let capacity = status.capacity();
+    let title = match capacity.condition {
+        Condition::Stopped => format!("{name} was down, and an operator has stopped it"),
+        _ if capacity.serving == 0 => {
+            format!("{name} was down, and all its hosts are now drained or excluded")
+        }
+        _ => format!("{name} is up again: {}", in_service(status)),
+    };
+    Message { kind: "service_recovered".into(), title, ..about(name, status.completed.as_ref()) }
+}
+
+pub(super) fn overflow(count: u64) -> Message {
+    dropped(
+        format!("notifications were dropped: {count}"),
+        "the queue filled up before they could be delivered".into(),
+    )
+}
+
+/// Replaces a message that the receiver rejects, omitting the text that may be the cause.
+pub(super) fn rejected(original: &Message, status: u16) -> Message {
+    dropped(
+        format!("a notification was dropped: {}", original.title),
+        format!("the receiver kept answering {status}"),
+    )
+}
+
+fn dropped(title: String, reason: String) -> Message {
+    Message {
+        kind: "dropped".into(),
+        title,
+        details: vec![reason],
+        next: vec![CATCH_UP.into()],
+        ..Message::default()
+    }
+}
+
+pub(super) fn test(host: &HostId) -> Message {
+    Message { kind: "test".into(), title: format!("test message from {host}"), ..Message::default() }
+}
+
+fn about(name: &ServiceName, release: Option<&v1::Release>) -> Message {
+    Message {
+        services: vec![name.clone()],
+        release: release.and_then(|it| it.id.parse().ok()),
+        ..Message::default()
+    }
+}
+
+fn in_service(status: &v1::ServiceStatus) -> String {
+    let capacity = status.capacity();
+    format!("{} of {} in service", capacity.serving, capacity.expected)
+}
+
+fn with_others(text: &str, others: usize) -> String {
+    match others {
+        0 => text.to_owned(),
+        1 => format!("{text} (and 1 more host)"),
+        _ => format!("{text} (and {others} more hosts)"),
+    }
+}
+
+/// A few short lines without control characters or tokens.
+fn lines(texts: impl IntoIterator<Item = String>) -> Vec<String> {
+    let shorten = |text: String| {
+        let line = neutral(&redact(&text)).into_owned();
+        let end = line.floor_char_boundary(MAX_LINE_BYTES);
+        if end < line.len() { format!("{}…", &line[..end]) } else { line }
+    };
+    let mut texts = texts.into_iter().filter(|text| !text.is_empty()).fuse();
+    let mut lines: Vec<String> = texts.by_ref().take(MAX_LINES).map(shorten).collect();
+    let omitted = texts.count();
+    lines.extend((0 < omitted).then(|| format!("and {omitted} more")));
+    lines
+}
+
+#[cfg(test)]
+mod tests {
+    use model::fleet::Outcome;
+
+    use super::*;
+
+    #[test]
+    fn an_outage_of_a_thousand_hosts_is_a_short_message_without_tokens() {
+        let host = |number| v1::HostStatus {
+            host: format!("h{number}"),
+            trouble: format!("{}\nhttps://example.com/?token=hush {}", number % 10, "é".repeat(900)),
+            ..Default::default()
+        };
+        let status = v1::ServiceStatus { hosts: (0..1000).map(host).collect(), ..Default::default() };
+        let text = down(&"web".parse().unwrap(), &status).details.concat();
+        assert!(text.len() < 4000 && text.ends_with("and 5 more"), "{text}");
+        assert!(!text.contains("hush") && !text.contains('\n'), "{text}");
+    }
+
+    #[test]
+    fn a_rollout_that_has_left_the_history_still_gets_its_message() {
+        let ending =
+            Ending { service: ServiceName::system(), rollout: RolloutId(7), outcome: Outcome::RolledBack };
+        assert_eq!(ended(&Fleet::default(), &ending).unwrap().title, "rollout r7 of @system: rolled back");
+    }
+}

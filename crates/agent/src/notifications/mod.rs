@@ -1,0 +1,114 @@
+//! Notifications. The leader writes messages to the replicated outbox, and one task for each target delivers them.
+//!
+//! Delivery is at least once: a target's cursor moves only after it has accepted a message. No rollout waits for any of this.
+
+mod delivery;
+mod endpoint;
+mod formats;
+mod messages;
+mod problems;
+mod queueing;
+
+use std::{sync::Arc, time::Duration};
+
+use config::{Notify, Settings};
+use futures_util::future::{join, join_all};
+use host::clock;
+use model::fleet::{Act, Assignment, LEVEL_3, Reply, outbox::OutboxChange};
+use tokio::{sync::watch, time::sleep};
+use tracing::warn;
+
+use self::{endpoint::Endpoint, formats::Envelope};
+use crate::{
+    cluster::{leadership::LEVEL_NOTICE, link::Link},
+    context::Context,
+};
+
+/// The task of a target is named by this prefix and the target's name.
+pub(crate) const TASK_PREFIX: &str = "notify.";
+
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs on the leader until it is dropped.
+pub(crate) async fn run(context: &Context, link: &Link) {
+    // An older voter would stop at the first entry for the outbox.
+    if link.node().state().wait_for(|fleet| LEVEL_3 <= fleet.level).await.is_ok() {
+        let queueing = context.tasks.run("notifications".into(), |task| queueing::run(task, context, link));
+        join(queueing, deliver_to_all(context, link)).await;
+    }
+}
+
+/// A reload restarts the tasks, so a corrected target is tried at once.
+async fn deliver_to_all(context: &Context, link: &Link) {
+    let mut reloads = context.configuration.reloads();
+    loop {
+        let settings = reloads.borrow_and_update().settings.clone();
+        let mut tasks = Vec::new();
+        for name in settings.notify.keys() {
+            tasks.push(
+                context
+                    .tasks
+                    .run(format!("{TASK_PREFIX}{name}"), |task| delivery::run(task, link, &settings, name)),
+            );
+        }
+        tokio::select! {
+            _ = reloads.changed() => (),
+            _ = join(join_all(tasks), std::future::pending::<()>()) => (),
+        }
+    }
+}
+
+async fn commit(link: &Link, change: OutboxChange) -> Result<(), String> {
+    match link.propose_locally(&link.command(Act::Outbox(change)), PROPOSAL_TIMEOUT).await {
+        Ok((_, Reply::Refused(refusal))) => Err(refusal.to_string()),
+        Ok(_) => Ok(()),
+        Err(redirect) => Err(redirect.why),
+    }
+}
+
+/// Logs [`LEVEL_NOTICE`] once if it applies, because a leader of an older release cannot show it in `status`.
+pub(crate) async fn warn_below_level(context: Arc<Context>, mut assigned: watch::Receiver<Arc<Assignment>>) {
+    let mut reloads = context.configuration.reloads();
+    let has_targets = reloads.wait_for(|version| !version.settings.notify.is_empty()).await.is_ok();
+    let is_enrolled = assigned.changed().await.is_ok();
+    // A new cluster needs this long to raise its level.
+    sleep(2 * context.settings.timers.silent_after).await;
+    if has_targets && is_enrolled && assigned.borrow().level < LEVEL_3 {
+        warn!("this host {LEVEL_NOTICE}");
+    }
+}
+
+/// The problems with the targets' files, for `deployinatord check` and the startup log.
+pub(crate) fn warnings(settings: &Settings) -> impl Iterator<Item = String> {
+    settings.notify.iter().filter_map(|(name, target)| {
+        Some(format!("notify.{name}: {}", Endpoint::read(target, settings.transport.insecure).err()?))
+    })
+}
+
+/// Sends a test message from this host to one target or all, and prints each result. Returns whether all accepted it.
+pub(crate) async fn send_tests(settings: &Settings, only: Option<&str>) -> Result<bool, String> {
+    let names: Vec<&str> = settings.notify.keys().map(String::as_str).collect();
+    if names.is_empty() {
+        return Err("no receiver is configured; add a [notify.NAME] table".into());
+    }
+    if let Some(name) = only.filter(|name| !names.contains(name)) {
+        return Err(format!("there is no receiver {name:?}; choose one of: {}", names.join(", ")));
+    }
+    let mut all_accepted = true;
+    for (name, target) in settings.notify.iter().filter(|(name, _)| only.is_none_or(|only| only == *name)) {
+        match send_test(settings, target).await {
+            Ok(()) => println!("notify.{name}: delivered"),
+            Err(failure) => {
+                eprintln!("notify.{name}: {failure}");
+                all_accepted = false;
+            }
+        }
+    }
+    Ok(all_accepted)
+}
+
+async fn send_test(settings: &Settings, target: &Notify) -> Result<(), endpoint::Failure> {
+    let id = format!("test_{}", uuid::Uuid::new_v4().simple());
+    let message = messages::test(&settings.agent.host);
+    endpoint::send(settings, target, &Envelope { id, at: clock::wall(), message }).await
+}

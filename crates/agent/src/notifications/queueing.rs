@@ -1,0 +1,83 @@
+//! The leader's task that writes targets and messages to the outbox.
+
+use std::time::Duration;
+
+use config::{Notify, NotifyEvent};
+use host::clock;
+use model::fleet::{
+    Fleet,
+    outbox::{OutboxChange, Subscription},
+};
+use tokio::time::sleep;
+
+use super::{commit, messages, problems::Tracker};
+use crate::{cluster::link::Link, context::Context, status::fleet_status, tasks::Task};
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const MAX_STATUS_INTERVAL: Duration = Duration::from_secs(10);
+
+pub(super) async fn run(task: Task, context: &Context, link: &Link) {
+    let mut reloads = context.configuration.reloads();
+    let mut tracker = Tracker::new(context.settings.timers.silent_after);
+    let mut status_due = clock::now();
+    let fleet = || link.node().state().borrow().clone();
+    loop {
+        let mut changes = target_changes(context, &fleet());
+        changes.extend(messages::endings(&fleet()));
+        let interval = status_interval(&fleet());
+        if let Some(interval) = interval.filter(|_| status_due <= clock::now()) {
+            match fleet_status(context, link).await {
+                Some(status) => changes.extend(tracker.observe(&status, &fleet().outbox, clock::now())),
+                None => tracker.interrupt(),
+            }
+            status_due = clock::now() + interval;
+        } else if interval.is_none() {
+            tracker = Tracker::new(context.settings.timers.silent_after);
+        }
+        let is_unused = changes.is_empty() && fleet().outbox.targets.is_empty();
+        task.record(commit_all(link, changes).await.err());
+        tokio::select! {
+            _ = reloads.changed() => (),
+            () = sleep(INTERVAL), if !is_unused => (),
+        }
+    }
+}
+
+/// The next round finds the remaining changes again.
+async fn commit_all(link: &Link, changes: Vec<OutboxChange>) -> Result<(), String> {
+    for change in changes {
+        commit(link, change).await?;
+    }
+    Ok(())
+}
+
+/// The status of a large fleet is expensive, so it is built only as often as the shortest `after` requires.
+fn status_interval(fleet: &Fleet) -> Option<Duration> {
+    let subscriptions = fleet.outbox.targets.values().map(|target| target.subscription);
+    let after_ms = subscriptions.filter(|it| it.needs_person || it.down).map(|it| it.after_ms).min()?;
+    Some(Duration::from_millis(after_ms / 10).min(MAX_STATUS_INTERVAL))
+}
+
+/// The leader's files add and change targets. A target is removed only when no host has it any more.
+fn target_changes(context: &Context, fleet: &Fleet) -> Vec<OutboxChange> {
+    let (settings, known) = (context.configuration.settings(), &fleet.outbox.targets);
+    let changed = settings.notify.iter().filter_map(|(name, target)| {
+        let wanted = subscription(target);
+        let is_current = known.get(name).is_some_and(|it| it.subscription == wanted);
+        (!is_current).then(|| OutboxChange::Subscribe(name.clone(), wanted))
+    });
+    let is_removed = |name: &&String| {
+        !settings.notify.contains_key(*name)
+            && context.leadership.profiles(fleet).all_lack_target(fleet, name)
+    };
+    changed.chain(known.keys().filter(is_removed).cloned().map(OutboxChange::Unsubscribe)).collect()
+}
+
+fn subscription(target: &Notify) -> Subscription {
+    Subscription {
+        needs_person: target.events.contains(&NotifyEvent::NeedsPerson),
+        ended: target.events.contains(&NotifyEvent::Ended),
+        down: target.events.contains(&NotifyEvent::ServiceDown),
+        after_ms: api::millis(target.after),
+    }
+}

@@ -1,0 +1,201 @@
+//! The result that ends a watch (P12).
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use api::{
+    Exit, failed, outcome_to_wire,
+    v1::{self, Ended},
+};
+use model::{
+    HostId, RolloutId, ServiceName,
+    fleet::{
+        Availability, EXIT_HALTED, EventKind, Fleet, Halt, HostService, MigrationState, Outcome, PhaseKind,
+        Rollout, RolloutKind, RolloutPhase, Settled, Task,
+    },
+    system::Reboot,
+};
+
+use super::advice;
+
+/// Of several results, the one whose code comes first here is reported.
+const WORST_FIRST: [Exit; 5] =
+    [Exit::Halted, Exit::RollbackFailed, Exit::Failed, Exit::Superseded, Exit::Done];
+
+/// The services of a push or its rollback, in their order. `Rollout::joint` is not enough: it is empty in a rollback, and in a
+/// rollout that could not follow the others back.
+pub(crate) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Vec<ServiceName> {
+    let cause = |rollout: &Rollout| match rollout.kind {
+        RolloutKind::RollbackOf { rollout, .. } => rollout,
+        _ => rollout.id,
+    };
+    let all = || fleet.services.values().filter_map(|known| known.rollouts.get(&id));
+    let Some(own) = all().find(|rollout| rollout.service == *service) else { return vec![service.clone()] };
+    let mut names: Vec<_> = all().filter(|it| cause(it) == cause(own)).map(|it| it.service.clone()).collect();
+    names.sort_by_key(|name| all().find_map(|it| it.joint.iter().position(|other| other == name)));
+    names
+}
+
+/// Returns a halt as soon as any service is halted, or else the worst result once all services have one.
+pub(crate) fn of_all(fleet: &Fleet, services: &[ServiceName], id: RolloutId) -> Option<Ended> {
+    if let [only] = services {
+        return of_one(fleet, only, id);
+    }
+    // A busy service may have dropped its finished rollout from the history.
+    let is_kept =
+        |name: &&ServiceName| fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(&id));
+    let each: Vec<_> = services.iter().filter(is_kept).map(|name| (name, of_one(fleet, name, id))).collect();
+    let results = || each.iter().filter_map(|(name, ended)| Some((name, ended.as_ref()?)));
+    // On a tie, prefer the service that failed over those that were rolled back with it.
+    let (name, worst) = results().min_by_key(|(_, it)| {
+        (
+            WORST_FIRST.iter().position(|exit| exit.code() == it.exit()),
+            it.failures.is_empty(),
+            it.reason.is_empty(),
+        )
+    })?;
+    if worst.exit() != EXIT_HALTED && results().count() < each.len() {
+        return None;
+    }
+    let outcomes = each.iter().map(|(name, ended)| v1::ServiceOutcome {
+        service: name.to_string(),
+        outcome: ended.as_ref().map(|ended| ended.outcome),
+    });
+    Some(Ended {
+        reason: if worst.reason.is_empty() { String::new() } else { format!("{name}: {}", worst.reason) },
+        failures: results().flat_map(|(_, ended)| ended.failures.clone()).collect(),
+        services: outcomes.collect(),
+        ..worst.clone()
+    })
+}
+
+/// The outcome of the rollout and of any rollback that it caused, or that it is halted until an operator decides.
+fn of_one(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> {
+    let rollouts = &fleet.services.get(service)?.rollouts;
+    let rollout = rollouts.get(&id)?;
+    let caused = |other: &&Arc<Rollout>| matches!(other.kind, RolloutKind::RollbackOf { rollout, .. } if rollout == id);
+    let rollback = rollouts.values().find(caused);
+    // A rollout that fails without a rollback, such as a restart, ends before its hosts have recovered.
+    let changes = fleet
+        .declaring(service)
+        .filter_map(|(host, on_host)| Some((host, on_host, on_host.change.as_ref()?)));
+    let is_failed = rollout.outcome() == Some(&Outcome::Failed) && rollback.is_none();
+    let (stuck, returning): (Vec<_>, Vec<_>) = changes
+        .filter(|(_, _, change)| is_failed && change.purpose.rollout() == Some(id))
+        .partition(|(_, on_host, change)| {
+            change.phase == PhaseKind::Stuck || on_host.availability == Availability::Unknown
+        });
+    let (outcome, exit_code, reason, next) = match &rollout.phase {
+        _ if !returning.is_empty() => return None,
+        _ if !stuck.is_empty() => {
+            let why = |(host, on_host, _): &(&HostId, &HostService, _)| {
+                format!("{host} is out of service: {}", on_host.out_reason.as_deref().unwrap_or_default())
+            };
+            let reason = stuck.iter().map(why).collect::<Vec<_>>().join("; ");
+            let next = format!("`deployinator status {service}` shows how to restore it");
+            (outcome_to_wire(&Outcome::Failed), Outcome::RollbackFailed.exit_code(), reason, next)
+        }
+        RolloutPhase::Ended { outcome } => {
+            let failure =
+                rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));
+            let why = rollout.gating.fired.as_ref().map(|alarm| format!("alarm {alarm} fired")).or(failure);
+            let quarantined = quarantined(fleet, rollout);
+            let next = advice::next(rollout, outcome, quarantined.as_deref());
+            let reason = why.or(quarantined).or_else(|| skipped_reboots(fleet, rollout)).unwrap_or_default();
+            (outcome_to_wire(outcome), outcome.exit_code(), reason, next)
+        }
+        RolloutPhase::Halted { why, .. } => {
+            let next = advice::after_halt(fleet, fleet.services.get(service)?, rollout, why);
+            ((v1::Outcome::Halted.into(), None), EXIT_HALTED, why.to_string(), next)
+        }
+        _ => return None,
+    };
+    let release = rollout.target.as_ref().map(|target| &target.id);
+    let failures = rollout.failures.iter().map(|(host, failure)| failed(host, release, failure));
+    Some(Ended {
+        rollout: rollout.id.0,
+        outcome: outcome.0,
+        exit_code: exit_code.into(),
+        rollback: rollback.map(|rollback| rollback.id.0),
+        rollback_outcome: rollback
+            .and_then(|rollback| rollback.outcome())
+            .map(|outcome| outcome_to_wire(outcome).0),
+        superseded_by: outcome.1,
+        reason,
+        next,
+        failures: failures.collect(),
+        tail: halting_output(fleet, rollout).unwrap_or_default(),
+        services: Vec::new(),
+    })
+}
+
+/// Names the hosts that a completed `reboot --if-needed` has skipped.
+fn skipped_reboots(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
+    if rollout.reboot != Some(Reboot::IfNeeded) || rollout.outcome() != Some(&Outcome::Completed) {
+        return None;
+    }
+    let events = fleet.events.iter().filter(|event| event.rollout == Some(rollout.id));
+    let hosts = untouched(events.filter_map(|event| Some((event.host.as_ref()?.as_str(), &event.kind))));
+    let more = if rollout.id.0 < fleet.forgotten.0 { " (earlier hosts are no longer on record)" } else { "" };
+    (!hosts.is_empty()).then(|| format!("skipped {}, which needed no reboot{more}", hosts.join(", ")))
+}
+
+/// The hosts whose change succeeded without any step after its grant.
+fn untouched<'a>(events: impl Iterator<Item = (&'a str, &'a EventKind)>) -> Vec<&'a str> {
+    let (mut granted, mut moved, mut done) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for (host, kind) in events {
+        match kind {
+            EventKind::Granted { .. } => granted.insert(host),
+            EventKind::HostMoved { .. } => moved.insert(host),
+            EventKind::HostSettled { end: Settled::Changed, .. } => done.insert(host),
+            _ => continue,
+        };
+    }
+    granted.intersection(&done).copied().filter(|host| !moved.contains(host)).collect()
+}
+
+fn quarantined(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
+    let target = rollout.target.as_ref()?;
+    Some(fleet.services.get(&rollout.service)?.quarantine.get(&target.id)?.reason.clone())
+}
+
+/// The last output of the backup or migration that halted the rollout.
+fn halting_output(fleet: &Fleet, rollout: &Rollout) -> Option<String> {
+    let (known, target) = (fleet.services.get(&rollout.service)?, &rollout.target.as_ref()?.id);
+    let state = match &rollout.phase {
+        RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
+            let shares =
+                |name: &ServiceName| *name == rollout.service || known.database.partners.contains(name);
+            let mut events = fleet.events.iter().rev().filter(|it| it.service.as_ref().is_some_and(shares));
+            events.find_map(|event| match &event.kind {
+                EventKind::Task { task: Task::BackupForMigrate, release, state } if release == target => {
+                    Some(state)
+                }
+                _ => None,
+            })?
+        }
+        RolloutPhase::Halted { .. } => &known.migrations.get(target)?.fleet,
+        _ => return None,
+    };
+    match state {
+        MigrationState::Failed { tail, .. } | MigrationState::Unknown { tail, .. } => Some(tail.to_string()),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{Fence, Incarnation, Revision};
+
+    use super::*;
+
+    #[test]
+    fn a_host_is_skipped_only_if_its_whole_change_is_on_record_and_has_no_step() {
+        let fence = Fence { incarnation: Incarnation(0), revision: Revision(1) };
+        let granted = &EventKind::Granted { fence, to: None };
+        let moved = &EventKind::HostMoved { from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
+        let done = &EventKind::HostSettled { release: None, end: Settled::Changed };
+        let hosts = ["h1", "h2", "h2", "h2", "h3", "h3", "h4"];
+        let kinds = [done, granted, moved, done, granted, done, granted];
+        assert_eq!(untouched(hosts.into_iter().zip(kinds)), ["h3"]);
+    }
+}

@@ -1,0 +1,266 @@
+//! `status`: the state of each service, from the replica and the status reports that the leader has received.
+
+use std::time::Duration;
+
+use api::{Stale, failed, millis, v1};
+use model::{
+    Fence, HostId, ServiceName,
+    fleet::{Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Rollout, Service},
+    host::{
+        Sighting,
+        health::{Health, Probe},
+    },
+    planner::{TimedHold, gate_statuses},
+};
+use tonic::Status;
+
+use super::{Source, channels::followed, database::database, find_service};
+use crate::{
+    cluster::{leadership::View, link::Link},
+    context::Context,
+    host_of,
+};
+
+pub(crate) fn status(
+    context: &Context,
+    link: &Link,
+    only: Option<&ServiceName>,
+    source: Source,
+) -> Result<v1::StatusResponse, Status> {
+    let fleet = link.node().state().borrow().clone();
+    let raft = link.node().status().borrow().clone();
+    let (view, stale) = source.into_parts();
+    if let Some(service) = only.filter(|_| stale.is_none()) {
+        find_service(&fleet, service)?;
+    }
+    let services = fleet.services.iter().filter(|(name, _)| only.is_none_or(|only| only == *name));
+    let (mut system, services): (Vec<_>, Vec<_>) = services
+        .map(|(name, service)| service_status(context, &fleet, name, service, view.as_ref()))
+        .partition(v1::ServiceStatus::is_system);
+    let (stale, stale_reason, missing) = Stale::fields(stale);
+    let profiles = view.as_ref().map(|view| view.profiles.present(&fleet)).unwrap_or_default();
+    Ok(v1::StatusResponse {
+        cluster: link.cluster().to_string(),
+        leader: raft.leader.as_ref().and_then(|leader| host_of(leader.as_str())).map(Into::into),
+        revision: fleet.revision.0,
+        answered_by: link.host().to_string(),
+        stale,
+        stale_reason,
+        missing,
+        services,
+        system: system.pop(),
+        cursor: Some(v1::Cursor::end_of(fleet.revision)),
+        plaintext: profiles.plaintext(),
+        other_roles: profiles.other_roles(link.host()),
+        wrong_clocks: profiles.wrong_clocks(),
+        notices: view.iter().flat_map(|view| profiles.notices(&fleet, &view.expired)).collect(),
+        fleet_level: fleet.level,
+        freeze: fleet.freeze.clone().map(Into::into),
+    })
+}
+
+fn service_status(
+    context: &Context,
+    fleet: &Fleet,
+    name: &ServiceName,
+    service: &Service,
+    view: Option<&View>,
+) -> v1::ServiceStatus {
+    let holds = view.iter().flat_map(|view| &view.holds).filter(|timed| timed.hold.service == *name);
+    let holders = fleet.declaring(name).filter(|(_, on_host)| on_host.change.is_some());
+    let quarantine = service.quarantine.iter().map(|(release, why)| v1::Quarantine {
+        release: release.to_string(),
+        reason: why.reason.clone(),
+        rollout: why.rollout.map(|rollout| rollout.0),
+    });
+    let with_gates = |rollout: &Rollout| {
+        // Only the leader has readings, and copying them is not free in a large fleet.
+        let has_gates = view.is_some() && (service.policy.is_gated() || fleet.freeze.is_some());
+        let readings = has_gates.then(|| context.leadership.sightings()).flatten();
+        let gates =
+            readings.iter().flat_map(|(sightings, now)| gate_statuses(fleet, sightings, *now, rollout));
+        v1::Rollout { gates: gates.map(Into::into).collect(), ..rollout.clone().into() }
+    };
+    v1::ServiceStatus {
+        service: name.to_string(),
+        policy: Some(service.policy.clone().into()),
+        active: service.active().map(with_gates),
+        next: service.next().map(with_gates),
+        completed: service.last_completed().cloned().map(Into::into),
+        quarantine: quarantine.collect(),
+        migrations: migrations(service),
+        holds: holds.map(|timed| hold(timed, service, view)).collect(),
+        hosts: fleet
+            .declaring(name)
+            .map(|(host, on_host)| host_status(fleet, (name, service), (host, on_host), view))
+            .collect(),
+        slots: Some(v1::Slots {
+            limit: fleet.max_unavailable(name),
+            holders: holders.map(|(host, _)| host.to_string()).collect(),
+        }),
+        migration_lock: service.migration_lock.as_ref().map(|lock| v1::MigrationLock {
+            host: lock.host.to_string(),
+            fence: Some(lock.fence.into()),
+            release: Some(lock.release.clone().into()),
+            granted_at_ms: granted_at_ms(fleet, lock.fence),
+            program: lock.task.to_string(),
+        }),
+        mixed: service.mixed,
+        database: database(context, fleet, name, service),
+        stopped: service.stopped.clone().map(Into::into),
+        last_good_push: service
+            .rollouts
+            .values()
+            .rfind(|it| {
+                it.kind == model::fleet::RolloutKind::Push
+                    && it.outcome() == Some(&model::fleet::Outcome::Completed)
+            })
+            .map_or(0, |it| it.id.0),
+        channel: channel(fleet, name, service, view),
+    }
+}
+
+fn hold(timed: &TimedHold, service: &Service, view: Option<&View>) -> v1::Hold {
+    let hold = &timed.hold;
+    let seen = hold.why.host().and_then(|host| view?.hosts.get(host)?.1.get(&hold.service));
+    let is_stalled = seen.is_some_and(|seen| hold.is_stalled(&service.policy, seen.phase, seen.since));
+    v1::Hold { needs_person: Some(hold.needs_person || is_stalled), ..timed.into() }
+}
+
+/// The followed release channel: its replicated state, and the leader's current error for it.
+fn channel(fleet: &Fleet, name: &ServiceName, service: &Service, view: Option<&View>) -> Option<v1::Channel> {
+    let url = followed(fleet, name)?;
+    let state = service.channels.get(&url);
+    Some(v1::Channel {
+        release: state.and_then(|state| state.release.clone()).map(Into::into),
+        refused: state.and_then(|state| state.refused.clone()),
+        trouble: view.and_then(|view| view.channel_errors.get(name)).cloned(),
+        url,
+    })
+}
+
+/// When the fence's log entry was proposed, if its events are still retained.
+fn granted_at_ms(fleet: &Fleet, fence: Fence) -> Option<u64> {
+    if fence.incarnation != fleet.incarnation {
+        return None;
+    }
+    let at = fleet.events.partition_point(|event| event.revision < fence.revision);
+    fleet.events.get(at).filter(|event| event.revision == fence.revision).map(|event| event.at.0)
+}
+
+fn migrations(service: &Service) -> Vec<v1::Migration> {
+    let known = service
+        .migrations
+        .iter()
+        .flat_map(|(release, known)| known.states().map(move |(host, state)| (release, host, state)));
+    known
+        .filter(|(_, _, state)| **state != MigrationState::Never)
+        .map(|(release, host, state)| v1::Migration {
+            release: release.to_string(),
+            host: host.map(ToString::to_string),
+            state: Some(state.clone().into()),
+        })
+        .collect()
+}
+
+fn host_status(
+    fleet: &Fleet,
+    (name, service): (&ServiceName, &Service),
+    (host, on_host): (&HostId, &HostService),
+    view: Option<&View>,
+) -> v1::HostStatus {
+    let record = fleet.hosts.get(host);
+    let last_report = view.and_then(|view| view.hosts.get(host));
+    let seen = last_report.and_then(|(_, seen)| seen.get(name)).map(|seen| &**seen);
+    let quiet = last_report.map_or(Duration::ZERO, |(quiet, _)| *quiet);
+    // The host's status report applies only while it refers to the same phase.
+    let phase = on_host.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);
+    let same_phase = seen.filter(|seen| seen.phase == phase);
+    let reported_trouble = same_phase.and_then(|seen| seen.trouble.clone());
+    // To be safe, the fleet counts a host with overlapping instances as out of service. Only the host knows whether it
+    // is.
+    let overlaps = on_host.change.as_ref().is_some_and(|change| !change.order.replaces());
+    let overlap_report =
+        seen.filter(|_| overlaps && view.is_some_and(|view| !view.silent.contains_key(host)));
+    // Just after a reboot the fleet state is out of date, and a host that cannot write never updates it.
+    let is_down = same_phase.is_some_and(|seen| {
+        seen.availability == Availability::Out || (seen.health.up() == 0 && !seen.health.instances.is_empty())
+    });
+    let availability = match overlap_report {
+        Some(seen) => seen.availability,
+        None if on_host.availability == Availability::In && is_down => Availability::Out,
+        None => on_host.availability,
+    };
+    let active = service.active();
+    let target = active.and_then(|active| active.target.as_ref());
+    let last_failure = on_host.failed.as_ref();
+    v1::HostStatus {
+        host: host.to_string(),
+        address: record.map(|record| record.address.to_string()).unwrap_or_default(),
+        zone: record.and_then(|record| record.zone.clone()),
+        current: on_host.current.clone().map(Into::into),
+        change: on_host.change.as_ref().map(|change| change_status(fleet, change, same_phase, quiet)),
+        availability: v1::Availability::from(availability).into(),
+        counted: on_host.counted,
+        excluded: on_host.excluded.clone().map(Into::into),
+        parked: on_host.parked.clone().map(Into::into),
+        staged: on_host.staged.iter().map(ToString::to_string).collect(),
+        stage_trouble: target.and_then(|target| on_host.stage_trouble.get(&target.id)).cloned(),
+        silent_ms: view.and_then(|view| view.silent.get(host)).copied().map(millis),
+        pid: seen.and_then(|seen| seen.pid),
+        restarts: seen.map(|seen| seen.restarts),
+        trouble: reported_trouble
+            .or_else(|| on_host.out_reason.clone().filter(|_| on_host.change.is_none()))
+            .unwrap_or_default(),
+        waits_for: same_phase.and_then(|seen| seen.waits_for.clone()).unwrap_or_default(),
+        health: seen.filter(|_| !name.is_system()).map(|seen| health(&seen.health, quiet).into()),
+        staging: seen.and_then(staging),
+        system: name
+            .is_system()
+            .then(|| super::system::of_host(on_host, target.or(service.last_completed()))),
+        last_failure: last_failure.map(|(release, failure)| failed(host, Some(release), failure)),
+        part: active
+            .and_then(|active| active.parts.get(host))
+            .map_or(v1::PartState::Unspecified, |part| part.state.into())
+            .into(),
+    }
+}
+
+fn change_status(
+    fleet: &Fleet,
+    change: &Change,
+    same_phase: Option<&Sighting>,
+    quiet: Duration,
+) -> v1::Change {
+    v1::Change {
+        fence: Some(change.fence.into()),
+        to: change.to.clone().map(Into::into),
+        from: change.from.clone().map(Into::into),
+        phase: v1::HostPhase::from(change.phase).into(),
+        // The host measured up to its last status report; add the time since then.
+        since_ms: same_phase.map_or(0, |seen| millis(seen.since + quiet)),
+        revert: change.revert,
+        rollout: change.purpose.rollout().map(|rollout| rollout.0),
+        beside: !change.order.replaces(),
+        for_system: change.purpose == Purpose::System,
+        park: change.purpose == Purpose::Park,
+        granted_at_ms: granted_at_ms(fleet, change.fence),
+    }
+}
+
+fn staging(seen: &Sighting) -> Option<v1::Staging> {
+    let (release, progress) = (seen.staging.as_ref()?, seen.staging_progress?);
+    Some(v1::Staging {
+        release: release.to_string(),
+        paths_done: progress.paths_done,
+        paths: progress.paths,
+        bytes_done: progress.bytes_done,
+        bytes: progress.bytes,
+    })
+}
+
+/// Adds the time since the host's last status report to the age of the probe.
+fn health(seen: &Health, quiet: Duration) -> Health {
+    let probe = seen.probe.clone().map(|probe| Probe { ago: probe.ago + quiet, ..probe });
+    Health { probe, ..seen.clone() }
+}

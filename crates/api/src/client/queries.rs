@@ -1,0 +1,75 @@
+//! Read-only queries. A stale response is returned only if no agent has a current one.
+
+use std::sync::{Mutex, PoisonError};
+
+use model::ServiceName;
+use tonic::{Response, Status};
+
+use super::{Client, ClientError};
+use crate::{
+    Signing, refusal,
+    responses::Dated,
+    v1::{self, deployinator_client::DeployinatorClient as Stub},
+};
+
+impl Client {
+    /// Returns the status of one service, or of all.
+    ///
+    /// # Errors
+    /// Fails if the request is refused, or no agent is reachable.
+    pub async fn status(&self, service: Option<&ServiceName>) -> Result<v1::StatusResponse, ClientError> {
+        let request = v1::StatusRequest { service: service.map(ToString::to_string) };
+        let attempted = service.map_or_else(|| "status".to_owned(), |service| format!("status of {service}"));
+        self.read(attempted, async |mut stub: Stub<Signing>| stub.status(request.clone()).await).await
+    }
+
+    /// Returns a service's latest rollouts, newest first. A `limit` of 0 returns all retained rollouts.
+    ///
+    /// # Errors
+    /// Fails if the request is refused, or no agent is reachable.
+    pub async fn history(
+        &self,
+        service: &ServiceName,
+        limit: u32,
+    ) -> Result<v1::HistoryResponse, ClientError> {
+        let request = v1::HistoryRequest { service: service.to_string(), limit };
+        let call = async |mut stub: Stub<Signing>| stub.history(request.clone()).await;
+        self.read(format!("history of {service}"), call).await
+    }
+
+    /// Returns the cluster's membership.
+    ///
+    /// # Errors
+    /// Fails if no agent is reachable.
+    pub async fn cluster(&self) -> Result<v1::ClusterShowResponse, ClientError> {
+        let call = async |mut stub: Stub<Signing>| stub.cluster_show(v1::ClusterShowRequest {}).await;
+        self.read("show the cluster".into(), call).await
+    }
+
+    async fn read<R: Dated + crate::Texts>(
+        &self,
+        attempted: String,
+        call: impl AsyncFn(Stub<Signing>) -> Result<Response<R>, Status>,
+    ) -> Result<R, ClientError> {
+        let stale = Mutex::new(None);
+        let fresh = async |stub: Stub<Signing>| {
+            let response = call(stub).await?;
+            let Some(why) = response.get_ref().why_stale() else { return Ok(response) };
+            keep_newest(&stale, response.into_inner());
+            Err(refusal::no_quorum(&why))
+        };
+        let response = self.hedge(attempted, fresh).await;
+        match (response, stale.into_inner().unwrap_or_else(PoisonError::into_inner)) {
+            (Err(ClientError::NoQuorum { .. }), Some(kept)) => Ok(kept),
+            (response, _) => response,
+        }
+    }
+}
+
+/// Keeps the stale response with the highest revision.
+fn keep_newest<R: Dated>(kept: &Mutex<Option<R>>, response: R) {
+    let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
+    if kept.as_ref().is_none_or(|kept| kept.revision() < response.revision()) {
+        *kept = Some(response);
+    }
+}
