@@ -31,11 +31,11 @@ pub struct Command {
     pub words: Vec<String>,
     /// The authenticated caller.
     pub by: String,
-    /// Its standard streams.
+    /// The command's standard streams.
     pub mode: Mode,
     /// The value of `TERM`.
     pub term: Option<String>,
-    /// The most output to keep if it is detached.
+    /// The maximum output to keep for a detached command.
     pub log_limit_bytes: u64,
     /// The default limit of open files, if the agent has raised its own.
     pub open_files: Option<u64>,
@@ -44,7 +44,7 @@ pub struct Command {
 /// Why a command was not started.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// It names no program.
+    /// The command is empty.
     #[error("the command is empty")]
     Empty,
     /// No rollout has succeeded on this host.

@@ -169,7 +169,7 @@ impl Reader {
         (secret, answer)
     }
 
-    /// Caches the answer. Returns a fault only if a cached value covers for it: callers report the others.
+    /// Caches the response. Returns a fault only if a cached value hides it; callers report the other faults.
     fn finish(&self, secret: &Secret, answer: Result<String, Fault>) -> Option<Fault> {
         let mut covered = None;
         self.schedule.send_modify(|schedule| {

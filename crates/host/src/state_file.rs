@@ -10,32 +10,15 @@ use serde::{Serialize, de::DeserializeOwned};
 /// A file that could not be read or written.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// Reading failed.
     #[error("read {path}")]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
-    /// Writing failed.
+    Read { path: PathBuf, source: io::Error },
     #[error("write {path}")]
-    Write {
-        /// The file.
-        path: PathBuf,
-        /// The cause.
-        source: io::Error,
-    },
+    Write { path: PathBuf, source: io::Error },
     /// The content is truncated or in an unknown format. No repair is attempted.
     #[error(
         "{path} is damaged and cannot be repaired automatically; remove the host from the fleet, empty its state directory, and start it again"
     )]
-    Damaged {
-        /// The file.
-        path: PathBuf,
-        /// The parse error.
-        source: serde_json::Error,
-    },
+    Damaged { path: PathBuf, source: serde_json::Error },
 }
 
 /// Reads a file. Returns `None` if it does not exist.

@@ -37,9 +37,7 @@ use crate::{
 
 /// The dependencies of all services of a host. None of them needs a cluster.
 pub struct HostContext<'a> {
-    /// The host's settings.
     pub settings: &'a Settings,
-    /// The release store.
     pub store: &'a Arc<HostStore>,
     /// Present if any service has secrets.
     pub secrets: Option<Arc<dyn SecretSource>>,
@@ -56,7 +54,7 @@ pub type MakeBalancer<'a> = &'a (dyn Fn(&config::Balancer, u16, &Path) -> Arc<dy
 
 /// A service's connection to the fleet.
 pub struct Wiring<'a> {
-    /// Without it the service is run without its balancer.
+    /// `None` runs the service without its balancer.
     pub balancer: Option<MakeBalancer<'a>>,
     /// The service's check responder, if it has one.
     pub responder: Option<Arc<ResponderClient>>,
@@ -77,9 +75,8 @@ pub enum WiringError {
         "service.{service} is still using its second port, {port}, which overlaps its new `port` and `instances`: restore the old values, and change them when this host runs a single release on its first port. `deployinator restart --service {service}` moves it there"
     )]
     SharedPort {
-        /// The service.
         service: ServiceName,
-        /// The port of its side B.
+        /// The port of side B.
         port: u16,
     },
 }

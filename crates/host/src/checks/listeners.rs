@@ -63,7 +63,8 @@ pub(crate) fn listeners_at(addresses: &[SocketAddr]) -> Vec<Listener> {
             // An IPv6 wildcard listener may cover IPv4 too. Only a test bind can tell.
             let is_same_kind = here.is_ipv4() == there.is_ipv4();
             here == there
-                || here.is_unspecified() && (is_same_kind || is_taken(SocketAddr::new(there, address.port())))
+                || (here.is_unspecified()
+                    && (is_same_kind || is_taken(SocketAddr::new(there, address.port()))))
         })
     };
     all.filter(conflicts).collect()

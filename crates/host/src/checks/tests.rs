@@ -38,7 +38,7 @@ impl Release {
         check_release(programs, &variables, &Default::default(), self.0.path(), false)
     }
 
-    /// Starts it as a keeper would. Returns whether it exited with 0.
+    /// Starts the program as a keeper would. Returns whether it exited with 0.
     fn starts(&self) -> io::Result<bool> {
         let mut command = Command::new(self.0.path().join("bin/serve"));
         command.env_clear().env("PATH", "/usr/local/bin:/usr/bin:/bin").current_dir(self.0.path());

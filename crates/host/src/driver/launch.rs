@@ -131,7 +131,7 @@ impl World {
         login: Option<&Login>,
     ) -> Result<BTreeMap<String, String>, Fault> {
         let unusable = |error| Fault::new(FaultKind::Permanent, "read the release's variables", error);
-        // Without a schema it has no variables, or was pushed before its file had a meaning.
+        // A release without a schema has no variables, or was pushed through an agent that ignored its manifest.
         let mut environment = match root.filter(|_| release.schema.is_some()) {
             Some(root) => self.site.release_variables.add_to(&self.environment, root).map_err(unusable)?,
             None => self.environment.clone(),

@@ -52,11 +52,9 @@ pub trait Reporter: Send + Sync {
 
 /// The dependencies of one host machine, other than its [`Worlds`].
 pub struct MachineDeps {
-    /// The service that the machine manages.
     pub service: ServiceName,
     /// The service's directory.
     pub dir: PathBuf,
-    /// Delivers its reports.
     pub reporter: Arc<dyn Reporter>,
     /// This host's assignment.
     pub assignments: watch::Receiver<Arc<Assignment>>,
@@ -75,11 +73,11 @@ pub struct MachineDeps {
 /// The point at which a machine's settings are checked for changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Moment {
-    /// It is about to start `bin/serve`.
+    /// The machine is about to start `bin/serve`.
     Start,
-    /// It is about to check that a start would work, or to start `bin/migrate`.
+    /// The machine is about to run the prestart checks, or to start `bin/migrate`.
     Preparation,
-    /// It has handled an event.
+    /// The machine has handled an event.
     Between,
 }
 

@@ -31,9 +31,7 @@ pub struct World {
     pub address: SocketAddr,
     /// The balancer with this host's target; none for a headless service.
     pub balancer: Option<(Arc<dyn Balancer>, Target)>,
-    /// The release store.
     pub store: Arc<dyn ReleaseStore>,
-    /// The supervisor.
     pub supervisor: Arc<dyn Supervisor>,
     /// The prober and its probe. `None` if a running process counts as healthy.
     pub prober: Option<(Arc<dyn Prober>, ProbeSpec)>,
@@ -43,7 +41,7 @@ pub struct World {
     pub environment: BTreeMap<String, String>,
     /// When the service counts as ready.
     pub readiness: Readiness,
-    /// How its programs are run.
+    /// The settings for running the service's programs.
     pub programs: Programs,
     /// The environment variables that are read from AWS. `None` if the service has no secrets.
     pub secrets: Option<Arc<Secrets>>,
@@ -57,7 +55,7 @@ pub struct World {
     pub preverification: Arc<PreVerification>,
     /// The service's directories and addresses on this host.
     pub site: Arc<Site>,
-    /// The instances that its balancer, supervisor and prober apply to.
+    /// The instances that the balancer, supervisor and prober apply to.
     pub selected: Selection,
     /// Where cgroups are created, or why they are unavailable.
     pub cgroups: Result<Delegation, NoCgroups>,
@@ -97,7 +95,7 @@ pub struct Site {
 pub(super) struct ForeignListeners {
     /// At the last check, the service had never run on this host.
     pub(super) first: bool,
-    /// The addresses that none of its processes had been started for by then.
+    /// The addresses that no process of the service had been started for at the last check.
     pub(super) untried: Vec<SocketAddr>,
     /// The foreign listeners right before the last start.
     pub(super) before_start: Vec<Listener>,

@@ -19,13 +19,13 @@ impl Selection {
         self.0.as_ref().is_none_or(|only| u32::try_from(number).is_ok_and(|number| only.contains(&number)))
     }
 
-    /// Whether the call is not limited to some instances.
+    /// Whether the call applies to all instances.
     #[must_use]
     pub fn is_all(&self) -> bool {
         self.0.is_none()
     }
 
-    /// The selected ones of `all`, each with its number.
+    /// The selected items of `all`, each with its instance number.
     pub fn of<T>(&self, all: impl IntoIterator<Item = T>) -> impl Iterator<Item = (usize, T)> {
         all.into_iter().enumerate().filter(|(number, _)| self.contains(*number))
     }

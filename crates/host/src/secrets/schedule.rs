@@ -12,20 +12,20 @@ use tokio::time::Instant;
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Concurrent reads of one service.
 const CONCURRENCY: usize = 8;
-/// The same while nothing waits for them. Services share one queue, and more would delay another service's start.
+/// Concurrent reads while no start is waiting. Services share one queue, so more would delay another service's start.
 const BACKGROUND_CONCURRENCY: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Schedule {
     /// One per whole secret.
     entries: BTreeMap<Secret, Entry>,
-    /// A start waits for the refresh until then.
+    /// The deadline until which a start waits for the refresh.
     hurry_until: Instant,
 }
 
 #[derive(Debug, Default)]
 struct Entry {
-    /// One of its variables has no cached value.
+    /// One of the secret's variables has no cached value.
     missing: bool,
     due: bool,
     in_flight: bool,
@@ -68,7 +68,7 @@ impl Schedule {
             let max_age = match (entry.missing, entry.fault.is_some() || entry.in_flight) {
                 (false, _) => max_age,
                 (true, true) => max_age.min(RETRY_DELAY),
-                // It was never read, or the cache was deleted.
+                // The secret was never read, or the cache was deleted.
                 (true, false) => Duration::ZERO,
             };
             entry.due |= entry.last_read.is_none_or(|at| max_age <= at.elapsed());
@@ -116,7 +116,7 @@ impl Schedule {
         match faults.min_by_key(|(kind, ..)| (*kind != FaultKind::Permanent, *kind == FaultKind::Throttled)) {
             Some((kind, attempted, cause)) => Err(Fault::new(*kind, attempted.clone(), cause.clone())),
             None if self.missing() == 0 => Ok(()),
-            // Without a count of the progress: each change of this text is reported to the fleet.
+            // Omit any progress count, because each change of this text is reported to the fleet.
             None => Err(Fault::new(
                 FaultKind::Transient,
                 "read the secrets",

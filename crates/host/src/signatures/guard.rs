@@ -115,7 +115,8 @@ impl Guard {
                 one.content = store.content(&one.release).await.ok();
             }
             // A store path that is gone without a known digest could come back with any content.
-            if staged.contains(&one.release) || one.content.is_some() && admitted.len() <= at + MAX_REMEMBERED
+            if staged.contains(&one.release)
+                || (one.content.is_some() && admitted.len() <= at + MAX_REMEMBERED)
             {
                 kept.push(one);
             }

@@ -91,7 +91,7 @@ async fn run(mut command: Command, input: &str) -> Result<Option<String>, Fault>
     let ran = async {
         let mut child = command.spawn()?;
         if let Some(mut stdin) = child.stdin.take() {
-            // It may fail before it reads its input.
+            // `ssh-keygen` may exit before it reads its input.
             let _ = stdin.write_all(input.as_bytes()).await;
         }
         child.wait_with_output().await

@@ -58,7 +58,7 @@ struct User {
     user: Option<String>,
     group: Option<String>,
     sources: Vec<String>,
-    /// The releases that it has run, or staged from one of its sources. The rest of the store belongs to other services.
+    /// The releases that the service has run, or staged from one of its sources. The rest belong to other services.
     own: Arc<Mutex<BTreeSet<ReleaseId>>>,
 }
 
@@ -149,7 +149,7 @@ impl HostStore {
     /// The digest that people sign, for a release in either store.
     ///
     /// # Errors
-    /// It is a store path that this host does not have.
+    /// The release is a store path that this host does not have.
     pub async fn content_to_sign(&self, release: &ReleaseId) -> Result<String, Fault> {
         if release.as_str().starts_with("dir-") {
             return Ok(release.to_string());

@@ -64,7 +64,7 @@ impl SystemStore {
     /// a system that is already staged.
     ///
     /// # Errors
-    /// It cannot be fetched, its source is not allowed, or it lacks signatures.
+    /// The release cannot be fetched, its source is not allowed, or it lacks signatures.
     pub async fn stage(&self, release: &Release, progress: &Progress) -> Result<Option<String>, Fault> {
         let id = &release.id;
         self.user.admit(release)?;
@@ -74,7 +74,7 @@ impl SystemStore {
         }
         let is_index = Index::is_named(id);
         // An index is small, and decides which system is trusted, so it is always verified.
-        if !self.is_staged(id).await? || is_index && self.store.verify(id).await.is_err() {
+        if !self.is_staged(id).await? || (is_index && self.store.verify(id).await.is_err()) {
             self.store.stage(release, progress).await?;
         }
         let system = match self.member(id)? {
@@ -94,7 +94,7 @@ impl SystemStore {
     /// Checks every file and the signatures of a staged release, and restores modified files of a script release.
     ///
     /// # Errors
-    /// It lacks signatures, or is damaged. [`Self::stage`] then repairs it.
+    /// The release lacks signatures, or is damaged. [`Self::stage`] then repairs it.
     pub async fn verify(&self, release: &Release) -> Result<(), Fault> {
         self.store.verify(&release.id).await?;
         if let Some((member, digest)) = self.member(&release.id)? {

@@ -22,7 +22,7 @@ use crate::{clock, own_program, state_file};
 
 /// How often the guard's record is read during a trial.
 const TRIAL_POLL: Duration = Duration::from_millis(50);
-/// How often the host is checked for changes by hand.
+/// How often the host is checked for manual changes.
 const IDLE_POLL: Duration = Duration::from_secs(1);
 
 /// The result of an effect.

@@ -59,7 +59,7 @@ mod logins {
 /// The parts of the agent that a system change needs.
 #[ports::async_trait]
 pub trait Agent: Send + Sync {
-    /// Has a witness reach this host. Returns the SSH host keys that it saw.
+    /// Asks a witness to connect to this host. Returns the SSH host keys that the witness saw.
     async fn confirm(&self, checks: &Confirmation) -> Result<Vec<String>, String>;
 
     /// The running services, each with its `after` key.
@@ -73,9 +73,9 @@ pub trait Agent: Send + Sync {
 pub struct SystemDeps {
     /// The host's settings at the agent's start.
     pub settings: Arc<Settings>,
-    /// Their `[system]` table.
+    /// The `[system]` table of `settings`.
     pub system: config::System,
-    /// The file or directory that they were read from.
+    /// The configuration file or directory.
     pub config_path: PathBuf,
     /// The store of system releases.
     pub store: SystemStore,

@@ -26,7 +26,7 @@ pub(super) struct Manifest {
 /// Why this host would refuse a system that is in its store, as far as the files show.
 #[must_use]
 pub fn precheck(settings: &Settings, release: &ReleaseId) -> Option<String> {
-    // Not the release's source, which is no path after an upload.
+    // Do not use the release's source, which is not a path after an upload.
     let root = &Path::new(nixstore::USUAL_STORE).join(release.to_string());
     let system = settings
         .system

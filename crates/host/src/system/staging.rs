@@ -46,7 +46,7 @@ impl SystemDeps {
             let ledger = ledgers.borrow_and_update().clone();
             let assigned = assignments.borrow_and_update().services.get(&ServiceName::system()).cloned();
             let mut wake = None;
-            // During a trial, the running system is no basis for checks or for garbage collection.
+            // During a trial, checks and garbage collection must not rely on the running system.
             if let Some(assigned) = assigned.filter(|_| ledger.change.is_none()) {
                 if previous.as_ref().is_some_and(|it| it.signatures != assigned.signatures) {
                     retries.values_mut().for_each(|(at, _)| *at = clock::now());

@@ -141,7 +141,7 @@ async fn nothing_is_started_while_one_runs_something_else_or_has_seen_a_newer_fe
     let world = World::new();
     world.keepers[2].start(&launch(3, "b")).await.unwrap();
     let agent = world.agent(3);
-    // It was never started with three instances, so the process there is reported but not reused.
+    // The service was never started with three instances, so the process there is reported but not reused.
     let refused = agent.start(&launch(4, "a")).await.unwrap_err();
     assert!(
         matches!(&refused, SupervisorError::Occupied { release, .. } if release.as_str() == "b"),
