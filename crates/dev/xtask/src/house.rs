@@ -1,8 +1,10 @@
-//! The house rules that no compiler knows: one file a rule, each a pure function of the tree.
+//! Repository rules that the compiler cannot check. Each rule has its own file, and is a pure function of the tree.
 //!
-//! Promise: a problem names file, line and the way out. Absent on purpose: switches that turn a rule off in
-//! one place; a rule that is wrong there is wrong, and is changed here.
+//! Guarantees: each problem names the file, the line and the fix.
+//!
+//! Out of scope: local suppressions. If a rule gives a false positive, change the rule.
 
+mod agent_layers;
 mod crates;
 mod lengths;
 mod links;
@@ -21,7 +23,7 @@ use crate::{metadata::Metadata, shell::Shell, verify::StepResult};
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let metadata = Metadata::of_workspace(shell)?;
     let tree = Tree::read(shell.root())?;
-    let rules = [lengths::check, words::check, links::check, protos::check];
+    let rules = [lengths::check, words::check, links::check, protos::check, agent_layers::check];
     let mut problems = crates::check(&metadata, &tree);
     problems.extend(rules.iter().flat_map(|rule| rule(&tree)));
     problems.extend(portable::check(shell, &tree)?);

@@ -1,4 +1,4 @@
-//! Every crate says what it is: a description in its manifest, module docs at its root.
+//! Every crate needs a description in its manifest, and module docs at its root.
 
 use super::tree::Tree;
 use crate::{
@@ -31,7 +31,7 @@ fn of_crate(metadata: &Metadata, tree: &Tree, package: &Package) -> Vec<Problem>
     undescribed.into_iter().chain(silent).collect()
 }
 
-/// Tests and build scripts are documented by what is in them.
+/// Tests and build scripts need no crate docs.
 fn is_documented(target: &Target) -> bool {
     target.kind.iter().any(|kind| matches!(kind.as_str(), "lib" | "bin" | "proc-macro"))
 }

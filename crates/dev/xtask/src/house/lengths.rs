@@ -1,11 +1,11 @@
-//! No source file is too long to be read at a sitting.
+//! Limits the length of source files.
 
 use super::tree::Tree;
 use crate::verify::Problem;
 
 /// A file with more lines should be split.
 const WARN_ABOVE: usize = 400;
-/// One with more than this must be.
+/// A file with more lines must be split.
 const FAIL_ABOVE: usize = 600;
 
 pub(super) fn check(tree: &Tree) -> Vec<Problem> {

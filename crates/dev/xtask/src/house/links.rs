@@ -1,4 +1,4 @@
-//! Links between our own pages lead somewhere: the file is there, and so is the heading.
+//! Checks that links within the repository point to existing files and headings.
 
 use std::path::{Component, Path, PathBuf};
 
@@ -40,12 +40,12 @@ fn of_link(tree: &Tree, page: &Path, text: &str, link: &Link<'_>) -> Option<Prob
     None
 }
 
-/// Whether it is an address with a scheme, such as `https:` or `mailto:`.
+/// Whether a link has a URL scheme, such as `https:` or `mailto:`.
 fn is_elsewhere(path: &str) -> bool {
     path.split_once(':').is_some_and(|(scheme, _)| scheme.bytes().all(|b| b.is_ascii_alphanumeric()))
 }
 
-/// What a link on `page` means, as a path from the root; nothing if that is outside.
+/// Resolves a link on `page` relative to the repository root. Returns `None` if it points outside.
 fn resolve(page: &Path, link: &str) -> Option<PathBuf> {
     if link.is_empty() {
         return Some(page.to_owned());

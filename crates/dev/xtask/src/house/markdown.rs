@@ -1,8 +1,8 @@
-//! Just enough of Markdown to find links and what they can point at. Code is left out.
+//! A minimal Markdown parser for links and anchors. It ignores code.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// A link, what it is called in the text, and the line it stands on, counted from 1.
+/// A link's target, text and 1-based line number.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Link<'a> {
     pub(super) line: usize,
@@ -19,7 +19,7 @@ pub(super) fn links(text: &str) -> Vec<Link<'_>> {
     prose(text).flat_map(of_line).collect()
 }
 
-/// The names that a link can point at after `#`, made from headings as forges make them.
+/// The page's anchors, derived from its headings as Git hosting sites do.
 pub(super) fn anchors(text: &str) -> BTreeSet<String> {
     let mut seen: BTreeMap<String, usize> = BTreeMap::new();
     let headings = prose(text).filter_map(|(_, line)| {
@@ -82,13 +82,13 @@ fn labels_and_targets(line: &str) -> Vec<(&str, &str)> {
     found
 }
 
-/// What stands in the square brackets that `before` ends with.
+/// The text in the square brackets at the end of `before`.
 fn label(before: &str) -> &str {
     let inside = before.strip_suffix(']').unwrap_or(before);
     inside.rfind('[').map_or(inside, |open| &inside[open + 1..])
 }
 
-/// Where the bracket that `text` starts with is closed; its end if it never is.
+/// The position of the bracket that closes the one at the start of `text`, or the end of `text` if there is none.
 fn closing(text: &str) -> usize {
     let mut depth = 0_usize;
     for (at, c) in text.char_indices() {
@@ -102,7 +102,7 @@ fn closing(text: &str) -> usize {
     text.len()
 }
 
-/// The address in a link, without its title and its pointed brackets.
+/// A link's URL, without its title and angle brackets.
 fn target(inside: &str) -> Option<&str> {
     let inside = inside.trim();
     match inside.strip_prefix('<') {

@@ -1,15 +1,15 @@
-//! The command line is for macOS too, which nothing here can compile for. So at least nothing that it is built from needs Linux.
+//! Checks that the command line has no Linux-only dependencies. It must also work on macOS, which CI cannot compile for.
 
 use anyhow::Result;
 
 use super::tree::Tree;
 use crate::{shell::Shell, verify::Problem};
 
-/// What has to work there.
+/// The code that must be portable.
 const PACKAGE: &str = "cli";
 const ELSEWHERE: &str = "aarch64-apple-darwin";
 
-/// Their crates that only Linux has a use for, by the beginning of the name.
+/// Name prefixes of third-party crates that are Linux-only.
 const LINUX_CRATES: [&str; 10] = [
     "caps",
     "cgroups",
@@ -22,11 +22,11 @@ const LINUX_CRATES: [&str; 10] = [
     "sd-notify",
     "systemd",
 ];
-/// What only Linux has, as our sources would name it.
+/// Source patterns that indicate a Linux-only feature.
 const LINUX_WORDS: [&str; 4] = ["os::linux", "\"/proc/", "\"/sys/", "\"/run/systemd"];
 
 pub(super) fn check(shell: &Shell, tree: &Tree) -> Result<Vec<Problem>> {
-    // Without what runs while it is compiled: cargo lists that for the machine that it runs on.
+    // Exclude build-time dependencies, which Cargo resolves for the build machine.
     let mut command =
         shell.cargo(["tree", "--locked", "--edges", "normal,no-proc-macro", "--prefix", "none"]);
     command.args(["--format", "{p}", "--package", PACKAGE, "--target", ELSEWHERE]);

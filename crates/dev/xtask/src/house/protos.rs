@@ -1,12 +1,12 @@
-//! Everything in the interface is explained where it is declared.
+//! Every declaration in a proto file needs a comment.
 
 use super::tree::Tree;
 use crate::verify::Problem;
 
-/// Statements that start like a declaration and are none.
+/// Statements that look like declarations but are not.
 const PLAIN: [&str; 6] = ["syntax", "package", "import", "option", "reserved", "extensions"];
 
-/// Declarations that start with their own word.
+/// Declarations that start with a keyword.
 const NAMED: [&str; 5] = ["message", "enum", "service", "rpc", "oneof"];
 
 pub(super) fn check(tree: &Tree) -> Vec<Problem> {
@@ -20,7 +20,7 @@ pub(super) fn check(tree: &Tree) -> Vec<Problem> {
     found.collect()
 }
 
-/// Declarations without a comment on the line above or behind them, with their lines.
+/// Declarations without a leading or trailing comment, with their line numbers.
 fn undocumented(text: &str) -> Vec<(usize, String)> {
     let mut found = Vec::new();
     let mut after_comment = false;
@@ -40,7 +40,7 @@ fn undocumented(text: &str) -> Vec<(usize, String)> {
     found
 }
 
-/// What a line declares, in words, if it does.
+/// Describes the declaration on a line, if there is one.
 fn declared(line: &str) -> Option<String> {
     let code = line.split("//").next()?.trim();
     let words: Vec<_> = code.split(|c: char| c.is_whitespace() || matches!(c, '(' | '{' | ';')).collect();
@@ -55,7 +55,7 @@ fn declared(line: &str) -> Option<String> {
     let is_numbered = after.trim_start().starts_with(|c: char| c.is_ascii_digit());
     let name = before.split_whitespace().last().filter(|_| is_numbered)?;
     let is_value = before.split_whitespace().count() == 1;
-    // The zero of an enum says that nothing was said; its name says so already.
+    // An enum's zero value means "unspecified", which its name already says.
     if is_value && name.ends_with("_UNSPECIFIED") {
         return None;
     }

@@ -8,13 +8,13 @@ use std::{
 
 use anyhow::{Context, Result};
 
-/// Files that are read; of all others only the path is known.
+/// The extensions of files whose content is loaded. For other files, only the path is recorded.
 const READ: [&str; 8] = ["md", "nix", "proto", "rs", "sh", "tf", "toml", "tpl"];
 
-/// Folders with a dot that are ours; the others belong to tools.
+/// The hidden folders to include. The others belong to tools.
 const DOTTED: [&str; 3] = [".cargo", ".ci", ".config"];
 
-/// What is in the repository, by paths from its root.
+/// The repository's files, keyed by their paths relative to its root.
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     texts: BTreeMap<PathBuf, String>,
@@ -22,7 +22,7 @@ pub(crate) struct Tree {
 }
 
 impl Tree {
-    /// Reads the tree, without what was built.
+    /// Reads the tree, excluding build output.
     pub(crate) fn read(root: &Path) -> Result<Self> {
         let mut tree = Self::default();
         tree.descend(root, Path::new(""))?;
@@ -58,17 +58,17 @@ impl Tree {
         Ok(())
     }
 
-    /// The text of one file, if it is among those that are read.
+    /// The content of a file, if it was loaded.
     pub(super) fn text(&self, path: &Path) -> Option<&str> {
         self.texts.get(path).map(String::as_str)
     }
 
-    /// All files that are read and end in `.extension`.
+    /// All loaded files with this extension.
     pub(crate) fn with_extension(&self, extension: &str) -> impl Iterator<Item = (&Path, &str)> {
         self.texts().filter(move |(path, _)| path.extension().is_some_and(|end| end == extension))
     }
 
-    /// All files that are read.
+    /// All loaded files.
     pub(super) fn texts(&self) -> impl Iterator<Item = (&Path, &str)> {
         self.texts.iter().map(|(path, text)| (path.as_path(), text.as_str()))
     }
@@ -83,7 +83,7 @@ impl Tree {
         self.paths.contains(path)
     }
 
-    /// A tree for a test, of these files and the folders around them.
+    /// Builds a test tree from these files and their parent folders.
     #[cfg(test)]
     pub(super) fn of(files: &[(&str, &str)]) -> Self {
         let texts: BTreeMap<_, _> =

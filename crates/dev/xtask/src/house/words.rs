@@ -1,15 +1,15 @@
-//! What is unfinished is not merged: no stubs, no tests that are skipped, no notes to oneself.
+//! Rejects unfinished work: stubs, skipped tests and to-do notes.
 
 use super::tree::Tree;
 use crate::verify::Problem;
 
-/// A word that is not merged.
+/// A forbidden word.
 struct Word {
-    /// In two halves, so that this file does not hold it.
+    /// Split in two, so that this file does not match the rule.
     halves: (&'static str, &'static str),
-    /// What to do instead.
+    /// The suggested fix.
     advice: &'static str,
-    /// A line that says one of these is meant so.
+    /// A line that contains one of these is exempt.
     unless: &'static [&'static str],
 }
 
@@ -36,7 +36,7 @@ impl Word {
 }
 
 pub(super) fn check(tree: &Tree) -> Vec<Problem> {
-    // Prose may talk about the words.
+    // Documentation may mention the words.
     let code = tree.texts().filter(|(path, _)| path.extension().is_none_or(|end| end != "md"));
     let lines =
         code.flat_map(|(path, text)| (1..).zip(text.lines()).map(move |(number, line)| (path, number, line)));
