@@ -23,7 +23,7 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
     let service = context.service(args.service_arg.name()).await?;
     let before = context.client.status(Some(&service)).await?;
     fleet_level::check(&before, "bin/contract")?;
-    let mut generation = before.service(service.as_str()).and_then(awaited);
+    let mut generation = before.service(service.as_str()).and_then(awaited_generation);
     let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by).into()) };
     match context.client.operate(Operation::Contract(request)).await {
         Ok(revision) => {
@@ -44,8 +44,12 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
     if args.wait.wait {
         if generation.is_none() {
             // The rollout completed between the status and the request.
-            generation =
-                context.client.status(Some(&service)).await?.service(service.as_str()).and_then(awaited);
+            generation = context
+                .client
+                .status(Some(&service))
+                .await?
+                .service(service.as_str())
+                .and_then(awaited_generation);
         }
         let subject = format!("bin/contract of {service}");
         wait::until(context, &subject, args.wait.timeout, |status| pending(status, &service, generation))

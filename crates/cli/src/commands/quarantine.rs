@@ -43,7 +43,7 @@ async fn add(context: &mut Context, args: QuarantineAdd) -> Result<u8, Failure> 
     let hint = format!("list past releases: `deployinator history {service}`");
     let found =
         lookup::known_releases(now, &history, &resolve_if_path(args.release.clone()), &action, &hint)?;
-    let release = lookup::into_service(&found, &args.release, &action)?.id.clone();
+    let release = lookup::only(&found, &args.release, &action)?.id.clone();
     let revision = request(context, &service, &release, operator(args.by)).await?;
     let mut done = Done::of("quarantine add", service.clone(), revision)
         .line(format!("{release} of {service} is quarantined: no push, rollback or new host uses it"))

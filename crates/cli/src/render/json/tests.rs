@@ -58,7 +58,7 @@ fn kinds() -> Vec<EventKind> {
         EventKind::Enrolled,
         EventKind::Departed { evidence: Evidence::Terminated },
         EventKind::Departed { evidence: Evidence::Removed(by()) },
-        EventKind::RecoveryResult { from: "c1-x".parse().unwrap(), last: Revision(40), by: by() },
+        EventKind::Rebuilt { from: "c1-x".parse().unwrap(), last: Revision(40), by: by() },
         EventKind::ChannelRefused { channel: "s3://releases/web".into(), reason: reason() },
         EventKind::LevelRaised { level: 2 },
         EventKind::AlarmFired { alarm: "errors".into() },
