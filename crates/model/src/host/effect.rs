@@ -15,9 +15,7 @@ pub enum Effect {
     /// Write the ledger durably *before* anything after it in the list begins.
     Persist(Box<Ledger>),
     /// Query the supervisor for the state of the processes. Answered by `Observed`.
-    Observe {
-        ticket: Ticket,
-    },
+    Observe { ticket: Ticket },
     /// Query the balancer for the target's health. Answered by `StandingRead`. Never sent for a headless service.
     QueryStanding {
         ticket: Ticket,
@@ -25,9 +23,7 @@ pub enum Effect {
         age: Duration,
     },
     /// List the staged releases. Answered by `StagedRead`.
-    QueryStaged {
-        ticket: Ticket,
-    },
+    QueryStaged { ticket: Ticket },
     /// Fetch, verify and pin. Answered by `StageEnded`.
     Stage {
         ticket: Ticket,
@@ -36,10 +32,7 @@ pub enum Effect {
         preflight: bool,
     },
     /// Remove old releases, except those in `keep`. Answered by `Collected`.
-    Collect {
-        ticket: Ticket,
-        keep: BTreeSet<ReleaseId>,
-    },
+    Collect { ticket: Ticket, keep: BTreeSet<ReleaseId> },
     /// Run the read-only checks for conditions that are certain to fail a start. Answered by `LookedAhead`.
     LookAhead {
         ticket: Ticket,
@@ -57,9 +50,7 @@ pub enum Effect {
         next: Option<ReleaseId>,
     },
     /// Register. Answered by `Joined`.
-    Join {
-        ticket: Ticket,
-    },
+    Join { ticket: Ticket },
     /// Stop the service's process. Answered by `Stopped`.
     Stop {
         ticket: Ticket,
@@ -71,21 +62,11 @@ pub enum Effect {
     },
     /// Verify the staged release, unless that was done during the drain, and start its `bin/serve`. The keeper does not
     /// restart the process until `KeepRunning` enables that. Answered by `Started`.
-    VerifyAndStart {
-        ticket: Ticket,
-        fence: Fence,
-        release: Release,
-    },
+    VerifyAndStart { ticket: Ticket, fence: Fence, release: Release },
     /// Enable or disable automatic restarts of the process. Answered by `Kept`.
-    KeepRunning {
-        ticket: Ticket,
-        fence: Fence,
-        keep: bool,
-    },
+    KeepRunning { ticket: Ticket, fence: Fence, keep: bool },
     /// Probe the service once. Answered by `Probed`. Never sent if no probe is configured.
-    Probe {
-        ticket: Ticket,
-    },
+    Probe { ticket: Ticket },
     /// Verify the staged release and start its `bin/migrate`, unless it was started under this grant. Answered by `MigrateCalled`.
     Migrate {
         ticket: Ticket,
@@ -109,10 +90,7 @@ pub enum Effect {
         migration: bool,
     },
     /// Propose a report, and retry until the fleet responds. At most one is in flight. Answered by `ReportAnswered`.
-    Propose {
-        id: ReportId,
-        report: Report,
-    },
+    Propose { id: ReportId, report: Report },
     /// Write a line to the agent's log.
     Log(String),
     /// Execute the inner effect with the ports, keepers and targets of side B.

@@ -43,10 +43,7 @@ pub enum Event {
     /// A change notification from the supervisor's `changed`. The caller must forward these.
     ProcessChanged(Observation),
     /// Answers `Observe`.
-    Observed {
-        ticket: Ticket,
-        result: Result<Observation, FaultSeen>,
-    },
+    Observed { ticket: Ticket, result: Result<Observation, FaultSeen> },
     /// Answers `QueryStanding`.
     StandingRead {
         ticket: Ticket,
@@ -55,15 +52,9 @@ pub enum Event {
         result: Result<TargetHealth, FaultSeen>,
     },
     /// Answers `QueryStaged`.
-    StagedRead {
-        ticket: Ticket,
-        result: Result<BTreeSet<ReleaseId>, FaultSeen>,
-    },
+    StagedRead { ticket: Ticket, result: Result<BTreeSet<ReleaseId>, FaultSeen> },
     /// Answers `Stage`.
-    StageEnded {
-        ticket: Ticket,
-        result: Result<(), FaultSeen>,
-    },
+    StageEnded { ticket: Ticket, result: Result<(), FaultSeen> },
     /// Answers `Collect`.
     Collected {
         ticket: Ticket,
@@ -83,40 +74,19 @@ pub enum Event {
         result: Result<Option<Duration>, FaultSeen>,
     },
     /// Answers `Join`.
-    Joined {
-        ticket: Ticket,
-        result: Result<(), FaultSeen>,
-    },
+    Joined { ticket: Ticket, result: Result<(), FaultSeen> },
     /// Answers `Stop`.
-    Stopped {
-        ticket: Ticket,
-        result: Result<Observation, Denied>,
-    },
+    Stopped { ticket: Ticket, result: Result<Observation, Denied> },
     /// Answers `VerifyAndStart`.
-    Started {
-        ticket: Ticket,
-        result: Result<Observation, Denied>,
-    },
+    Started { ticket: Ticket, result: Result<Observation, Denied> },
     /// Answers `KeepRunning`.
-    Kept {
-        ticket: Ticket,
-        result: Result<(), Denied>,
-    },
+    Kept { ticket: Ticket, result: Result<(), Denied> },
     /// Answers `Probe`.
-    Probed {
-        ticket: Ticket,
-        result: Result<(), Miss>,
-    },
+    Probed { ticket: Ticket, result: Result<(), Miss> },
     /// Answers `Migrate`.
-    MigrateCalled {
-        ticket: Ticket,
-        result: Result<Observation, Denied>,
-    },
+    MigrateCalled { ticket: Ticket, result: Result<Observation, Denied> },
     /// Answers `StopMigration`.
-    MigrationStopped {
-        ticket: Ticket,
-        result: Result<Observation, Denied>,
-    },
+    MigrationStopped { ticket: Ticket, result: Result<Observation, Denied> },
     /// Answers `ReadTail`.
     TailRead {
         ticket: Ticket,
@@ -165,17 +135,11 @@ pub struct FaultSeen {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Denied {
     /// The supervisor has seen a newer fence.
-    Stale {
-        newest: Fence,
-    },
+    Stale { newest: Fence },
     /// Another process is running.
-    Occupied {
-        text: String,
-    },
+    Occupied { text: String },
     /// The program could not be executed at all.
-    Exec {
-        text: String,
-    },
+    Exec { text: String },
     /// The release could not be verified, or the keeper could not be reached.
     Fault(FaultSeen),
 }

@@ -36,12 +36,12 @@ pub struct Ledger {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sides: Option<Sides>,
     /// The last migration granted to this host.
-    pub migration: Option<MigrationNote>,
+    pub migration: Option<MigrationEntry>,
     /// Earlier migration grants, oldest first and one for each release. Used for cluster recovery.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub migrated_before: VecDeque<(Fence, Release)>,
     /// Reports that the fleet has not answered yet, in order.
-    pub reports: VecDeque<Unanswered>,
+    pub reports: VecDeque<PendingReport>,
     pub last_report: ReportId,
 }
 
@@ -84,7 +84,7 @@ impl Ledger {
     }
 
     /// Records a new migration, and moves the previous one to `migrated_before`.
-    pub(super) fn note(&mut self, note: MigrationNote) {
+    pub(super) fn note(&mut self, note: MigrationEntry) {
         if let Some(before) = self.migration.replace(note) {
             self.migrated_before.push_back((before.fence, before.release));
         }
@@ -146,7 +146,7 @@ pub struct Change {
 impl Change {
     /// Whether the host is still parked although its slot was broken, the maintenance has ended, and it has no new grant.
     /// An assignment from before the change proves none of this.
-    pub(super) fn rests_for_nothing(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
+    pub(super) fn is_parked_without_grant(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
         let newer = self.fence.revision <= revision;
         self.phase == Phase::Parked
             && newer
@@ -162,18 +162,18 @@ impl Change {
     }
 
     /// The fence of the process that the change is putting in service.
-    pub(super) fn under(&self) -> Fence {
+    pub(super) fn process_fence(&self) -> Fence {
         self.rejoins.unwrap_or(self.fence)
     }
 
     /// The fence that the processes must run under. `None` in a batched rollback, where untouched instances keep an older one.
     pub(super) fn required_fence(&self) -> Option<Fence> {
-        (self.batches.is_none() || self.phase.is_going()).then(|| self.under())
+        (self.batches.is_none() || self.phase.is_going()).then(|| self.process_fence())
     }
 
     /// Whether the change may register a target that is still draining.
     pub(super) fn may_rejoin(&self) -> bool {
-        self.rejoins.is_some() || self.batches.is_some() && !self.phase.is_going()
+        self.rejoins.is_some() || (self.batches.is_some() && !self.phase.is_going())
     }
 
     /// Enters `phase`, and resets the per-step fields.
@@ -206,7 +206,7 @@ pub struct Freezes {
 
 /// This host's progress on a migration grant.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct MigrationNote {
+pub struct MigrationEntry {
     pub fence: Fence,
     pub release: Release,
     pub state: MigrationProgress,
@@ -232,7 +232,7 @@ pub enum MigrationProgress {
 
 /// A report that the fleet has not acknowledged yet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct Unanswered {
+pub struct PendingReport {
     pub id: ReportId,
     pub report: Report,
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    Denied, Effect, Exit, FaultKind, Freezes, Host, MigrationNote, MigrationProgress, MigrationRun,
+    Denied, Effect, Exit, FaultKind, Freezes, Host, MigrationEntry, MigrationProgress, MigrationRun,
     Observation, Ticket,
     retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
     words,
@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// How often the elapsed time is persisted.
-const CHECKPOINT: Duration = Duration::from_secs(10);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The in-memory state of a migration.
 #[derive(Debug, Default)]
@@ -25,20 +25,20 @@ pub(super) struct Run {
     /// The elapsed time has been restored from the ledger.
     resumed: bool,
     /// The reason why the migration cannot start yet.
-    trouble: Option<String>,
+    blocked_by: Option<String>,
 }
 
 impl Run {
     fn new(now: Timestamp, before: Duration) -> Self {
-        Self { since: now, before, checkpoint: now, resumed: true, trouble: None }
+        Self { since: now, before, checkpoint: now, resumed: true, blocked_by: None }
     }
 
     fn elapsed(&self, now: Timestamp) -> Duration {
         self.before + now.since(self.since)
     }
 
-    pub(super) fn trouble(&self) -> Option<&str> {
-        self.trouble.as_deref()
+    pub(super) fn blocked_by(&self) -> Option<&str> {
+        self.blocked_by.as_deref()
     }
 }
 
@@ -48,15 +48,17 @@ impl Host {
     }
 
     /// The supervisor's record of this migration. A record for another release or fence counts as not started.
-    fn migration_record(&self, note: &MigrationNote) -> MigrationRun {
+    fn migration_record(&self, note: &MigrationEntry) -> MigrationRun {
         match self.seen.observed.as_ref().and_then(|observed| observed.migration.as_ref()) {
-            Some((release, seen)) if *release == note.release.id && under(*seen) == Some(note.fence) => *seen,
+            Some((release, seen)) if *release == note.release.id && fence_of(*seen) == Some(note.fence) => {
+                *seen
+            }
             _ => MigrationRun::NotStarted,
         }
     }
 
     /// Whether a migration is running under any grant.
-    fn migrates(&self) -> bool {
+    fn is_migration_running(&self) -> bool {
         let record = self.seen.observed.as_ref().and_then(|observed| observed.migration.as_ref());
         record.is_some_and(|(_, seen)| matches!(seen, MigrationRun::Running { .. }))
     }
@@ -71,16 +73,16 @@ impl Host {
             (MigrationProgress::Called, MigrationRun::NotStarted) => self.call_migrate(&note, now),
             (MigrationProgress::Called, MigrationRun::Running { .. } | MigrationRun::Ended { .. }) => {
                 self.push_report(Report::MigrationStarted { fence: note.fence }, None, now);
-                self.note_migration(MigrationProgress::Started, now);
+                self.set_migration_state(MigrationProgress::Started, now);
                 self.migrate(now);
             }
             (MigrationProgress::Started | MigrationProgress::Overdue, MigrationRun::NotStarted) => {
-                self.miss_record(now);
+                self.handle_missing_record(now);
             }
             (MigrationProgress::Started, MigrationRun::Running { .. }) => self.watch_migration(now),
             (MigrationProgress::Overdue, MigrationRun::Running { .. }) => self.stop_migration(&note, now),
             (MigrationProgress::Started, MigrationRun::Ended { exit, .. }) => {
-                self.end_migration(ended(exit), now);
+                self.end_migration(result_of(exit), now);
             }
             (MigrationProgress::Overdue, MigrationRun::Ended { .. }) => {
                 self.end_migration(self.overdue(note.frozen), now);
@@ -89,13 +91,13 @@ impl Host {
     }
 
     /// Extends the migration's deadline by the duration of a freeze, unless the host has frozen too often.
-    pub(super) fn thaw_migration(&mut self, gap: Duration) {
-        let under_way = |state| matches!(state, MigrationProgress::Called | MigrationProgress::Started);
-        let counts = self.ledger.migration.as_ref();
-        if counts.is_none_or(|note| !under_way(note.state) || note.frozen.are_too_many()) {
+    pub(super) fn extend_migration_deadline(&mut self, gap: Duration) {
+        let is_active = |state| matches!(state, MigrationProgress::Called | MigrationProgress::Started);
+        let entry = self.ledger.migration.as_ref();
+        if entry.is_none_or(|note| !is_active(note.state) || note.frozen.are_too_many()) {
             return;
         }
-        let Some(note) = &mut self.remember().migration else { return };
+        let Some(note) = &mut self.ledger_mut().migration else { return };
         if note.frozen.count(gap) {
             self.migration.since = self.migration.since + gap;
         }
@@ -114,7 +116,7 @@ impl Host {
             return;
         }
         let started = grant.started;
-        let note = MigrationNote {
+        let note = MigrationEntry {
             fence: grant.fence,
             release: grant.release.clone(),
             // If the fleet already knows of a start, never start again: only the supervisor's record can give the result.
@@ -122,15 +124,15 @@ impl Host {
             elapsed: Duration::ZERO,
             frozen: Freezes::default(),
         };
-        self.remember().note(note);
+        self.ledger_mut().note(note);
         self.migration = Run::new(now, Duration::ZERO);
         self.calls.migrate.reset();
         self.calls.stop_migration.reset();
-        self.calls.migrate.plan(now);
+        self.calls.migrate.schedule(now);
     }
 
-    fn note_migration(&mut self, state: MigrationProgress, now: Timestamp) {
-        if let Some(note) = &mut self.remember().migration {
+    fn set_migration_state(&mut self, state: MigrationProgress, now: Timestamp) {
+        if let Some(note) = &mut self.ledger_mut().migration {
             (note.state, note.elapsed) = (state, Duration::ZERO);
             if state == MigrationProgress::Started {
                 note.frozen = Freezes::default();
@@ -138,12 +140,12 @@ impl Host {
         }
         self.migration = Run::new(now, Duration::ZERO);
         self.calls.stop_migration.reset();
-        self.calls.stop_migration.plan(now);
+        self.calls.stop_migration.schedule(now);
     }
 
     /// Rebuilds the final report of a migration whose result the fleet has lost, for example in a cluster rebuild.
     /// The result is unknown if this host has accepted another grant since.
-    pub(super) fn migration_ended_unheard(&self) -> Option<Report> {
+    pub(super) fn lost_migration_report(&self) -> Option<Report> {
         let (grant, note) = (self.migration_grant()?, self.ledger.migration.as_ref()?);
         if note.fence < grant.fence {
             return None;
@@ -162,7 +164,7 @@ impl Host {
             MigrationRun::Ended { exit: Exit::Signal(signal), .. } => MigrationEnd::Unknown {
                 reason: format!("killed by signal {signal}, perhaps at its deadline"),
             },
-            MigrationRun::Ended { exit, .. } => ended(exit),
+            MigrationRun::Ended { exit, .. } => result_of(exit),
             MigrationRun::Running { .. } => return None,
             MigrationRun::NotStarted => {
                 let reason = "the supervisor has no record of it, and its end was lost with the old cluster"
@@ -174,25 +176,25 @@ impl Host {
     }
 
     /// Starts the migration once its release is staged and no other migration is running, if the grant still holds.
-    fn call_migrate(&mut self, note: &MigrationNote, now: Timestamp) {
+    fn call_migrate(&mut self, note: &MigrationEntry, now: Timestamp) {
         let (fence, limit) = (note.fence, self.policy().deadlines.stage);
         // A restarted replica may lag behind the grant. Its assignment does not prove that the lock was revoked.
-        let since = self.assigned.as_ref().is_some_and(|(revision, _)| fence.revision <= *revision);
+        let is_caught_up = self.assigned.as_ref().is_some_and(|(revision, _)| fence.revision <= *revision);
         let step = match self.migration_grant() {
             Some(grant) if grant.fence == fence && !grant.started => grant.step,
-            Some(grant) if grant.fence == fence => return self.miss_record(now),
-            _ if !since => return,
-            _ => return self.note_migration(MigrationProgress::Ended, now),
+            Some(grant) if grant.fence == fence => return self.handle_missing_record(now),
+            _ if !is_caught_up => return,
+            _ => return self.set_migration_state(MigrationProgress::Ended, now),
         };
         // This migration has no record, so any running migration is a different one.
-        let waits_for = if self.migrates() {
+        let waits_for = if self.is_migration_running() {
             Some("another migration still runs here".to_owned())
         } else if !self.is_staged(&note.release.id) {
             Some(format!("{} is not staged here", note.release.id))
         } else {
             None
         };
-        if limit <= self.migration.elapsed(now) && !self.calls.migrate.is_out() && self.seen.asked {
+        if limit <= self.migration.elapsed(now) && !self.calls.migrate.is_in_flight() && self.seen.confirmed {
             let why = waits_for
                 .as_deref()
                 .or(self.calls.migrate.fault())
@@ -200,11 +202,11 @@ impl Host {
             let reason = format!("not started within {}: {why}", words(limit));
             return self.end_migration(MigrationEnd::NotStarted { reason }, now);
         }
-        self.migration.trouble = waits_for;
-        if self.migration.trouble.is_some() {
+        self.migration.blocked_by = waits_for;
+        if self.migration.blocked_by.is_some() {
             return;
         }
-        self.calls.migrate.plan(now);
+        self.calls.migrate.schedule(now);
         if self.calls.migrate.is_due(now) {
             let ticket = self.ticket();
             self.calls.migrate.sent(ticket);
@@ -213,30 +215,30 @@ impl Host {
     }
 
     /// Handles a started migration without a record. Once a direct query confirms that, the result is unknown.
-    fn miss_record(&mut self, now: Timestamp) {
-        if self.seen.asked {
+    fn handle_missing_record(&mut self, now: Timestamp) {
+        if self.seen.confirmed {
             let reason = "it was started, and the supervisor has no record of it".to_owned();
             self.end_migration(MigrationEnd::Unknown { reason }, now);
         } else {
-            self.calls.observe.plan(now);
+            self.calls.observe.schedule(now);
         }
     }
 
     fn watch_migration(&mut self, now: Timestamp) {
         if self.policy().deadlines.migrate <= self.migration.elapsed(now) {
-            self.note_migration(MigrationProgress::Overdue, now);
+            self.set_migration_state(MigrationProgress::Overdue, now);
             self.migrate(now);
-        } else if self.migration.checkpoint + CHECKPOINT <= now {
+        } else if self.migration.checkpoint + CHECKPOINT_INTERVAL <= now {
             self.migration.checkpoint = now;
             let elapsed = self.migration.elapsed(now);
-            if let Some(note) = &mut self.remember().migration {
+            if let Some(note) = &mut self.ledger_mut().migration {
                 note.elapsed = elapsed;
             }
         }
     }
 
-    fn stop_migration(&mut self, note: &MigrationNote, now: Timestamp) {
-        self.calls.stop_migration.plan(now);
+    fn stop_migration(&mut self, note: &MigrationEntry, now: Timestamp) {
+        self.calls.stop_migration.schedule(now);
         if self.calls.stop_migration.is_due(now) {
             let ticket = self.ticket();
             self.calls.stop_migration.sent(ticket);
@@ -249,7 +251,7 @@ impl Host {
         let deadline = words(self.policy().deadlines.migrate);
         let is_backup = self.migration_grant().is_some_and(|grant| grant.step.task.is_backup());
         let risk = if is_backup { "" } else { ", but may still commit" };
-        let reason = format!("deadline of {deadline} passed{}; it was stopped{risk}", frozen.words());
+        let reason = format!("deadline of {deadline} passed{}; it was stopped{risk}", frozen.suffix());
         MigrationEnd::Unknown { reason }
     }
 
@@ -262,12 +264,12 @@ impl Host {
         };
         self.push_report(Report::MigrationEnded { fence, end, tail: "".into() }, tail, now);
         self.reports.ended(now);
-        self.note_migration(MigrationProgress::Ended, now);
+        self.set_migration_state(MigrationProgress::Ended, now);
         self.calls.migrate.reset();
         self.calls.stop_migration.reset();
     }
 
-    pub(super) fn migrate_called(
+    pub(super) fn on_migrate_called(
         &mut self,
         ticket: Ticket,
         result: Result<Observation, Denied>,
@@ -278,14 +280,14 @@ impl Host {
         }
         match result {
             Ok(observed) => {
-                self.calls.migrate.worked();
-                self.learn(observed, now);
+                self.calls.migrate.succeeded();
+                self.record_observation(observed, now);
                 let unrecorded = self.ledger.migration.as_ref().is_some_and(|note| {
                     note.state == MigrationProgress::Called
                         && self.migration_record(note) == MigrationRun::NotStarted
                 });
                 if unrecorded {
-                    self.migrate_again("the supervisor has no record of the migration yet".to_owned(), now);
+                    self.retry_migrate("the supervisor has no record of the migration yet".to_owned(), now);
                 }
             }
             Err(Denied::Stale { newest }) => {
@@ -294,22 +296,22 @@ impl Host {
             }
             Err(Denied::Exec { text }) => self.end_migration(MigrationEnd::Failed { reason: text }, now),
             Err(Denied::Fault(fault)) if fault.kind == FaultKind::Permanent => {
-                self.calls.query_staged.plan(now);
+                self.calls.query_staged.schedule(now);
                 self.end_migration(MigrationEnd::NotStarted { reason: fault.text }, now);
             }
-            Err(Denied::Fault(fault)) => self.migrate_again(fault.text, now),
-            Err(Denied::Occupied { text }) => self.migrate_again(text, now),
+            Err(Denied::Fault(fault)) => self.retry_migrate(fault.text, now),
+            Err(Denied::Occupied { text }) => self.retry_migrate(text, now),
         }
     }
 
     /// Schedules a retry, and queries the supervisor first: the failed call may have started the migration.
-    fn migrate_again(&mut self, trouble: String, now: Timestamp) {
-        self.seen.asked = false;
-        self.calls.observe.plan(now);
-        self.calls.migrate.failed(trouble, now, STAGE_BACKOFF, self.setup.seed);
+    fn retry_migrate(&mut self, error: String, now: Timestamp) {
+        self.seen.confirmed = false;
+        self.calls.observe.schedule(now);
+        self.calls.migrate.failed(error, now, STAGE_BACKOFF, self.setup.seed);
     }
 
-    pub(super) fn migration_stopped(
+    pub(super) fn on_migration_stopped(
         &mut self,
         ticket: Ticket,
         result: Result<Observation, Denied>,
@@ -318,16 +320,16 @@ impl Host {
         if !self.calls.stop_migration.answered(ticket) {
             return;
         }
-        let trouble = match result {
-            Ok(observed) => return self.learn(observed, now),
+        let error = match result {
+            Ok(observed) => return self.record_observation(observed, now),
             Err(Denied::Stale { newest }) => {
                 format!("stop bin/migrate: the supervisor has seen fence {newest}")
             }
             Err(Denied::Exec { text } | Denied::Occupied { text }) => text,
             Err(Denied::Fault(fault)) => fault.text,
         };
-        self.calls.observe.plan(now);
-        self.calls.stop_migration.failed(trouble, now, KEEPER_BACKOFF, self.setup.seed);
+        self.calls.observe.schedule(now);
+        self.calls.stop_migration.failed(error, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
     /// The migration's timeout and its next checkpoint.
@@ -338,18 +340,18 @@ impl Host {
             Some(MigrationProgress::Overdue | MigrationProgress::Ended) | None => return [None; 2],
         };
         let over = self.migration.since + limit.saturating_sub(self.migration.before);
-        [Some(over), Some(self.migration.checkpoint + CHECKPOINT)]
+        [Some(over), Some(self.migration.checkpoint + CHECKPOINT_INTERVAL)]
     }
 }
 
-fn under(seen: MigrationRun) -> Option<Fence> {
+fn fence_of(seen: MigrationRun) -> Option<Fence> {
     match seen {
         MigrationRun::NotStarted => None,
         MigrationRun::Running { fence, .. } | MigrationRun::Ended { fence, .. } => Some(fence),
     }
 }
 
-fn ended(exit: Exit) -> MigrationEnd {
+fn result_of(exit: Exit) -> MigrationEnd {
     match exit {
         Exit::Code(0) => MigrationEnd::Succeeded,
         Exit::Code(code) => MigrationEnd::Failed { reason: format!("exit code {code}") },

@@ -27,18 +27,18 @@ use std::time::Duration;
 
 pub use self::{
     beside::{Other, Retirement, Side, Sides},
-    change::{Phase, Presence, ServiceStatus, Step, Why},
+    change::{Phase, Presence, RevertReason, ServiceStatus, Step},
     effect::Effect,
     event::{Answer, Denied, Event, FaultSeen, Miss, Outlook, ReportId, Ticket},
     instances::{Batches, Instances, merge_observations},
-    ledger::{Change, Freezes, Ledger, MigrationNote, MigrationProgress, Stored, Unanswered},
+    ledger::{Change, Freezes, Ledger, MigrationEntry, MigrationProgress, PendingReport, Stored},
     observation::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth},
     reporting::{Health, Instance, Probe, Sighting},
 };
 use self::{
-    change::{Ahead, Suspension},
+    change::{Prestart, Suspension},
     instances::{Monitor, Monitors},
-    observation::{Seen, Wait},
+    observation::{Observations, Wait},
     reporting::Reports,
     retries::{Call, Calls},
     staging::Staging,
@@ -77,19 +77,19 @@ pub struct Host {
     setup: Setup,
     ledger: Ledger,
     /// The ledger has changed and must be persisted before the next effect.
-    unsaved: bool,
+    dirty: bool,
     outbox: Vec<Effect>,
     last_ticket: u64,
     /// The time of the last event. All deadlines up to this time have been handled.
     at: Timestamp,
     assigned: Option<(Revision, ServiceAssignment)>,
-    seen: Seen,
+    seen: Observations,
     wait: Wait,
     other_wait: Wait,
     calls: Calls,
     monitors: Monitors,
     staging: Staging,
-    ahead: Ahead,
+    prestart: Prestart,
     reports: Reports,
     watch: Watch,
     migration: migration::Run,
@@ -103,18 +103,18 @@ impl Host {
         Self {
             setup,
             ledger,
-            unsaved: false,
+            dirty: false,
             outbox: Vec::new(),
             last_ticket: 0,
             at: Timestamp::default(),
             assigned: None,
-            seen: Seen::default(),
+            seen: Observations::default(),
             wait: Wait::default(),
             other_wait: Wait::default(),
             calls: Calls::default(),
             monitors: Monitors::default(),
             staging: Staging::default(),
-            ahead: Ahead::default(),
+            prestart: Prestart::default(),
             reports: Reports::default(),
             watch: Watch::default(),
             migration: migration::Run::default(),
@@ -136,15 +136,15 @@ impl Host {
     #[must_use]
     pub fn handle(&mut self, event: Event, now: Timestamp) -> Vec<Effect> {
         if self.was_frozen(now) {
-            self.thaw(now);
+            self.on_freeze(now);
         }
-        self.take(event, now);
+        self.dispatch(event, now);
         if self.seen.observed.is_some() {
-            self.go_on(now);
+            self.make_progress(now);
         }
-        self.call_out(now);
+        self.send_queries(now);
         self.stage(now);
-        self.look_ahead(now);
+        self.run_prestart_check(now);
         self.report(now);
         self.save();
         self.at = now;
@@ -161,7 +161,7 @@ impl Host {
         calls.chain(self.retirement_deadline()).chain(steps).chain(others).filter(|due| self.at < *due).min()
     }
 
-    fn take(&mut self, event: Event, now: Timestamp) {
+    fn dispatch(&mut self, event: Event, now: Timestamp) {
         if self.answers_monitor(&event, now) {
             return;
         }
@@ -170,35 +170,35 @@ impl Host {
             Event::DeadlinePassed => {}
             Event::Suspend(fence) => self.request_suspension(fence),
             Event::Assigned { revision, assignment } => self.assign(revision, *assignment, now),
-            Event::ReportAnswered { id, answer, took } => self.report_answered(id, answer, took, now),
-            Event::ProcessChanged(observed) => self.news(observed, now),
-            Event::Observed { ticket, result } => self.observed(ticket, result, now),
+            Event::ReportAnswered { id, answer, took } => self.on_report_answered(id, answer, took, now),
+            Event::ProcessChanged(observed) => self.on_process_changed(observed, now),
+            Event::Observed { ticket, result } => self.on_observed(ticket, result, now),
             Event::StandingRead { ticket, result, .. } if self.calls.other_standing.answered(ticket) => {
-                self.other_standing_read(result, now);
+                self.on_other_standing_read(result, now);
             }
             Event::Left { ticket, result } if self.calls.other_act.answered(ticket) => {
-                self.other_left(result, now);
+                self.on_other_left(result, now);
             }
             Event::Stopped { ticket, result } if self.calls.other_act.answered(ticket) => {
-                self.other_stopped(result, now);
+                self.on_other_stopped(result, now);
             }
             // The call was sent before the sides were swapped. Its response only unblocks the next call.
             Event::Joined { ticket, .. } | Event::Started { ticket, .. }
                 if self.calls.other_act.answered(ticket) => {}
-            Event::StandingRead { ticket, age, result } => self.standing_read(ticket, age, result, now),
-            Event::StagedRead { ticket, result } => self.staged_read(ticket, result, now),
-            Event::StageEnded { ticket, result } => self.stage_ended(ticket, result, now),
-            Event::Collected { ticket, result } => self.collected(ticket, result, now),
-            Event::LookedAhead { ticket, outlook } => self.looked_ahead(ticket, outlook, now),
-            Event::Left { ticket, result } => self.left(ticket, result, now),
-            Event::Joined { ticket, result } => self.joined(ticket, result, now),
-            Event::Stopped { ticket, result } => self.stopped(ticket, result, now),
-            Event::Started { ticket, result } => self.started(ticket, result, now),
-            Event::Kept { ticket, result } => self.kept(ticket, result, now),
-            Event::Probed { ticket, result } => self.probed(ticket, result, now),
-            Event::MigrateCalled { ticket, result } => self.migrate_called(ticket, result, now),
-            Event::MigrationStopped { ticket, result } => self.migration_stopped(ticket, result, now),
-            Event::TailRead { ticket, result } => self.tail_read(ticket, result),
+            Event::StandingRead { ticket, age, result } => self.on_standing_read(ticket, age, result, now),
+            Event::StagedRead { ticket, result } => self.on_staged_read(ticket, result, now),
+            Event::StageEnded { ticket, result } => self.on_stage_ended(ticket, result, now),
+            Event::Collected { ticket, result } => self.on_collected(ticket, result, now),
+            Event::LookedAhead { ticket, outlook } => self.on_prestart_checked(ticket, outlook, now),
+            Event::Left { ticket, result } => self.on_left(ticket, result, now),
+            Event::Joined { ticket, result } => self.on_joined(ticket, result, now),
+            Event::Stopped { ticket, result } => self.on_stopped(ticket, result, now),
+            Event::Started { ticket, result } => self.on_started(ticket, result, now),
+            Event::Kept { ticket, result } => self.on_kept(ticket, result, now),
+            Event::Probed { ticket, result } => self.on_probed(ticket, result, now),
+            Event::MigrateCalled { ticket, result } => self.on_migrate_called(ticket, result, now),
+            Event::MigrationStopped { ticket, result } => self.on_migration_stopped(ticket, result, now),
+            Event::TailRead { ticket, result } => self.on_tail_read(ticket, result),
         }
     }
 
@@ -206,9 +206,9 @@ impl Host {
     /// the balancer is unreachable.
     fn boot(&mut self, now: Timestamp) {
         self.wait = Wait::new(now);
-        self.calls.observe.plan(now);
-        self.calls.query_staged.plan(now);
-        self.calls.look.plan(now);
+        self.calls.observe.schedule(now);
+        self.calls.query_staged.schedule(now);
+        self.calls.prestart.schedule(now);
     }
 
     fn assign(&mut self, revision: Revision, assignment: ServiceAssignment, now: Timestamp) {
@@ -217,49 +217,52 @@ impl Host {
         }
         let expected_overlap = self.expects_overlap();
         if self.ledger.policy != assignment.policy {
-            self.remember().policy = assignment.policy.clone();
+            self.ledger_mut().policy = assignment.policy.clone();
         }
-        if let (Some(mine), Some(theirs)) = (&self.ledger.change, &assignment.change)
-            && mine.fence == theirs.fence
+        if let (Some(change), Some(grant)) = (&self.ledger.change, &assignment.change)
+            && change.fence == grant.fence
             // The target of a rollback is fixed once the rollback has begun.
-            && mine.phase.is_going()
-            && (mine.fallback, mine.park) != (theirs.fallback, theirs.park)
+            && change.phase.is_going()
+            && (change.fallback, change.park) != (grant.fallback, grant.park)
         {
-            let (fallback, park) = (theirs.fallback, theirs.park);
-            if let Some(mine) = &mut self.remember().change {
-                (mine.fallback, mine.park) = (fallback, park);
+            let (fallback, park) = (grant.fallback, grant.park);
+            if let Some(change) = &mut self.ledger_mut().change {
+                (change.fallback, change.park) = (fallback, park);
             }
         }
-        if let (Some(mine), Some(theirs)) = (&self.ledger.change, &assignment.change)
-            && mine.fence == theirs.fence
-            && theirs.to.is_none()
-            && mine.goal.is_some()
-            && mine.phase.has_started_nothing()
-            && let Some(mine) = &mut self.remember().change
+        if let (Some(change), Some(grant)) = (&self.ledger.change, &assignment.change)
+            && change.fence == grant.fence
+            && grant.to.is_none()
+            && change.goal.is_some()
+            && change.phase.is_before_start()
+            && let Some(change) = &mut self.ledger_mut().change
         {
-            mine.goal = None;
+            change.goal = None;
         }
-        let orphaned =
-            self.ledger.change.as_ref().filter(|mine| mine.rests_for_nothing(revision, &assignment));
-        if let Some(way_back) = orphaned.map(|mine| self.way_back(mine))
-            && let Some(mine) = &mut self.remember().change
+        let orphaned = self
+            .ledger
+            .change
+            .as_ref()
+            .filter(|change| change.is_parked_without_grant(revision, &assignment));
+        if let Some(way_back) = orphaned.map(|change| self.way_back(change))
+            && let Some(change) = &mut self.ledger_mut().change
         {
-            mine.park = false;
+            change.park = false;
             // Without a grant, the fleet cannot withdraw a quarantined release, so the host does (P6).
-            mine.goal.take_if(|_| !way_back.restores());
+            change.goal.take_if(|_| !way_back.restores());
         }
-        if self.asks_for_more(&assignment) {
-            self.calls.query_staged.plan(now);
+        if self.needs_store_refresh(&assignment) {
+            self.calls.query_staged.schedule(now);
         }
         self.note_signatures(&assignment, now);
         self.assigned = Some((revision, assignment));
         if expected_overlap != self.expects_overlap() {
-            self.look_afresh(now);
+            self.invalidate_prestart_check(now);
         }
     }
 
     /// Whether the assignment has a new release to stage or different grants, so the store must be listed again.
-    fn asks_for_more(&self, assignment: &ServiceAssignment) -> bool {
+    fn needs_store_refresh(&self, assignment: &ServiceAssignment) -> bool {
         let Some((_, before)) = &self.assigned else { return true };
         let is_new = |release: &Release| !before.stage.contains(release);
         let grants = |of: &ServiceAssignment| {
@@ -270,8 +273,8 @@ impl Host {
     }
 
     /// Advances the state as far as possible without another event.
-    fn go_on(&mut self, now: Timestamp) {
-        self.recover(now);
+    fn make_progress(&mut self, now: Timestamp) {
+        self.update_soak_timer(now);
         self.follow_suspension(now);
         self.merge_for_maintenance(now);
         // The bound is never reached: a change has at most a dozen steps, and takes none twice for one event.
@@ -279,18 +282,18 @@ impl Host {
             let Some(outcome) = self.judge(now) else { break };
             self.proceed(outcome, now);
         }
-        self.look_again(now);
+        self.request_final_check(now);
         self.checkpoint(now);
         self.read_tails();
         self.act(now);
         self.monitor(now);
         self.retire(now);
-        self.watch_over(now);
+        self.monitor_availability(now);
         self.migrate(now);
     }
 
     /// Sends the read-only calls that are due.
-    fn call_out(&mut self, now: Timestamp) {
+    fn send_queries(&mut self, now: Timestamp) {
         if self.calls.observe.is_due(now) {
             let ticket = self.ticket();
             self.calls.observe.sent(ticket);
@@ -304,13 +307,13 @@ impl Host {
         if self.setup.headful && self.calls.standing.is_due(now) {
             let ticket = self.ticket();
             self.calls.standing.sent(ticket);
-            self.wait.reading = now;
+            self.wait.query_sent_at = now;
             self.emit_front(Effect::QueryStanding { ticket, age: self.standing_age(now) });
         }
         if self.setup.probe && self.calls.probe.is_due(now) {
             let ticket = self.ticket();
             self.calls.probe.sent(ticket);
-            self.wait.probing = now;
+            self.wait.probe_sent_at = now;
             self.emit_front(Effect::Probe { ticket });
         }
     }
@@ -325,14 +328,14 @@ impl Host {
     }
 
     /// Returns the ledger for modification, and marks it to be persisted before the next effect.
-    fn remember(&mut self) -> &mut Ledger {
-        self.unsaved = true;
+    fn ledger_mut(&mut self) -> &mut Ledger {
+        self.dirty = true;
         &mut self.ledger
     }
 
     fn save(&mut self) {
-        if self.unsaved {
-            self.unsaved = false;
+        if self.dirty {
+            self.dirty = false;
             self.outbox.push(Effect::Persist(Box::new(self.ledger.clone())));
         }
     }
@@ -345,13 +348,6 @@ impl Host {
     fn log(&mut self, text: String) {
         self.outbox.push(Effect::Log(text));
     }
-}
-
-/// Returns at most the last [`TAIL_LIMIT_BYTES`] of `text`, cut at a character boundary.
-#[must_use]
-pub fn end_of(text: &str) -> &str {
-    let from = text.len().saturating_sub(TAIL_LIMIT_BYTES);
-    (from..=text.len()).find_map(|at| text.get(at..)).unwrap_or_default()
 }
 
 /// Formats a duration with its two largest units.

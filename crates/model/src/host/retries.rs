@@ -17,11 +17,11 @@ pub(super) const KEEPER_BACKOFF: Backoff =
 
 /// The backoff delay with up to 20% jitter in either direction.
 pub(super) fn jittered(backoff: Backoff, failures: u32, seed: u64) -> Duration {
-    backoff.pause(failures) * spread(seed, failures) / 100
+    backoff.pause(failures) * jitter_percent(seed, failures) / 100
 }
 
 /// A deterministic pseudo-random number from 80 to 120.
-fn spread(seed: u64, round: u32) -> u32 {
+fn jitter_percent(seed: u64, round: u32) -> u32 {
     let mixed =
         (seed ^ u64::from(round)).wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     let mixed = (mixed ^ (mixed >> 29)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -29,14 +29,14 @@ fn spread(seed: u64, round: u32) -> u32 {
 }
 
 /// How long a superseded call may delay the next one.
-const SUPERSEDED_LIMIT: Duration = Duration::from_secs(180);
+const SUPERSEDED_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, Clone, Default)]
 enum State {
     #[default]
     Idle,
     Due(Timestamp),
-    Out(Ticket),
+    InFlight(Ticket),
     /// The response will be ignored, but the next call must not overtake this one.
     Superseded {
         ticket: Ticket,
@@ -50,18 +50,18 @@ enum State {
 pub(super) struct Call {
     state: State,
     failures: u32,
-    trouble: Option<String>,
+    last_error: Option<String>,
     /// The time of the first of the consecutive failures.
-    failing: Option<Timestamp>,
+    failing_since: Option<Timestamp>,
 }
 
 impl Call {
     /// Schedules the call for `at`, unless it is already scheduled or in flight.
-    pub(super) fn plan(&mut self, at: Timestamp) {
+    pub(super) fn schedule(&mut self, at: Timestamp) {
         match &mut self.state {
             State::Idle => self.state = State::Due(at),
             State::Superseded { then, .. } => *then = Some(then.map_or(at, |then| then.min(at))),
-            State::Due(_) | State::Out(_) => {}
+            State::Due(_) | State::InFlight(_) => {}
         }
     }
 
@@ -73,10 +73,10 @@ impl Call {
     }
 
     /// Schedules the call for `at` at the latest, unless it is in flight.
-    pub(super) fn hasten(&mut self, at: Timestamp) {
+    pub(super) fn schedule_by(&mut self, at: Timestamp) {
         match &mut self.state {
             State::Due(due) => *due = (*due).min(at),
-            _ => self.plan(at),
+            _ => self.schedule(at),
         }
     }
 
@@ -88,7 +88,9 @@ impl Call {
     /// Cancels the call, and delays the next one until the call in flight has returned.
     pub(super) fn supersede(&mut self, now: Timestamp) {
         let state = match self.state {
-            State::Out(ticket) => State::Superseded { ticket, until: now + SUPERSEDED_LIMIT, then: None },
+            State::InFlight(ticket) => {
+                State::Superseded { ticket, until: now + SUPERSEDED_TIMEOUT, then: None }
+            }
             State::Superseded { ticket, until, .. } => State::Superseded { ticket, until, then: None },
             State::Idle | State::Due(_) => State::Idle,
         };
@@ -99,19 +101,19 @@ impl Call {
         self.deadline().is_some_and(|due| due <= now)
     }
 
-    pub(super) fn is_out(&self) -> bool {
-        matches!(self.state, State::Out(_))
+    pub(super) fn is_in_flight(&self) -> bool {
+        matches!(self.state, State::InFlight(_))
     }
 
     /// Whether a response is outstanding, even for a superseded call.
-    pub(super) fn is_under_way(&self) -> bool {
-        matches!(self.state, State::Out(_) | State::Superseded { .. })
+    pub(super) fn is_outstanding(&self) -> bool {
+        matches!(self.state, State::InFlight(_) | State::Superseded { .. })
     }
 
     /// Whether the call is scheduled or in flight.
-    pub(super) fn is_wanted(&self) -> bool {
+    pub(super) fn is_active(&self) -> bool {
         match self.state {
-            State::Due(_) | State::Out(_) => true,
+            State::Due(_) | State::InFlight(_) => true,
             State::Superseded { then, .. } => then.is_some(),
             State::Idle => false,
         }
@@ -122,18 +124,18 @@ impl Call {
         match self.state {
             State::Due(at) => Some(at),
             State::Superseded { until, then, .. } => then.map(|_| until),
-            State::Idle | State::Out(_) => None,
+            State::Idle | State::InFlight(_) => None,
         }
     }
 
     pub(super) fn sent(&mut self, ticket: Ticket) {
-        self.state = State::Out(ticket);
+        self.state = State::InFlight(ticket);
     }
 
     /// Records a response. Returns `false` if its ticket is unknown or superseded.
     pub(super) fn answered(&mut self, ticket: Ticket) -> bool {
         match self.state {
-            State::Out(out) if out == ticket => {
+            State::InFlight(out) if out == ticket => {
                 self.state = State::Idle;
                 true
             }
@@ -146,38 +148,40 @@ impl Call {
     }
 
     /// Resets the backoff.
-    pub(super) fn worked(&mut self) {
-        (self.failures, self.trouble, self.failing) = (0, None, None);
+    pub(super) fn succeeded(&mut self) {
+        (self.failures, self.last_error, self.failing_since) = (0, None, None);
     }
 
     /// Records a failure and schedules a retry.
-    pub(super) fn failed(&mut self, trouble: String, now: Timestamp, backoff: Backoff, seed: u64) {
+    pub(super) fn failed(&mut self, last_error: String, now: Timestamp, backoff: Backoff, seed: u64) {
         self.state = State::Due(now + jittered(backoff, self.failures, seed));
         self.failures += 1;
-        self.trouble = Some(trouble);
-        self.failing.get_or_insert(now);
+        self.last_error = Some(last_error);
+        self.failing_since.get_or_insert(now);
     }
 
     /// Measures the duration of the current failures from `now`.
-    pub(super) fn fails_anew(&mut self, now: Timestamp) {
-        self.failing = self.failing.map(|_| now);
+    pub(super) fn restart_failure_timer(&mut self, now: Timestamp) {
+        self.failing_since = self.failing_since.map(|_| now);
     }
 
     /// The time of the first of the consecutive failures, or `None` if the last call succeeded.
-    pub(super) fn failing(&self) -> Option<Timestamp> {
-        self.failing
+    pub(super) fn failing_since(&self) -> Option<Timestamp> {
+        self.failing_since
     }
 
     pub(super) fn fault(&self) -> Option<&str> {
-        self.trouble.as_deref()
+        self.last_error.as_deref()
     }
 
     /// Describes the last error and the next retry.
-    pub(super) fn trouble(&self, now: Timestamp) -> Option<String> {
-        let trouble = self.trouble.as_ref()?;
+    pub(super) fn describe_error(&self, now: Timestamp) -> Option<String> {
+        let last_error = self.last_error.as_ref()?;
         Some(match self.state {
-            State::Due(at) if now < at => format!("{trouble}; retrying in {}", super::words(at.since(now))),
-            _ => format!("{trouble}; retrying now"),
+            State::Due(at) if now < at => {
+                format!("{last_error}; retrying in {}", super::words(at.since(now)))
+            }
+            _ => format!("{last_error}; retrying now"),
         })
     }
 }
@@ -197,7 +201,7 @@ pub(super) struct Calls {
     pub(super) query_staged: Call,
     pub(super) stage: Call,
     pub(super) collect: Call,
-    pub(super) look: Call,
+    pub(super) prestart: Call,
     pub(super) migrate: Call,
     pub(super) stop_migration: Call,
 }
@@ -217,7 +221,7 @@ impl Calls {
             &self.query_staged,
             &self.stage,
             &self.collect,
-            &self.look,
+            &self.prestart,
         ]
     }
 }
@@ -240,10 +244,10 @@ mod tests {
     #[test]
     fn a_superseded_call_holds_the_next_one_back_until_it_is_answered() {
         let mut call = Call::default();
-        call.plan(Timestamp(0));
+        call.schedule(Timestamp(0));
         call.sent(Ticket(1));
         call.supersede(Timestamp(5));
-        call.plan(Timestamp(5));
+        call.schedule(Timestamp(5));
         assert!(!call.is_due(Timestamp(5)), "the first call is still under way");
         assert!(!call.answered(Ticket(1)), "its answer no longer matters");
         assert!(call.is_due(Timestamp(5)));
@@ -254,8 +258,8 @@ mod tests {
         let mut call = Call::default();
         call.sent(Ticket(1));
         call.supersede(Timestamp(0));
-        call.plan(Timestamp(0));
-        assert!(call.is_due(Timestamp(0) + SUPERSEDED_LIMIT));
+        call.schedule(Timestamp(0));
+        assert!(call.is_due(Timestamp(0) + SUPERSEDED_TIMEOUT));
     }
 
     #[test]
@@ -263,7 +267,7 @@ mod tests {
         let mut call = Call::default();
         call.sent(Ticket(1));
         call.supersede(Timestamp(5));
-        call.plan(Timestamp(5));
+        call.schedule(Timestamp(5));
         assert!(!call.answered(Ticket(2)));
         assert!(!call.is_due(Timestamp(5)), "the first call is still under way");
     }
@@ -278,15 +282,15 @@ mod tests {
         };
         fails(&mut call, 10);
         fails(&mut call, 5_000);
-        assert_eq!(call.failing(), Some(Timestamp(10)));
+        assert_eq!(call.failing_since(), Some(Timestamp(10)));
         let due = call.deadline().unwrap();
-        let trouble = call.trouble(Timestamp(5_000)).unwrap();
-        assert!(trouble.starts_with("no route; retrying in "), "{trouble}");
-        assert_eq!(call.trouble(due).as_deref(), Some("no route; retrying now"));
-        call.fails_anew(Timestamp(9_000));
-        assert_eq!(call.failing(), Some(Timestamp(9_000)));
-        call.worked();
-        call.fails_anew(Timestamp(9_500));
-        assert_eq!((call.failing(), call.fault()), (None, None));
+        let last_error = call.describe_error(Timestamp(5_000)).unwrap();
+        assert!(last_error.starts_with("no route; retrying in "), "{last_error}");
+        assert_eq!(call.describe_error(due).as_deref(), Some("no route; retrying now"));
+        call.restart_failure_timer(Timestamp(9_000));
+        assert_eq!(call.failing_since(), Some(Timestamp(9_000)));
+        call.succeeded();
+        call.restart_failure_timer(Timestamp(9_500));
+        assert_eq!((call.failing_since(), call.fault()), (None, None));
     }
 }

@@ -11,22 +11,22 @@ use crate::{Release, ReleaseId, Timestamp, fleet::ServiceAssignment};
 #[derive(Debug, Default)]
 pub(super) struct Staging {
     /// The release that is being staged.
-    pub(super) now: Option<ReleaseId>,
+    pub(super) current: Option<ReleaseId>,
     /// The store changed while it was being listed, so the response may be stale.
     outdated: bool,
     /// A signature arrived during the current attempt, which may have missed it.
     signed_meanwhile: bool,
-    pub(super) troubles: BTreeMap<ReleaseId, Trouble>,
+    pub(super) failed: BTreeMap<ReleaseId, StageFailure>,
 }
 
 /// The retry state of a release that failed to stage.
 #[derive(Debug)]
-pub(super) struct Trouble {
+pub(super) struct StageFailure {
     failures: u32,
     pub(super) reason: String,
-    pub(super) again: Timestamp,
+    pub(super) retry_at: Timestamp,
     /// This reason has been reported to the fleet.
-    pub(super) told: bool,
+    pub(super) reported: bool,
 }
 
 impl Host {
@@ -34,7 +34,7 @@ impl Host {
         self.seen.staged.as_ref().is_some_and(|staged| staged.contains(release))
     }
 
-    pub(super) fn staged_read(
+    pub(super) fn on_staged_read(
         &mut self,
         ticket: Ticket,
         result: Result<BTreeSet<ReleaseId>, FaultSeen>,
@@ -44,41 +44,41 @@ impl Host {
             return;
         }
         if std::mem::take(&mut self.staging.outdated) {
-            return self.calls.query_staged.plan(now);
+            return self.calls.query_staged.schedule(now);
         }
         match result {
             Ok(staged) => {
-                self.calls.query_staged.worked();
+                self.calls.query_staged.succeeded();
                 self.seen.staged = Some(staged);
             }
             Err(fault) => self.calls.query_staged.failed(fault.text, now, STAGE_BACKOFF, self.setup.seed),
         }
     }
 
-    pub(super) fn stage_ended(&mut self, ticket: Ticket, result: Result<(), FaultSeen>, now: Timestamp) {
+    pub(super) fn on_stage_ended(&mut self, ticket: Ticket, result: Result<(), FaultSeen>, now: Timestamp) {
         if !self.calls.stage.answered(ticket) {
             return;
         }
-        let Some(release) = self.staging.now.take() else { return };
+        let Some(release) = self.staging.current.take() else { return };
         let signed = std::mem::take(&mut self.staging.signed_meanwhile);
-        self.staging.outdated |= self.calls.query_staged.is_out();
+        self.staging.outdated |= self.calls.query_staged.is_in_flight();
         match result {
             Ok(()) => {
-                self.staging.troubles.remove(&release);
+                self.staging.failed.remove(&release);
                 // The host is down until this release starts, so retry the start immediately.
-                if self.is_back(&release) {
+                if self.is_recovery_release(&release) {
                     self.calls.act.advance(now);
                 }
                 self.seen.staged.get_or_insert_default().insert(release);
             }
             Err(fault) => {
-                let before = self.staging.troubles.remove(&release);
+                let before = self.staging.failed.remove(&release);
                 let failures = before.as_ref().map_or(0, |before| before.failures);
-                let again =
+                let retry_at =
                     if signed { now } else { now + jittered(STAGE_BACKOFF, failures, self.setup.seed) };
-                let told = before.is_some_and(|before| before.told && before.reason == fault.text);
-                let trouble = Trouble { failures: failures + 1, reason: fault.text, again, told };
-                self.staging.troubles.insert(release, trouble);
+                let reported = before.is_some_and(|before| before.reported && before.reason == fault.text);
+                let failure = StageFailure { failures: failures + 1, reason: fault.text, retry_at, reported };
+                self.staging.failed.insert(release, failure);
             }
         }
     }
@@ -90,21 +90,21 @@ impl Host {
             if before == Some(signatures) {
                 continue;
             }
-            self.staging.signed_meanwhile |= self.staging.now.as_ref() == Some(release);
-            if let Some(trouble) = self.staging.troubles.get_mut(release) {
-                trouble.again = now;
+            self.staging.signed_meanwhile |= self.staging.current.as_ref() == Some(release);
+            if let Some(failure) = self.staging.failed.get_mut(release) {
+                failure.retry_at = now;
             }
         }
     }
 
     /// The releases to stage: first the one that the host needs to recover, in case the store lost it, then the assigned ones.
-    pub(super) fn wanted_here(&self) -> impl Iterator<Item = &Release> {
+    pub(super) fn required_releases(&self) -> impl Iterator<Item = &Release> {
         let assigned = self.assigned.iter().flat_map(|(_, assigned)| &assigned.stage);
-        self.comes_back_with().into_iter().chain(assigned)
+        self.recovery_release().into_iter().chain(assigned)
     }
 
     /// The release that the host is rolling back to, or restarting after a reboot.
-    fn comes_back_with(&self) -> Option<&Release> {
+    fn recovery_release(&self) -> Option<&Release> {
         match &self.ledger.change {
             Some(change) if change.phase.is_going() => None,
             Some(change) => self.target(change),
@@ -112,31 +112,31 @@ impl Host {
         }
     }
 
-    fn is_back(&self, release: &ReleaseId) -> bool {
-        self.comes_back_with().is_some_and(|back| back.id == *release)
+    fn is_recovery_release(&self, release: &ReleaseId) -> bool {
+        self.recovery_release().is_some_and(|back| back.id == *release)
     }
 
     /// The next required release that is neither staged nor in backoff.
     fn to_stage(&self, now: Timestamp) -> Option<&Release> {
         let staged = self.seen.staged.as_ref()?;
-        let ready = |id| self.staging.troubles.get(id).is_none_or(|trouble| trouble.again <= now);
-        self.wanted_here().find(|release| !staged.contains(&release.id) && ready(&release.id))
+        let ready = |id| self.staging.failed.get(id).is_none_or(|failure| failure.retry_at <= now);
+        self.required_releases().find(|release| !staged.contains(&release.id) && ready(&release.id))
     }
 
     pub(super) fn stage(&mut self, now: Timestamp) {
         if self.assigned.is_some() {
-            let wanted: BTreeSet<_> = self.wanted_here().map(|release| release.id.clone()).collect();
-            self.staging.troubles.retain(|id, _| wanted.contains(id));
+            let wanted: BTreeSet<_> = self.required_releases().map(|release| release.id.clone()).collect();
+            self.staging.failed.retain(|id, _| wanted.contains(id));
         }
-        if self.calls.stage.is_out() || self.calls.collect.is_out() {
+        if self.calls.stage.is_in_flight() || self.calls.collect.is_in_flight() {
             return;
         }
         if let Some(release) = self.to_stage(now).cloned() {
             let ticket = self.ticket();
             self.calls.stage.sent(ticket);
-            self.staging.now = Some(release.id.clone());
+            self.staging.current = Some(release.id.clone());
             // Recovery must not depend on the balancer being reachable (P8).
-            let preflight = !self.is_back(&release.id);
+            let preflight = !self.is_recovery_release(&release.id);
             return self.emit(Effect::Stage { ticket, release, preflight });
         }
         if self.calls.collect.is_due(now) {
@@ -163,7 +163,7 @@ impl Host {
         self.emit(Effect::Collect { ticket, keep });
     }
 
-    pub(super) fn collected(
+    pub(super) fn on_collected(
         &mut self,
         ticket: Ticket,
         result: Result<Vec<ReleaseId>, FaultSeen>,
@@ -174,8 +174,8 @@ impl Host {
         }
         match result {
             Ok(removed) => {
-                self.calls.collect.worked();
-                self.staging.outdated |= self.calls.query_staged.is_out();
+                self.calls.collect.succeeded();
+                self.staging.outdated |= self.calls.query_staged.is_in_flight();
                 if let Some(staged) = &mut self.seen.staged {
                     staged.retain(|release| !removed.contains(release));
                 }
@@ -186,6 +186,6 @@ impl Host {
 
     /// The retry times of the releases that failed to stage.
     pub(super) fn staging_deadlines(&self) -> impl Iterator<Item = Timestamp> {
-        self.staging.troubles.values().map(|trouble| trouble.again)
+        self.staging.failed.values().map(|failure| failure.retry_at)
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     Denied, Effect, Host, Instances, Process, Side, TargetHealth, Ticket,
-    observation::{Life, Restarts, standing_words},
+    observation::{Liveness, Restarts, describe_standing},
     retries::KEEPER_BACKOFF,
 };
 use crate::{
@@ -12,41 +12,41 @@ use crate::{
     fleet::{Availability, Cause, Report},
 };
 
-const PROBE_EVERY: Duration = Duration::from_secs(1);
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum probe interval for a process that is not healthy yet.
-const PROBE_FIRST: Duration = Duration::from_millis(50);
+const MIN_PROBE_INTERVAL: Duration = Duration::from_millis(50);
 /// The number of consecutive probe failures after which the host counts as unavailable.
-const PROBE_MISSES: u32 = 3;
-const STANDING_EVERY: Duration = Duration::from_secs(10);
+const MAX_PROBE_FAILURES: u32 = 3;
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// The shorter interval after an out-of-service reading, which may be stale.
-const STANDING_AGAIN: Duration = Duration::from_secs(2);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Minimum time between the responses behind two readings, so that one cached response is not counted twice.
-const STANDING_APART: Duration = Duration::from_secs(1);
+const MIN_READING_GAP: Duration = Duration::from_secs(1);
 /// The number of consecutive out-of-service readings after which the host counts as unavailable.
-const STANDING_MISSES: u32 = 2;
+const MAX_BAD_READINGS: u32 = 2;
 
 /// The host's own view of its availability.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     /// `None` until the first checks complete.
-    pub(super) mine: Option<Availability>,
+    pub(super) availability: Option<Availability>,
     /// The cause of the current availability, and its description.
     pub(super) why: Option<(Cause, String)>,
     /// The host was reported unavailable, but a freeze excused the release.
-    acquitted: bool,
+    excused: bool,
     pub(super) restarts: Restarts,
 }
 
 /// The availability of a steady service, with its cause.
 #[derive(Debug)]
-struct Found {
+struct Assessment {
     availability: Availability,
     cause: Cause,
     reason: String,
 }
 
-fn out(cause: Cause, reason: String) -> Option<Found> {
-    Some(Found { availability: Availability::Out, cause, reason })
+fn unavailable(cause: Cause, reason: String) -> Option<Assessment> {
+    Some(Assessment { availability: Availability::Out, cause, reason })
 }
 
 impl Host {
@@ -54,8 +54,8 @@ impl Host {
     pub(super) fn begin_watch(&mut self, now: Timestamp) {
         self.enter(now);
         let serves = self.ledger.serving.is_some();
-        self.watch.mine = Some(if serves { Availability::In } else { Availability::Out });
-        (self.watch.why, self.watch.acquitted) = (None, false);
+        self.watch.availability = Some(if serves { Availability::In } else { Availability::Out });
+        (self.watch.why, self.watch.excused) = (None, false);
         self.plan_watch(now);
     }
 
@@ -65,37 +65,37 @@ impl Host {
         let Some(serving) = &self.ledger.serving else { return };
         let replaced =
             matches!(self.process(), Some(Process::Running { release, .. }) if *release != serving.id);
-        if !replaced && self.life(&serving.id, None) != Life::Runs {
+        if !replaced && self.liveness(&serving.id, None) != Liveness::Running {
             self.begin_return(now);
         } else if self.ledger.returning {
-            self.calls.act.plan(now);
+            self.calls.act.schedule(now);
         }
     }
 
     fn plan_watch(&mut self, now: Timestamp) {
         if self.ledger.serving.is_some() {
-            self.calls.probe.plan(now);
-            self.calls.standing.plan(now);
-            self.calls.keep.plan(now);
-            self.calls.look.plan(now);
+            self.calls.probe.schedule(now);
+            self.calls.standing.schedule(now);
+            self.calls.keep.schedule(now);
+            self.calls.prestart.schedule(now);
         }
     }
 
     fn begin_return(&mut self, now: Timestamp) {
-        self.remember().returning = true;
-        self.calls.act.hasten(now);
+        self.ledger_mut().returning = true;
+        self.calls.act.schedule_by(now);
     }
 
     /// Enables automatic restarts and probes once a returning service has started.
-    pub(super) fn returned(&mut self, now: Timestamp) {
-        self.calls.keep.hasten(now);
-        self.calls.probe.hasten(now);
+    pub(super) fn on_restarted(&mut self, now: Timestamp) {
+        self.calls.keep.schedule_by(now);
+        self.calls.probe.schedule_by(now);
     }
 
     /// The next action for a returning service: start it, then register it once it is healthy.
-    pub(super) fn returning_act(&self, ticket: Ticket) -> Option<Effect> {
+    pub(super) fn returning_action(&self, ticket: Ticket) -> Option<Effect> {
         let release = self.ledger.serving.clone().filter(|_| self.ledger.returning)?;
-        if self.life(&release.id, None) == Life::Runs {
+        if self.liveness(&release.id, None) == Liveness::Running {
             return (self.setup.headful && self.is_healthy()).then_some(Effect::Join { ticket });
         }
         let start = Effect::VerifyAndStart { ticket, fence: self.newest_fence(self.ledger.front()), release };
@@ -118,11 +118,11 @@ impl Host {
     }
 
     pub(super) fn is_healthy(&self) -> bool {
-        !self.setup.probe || 0 < self.wait.passes
+        !self.setup.probe || 0 < self.wait.probe_passes
     }
 
     /// Updates the host's availability, and reports changes to the fleet.
-    pub(super) fn watch_over(&mut self, now: Timestamp) {
+    pub(super) fn monitor_availability(&mut self, now: Timestamp) {
         self.keep_running(now);
         let restarts = match self.process() {
             Some(Process::Running { restarts, .. } | Process::Exited { restarts, .. }) => *restarts,
@@ -132,17 +132,17 @@ impl Host {
         if self.ledger.change.is_some() {
             return;
         }
-        self.forget_freezes(now);
-        self.go_on_returning(now);
-        let Some(Found { availability, cause, reason }) = self.look(now) else { return };
-        let before = self.watch.mine.replace(availability);
+        self.expire_freezes(now);
+        self.continue_return(now);
+        let Some(Assessment { availability, cause, reason }) = self.assess(now) else { return };
+        let before = self.watch.availability.replace(availability);
         // The service did not recover within its grace period.
-        let condemned = self.watch.acquitted && cause == Cause::Release;
-        if before == Some(availability) && !condemned {
+        let grace_expired = self.watch.excused && cause == Cause::Release;
+        if before == Some(availability) && !grace_expired {
             return;
         }
-        self.watch.acquitted = availability == Availability::Out
-            && self.wait.frozen.acquits(self.policy().deadlines.healthy, now);
+        self.watch.excused = availability == Availability::Out
+            && self.wait.frozen.excuses_release(self.policy().deadlines.healthy, now);
         self.watch.why = Some((cause, reason));
         if before.is_some() {
             let report = self.availability_report(availability);
@@ -164,10 +164,10 @@ impl Host {
         Report::Availability { availability, cause, reason, tail: "".into(), of }
     }
 
-    fn go_on_returning(&mut self, now: Timestamp) {
+    fn continue_return(&mut self, now: Timestamp) {
         let Some(serving) = &self.ledger.serving else { return };
-        let life = self.life(&serving.id, None);
-        let stopped = self.seen.asked
+        let liveness = self.liveness(&serving.id, None);
+        let stopped = self.seen.confirmed
             && (self.process() == Some(&Process::Stopped) || !self.lost_instances().is_empty());
         if !self.ledger.returning {
             if stopped {
@@ -175,39 +175,48 @@ impl Host {
             }
             return;
         }
-        match life {
-            Life::Runs if !self.is_healthy() => {}
-            Life::Runs if self.setup.headful && self.wait.acted.is_none() => self.calls.act.plan(now),
-            Life::Runs if self.is_in_service() => self.remember().returning = false,
-            Life::Runs | Life::Ended(_) | Life::Unsure => {}
-            Life::Gone => self.calls.act.plan(now),
+        match liveness {
+            Liveness::Running if !self.is_healthy() => {}
+            Liveness::Running if self.setup.headful && self.wait.acted_at.is_none() => {
+                self.calls.act.schedule(now)
+            }
+            Liveness::Running if self.is_in_service() => self.ledger_mut().returning = false,
+            Liveness::Running | Liveness::Exited(_) | Liveness::Unconfirmed => {}
+            Liveness::Missing => self.calls.act.schedule(now),
         }
     }
 
     /// Determines the host's availability, or returns `None` if the observations are inconclusive.
-    fn look(&self, now: Timestamp) -> Option<Found> {
+    fn assess(&self, now: Timestamp) -> Option<Assessment> {
         let (frozen, limit) = (&self.wait.frozen, self.policy().deadlines.healthy);
         let Some(serving) = &self.ledger.serving else {
-            return out(Cause::Surroundings, "nothing is to run here".to_owned());
+            return unavailable(Cause::Surroundings, "nothing is to run here".to_owned());
         };
-        match self.life(&serving.id, None) {
-            Life::Runs => {}
-            Life::Ended(exit) => {
-                let cause = frozen.blame(exit.blames(), limit, now);
-                return out(cause, format!("{}{}", self.end_words(exit), frozen.words()));
+        match self.liveness(&serving.id, None) {
+            Liveness::Running => {}
+            Liveness::Exited(exit) => {
+                let cause = frozen.attribute(exit.cause(), limit, now);
+                return unavailable(
+                    cause,
+                    format!("{}{}", self.describe_process_exit(exit), frozen.suffix()),
+                );
             }
-            Life::Gone => return out(Cause::Surroundings, "it does not run".to_owned()),
-            Life::Unsure => return None,
+            Liveness::Missing => return unavailable(Cause::Surroundings, "it does not run".to_owned()),
+            Liveness::Unconfirmed => return None,
         }
-        if PROBE_MISSES <= self.wait.misses {
-            let why = self.wait.miss.as_deref().unwrap_or("no answer");
-            let text = format!("the probe failed {PROBE_MISSES} times in a row: {why}{}", frozen.words());
+        if MAX_PROBE_FAILURES <= self.wait.probe_failures {
+            let why = self.wait.probe_error.as_deref().unwrap_or("no answer");
+            let text =
+                format!("the probe failed {MAX_PROBE_FAILURES} times in a row: {why}{}", frozen.suffix());
             // A service that was restarted, for example after a reboot, may be slow to become healthy.
             let cause = if self.ledger.returning { Cause::Surroundings } else { Cause::Release };
-            return out(frozen.blame(cause, limit, now), text);
+            return unavailable(frozen.attribute(cause, limit, now), text);
         }
         if self.ledger.returning {
-            return out(Cause::Surroundings, "it was started again, and is not in service yet".to_owned());
+            return unavailable(
+                Cause::Surroundings,
+                "it was started again, and is not in service yet".to_owned(),
+            );
         }
         if !self.is_healthy() {
             return None;
@@ -215,9 +224,9 @@ impl Host {
         if self.setup.headful {
             match &self.seen.standing {
                 Some(TargetHealth::InService) if 0 < self.wait.readings => {}
-                Some(standing) if STANDING_MISSES <= self.wait.not_in_service => {
-                    let says = standing_words(standing);
-                    return out(
+                Some(standing) if MAX_BAD_READINGS <= self.wait.not_in_service => {
+                    let says = describe_standing(standing);
+                    return unavailable(
                         Cause::Surroundings,
                         format!("the probe passes, but the balancer says {says}"),
                     );
@@ -226,7 +235,7 @@ impl Host {
             }
         }
         let reason = "it is healthy and in service".to_owned();
-        Some(Found { availability: Availability::In, cause: Cause::Surroundings, reason })
+        Some(Assessment { availability: Availability::In, cause: Cause::Surroundings, reason })
     }
 
     /// Enables the keeper's automatic restarts on a steady or stuck host.
@@ -234,19 +243,21 @@ impl Host {
         if !self.calls.keep.is_due(now) {
             return;
         }
-        let under = match self.process() {
+        let process_fence = match self.process() {
             Some(Process::Running { fence, .. } | Process::Exited { fence, .. }) => Some(*fence),
             Some(Process::Stopped) | None => None,
         };
         let stuck =
             self.ledger.change.as_ref().is_some_and(|change| change.told == crate::fleet::PhaseKind::Stuck);
-        let Some(under) = under.filter(|_| stuck || self.ledger.change.is_none()) else {
+        let Some(process_fence) = process_fence.filter(|_| stuck || self.ledger.change.is_none()) else {
             return self.calls.keep.reset();
         };
         let ticket = self.ticket();
         self.calls.keep.sent(ticket);
-        let fence =
-            self.front().and_then(|observed| observed.fence).map_or(under, |newest| newest.max(under));
+        let fence = self
+            .front()
+            .and_then(|observed| observed.fence)
+            .map_or(process_fence, |newest| newest.max(process_fence));
         let keep = Effect::KeepRunning { ticket, fence, keep: true };
         // Pending instances still run the release that failed.
         let keep = match self.batches() {
@@ -256,43 +267,43 @@ impl Host {
         self.emit(keep);
     }
 
-    pub(super) fn kept(&mut self, ticket: Ticket, result: Result<(), Denied>, now: Timestamp) {
+    pub(super) fn on_kept(&mut self, ticket: Ticket, result: Result<(), Denied>, now: Timestamp) {
         if !self.calls.keep.answered(ticket) {
             return;
         }
-        let trouble = match result {
-            Ok(()) => return self.calls.keep.worked(),
+        let error = match result {
+            Ok(()) => return self.calls.keep.succeeded(),
             Err(Denied::Fault(fault)) => fault.text,
             Err(Denied::Occupied { text } | Denied::Exec { text }) => text,
             Err(Denied::Stale { newest }) => {
-                self.calls.observe.plan(now);
+                self.calls.observe.schedule(now);
                 format!("keep it running: the supervisor has seen fence {newest}, which is newer")
             }
         };
-        self.calls.keep.failed(trouble, now, KEEPER_BACKOFF, self.setup.seed);
+        self.calls.keep.failed(error, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
-    pub(super) fn watch_standing_pause(&self) -> Option<Duration> {
+    pub(super) fn steady_standing_interval(&self) -> Option<Duration> {
         match self.wait.not_in_service {
             _ if self.ledger.returning => None,
-            0 => Some(STANDING_EVERY),
-            count if count < STANDING_MISSES => Some(STANDING_AGAIN),
-            _ => Some(STANDING_EVERY),
+            0 => Some(POLL_INTERVAL),
+            count if count < MAX_BAD_READINGS => Some(RECHECK_INTERVAL),
+            _ => Some(POLL_INTERVAL),
         }
     }
 
     /// The maximum age of a cached balancer response. During and right after a change, the host needs a fresh one.
     /// Steady hosts all make the same query, so they accept another host's response if it is newer than their last.
     pub(super) fn standing_age(&self, now: Timestamp) -> Duration {
-        let rests = self.ledger.change.is_none() && !self.ledger.returning;
-        let last = self.wait.read.filter(|_| rests).unwrap_or(now);
-        now.since(last).min(STANDING_EVERY).saturating_sub(STANDING_APART)
+        let is_steady = self.ledger.change.is_none() && !self.ledger.returning;
+        let last = self.wait.read_at.filter(|_| is_steady).unwrap_or(now);
+        now.since(last).min(POLL_INTERVAL).saturating_sub(MIN_READING_GAP)
     }
 
-    pub(super) fn watch_probe_pause(&self, now: Timestamp) -> Duration {
-        if 0 < self.wait.passes {
-            return PROBE_EVERY;
+    pub(super) fn steady_probe_interval(&self, now: Timestamp) -> Duration {
+        if 0 < self.wait.probe_passes {
+            return PROBE_INTERVAL;
         }
-        (self.wait.elapsed(now) / 10).clamp(PROBE_FIRST, PROBE_EVERY)
+        (self.wait.elapsed(now) / 10).clamp(MIN_PROBE_INTERVAL, PROBE_INTERVAL)
     }
 }

@@ -7,20 +7,23 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::{
-    Denied, Effect, FaultKind, FaultSeen, Host, Observation, Side, Step, TargetHealth,
-    change::{DRAIN_SEEN, INSIST},
-    observation::{POLL_LEAST, Wait},
-    retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
-    words,
+use crate::{
+    ReleaseId, Timestamp,
+    fleet::Availability,
+    host::{
+        Denied, Effect, FaultKind, FaultSeen, Host, Observation, Side, Step, TargetHealth,
+        change::{DRAIN_MARGIN, REPEAT_AFTER},
+        observation::{MIN_POLL_INTERVAL, Wait},
+        retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
+        words,
+    },
 };
-use crate::{ReleaseId, Timestamp, fleet::Availability};
 
 /// Both sides serve for half of the soak, up to this limit. Each node of a balancer runs its own health checks, so
 /// some nodes may lag behind the first in-service reading.
-const BOTH: Duration = Duration::from_secs(5);
+const MAX_BOTH_SERVING: Duration = Duration::from_secs(5);
 /// Time for the new release of a first overlap to notice that the old process has ended.
-const ALONE: Duration = Duration::from_secs(2);
+const MIN_TIME_ALONE: Duration = Duration::from_secs(2);
 
 /// The release that remains on the other side.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -73,16 +76,16 @@ impl Host {
     /// Whether the old release on the other side keeps the host in service.
     pub(crate) fn other_serves(&self) -> bool {
         let stays = self.ledger.other().is_some_and(|other| other.warm && other.step == Retirement::Serving);
-        stays && !self.other_is_dead() && self.watch.mine != Some(Availability::Out)
+        stays && !self.other_is_dead() && self.watch.availability != Some(Availability::Out)
     }
 
     fn other_is_dead(&self) -> bool {
-        self.back().is_some_and(Observation::nothing_runs)
+        self.other_side().is_some_and(Observation::nothing_runs)
     }
 
     fn retire_to(&mut self, step: Retirement) {
         let cold = step == Retirement::Leaving && self.other_is_dead();
-        if let Some(other) = self.remember().sides.as_mut().and_then(|sides| sides.other.as_mut()) {
+        if let Some(other) = self.ledger_mut().sides.as_mut().and_then(|sides| sides.other.as_mut()) {
             (other.step, other.warm) = (step, other.warm && !cold);
         }
     }
@@ -96,14 +99,14 @@ impl Host {
             self.retirement(),
             Some(Retirement::Leaving | Retirement::Draining | Retirement::Stopping)
         ) {
-            self.calls.other_act.plan(now);
+            self.calls.other_act.schedule(now);
         }
     }
 
     /// Retires a side that a stuck change left in service. Called when a stop-first change begins.
-    pub(crate) fn dismiss_other(&mut self, now: Timestamp) {
+    pub(crate) fn retire_leftover_side(&mut self, now: Timestamp) {
         if self.retirement() == Some(Retirement::Serving)
-            && let Some(other) = self.remember().sides.as_mut().and_then(|sides| sides.other.as_mut())
+            && let Some(other) = self.ledger_mut().sides.as_mut().and_then(|sides| sides.other.as_mut())
         {
             (other.step, other.warm) = (Retirement::Leaving, false);
             self.enter_retirement(now);
@@ -113,13 +116,13 @@ impl Host {
     /// Whether the front side is known to be healthy and in service.
     fn front_serves(&self) -> bool {
         let Some(change) = &self.ledger.change else { return true };
-        let both = (self.policy().soak / 2).min(BOTH);
-        let seen = !self.setup.headful || self.wait.seen_after(self.wait.read, both);
+        let both = (self.policy().soak / 2).min(MAX_BOTH_SERVING);
+        let seen = !self.setup.headful || self.wait.seen_after(self.wait.read_at, both);
         change.phase.step() == Some(Step::Soaking) && seen && self.is_in_service() && self.is_healthy()
     }
 
     /// Whether the current change may still roll back to the other side.
-    fn may_step_back(&self) -> bool {
+    fn may_reverse_overlap(&self) -> bool {
         self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces() && change.phase.is_going())
     }
 
@@ -135,9 +138,9 @@ impl Host {
 
     /// Whether the new release of a first overlap has run without the old process for long enough, and was probed after that.
     pub(crate) fn has_outlived_other(&self, now: Timestamp) -> bool {
-        let checked = if self.setup.probe { self.wait.probed } else { Some(now) };
-        let is_proven = |alone| checked.is_some_and(|checked| alone + ALONE <= checked);
-        self.ledger.other().is_none() && self.wait.alone.is_none_or(is_proven)
+        let checked = if self.setup.probe { self.wait.probed_at } else { Some(now) };
+        let is_proven = |alone| checked.is_some_and(|checked| alone + MIN_TIME_ALONE <= checked);
+        self.ledger.other().is_none() && self.wait.alone_since.is_none_or(is_proven)
     }
 
     /// Advances the retirement and sends its calls.
@@ -146,10 +149,12 @@ impl Host {
         let settled = self.policy().settle <= self.other_wait.elapsed(now);
         let next = match step {
             Retirement::Serving if self.front_serves() => Some(Retirement::Leaving),
-            Retirement::Serving if self.other_is_dead() && !self.may_step_back() => Some(Retirement::Leaving),
+            Retirement::Serving if self.other_is_dead() && !self.may_reverse_overlap() => {
+                Some(Retirement::Leaving)
+            }
             // The balancer has been removed from the configuration.
             Retirement::Leaving | Retirement::Draining if !self.setup.headful => Some(Retirement::Idle),
-            Retirement::Idle if settled && (!self.may_step_back() || self.awaits_old_end(now)) => {
+            Retirement::Idle if settled && (!self.may_reverse_overlap() || self.awaits_old_end(now)) => {
                 Some(Retirement::Stopping)
             }
             _ => None,
@@ -177,7 +182,7 @@ impl Host {
         if self.calls.other_standing.is_due(now) {
             let ticket = self.ticket();
             self.calls.other_standing.sent(ticket);
-            self.other_wait.reading = now;
+            self.other_wait.query_sent_at = now;
             self.emit(Effect::QueryStanding { ticket, age: Duration::ZERO }.on(side));
         }
     }
@@ -187,88 +192,90 @@ impl Host {
         (self.retirement()? == Retirement::Idle).then(|| self.other_wait.reaches(self.policy().settle))
     }
 
-    pub(crate) fn other_left(&mut self, result: Result<Option<Duration>, FaultSeen>, now: Timestamp) {
+    pub(crate) fn on_other_left(&mut self, result: Result<Option<Duration>, FaultSeen>, now: Timestamp) {
         match result {
             Ok(drain) => {
-                self.calls.other_act.worked();
+                self.calls.other_act.succeeded();
                 let wait = &mut self.other_wait;
-                wait.acted = Some(now);
+                wait.acted_at = Some(now);
                 wait.drain_limit =
                     wait.drain_limit.or(drain.map(|drain| wait.elapsed(now).saturating_add(drain)));
-                self.calls.other_standing.hasten(now + POLL_LEAST);
+                self.calls.other_standing.schedule_by(now + MIN_POLL_INTERVAL);
             }
             Err(fault) => {
                 let mut text = fault.text;
                 if fault.kind == FaultKind::Permanent {
                     text.push_str("; fix that, or deregister the target by hand");
-                    self.calls.other_standing.plan(now + POLL_LEAST);
+                    self.calls.other_standing.schedule(now + MIN_POLL_INTERVAL);
                 }
                 self.calls.other_act.failed(text, now, BALANCER_BACKOFF, self.setup.seed);
             }
         }
     }
 
-    pub(crate) fn other_standing_read(&mut self, result: Result<TargetHealth, FaultSeen>, now: Timestamp) {
+    pub(crate) fn on_other_standing_read(&mut self, result: Result<TargetHealth, FaultSeen>, now: Timestamp) {
         let standing = match result {
             Ok(standing) => standing,
             Err(fault) => {
                 return self.calls.other_standing.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
             }
         };
-        self.calls.other_standing.worked();
+        self.calls.other_standing.succeeded();
         let draining = standing == TargetHealth::Draining;
-        if standing == TargetHealth::Absent || draining && self.other_is_dead() {
+        if standing == TargetHealth::Absent || (draining && self.other_is_dead()) {
             self.retire_to(Retirement::Idle);
             return self.enter_retirement(now);
         }
         if draining && self.other_is_registered() {
             self.retire_to(Retirement::Draining);
         }
-        if !draining && self.other_wait.acted.take_if(|acted| INSIST <= now.since(*acted)).is_some() {
-            self.calls.other_act.plan(now);
+        if !draining
+            && self.other_wait.acted_at.take_if(|acted_at| REPEAT_AFTER <= now.since(*acted_at)).is_some()
+        {
+            self.calls.other_act.schedule(now);
         }
-        self.calls.other_standing.plan(now + self.other_pause(draining, now));
+        self.calls.other_standing.schedule(now + self.other_poll_interval(draining, now));
     }
 
     /// Polls rarely while the end of the drain is far off, because many hosts drain at once and share the balancer's API.
-    fn other_pause(&self, draining: bool, now: Timestamp) -> Duration {
+    fn other_poll_interval(&self, draining: bool, now: Timestamp) -> Duration {
         let wait = &self.other_wait;
         let elapsed = wait.elapsed(now);
         let left = wait.drain_limit.filter(|_| draining).unwrap_or_default().saturating_sub(elapsed);
-        wait.poll(wait.reading, now).max(left.min(elapsed))
+        wait.poll(wait.query_sent_at, now).max(left.min(elapsed))
     }
 
-    pub(crate) fn other_stopped(&mut self, result: Result<Observation, Denied>, now: Timestamp) {
-        let trouble = match result {
+    pub(crate) fn on_other_stopped(&mut self, result: Result<Observation, Denied>, now: Timestamp) {
+        let error = match result {
             Ok(observed) => {
-                self.calls.other_act.worked();
-                self.learn(observed, now);
+                self.calls.other_act.succeeded();
+                self.record_observation(observed, now);
                 // A first overlap may still have to swap the sides.
                 let is_first = self.is_first_overlap();
-                self.remember().sides.take_if(|sides| {
+                self.ledger_mut().sides.take_if(|sides| {
                     sides.other = None;
                     sides.front == Side::A && !is_first
                 });
                 if is_first {
-                    self.wait.alone = Some(now);
+                    self.wait.alone_since = Some(now);
                 }
-                return self.look_afresh(now);
+                return self.invalidate_prestart_check(now);
             }
             Err(Denied::Fault(fault)) => fault.text,
             Err(Denied::Occupied { text } | Denied::Exec { text }) => text,
             Err(Denied::Stale { newest }) => {
-                self.calls.observe.plan(now);
+                self.calls.observe.schedule(now);
                 format!("stop: the supervisor has seen fence {newest}, which is newer")
             }
         };
-        self.calls.other_act.failed(trouble, now, KEEPER_BACKOFF, self.setup.seed);
+        self.calls.other_act.failed(error, now, KEEPER_BACKOFF, self.setup.seed);
     }
 
     /// Describes an overdue drain. The drain is not cut short, because the process may still receive requests.
     pub(crate) fn overdue_drain(&self, now: Timestamp) -> Option<String> {
         let other = self.ledger.other()?;
-        let told = self.other_wait.drain_limit.unwrap_or_default().saturating_add(DRAIN_SEEN);
-        let limit = self.policy().deadlines.drain.max(told);
+        let expected = self.other_wait.drain_limit.unwrap_or_default().saturating_add(DRAIN_MARGIN);
+        let limit = self.policy().deadlines.drain.max(expected);
         let drains = matches!(other.step, Retirement::Leaving | Retirement::Draining);
         (drains && limit < self.other_wait.elapsed(now)).then(|| {
             format!(

@@ -5,13 +5,13 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::{
-    Change, Effect, Host, Ledger, Observation, Other, Phase, Process, Retirement, Step, Why,
-    change::{Outcome, WayBack},
-};
 use crate::{
     Fence, Release, Timestamp,
     fleet::{Cause, ChangeGrant, Failure, Order, Overlap, PhaseKind},
+    host::{
+        Change, Effect, Host, Ledger, Observation, Other, Phase, Process, Retirement, RevertReason, Step,
+        change::{Outcome, WayBack},
+    },
 };
 
 /// One of a service's two sets of ports, keepers and targets.
@@ -120,7 +120,7 @@ impl Host {
     }
 
     /// The last observation of the other side.
-    pub(crate) fn back(&self) -> Option<&Observation> {
+    pub(crate) fn other_side(&self) -> Option<&Observation> {
         Some(self.seen.observed.as_ref()?.of(self.ledger.front().other()))
     }
 
@@ -136,7 +136,7 @@ impl Host {
     /// The state of the sides to report to the fleet.
     pub(crate) fn overlap(&self) -> Overlap {
         let overlaps = self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces());
-        let reported = self.believed_overlap().and_then(|it| it.retiring.as_ref());
+        let reported = self.reported_overlap().and_then(|it| it.retiring.as_ref());
         let retiring = self.ledger.other().filter(|other| match other.step {
             Retirement::Serving => false,
             // A release that failed may never have joined. If it outlives its change, it must still hold a migration (P14).
@@ -151,13 +151,13 @@ impl Host {
     }
 
     /// The fleet's view of the sides, or `None` if the fleet does not accept such reports.
-    pub(crate) fn believed_overlap(&self) -> Option<&Overlap> {
+    pub(crate) fn reported_overlap(&self) -> Option<&Overlap> {
         self.assigned.as_ref()?.1.overlap.as_ref()
     }
 
     /// Whether the next change is likely to start something on the other side, which is empty.
     pub(crate) fn expects_overlap(&self) -> bool {
-        let may = self.setup.beside.is_some() && self.policy().beside && self.believed_overlap().is_some();
+        let may = self.setup.beside.is_some() && self.policy().beside && self.reported_overlap().is_some();
         may && self.ledger.serving.is_some() && self.ledger.other().is_none()
     }
 
@@ -172,34 +172,36 @@ impl Host {
     }
 
     /// Whether the change cannot begin before the other side is empty.
-    pub(crate) fn lacks_a_side(&self, grant: &ChangeGrant) -> bool {
-        !self.order_of(grant).replaces() && self.ledger.other().is_some() && self.warm(grant).is_none()
+    pub(crate) fn awaits_free_side(&self, grant: &ChangeGrant) -> bool {
+        !self.order_of(grant).replaces()
+            && self.ledger.other().is_some()
+            && self.reusable_fence(grant).is_none()
     }
 
     /// The fence of a process of the grant's new release that can rejoin from the other side. A restart never reuses one.
-    pub(crate) fn warm(&self, grant: &ChangeGrant) -> Option<Fence> {
+    pub(crate) fn reusable_fence(&self, grant: &ChangeGrant) -> Option<Fence> {
         self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
-        self.runs_behind(grant.to.as_ref().filter(|_| grant.to != grant.from)?)
+        self.fence_on_other_side(grant.to.as_ref().filter(|_| grant.to != grant.from)?)
     }
 
     /// The fence under which `release` runs on the other side.
-    pub(crate) fn runs_behind(&self, wanted: &Release) -> Option<Fence> {
-        match &self.back()?.process {
+    pub(crate) fn fence_on_other_side(&self, wanted: &Release) -> Option<Fence> {
+        match &self.other_side()?.process {
             Process::Running { release, fence, .. } if *release == wanted.id => Some(*fence),
             _ => None,
         }
     }
 
     /// Brings the other side to the front, at the beginning of a change that overlaps.
-    pub(crate) fn step_aside(&mut self, now: Timestamp) {
+    pub(crate) fn begin_overlap(&mut self, now: Timestamp) {
         let (Some(port), Some(serving)) = (self.setup.beside, &self.ledger.serving) else { return };
         let old = Other { release: serving.id.clone(), step: Retirement::Serving, warm: true };
-        self.remember().sides.get_or_insert(Sides { port, front: Side::A, other: None });
+        self.ledger_mut().sides.get_or_insert(Sides { port, front: Side::A, other: None });
         self.swap(old, now);
     }
 
     /// Swaps the old side back to the front if `next` reverses an overlap. Returns the phase in which that side continues.
-    pub(crate) fn step_back(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
+    pub(crate) fn reverse_overlap(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
         let (Phase::Going { step }, Some(goal)) = (&change.phase, &change.goal) else {
             return next;
         };
@@ -218,7 +220,7 @@ impl Host {
             (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
             (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
             (Phase::Aborting { reason }, None) if way_back.restores() => {
-                Phase::Reverting { step: Step::Leaving, why: Why::Abandoned { reason } }
+                Phase::Reverting { step: Step::Leaving, why: RevertReason::Abandoned { reason } }
             }
             (next @ Phase::Aborting { .. }, _) => next,
             // The old release is out of service and must not return, so only the failed one can answer requests.
@@ -236,14 +238,14 @@ impl Host {
             _ => Retirement::Leaving,
         };
         self.swap(Other { release: goal.id.clone(), step, warm: false }, now);
-        if let Some(change) = &mut self.remember().change {
+        if let Some(change) = &mut self.ledger_mut().change {
             change.rejoins = survivor.filter(|_| !matches!(next, Phase::Stuck { .. }));
         }
         next
     }
 
     fn swap(&mut self, other: Other, now: Timestamp) {
-        if let Some(sides) = &mut self.remember().sides {
+        if let Some(sides) = &mut self.ledger_mut().sides {
             (sides.front, sides.other) = (sides.front.other(), Some(other));
         }
         // A call in flight stays with its side, so that the next call there cannot overtake it.
@@ -262,13 +264,13 @@ impl Host {
     }
 
     /// Moves the service back to `port` once `beside` is no longer configured and both sides are empty.
-    pub(crate) fn go_home(&mut self, change: &Change) {
+    pub(crate) fn return_to_side_a(&mut self, change: &Change) {
         if change.order.replaces()
             && self.setup.beside.is_none()
             && self.ledger.sides.is_some()
             && self.ledger.other().is_none()
         {
-            self.remember().sides = None;
+            self.ledger_mut().sides = None;
         }
     }
 }

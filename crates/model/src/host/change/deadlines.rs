@@ -2,35 +2,32 @@
 
 use std::time::Duration;
 
-use crate::Timestamp;
-use crate::host::{Host, Phase, Step};
+use crate::{
+    Timestamp,
+    host::{Host, Phase, Step},
+};
 
 /// How often a step's elapsed time is persisted.
-const CHECKPOINT: Duration = Duration::from_secs(5);
-const PROBE_SOAKING: Duration = Duration::from_secs(1);
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+const SOAK_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between balancer readings during a soak.
-const STANDING_SOAKING: Duration = Duration::from_secs(2);
-const STANDING_SOAKING_LEAST: Duration = Duration::from_millis(50);
+const MAX_SOAK_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const MIN_SOAK_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The target number of balancer readings per soak. A single one might be stale, from before the host deregistered.
-const SOAK_LOOKS: u32 = 4;
+const POLLS_PER_SOAK: u32 = 4;
 /// Interval between balancer readings while a soaking host is recovering.
-const STANDING_RECOVERING: Duration = Duration::from_millis(500);
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Host {
     /// Persists the step's elapsed time, so that a restarted agent can resume from it.
     pub(crate) fn checkpoint(&mut self, now: Timestamp) {
         if self.checkpoint_due().is_some_and(|due| due <= now) {
             self.wait.checkpoint = now;
-            let soaks = self.setup.headful
-                && self
-                    .ledger
-                    .change
-                    .as_ref()
-                    .is_some_and(|change| change.phase.step() == Some(Step::Soaking));
+            let soaks = self.setup.headful && self.step() == Some(Step::Soaking);
             // Persist only the soak time that a reading has confirmed, because it cannot be subtracted later.
-            let until = if soaks { self.wait.was_in_service() } else { now };
+            let until = if soaks { self.wait.last_in_service() } else { now };
             let elapsed = self.wait.elapsed(until);
-            if let Some(change) = &mut self.remember().change {
+            if let Some(change) = &mut self.ledger_mut().change {
                 change.elapsed = elapsed;
             }
         }
@@ -39,7 +36,16 @@ impl Host {
     fn checkpoint_due(&self) -> Option<Timestamp> {
         let change = self.ledger.change.as_ref()?;
         let timed = !matches!(change.phase, Phase::Parked | Phase::Stuck { .. });
-        (timed && !self.waits_for_registration()).then(|| self.wait.checkpoint + CHECKPOINT)
+        (timed && !self.waits_for_registration()).then(|| self.wait.checkpoint + CHECKPOINT_INTERVAL)
+    }
+
+    /// The grace period plus the health deadline, which is the only available measure of how slow the service may be.
+    pub(crate) fn stop_limit(&self) -> Duration {
+        self.policy().stop_grace + self.policy().deadlines.healthy
+    }
+
+    pub(crate) fn has_elapsed(&self, limit: Duration, now: Timestamp) -> bool {
+        limit <= self.wait.elapsed(now)
     }
 
     /// The timeout or duration of the current step.
@@ -65,29 +71,29 @@ impl Host {
     /// The step's deadline, the timeout of a probe that cannot run, and the next checkpoint.
     pub(crate) fn change_deadlines(&self) -> [Option<Timestamp>; 3] {
         let limit = self.limit().map(|limit| self.wait.reaches(limit));
-        [limit, self.unasked_until(), self.checkpoint_due()]
+        [limit, self.probe_error_deadline(), self.checkpoint_due()]
     }
 
     /// The interval until the next balancer reading. `None` selects adaptive polling.
-    pub(crate) fn standing_pause(&self) -> Option<Duration> {
+    pub(crate) fn standing_interval(&self) -> Option<Duration> {
         match &self.ledger.change {
-            None => self.watch_standing_pause(),
+            None => self.steady_standing_interval(),
             Some(change) if change.phase.step() != Some(Step::Soaking) => None,
-            Some(_) if self.wait.frozen.hurries() || 0 < self.wait.not_in_service => {
-                Some(STANDING_RECOVERING)
+            Some(_) if self.wait.frozen.needs_fast_polling() || 0 < self.wait.not_in_service => {
+                Some(RECOVERY_POLL_INTERVAL)
             }
-            Some(_) if self.has_soaked(self.at) => Some(STANDING_SOAKING),
-            Some(_) => {
-                Some((self.policy().soak / SOAK_LOOKS).clamp(STANDING_SOAKING_LEAST, STANDING_SOAKING))
-            }
+            Some(_) if self.has_soaked(self.at) => Some(MAX_SOAK_POLL_INTERVAL),
+            Some(_) => Some(
+                (self.policy().soak / POLLS_PER_SOAK).clamp(MIN_SOAK_POLL_INTERVAL, MAX_SOAK_POLL_INTERVAL),
+            ),
         }
     }
 
-    pub(crate) fn probe_pause(&self, now: Timestamp) -> Duration {
+    pub(crate) fn probe_interval(&self, now: Timestamp) -> Duration {
         match &self.ledger.change {
-            None => self.watch_probe_pause(now),
-            Some(change) if change.phase.step() == Some(Step::Soaking) => PROBE_SOAKING,
-            Some(_) => self.wait.poll(self.wait.probing, now),
+            None => self.steady_probe_interval(now),
+            Some(change) if change.phase.step() == Some(Step::Soaking) => SOAK_PROBE_INTERVAL,
+            Some(_) => self.wait.poll(self.wait.probe_sent_at, now),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 mod deadlines;
 mod phase;
-mod precheck;
+mod prestart_checks;
 mod registration;
 mod run_steps;
 mod step_outcome;
@@ -10,14 +10,14 @@ mod system_suspension;
 mod way_back;
 
 pub(super) use self::{
-    phase::{Ending, Next, Outcome, Terms},
-    precheck::{Ahead, Way},
-    registration::{DRAIN_SEEN, INSIST},
-    step_outcome::SOAK_MISSES,
+    phase::{Conditions, Ending, Next, Outcome},
+    prestart_checks::{Clearance, Prestart},
+    registration::{DRAIN_MARGIN, REPEAT_AFTER},
+    step_outcome::SOAK_PROBE_FAILURES,
     system_suspension::Suspension,
     way_back::WayBack,
 };
 pub use self::{
-    phase::{Phase, Step, Why},
+    phase::{Phase, RevertReason, Step},
     system_suspension::{Presence, ServiceStatus},
 };

@@ -12,25 +12,15 @@ use crate::fleet::{Failure, PhaseKind};
 #[serde(rename_all = "snake_case")]
 pub enum Phase {
     /// Moving to the new release.
-    Going {
-        step: Step,
-    },
+    Going { step: Step },
     /// Rolling back to the old release.
-    Reverting {
-        step: Step,
-        why: Why,
-    },
+    Reverting { step: Step, why: RevertReason },
     /// Cancelled before the old process was stopped. The host rejoins the balancer.
-    Aborting {
-        reason: String,
-    },
+    Aborting { reason: String },
     /// Out of service for maintenance.
     Parked,
     /// The rollback has failed or is not allowed. If the old release may run, the host keeps trying to restore it.
-    Stuck {
-        step: Step,
-        failure: Failure,
-    },
+    Stuck { step: Step, failure: Failure },
 }
 
 /// A step of an update or a rollback.
@@ -57,15 +47,13 @@ pub enum Step {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum Why {
+pub enum RevertReason {
     /// The new release failed here.
     Failed,
     /// The fleet requested the rollback.
     Asked,
     /// The change was aborted before anything was stopped, but the old process is gone.
-    Abandoned {
-        reason: String,
-    },
+    Abandoned { reason: String },
 }
 
 /// The result of a step.
@@ -107,7 +95,7 @@ pub(crate) enum Ending {
 
 /// The properties of a change that its transitions depend on.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Terms {
+pub(crate) struct Conditions {
     /// The service is behind a load balancer.
     pub(crate) headful: bool,
     /// The host stays out of service once stopped.
@@ -124,14 +112,14 @@ pub(crate) struct Terms {
 /// An outcome that is invalid in the current phase. The phase stays unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{outcome} is out of turn while {phase}")]
-pub(crate) struct OutOfTurn {
+pub(crate) struct InvalidTransition {
     phase: String,
     outcome: String,
 }
 
 impl Step {
     /// The first step of a rollback from this step. A host that has tried to join deregisters without checking first.
-    pub(crate) fn out(self) -> Self {
+    pub(crate) fn first_undo_step(self) -> Self {
         if matches!(self, Self::Joining | Self::Soaking) { Self::Leaving } else { Self::Checking }
     }
 
@@ -147,7 +135,7 @@ impl Step {
         }
     }
 
-    fn stops_nothing_yet(self) -> bool {
+    fn is_before_stop(self) -> bool {
         self < Self::Stopping
     }
 }
@@ -159,29 +147,31 @@ impl Phase {
     }
 
     /// The transition table.
-    pub(crate) fn after(&self, outcome: Outcome, terms: Terms) -> Result<Next, OutOfTurn> {
+    pub(crate) fn after(&self, outcome: Outcome, conditions: Conditions) -> Result<Next, InvalidTransition> {
         use Outcome::{Admitted, Done, Failed, GaveUp, Gone, Occupied, Registered, TurnBack};
-        let (restores, barred) = (terms.way_back.restores(), terms.way_back.is_barred());
+        let (restores, barred) = (conditions.way_back.restores(), conditions.way_back.is_barred());
         let going = |step| Self::Going { step };
-        let reverting = |step, why: &Why| Self::Reverting { step, why: why.clone() };
+        let reverting = |step, why: &RevertReason| Self::Reverting { step, why: why.clone() };
         let stuck = |step, failure: &Failure| Self::Stuck { step, failure: failure.clone() };
         let next = match (self, outcome) {
-            (Self::Going { step: Step::Stopping }, Done) if terms.park => Self::Parked,
-            (Self::Going { step }, Done) => match step.next(terms.headful, terms.goal) {
+            (Self::Going { step: Step::Stopping }, Done) if conditions.park => Self::Parked,
+            (Self::Going { step }, Done) => match step.next(conditions.headful, conditions.goal) {
                 Some(step) => going(step),
                 None => return Ok(Next::End(Ending::Changed)),
             },
-            (Self::Reverting { step, why }, Done) => match (step.next(terms.headful, restores), why) {
+            (Self::Reverting { step, why }, Done) => match (step.next(conditions.headful, restores), why) {
                 (Some(step), why) => reverting(step, why),
-                (None, Why::Abandoned { reason }) => return Ok(Next::End(Ending::Abandoned(reason.clone()))),
-                (None, Why::Failed | Why::Asked) => return Ok(Next::End(Ending::Reverted)),
+                (None, RevertReason::Abandoned { reason }) => {
+                    return Ok(Next::End(Ending::Abandoned(reason.clone())));
+                }
+                (None, RevertReason::Failed | RevertReason::Asked) => return Ok(Next::End(Ending::Reverted)),
             },
-            (Self::Stuck { step: Step::Soaking, failure }, Done) if terms.pending => {
+            (Self::Stuck { step: Step::Soaking, failure }, Done) if conditions.pending => {
                 stuck(Step::Leaving, failure)
             }
             (Self::Stuck { step: Step::Soaking, .. }, Done) => return Ok(Next::End(Ending::Reverted)),
             (Self::Stuck { step, failure }, Done) => {
-                stuck(step.next(terms.headful, restores).unwrap_or(Step::Idle), failure)
+                stuck(step.next(conditions.headful, restores).unwrap_or(Step::Idle), failure)
             }
             (Self::Aborting { reason }, Done) => return Ok(Next::End(Ending::Abandoned(reason.clone()))),
 
@@ -189,14 +179,18 @@ impl Phase {
             (Self::Reverting { step: Step::Checking, why }, Registered) => reverting(Step::Leaving, why),
             (Self::Stuck { step: Step::Checking, failure }, Registered) => stuck(Step::Leaving, failure),
 
-            (Self::Going { step }, GaveUp(reason)) if step.stops_nothing_yet() => Self::Aborting { reason },
-            (Self::Going { step }, TurnBack) if step.stops_nothing_yet() && !terms.touched => {
+            (Self::Going { step }, GaveUp(reason)) if step.is_before_stop() => Self::Aborting { reason },
+            (Self::Going { step }, TurnBack) if step.is_before_stop() && !conditions.touched => {
                 Self::Aborting { reason: "asked to go back before anything was stopped".to_owned() }
             }
             // If the old release is barred, the update continues, and the fleet decides what follows.
-            (Self::Going { step }, TurnBack) if !barred => reverting(step.out(), &Why::Asked),
-            (Self::Going { step }, Failed(_)) if !barred => reverting(step.out(), &Why::Failed),
-            (Self::Going { step }, Failed(failure)) => stuck(step.out(), &failure),
+            (Self::Going { step }, TurnBack) if !barred => {
+                reverting(step.first_undo_step(), &RevertReason::Asked)
+            }
+            (Self::Going { step }, Failed(_)) if !barred => {
+                reverting(step.first_undo_step(), &RevertReason::Failed)
+            }
+            (Self::Going { step }, Failed(failure)) => stuck(step.first_undo_step(), &failure),
             // Keep the old release running, so that it can serve as soon as it becomes healthy.
             (Self::Reverting { step, .. } | Self::Stuck { step, .. }, Failed(failure)) => {
                 stuck((*step).min(Step::Probing), &failure)
@@ -204,28 +198,29 @@ impl Phase {
 
             // A host that may be registered leaves first, because a new process must pass its probe before it joins.
             (Self::Going { step }, Gone) => {
-                going(if step.out() == Step::Leaving { Step::Leaving } else { Step::Starting })
+                going(if step.first_undo_step() == Step::Leaving { Step::Leaving } else { Step::Starting })
             }
-            (Self::Reverting { step, why }, Gone) => {
-                reverting(if step.out() == Step::Leaving { Step::Leaving } else { Step::Starting }, why)
-            }
+            (Self::Reverting { step, why }, Gone) => reverting(
+                if step.first_undo_step() == Step::Leaving { Step::Leaving } else { Step::Starting },
+                why,
+            ),
             (Self::Stuck { failure, .. }, Gone) => stuck(Step::Starting, failure),
             (Self::Aborting { reason }, Gone) if restores => {
-                reverting(Step::Starting, &Why::Abandoned { reason: reason.clone() })
+                reverting(Step::Starting, &RevertReason::Abandoned { reason: reason.clone() })
             }
 
             // Drain and stop the unexpected process before starting the old release.
             (Self::Aborting { reason }, Occupied) if restores => {
-                reverting(Step::Leaving, &Why::Abandoned { reason: reason.clone() })
+                reverting(Step::Leaving, &RevertReason::Abandoned { reason: reason.clone() })
             }
 
-            (Self::Parked, Admitted) if terms.goal => going(Step::Starting),
+            (Self::Parked, Admitted) if conditions.goal => going(Step::Starting),
             (Self::Parked, Admitted) => return Ok(Next::End(Ending::Changed)),
-            (Self::Parked, TurnBack) if restores => reverting(Step::Starting, &Why::Asked),
+            (Self::Parked, TurnBack) if restores => reverting(Step::Starting, &RevertReason::Asked),
             (Self::Parked, TurnBack) if !barred => return Ok(Next::End(Ending::Reverted)),
 
             (phase, outcome) => {
-                return Err(OutOfTurn { phase: phase.to_string(), outcome: format!("{outcome:?}") });
+                return Err(InvalidTransition { phase: phase.to_string(), outcome: format!("{outcome:?}") });
             }
         };
         Ok(Next::Phase(next))
@@ -255,7 +250,7 @@ impl Phase {
     }
 
     /// Whether the new release has not been started yet, so the goal can still change.
-    pub(crate) fn has_started_nothing(&self) -> bool {
+    pub(crate) fn is_before_start(&self) -> bool {
         match self {
             Self::Going { step } => *step <= Step::Stopping,
             Self::Parked => true,

@@ -2,25 +2,30 @@
 
 use std::time::Duration;
 
-use crate::Timestamp;
-use crate::host::{
-    FaultKind, FaultSeen, Host, Step, TargetHealth, Ticket,
-    observation::{Denial, POLL_LEAST},
-    retries::BALANCER_BACKOFF,
+use crate::{
+    Timestamp,
+    host::{
+        FaultKind, FaultSeen, Host, Step, TargetHealth, Ticket,
+        observation::{Denial, MIN_POLL_INTERVAL},
+        retries::BALANCER_BACKOFF,
+    },
 };
 
 /// A leave or join call without effect is repeated after this long, because another agent may have undone it.
-pub(crate) const INSIST: Duration = Duration::from_secs(10);
+pub(crate) const REPEAT_AFTER: Duration = Duration::from_secs(10);
 /// Extra time after a drain's expected end, for the balancer to report it.
-pub(crate) const DRAIN_SEEN: Duration = Duration::from_secs(30);
+pub(crate) const DRAIN_MARGIN: Duration = Duration::from_secs(30);
 
 impl Host {
     /// Repeats the leave or join call if the target's health still does not reflect it.
-    pub(crate) fn act_again(&mut self, now: Timestamp) {
-        let Some(acted) = self.wait.acted.filter(|acted| INSIST <= now.since(*acted)) else { return };
+    pub(crate) fn repeat_if_ineffective(&mut self, now: Timestamp) {
+        let Some(acted_at) = self.wait.acted_at.filter(|acted_at| REPEAT_AFTER <= now.since(*acted_at))
+        else {
+            return;
+        };
         let kind = self.ledger.change.as_ref().map(|change| &change.phase);
         let leaving = kind.is_some_and(|phase| phase.step() == Some(Step::Leaving));
-        let insist = match &self.seen.standing {
+        let should_repeat = match &self.seen.standing {
             Some(TargetHealth::Absent) => !leaving,
             Some(TargetHealth::Draining) => !leaving && self.ledger.change.is_some(),
             Some(
@@ -31,13 +36,13 @@ impl Host {
             ) => leaving,
             None => false,
         };
-        if insist {
-            self.wait.acted = Some(acted.max(now));
-            self.calls.act.plan(now);
+        if should_repeat {
+            self.wait.acted_at = Some(acted_at.max(now));
+            self.calls.act.schedule(now);
         }
     }
 
-    pub(crate) fn left(
+    pub(crate) fn on_left(
         &mut self,
         ticket: Ticket,
         result: Result<Option<Duration>, FaultSeen>,
@@ -50,29 +55,29 @@ impl Host {
         if let (Ok(Some(drain)), None) = (&result, self.wait.drain_limit) {
             let by = Some(self.wait.elapsed(now).saturating_add(*drain));
             self.wait.drain_limit = by;
-            if let Some(change) = &mut self.remember().change {
+            if let Some(change) = &mut self.ledger_mut().change {
                 change.drain_limit = by;
             }
         }
-        self.balanced(result.map(drop), now);
+        self.on_registration_result(result.map(drop), now);
     }
 
-    pub(crate) fn joined(&mut self, ticket: Ticket, result: Result<(), FaultSeen>, now: Timestamp) {
+    pub(crate) fn on_joined(&mut self, ticket: Ticket, result: Result<(), FaultSeen>, now: Timestamp) {
         if self.calls.act.answered(ticket) {
-            self.balanced(result, now);
+            self.on_registration_result(result, now);
         }
     }
 
-    fn balanced(&mut self, result: Result<(), FaultSeen>, now: Timestamp) {
+    fn on_registration_result(&mut self, result: Result<(), FaultSeen>, now: Timestamp) {
         match result {
             Ok(()) => {
-                self.calls.act.worked();
+                self.calls.act.succeeded();
                 if self.waits_for_registration() && self.wait.before.is_zero() {
                     // The deadline counts from the registration, however long that took.
                     (self.wait.began, self.wait.checkpoint) = (now, now);
                 }
-                self.wait.acted = Some(now);
-                self.calls.standing.hasten(now + POLL_LEAST);
+                self.wait.acted_at = Some(now);
+                self.calls.standing.schedule_by(now + MIN_POLL_INTERVAL);
             }
             Err(fault) => {
                 if fault.kind == FaultKind::Permanent {
@@ -80,7 +85,7 @@ impl Host {
                 }
                 self.calls.act.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
                 // The call may have succeeded even though its response was lost.
-                self.calls.standing.plan(now + POLL_LEAST);
+                self.calls.standing.schedule(now + MIN_POLL_INTERVAL);
             }
         }
     }
@@ -88,21 +93,23 @@ impl Host {
     /// Whether the host is joining and its register call has not succeeded yet.
     pub(crate) fn waits_for_registration(&self) -> bool {
         let step = self.ledger.change.as_ref().and_then(|change| change.phase.step());
-        step == Some(Step::Joining) && self.wait.acted.is_none()
+        step == Some(Step::Joining) && self.wait.acted_at.is_none()
     }
 
     /// Whether the target is unused, or was so within the join deadline. The host then waits instead of rolling back:
     /// the release is not at fault, and the old one would receive no requests either.
     pub(crate) fn is_unused(&self, now: Timestamp) -> bool {
-        let says_so = matches!(self.seen.standing, Some(TargetHealth::Unused { .. }));
-        self.wait.unused.is_some_and(|last| says_so || now.since(last) < self.policy().deadlines.join)
+        let is_unused_now = matches!(self.seen.standing, Some(TargetHealth::Unused { .. }));
+        self.wait
+            .unused_at
+            .is_some_and(|last| is_unused_now || now.since(last) < self.policy().deadlines.join)
     }
 
     /// The policy's drain deadline, extended to cover the drain time that the balancer reported. There is no extension
     /// if no process is running.
     pub(crate) fn drain_limit(&self) -> Duration {
-        let told =
-            self.wait.drain_limit.filter(|_| !self.nothing_runs()).map(|by| by.saturating_add(DRAIN_SEEN));
-        self.policy().deadlines.drain.max(told.unwrap_or_default())
+        let expected =
+            self.wait.drain_limit.filter(|_| !self.nothing_runs()).map(|by| by.saturating_add(DRAIN_MARGIN));
+        self.policy().deadlines.drain.max(expected.unwrap_or_default())
     }
 }

@@ -2,15 +2,15 @@
 
 use std::time::Duration;
 
-use crate::host::{
-    Change, Denied, Effect, Exit, FaultKind, Freezes, Host, Observation, Phase, Side, Step, Ticket,
-    change::{Ending, Next, Outcome, Terms},
-    observation::{Denial, Frozen, Life},
-    retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
-};
 use crate::{
     Timestamp,
-    fleet::{assignment::ChangeGrant, command::Report, host::PhaseKind},
+    fleet::{ChangeGrant, PhaseKind, Report},
+    host::{
+        Change, Denied, Effect, Exit, FaultKind, Freezes, Host, Observation, Phase, Side, Step, Ticket,
+        change::{Conditions, Ending, Next, Outcome},
+        observation::{Denial, FreezeState, Liveness},
+        retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
+    },
 };
 
 impl Host {
@@ -18,19 +18,19 @@ impl Host {
     pub(crate) fn begin(&mut self, grant: ChangeGrant, for_system: bool, now: Timestamp) {
         // A registration can take effect late, so a host that has tried to join counts as registered regardless of what
         // the balancer reports. A stuck host may have joined earlier.
-        let admitted = match &self.ledger.change {
+        let has_joined = match &self.ledger.change {
             Some(Change { phase: Phase::Stuck { step, .. }, .. }) => Step::Starting <= *step,
             Some(Change { phase: Phase::Aborting { .. }, .. }) => true,
-            Some(change) => change.phase.step().is_some_and(|step| step.out() == Step::Leaving),
+            Some(change) => change.phase.step().is_some_and(|step| step.first_undo_step() == Step::Leaving),
             None => grant.from.is_some(),
         };
-        let registered = self.setup.headful && (admitted || self.calls.act.is_under_way());
+        let registered = self.setup.headful && (has_joined || self.calls.act.is_outstanding());
         let order = self.order_of(&grant);
-        let rejoins = self.warm(&grant).filter(|_| !order.replaces());
+        let rejoins = self.reusable_fence(&grant).filter(|_| !order.replaces());
         if order.replaces() {
-            self.dismiss_other(now);
+            self.retire_leftover_side(now);
         } else {
-            self.step_aside(now);
+            self.begin_overlap(now);
         }
         let phase = match rejoins {
             Some(_) => Phase::Going { step: Step::Starting },
@@ -38,7 +38,7 @@ impl Host {
         };
         let batches = self.plan_batches(&grant).filter(|_| order.replaces());
         self.monitors.clear();
-        let ledger = self.remember();
+        let ledger = self.ledger_mut();
         ledger.fence = Some(grant.fence);
         ledger.returning = false;
         ledger.change = Some(Change {
@@ -71,35 +71,36 @@ impl Host {
         self.enter_retirement(now);
         let Some(change) = &self.ledger.change else { return self.resume_steady(now) };
         (self.wait.before, self.wait.drain_limit) = (change.elapsed, change.drain_limit);
-        self.wait.frozen = Frozen::resumed(change.frozen, now);
+        self.wait.frozen = FreezeState::resumed(change.frozen, now);
         let wanted = match &change.phase {
             Phase::Aborting { .. } => change.from.as_ref().map(|release| (release, None)),
             _ => self.target(change).map(|release| (release, change.required_fence())),
         };
-        let life = wanted.map(|(release, fence)| self.life(&release.id, fence));
-        let seen_to_end = matches!(life, Some(Life::Ended(Exit::Code(_) | Exit::Signal(_))));
+        let liveness = wanted.map(|(release, fence)| self.liveness(&release.id, fence));
+        let exit_observed = matches!(liveness, Some(Liveness::Exited(Exit::Code(_) | Exit::Signal(_))));
         let stuck = matches!(change.phase, Phase::Stuck { .. });
-        match (change.phase.step(), life) {
-            (Some(Step::Starting), Some(Life::Runs)) => self.wait.acted = Some(now),
-            (Some(Step::Starting), Some(Life::Ended(_))) if seen_to_end && !stuck => {
-                self.wait.acted = Some(now);
+        match (change.phase.step(), liveness) {
+            (Some(Step::Starting), Some(Liveness::Running)) => self.wait.acted_at = Some(now),
+            (Some(Step::Starting), Some(Liveness::Exited(_))) if exit_observed && !stuck => {
+                self.wait.acted_at = Some(now);
             }
-            (Some(Step::Probing | Step::Joining | Step::Soaking), Some(Life::Gone | Life::Ended(_)))
-                if !seen_to_end || stuck =>
-            {
+            (
+                Some(Step::Probing | Step::Joining | Step::Soaking),
+                Some(Liveness::Missing | Liveness::Exited(_)),
+            ) if !exit_observed || stuck => {
                 self.proceed(Outcome::Gone, now);
             }
-            (None, Some(Life::Gone | Life::Ended(_)))
+            (None, Some(Liveness::Missing | Liveness::Exited(_)))
                 if self.way_back(change).restores() && change.phase.kind() == PhaseKind::Aborting =>
             {
-                self.proceed(self.gone(), now);
+                self.proceed(self.missing_outcome(), now);
             }
             _ => {}
         }
     }
 
-    fn terms(&self, change: &Change) -> Terms {
-        Terms {
+    fn conditions(&self, change: &Change) -> Conditions {
+        Conditions {
             headful: self.setup.headful,
             park: change.park,
             goal: change.goal.is_some(),
@@ -118,12 +119,12 @@ impl Host {
             self.note_for_system(&outcome);
         }
         if (change.phase.step(), &outcome) == (Some(Step::Stopping), &Outcome::Done) {
-            self.go_home(&change);
+            self.return_to_side_a(&change);
         }
         if let Some(phase) = change.restart_after(&outcome) {
             return self.move_to(phase, &change, Outcome::Gone, now);
         }
-        match change.phase.after(outcome.clone(), self.terms(&change)) {
+        match change.phase.after(outcome.clone(), self.conditions(&change)) {
             Ok(Next::Phase(phase)) => {
                 let phase = self.route(&change, phase, &outcome, now);
                 self.move_to(phase, &change, outcome, now);
@@ -136,7 +137,7 @@ impl Host {
     fn move_to(&mut self, phase: Phase, change: &Change, outcome: Outcome, now: Timestamp) {
         let (fence, kind) = (change.fence, change.kind_of(&phase));
         let mut told = change.told;
-        let tail = Some((change.under(), false));
+        let tail = Some((change.process_fence(), false));
         let was_stuck = matches!(change.phase, Phase::Stuck { .. });
         if let Outcome::Failed(failure) = outcome {
             if change.phase.is_going() {
@@ -152,7 +153,7 @@ impl Host {
             self.push_report(Report::Parked { fence }, None, now);
             told = PhaseKind::Parked;
         }
-        if is_news(told, kind) {
+        if should_report(told, kind) {
             let reason = match &phase {
                 Phase::Aborting { reason } => Some(reason.clone()),
                 _ => None,
@@ -160,8 +161,8 @@ impl Host {
             self.push_report(Report::Moved { fence, from: told, to: kind, reason }, None, now);
             told = kind;
         }
-        let phase = self.step_back(change, phase, now);
-        if let Some(change) = &mut self.remember().change {
+        let phase = self.reverse_overlap(change, phase, now);
+        if let Some(change) = &mut self.ledger_mut().change {
             change.rejoins.take_if(|_| phase.step() == Some(Step::Starting));
             change.told = told;
             change.enter(phase);
@@ -171,7 +172,7 @@ impl Host {
 
     fn finish(&mut self, ending: Ending, change: Change, now: Timestamp) {
         let (fence, way_back) = (change.fence, self.way_back(&change));
-        let ledger = self.remember();
+        let ledger = self.ledger_mut();
         ledger.change = None;
         ledger.returning = false;
         ledger.sides.take_if(|sides| sides.front == Side::A && sides.other.is_none());
@@ -192,7 +193,7 @@ impl Host {
                 Report::Abandoned { fence, reason }
             }
         };
-        if !change.order.replaces() && self.believed_overlap() != Some(&self.overlap()) {
+        if !change.order.replaces() && self.reported_overlap() != Some(&self.overlap()) {
             // Report this before the slot is released, so that the planner knows about the drain.
             self.push_report(Report::Overlap(self.overlap()), None, now);
         }
@@ -200,7 +201,7 @@ impl Host {
             self.push_report(report, None, now);
             self.reports.ended(now);
         }
-        self.calls.collect.plan(now);
+        self.calls.collect.schedule(now);
         self.begin_watch(now);
     }
 
@@ -210,20 +211,20 @@ impl Host {
         let Some(change) = &self.ledger.change else { return };
         let stuck = matches!(change.phase, Phase::Stuck { .. });
         match change.phase.step() {
-            Some(Step::Checking) => self.calls.standing.plan(now),
+            Some(Step::Checking) => self.calls.standing.schedule(now),
             // For a parked host, `next_action` returns `None`.
             Some(Step::Leaving | Step::Stopping | Step::Starting | Step::Joining) | None => {
-                self.calls.act.plan(now);
+                self.calls.act.schedule(now);
             }
-            Some(Step::Probing) => self.calls.probe.plan(now),
+            Some(Step::Probing) => self.calls.probe.schedule(now),
             Some(Step::Soaking) => {
-                self.calls.probe.plan(now);
-                self.calls.standing.plan(now);
+                self.calls.probe.schedule(now);
+                self.calls.standing.schedule(now);
             }
             Some(Step::Settling | Step::Idle) => {}
         }
         if stuck && self.expected().is_some() {
-            self.calls.keep.plan(now);
+            self.calls.keep.schedule(now);
         }
     }
 
@@ -232,18 +233,18 @@ impl Host {
         let starts =
             self.ledger.change.as_ref().is_some_and(|change| change.phase.step() == Some(Step::Starting));
         // Read the previous process's output first, because the next process logs under the same fence.
-        if !self.calls.act.is_due(now) || starts && self.reads_tail(now) {
+        if !self.calls.act.is_due(now) || (starts && self.reads_tail(now)) {
             return;
         }
         let ticket = self.ticket();
-        let Some(effect) = self.next_act(ticket) else { return self.calls.act.reset() };
+        let Some(effect) = self.next_action(ticket) else { return self.calls.act.reset() };
         self.calls.act.sent(ticket);
         self.wait.denied = None;
         self.emit_front(effect);
     }
 
-    fn next_act(&self, ticket: Ticket) -> Option<Effect> {
-        let Some(change) = &self.ledger.change else { return self.returning_act(ticket) };
+    fn next_action(&self, ticket: Ticket) -> Option<Effect> {
+        let Some(change) = &self.ledger.change else { return self.returning_action(ticket) };
         let fence = change.fence;
         let headful = self.setup.headful;
         match change.phase.step() {
@@ -267,60 +268,60 @@ impl Host {
         }
     }
 
-    pub(crate) fn stopped(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
+    pub(crate) fn on_stopped(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
         if !self.calls.act.answered(ticket) {
             return;
         }
         match result {
             Ok(observed) => {
-                self.learn(observed, now);
-                self.calls.act.worked();
-                self.wait.acted = Some(now);
+                self.record_observation(observed, now);
+                self.calls.act.succeeded();
+                self.wait.acted_at = Some(now);
             }
-            Err(denied) => self.denied("stop", denied, now),
+            Err(denied) => self.on_denied("stop", denied, now),
         }
     }
 
-    pub(crate) fn started(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
+    pub(crate) fn on_started(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
         if !self.calls.act.answered(ticket) {
             return;
         }
         match result {
             Ok(observed) => {
-                self.learn(observed, now);
-                self.calls.act.worked();
+                self.record_observation(observed, now);
+                self.calls.act.succeeded();
                 if self.ledger.change.is_some() {
-                    self.wait.acted = Some(now);
+                    self.wait.acted_at = Some(now);
                 } else {
-                    self.returned(now);
+                    self.on_restarted(now);
                 }
             }
-            Err(denied) => self.denied("start", denied, now),
+            Err(denied) => self.on_denied("start", denied, now),
         }
     }
 
     /// Handles an error from the supervisor or the store. A permanent error fails the step; others are retried until its deadline.
-    fn denied(&mut self, what: &str, denied: Denied, now: Timestamp) {
-        let (release, last, reason) = match denied {
+    fn on_denied(&mut self, operation: &str, denied: Denied, now: Timestamp) {
+        let (release, is_permanent, reason) = match denied {
             Denied::Stale { newest } => {
-                (false, true, format!("{what}: the supervisor has seen fence {newest}, which is newer"))
+                (false, true, format!("{operation}: the supervisor has seen fence {newest}, which is newer"))
             }
-            Denied::Occupied { text } => (false, true, format!("{what}: {text}")),
+            Denied::Occupied { text } => (false, true, format!("{operation}: {text}")),
             Denied::Exec { text } => (true, true, text),
             Denied::Fault(fault) => (false, fault.kind == FaultKind::Permanent, fault.text),
         };
-        if last {
+        if is_permanent {
             // The store may have lost the release.
-            self.calls.query_staged.plan(now);
+            self.calls.query_staged.schedule(now);
             self.wait.denied = Some(Denial { release, reason: reason.clone() });
         }
-        let backoff = if last { STAGE_BACKOFF } else { KEEPER_BACKOFF };
+        let backoff = if is_permanent { STAGE_BACKOFF } else { KEEPER_BACKOFF };
         self.calls.act.failed(reason, now, backoff, self.setup.seed);
     }
 }
 
 /// Whether to report a phase. Steps repeated after a reboot are not reported, because the fleet's phases only advance.
-fn is_news(told: PhaseKind, kind: PhaseKind) -> bool {
+fn should_report(told: PhaseKind, kind: PhaseKind) -> bool {
     match (told, kind) {
         (_, PhaseKind::Stuck | PhaseKind::Parked) => false,
         (PhaseKind::Parked, _) | (PhaseKind::Aborting, PhaseKind::Reverting) => true,

@@ -1,27 +1,25 @@
 //! Decides from the observations whether the current step has succeeded, has failed, or must keep waiting.
 
-use std::time::Duration;
-
-use crate::host::{
-    Change, Exit, Host, Phase, Step, TargetHealth,
-    change::{Outcome, WayBack},
-    observation::{Life, standing_words},
-    retries::Call,
-    words,
-};
 use crate::{
     Fence, ReleaseId, Timestamp,
-    fleet::{assignment::ChangeGrant, command::Cause},
+    fleet::{Cause, ChangeGrant},
+    host::{
+        Change, Exit, Host, Phase, Step, TargetHealth,
+        change::{Outcome, WayBack},
+        observation::{Liveness, describe_standing},
+        retries::Call,
+        words,
+    },
 };
 
 /// The number of consecutive probe failures that fail a soak.
-pub(crate) const SOAK_MISSES: u32 = 2;
+pub(crate) const SOAK_PROBE_FAILURES: u32 = 2;
 /// The number of consecutive out-of-service readings that fail a soak, about five seconds' worth. This gives the
 /// balancer time to see the host recover from a freeze that was too short to detect.
-const SOAK_READINGS: u32 = 10;
+const SOAK_BAD_READINGS: u32 = 10;
 /// The total number of out-of-service readings that fail a soak. Each pauses the timer, so a flapping host needs a limit.
-const SOAK_READINGS_IN_ALL: u32 = 60;
-const UNASKED: &str = "the probe could not be made";
+const SOAK_BAD_READINGS_TOTAL: u32 = 60;
+const PROBE_NOT_RUN: &str = "the probe could not be made";
 
 impl Host {
     /// The release that should be running now, and its fence if a specific one is required.
@@ -46,7 +44,7 @@ impl Host {
     /// The outcome of the current step, or `None` while it is in progress.
     pub(crate) fn judge(&self, now: Timestamp) -> Option<Outcome> {
         let change = self.ledger.change.as_ref()?;
-        if self.must_turn_back(change) {
+        if self.must_roll_back(change) {
             return Some(Outcome::TurnBack);
         }
         self.judge_changed(change, now)
@@ -65,13 +63,13 @@ impl Host {
                 Step::Stopping => self.judge_stopping(change, now),
                 Step::Starting => self.judge_starting(change, now),
                 Step::Probing => {
-                    self.judge_life(change, now).unwrap_or_else(|| self.judge_probing(change, now))
+                    self.judge_liveness(change, now).unwrap_or_else(|| self.judge_probing(change, now))
                 }
                 Step::Joining => {
-                    self.judge_life(change, now).unwrap_or_else(|| self.judge_joining(change, now))
+                    self.judge_liveness(change, now).unwrap_or_else(|| self.judge_joining(change, now))
                 }
                 Step::Soaking => {
-                    self.judge_life(change, now).unwrap_or_else(|| self.judge_soaking(change, now))
+                    self.judge_liveness(change, now).unwrap_or_else(|| self.judge_soaking(change, now))
                 }
                 Step::Idle => None,
             },
@@ -79,47 +77,43 @@ impl Host {
     }
 
     /// Whether the fleet has requested a rollback that the host can perform now.
-    fn must_turn_back(&self, change: &Change) -> bool {
+    fn must_roll_back(&self, change: &Change) -> bool {
         let way_back = self.way_back(change);
         if change.must_finish_drain(way_back) {
             return false;
         }
-        let asked = change.phase.is_going() && self.grant_of(change).is_some_and(|grant| grant.revert);
-        let stops_nothing_yet = change.phase.step().is_some_and(|step| step < Step::Stopping);
-        let can_abort = stops_nothing_yet && !change.has_touched();
-        asked && (can_abort || !way_back.is_barred())
-    }
-
-    pub(crate) fn over(&self, limit: Duration, now: Timestamp) -> bool {
-        limit <= self.wait.elapsed(now)
+        let requested = change.phase.is_going() && self.grant_of(change).is_some_and(|grant| grant.revert);
+        let is_before_stop = change.phase.step().is_some_and(|step| step < Step::Stopping);
+        let can_abort = is_before_stop && !change.has_touched();
+        requested && (can_abort || !way_back.is_barred())
     }
 
     /// Whether the step's deadline has passed, but the last result predates it and so cannot decide the step.
     /// A failing balancer API is not waited for. A probe that cannot run has its own timeout.
-    fn must_look_again(&self, change: &Change, now: Timestamp) -> bool {
-        let Some(limit) = self.limit().filter(|limit| self.over(*limit, now)) else { return false };
+    fn needs_final_check(&self, change: &Change, now: Timestamp) -> bool {
+        let Some(limit) = self.limit().filter(|limit| self.has_elapsed(*limit, now)) else { return false };
         match change.phase.step() {
             // The call has its own timeout. Verifying a large release is slow, and the response may already be queued.
-            Some(Step::Starting | Step::Stopping) => self.calls.act.is_out(),
-            Some(Step::Probing) => !self.wait.seen_after(self.wait.probed, limit),
+            Some(Step::Starting | Step::Stopping) => self.calls.act.is_in_flight(),
+            Some(Step::Probing) => !self.wait.seen_after(self.wait.probed_at, limit),
             Some(Step::Checking | Step::Leaving | Step::Joining) => {
-                self.calls.standing.fault().is_none() && !self.wait.seen_after(self.wait.read, limit)
+                self.calls.standing.fault().is_none() && !self.wait.seen_after(self.wait.read_at, limit)
             }
             // Out-of-service readings keep their normal interval: they add up to a failure, so they must be spread over time.
-            Some(Step::Soaking) => self.is_in_service() && !self.wait.seen_after(self.wait.read, limit),
+            Some(Step::Soaking) => self.is_in_service() && !self.wait.seen_after(self.wait.read_at, limit),
             _ => false,
         }
     }
 
     /// Moves the next check forward if the step's outcome depends on it.
-    pub(crate) fn look_again(&mut self, now: Timestamp) {
+    pub(crate) fn request_final_check(&mut self, now: Timestamp) {
         let Some(change) = self.ledger.change.as_ref().filter(|change| !change.is_stuck()) else { return };
-        if self.must_look_again(change, now) {
+        if self.needs_final_check(change, now) {
             let probing = change.phase.step() == Some(Step::Probing);
-            let look = if probing { &mut self.calls.probe } else { &mut self.calls.standing };
+            let check = if probing { &mut self.calls.probe } else { &mut self.calls.standing };
             // A failing call keeps its backoff. The retry serves as the final check.
-            if look.fault().is_none() {
-                look.advance(now);
+            if check.fault().is_none() {
+                check.advance(now);
             }
         }
     }
@@ -159,12 +153,12 @@ impl Host {
     /// unless no process is left to drain.
     fn judge_drain_deadline(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let limit = self.drain_limit();
-        if !self.over(limit, now) || self.must_look_again(change, now) {
+        if !self.has_elapsed(limit, now) || self.needs_final_check(change, now) {
             return None;
         }
         if matches!(change.phase, Phase::Going { .. }) {
             let state = match self.seen.standing.as_ref().filter(|_| self.wait.standing_ok) {
-                Some(standing) => format!("the balancer says {}", standing_words(standing)),
+                Some(standing) => format!("the balancer says {}", describe_standing(standing)),
                 None => self
                     .calls
                     .standing
@@ -182,21 +176,16 @@ impl Host {
     }
 
     fn judge_stopping(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        if self.wait.acted.is_some() {
+        if self.wait.acted_at.is_some() {
             return (!self.awaits_other(change)).then_some(Outcome::Done);
         }
         let limit = self.stop_limit();
-        if self.over(limit, now) && !change.is_stuck() && !self.must_look_again(change, now) {
+        if self.has_elapsed(limit, now) && !change.is_stuck() && !self.needs_final_check(change, now) {
             let why = self.calls.act.fault().unwrap_or("no answer from the supervisor");
             let reason = format!("not stopped within {}: {why}", words(limit));
             return Some(change.failed(Cause::Surroundings, reason));
         }
         self.judge_denial(change)
-    }
-
-    /// The grace period plus the health deadline, which is the only available measure of how slow the service may be.
-    pub(crate) fn stop_limit(&self) -> Duration {
-        self.policy().stop_grace + self.policy().deadlines.healthy
     }
 
     fn judge_denial(&self, change: &Change) -> Option<Outcome> {
@@ -207,18 +196,18 @@ impl Host {
 
     fn judge_starting(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let Some(wanted) = self.target(change) else { return Some(Outcome::Done) };
-        if self.wait.acted.is_some() {
-            return match self.life(&wanted.id, change.required_fence()) {
-                Life::Runs => Some(Outcome::Done),
-                Life::Ended(_) if change.is_stuck() => Some(Outcome::Done),
-                Life::Ended(exit) => Some(self.exited(change, exit, now)),
-                Life::Gone if change.is_stuck() => Some(Outcome::Gone),
-                Life::Gone => Some(not_there(change)),
-                Life::Unsure => self.judge_unsure(change, now),
+        if self.wait.acted_at.is_some() {
+            return match self.liveness(&wanted.id, change.required_fence()) {
+                Liveness::Running => Some(Outcome::Done),
+                Liveness::Exited(_) if change.is_stuck() => Some(Outcome::Done),
+                Liveness::Exited(exit) => Some(self.exited(change, exit, now)),
+                Liveness::Missing if change.is_stuck() => Some(Outcome::Gone),
+                Liveness::Missing => Some(missing_process(change)),
+                Liveness::Unconfirmed => self.judge_unconfirmed(change, now),
             };
         }
         let limit = self.policy().deadlines.healthy;
-        if self.over(limit, now) && !change.is_stuck() && !self.must_look_again(change, now) {
+        if self.has_elapsed(limit, now) && !change.is_stuck() && !self.needs_final_check(change, now) {
             let why = self.calls.act.fault().unwrap_or("no answer from the supervisor");
             return Some(
                 change.failed(Cause::Surroundings, format!("not started within {}: {why}", words(limit))),
@@ -228,70 +217,80 @@ impl Host {
     }
 
     /// Returns `None` if the process is running, `Some(None)` to keep waiting, and otherwise the step's outcome.
-    fn judge_life(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
+    fn judge_liveness(&self, change: &Change, now: Timestamp) -> Option<Option<Outcome>> {
         let wanted = self.target(change)?;
         let probing = change.phase.step() == Some(Step::Probing);
-        match self.life(&wanted.id, change.required_fence()) {
-            Life::Runs => None,
-            Life::Unsure => Some(self.judge_unsure(change, now)),
+        match self.liveness(&wanted.id, change.required_fence()) {
+            Liveness::Running => None,
+            Liveness::Unconfirmed => Some(self.judge_unconfirmed(change, now)),
             // The keeper will restart the process.
-            Life::Ended(_) if change.is_stuck() && probing => Some(None),
-            Life::Ended(exit) => Some(Some(self.exited(change, exit, now))),
-            Life::Gone if change.is_stuck() => Some(Some(Outcome::Gone)),
-            Life::Gone => Some(Some(not_there(change))),
+            Liveness::Exited(_) if change.is_stuck() && probing => Some(None),
+            Liveness::Exited(exit) => Some(Some(self.exited(change, exit, now))),
+            Liveness::Missing if change.is_stuck() => Some(Some(Outcome::Gone)),
+            Liveness::Missing => Some(Some(missing_process(change))),
         }
     }
 
     /// The failure for an exit. A freeze can cause an exit, for example through a lost connection, and then excuses the release.
     fn exited(&self, change: &Change, exit: Exit, now: Timestamp) -> Outcome {
         let (frozen, limit) = (&self.wait.frozen, self.policy().deadlines.healthy);
-        let reason = format!("{}{}", self.end_words(exit), frozen.words());
-        self.failed(change, frozen.blame(exit.blames(), limit, now), reason)
+        let reason = format!("{}{}", self.describe_process_exit(exit), frozen.suffix());
+        self.failed(change, frozen.attribute(exit.cause(), limit, now), reason)
     }
 
     /// Reports an infrastructure failure once `call` has been failing for the length of the health deadline.
-    fn judge_unasked(&self, change: &Change, call: &Call, what: &str, now: Timestamp) -> Option<Outcome> {
+    fn judge_failing_call(
+        &self,
+        change: &Change,
+        call: &Call,
+        what: &str,
+        now: Timestamp,
+    ) -> Option<Outcome> {
         let limit = self.policy().deadlines.healthy;
-        let since = call.failing().filter(|_| !change.is_stuck())?;
+        let since = call.failing_since().filter(|_| !change.is_stuck())?;
         if now.since(since) < limit {
             return None;
         }
         let why = call.fault().unwrap_or("no answer");
-        let reason = format!("{what} for {}: {why}{}", words(limit), self.wait.frozen.words());
+        let reason = format!("{what} for {}: {why}{}", words(limit), self.wait.frozen.suffix());
         Some(change.failed(Cause::Surroundings, reason))
     }
 
     /// The time at which the step fails because its probe cannot run. `None` if the probe runs or is not needed.
-    pub(crate) fn unasked_until(&self) -> Option<Timestamp> {
+    pub(crate) fn probe_error_deadline(&self) -> Option<Timestamp> {
         let change = self.ledger.change.as_ref().filter(|change| !change.is_stuck())?;
         let probes = matches!(change.phase.step(), Some(Step::Probing | Step::Soaking));
-        self.calls.probe.failing().filter(|_| probes).map(|since| since + self.policy().deadlines.healthy)
+        self.calls
+            .probe
+            .failing_since()
+            .filter(|_| probes)
+            .map(|since| since + self.policy().deadlines.healthy)
     }
 
-    fn judge_unsure(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        self.judge_unasked(change, &self.calls.observe, "the supervisor did not say what runs", now)
+    fn judge_unconfirmed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        self.judge_failing_call(change, &self.calls.observe, "the supervisor did not say what runs", now)
     }
 
     fn judge_probing(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        if !self.setup.probe || 0 < self.wait.passes {
+        if !self.setup.probe || 0 < self.wait.probe_passes {
             return Some(Outcome::Done);
         }
-        if let Some(outcome) = self.judge_unasked(change, &self.calls.probe, UNASKED, now) {
+        if let Some(outcome) = self.judge_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now) {
             return Some(outcome);
         }
         let limit = self.policy().deadlines.healthy;
-        if !self.over(limit, now) || change.is_stuck() || self.must_look_again(change, now) {
+        if !self.has_elapsed(limit, now) || change.is_stuck() || self.needs_final_check(change, now) {
             return None;
         }
-        let why = self.wait.miss.as_deref().unwrap_or("no answer yet");
+        let why = self.wait.probe_error.as_deref().unwrap_or("no answer yet");
         let frozen = &self.wait.frozen;
-        let (deadline, meanwhile) = (words(limit), frozen.words());
+        let (deadline, meanwhile) = (words(limit), frozen.suffix());
         let reason = format!("the probe did not pass until its deadline of {deadline}: {why}{meanwhile}");
-        Some(change.failed(frozen.blame(Cause::Release, limit, now), reason))
+        Some(change.failed(frozen.attribute(Cause::Release, limit, now), reason))
     }
 
     fn judge_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
-        if !(self.wait.standing_ok && self.wait.acted.is_some()) {
+        if !(self.wait.standing_ok && self.wait.acted_at.is_some()) {
             // Balancer API errors do not count against the release. If the second port is rejected permanently, the first keeps serving.
             return self.judge_denial(change).filter(|_| self.other_serves() && change.rejoins.is_none());
         }
@@ -300,62 +299,67 @@ impl Host {
             return Some(Outcome::Done);
         }
         let limit = self.policy().deadlines.join;
-        let over = self.over(limit, now) && !self.is_unused(now);
-        if !over || change.is_stuck() || self.must_look_again(change, now) {
+        let over = self.has_elapsed(limit, now) && !self.is_unused(now);
+        if !over || change.is_stuck() || self.needs_final_check(change, now) {
             return None;
         }
         let frozen = &self.wait.frozen;
-        let (says, meanwhile) = (standing_words(standing), frozen.words());
+        let (says, meanwhile) = (describe_standing(standing), frozen.suffix());
         let reason = format!(
             "not in service until the deadline of {}: the balancer says {says}{meanwhile}",
             words(limit)
         );
-        Some(change.failed(frozen.blame(standing.blames(), limit, now), reason))
+        Some(change.failed(frozen.attribute(standing.cause(), limit, now), reason))
     }
 
     fn judge_soaking(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
-        if SOAK_MISSES <= self.wait.misses && !frozen.excuses(deadlines.healthy, now) {
-            let why = self.wait.miss.as_deref().unwrap_or("no answer");
-            let reason = format!("the probe failed again after it had passed: {why}{}", frozen.words());
-            return Some(self.failed(change, frozen.blame(Cause::Release, deadlines.healthy, now), reason));
+        if SOAK_PROBE_FAILURES <= self.wait.probe_failures && !frozen.in_grace_period(deadlines.healthy, now)
+        {
+            let why = self.wait.probe_error.as_deref().unwrap_or("no answer");
+            let reason = format!("the probe failed again after it had passed: {why}{}", frozen.suffix());
+            return Some(self.failed(
+                change,
+                frozen.attribute(Cause::Release, deadlines.healthy, now),
+                reason,
+            ));
         }
-        let flaps = SOAK_READINGS_IN_ALL <= self.wait.ever_not_in_service && !self.is_in_service();
-        if (flaps || SOAK_READINGS <= self.wait.not_in_service)
-            && !frozen.excuses(deadlines.join, now)
+        let flaps = SOAK_BAD_READINGS_TOTAL <= self.wait.total_not_in_service && !self.is_in_service();
+        if (flaps || SOAK_BAD_READINGS <= self.wait.not_in_service)
+            && !frozen.in_grace_period(deadlines.join, now)
             && !self.is_unused(now)
             && let Some(standing) = &self.seen.standing
         {
-            let (says, meanwhile) = (standing_words(standing), frozen.words());
+            let (says, meanwhile) = (describe_standing(standing), frozen.suffix());
             let reason = format!("left service while soaking: the balancer says {says}{meanwhile}");
-            return Some(change.failed(frozen.blame(standing.blames(), deadlines.join, now), reason));
+            return Some(change.failed(frozen.attribute(standing.cause(), deadlines.join, now), reason));
         }
-        let healthy = !self.setup.probe || 0 < self.wait.passes && self.calls.probe.fault().is_none();
+        let healthy = !self.setup.probe || (0 < self.wait.probe_passes && self.calls.probe.fault().is_none());
         // Require a reading from the end of the soak. Earlier ones may be stale, even from before the host deregistered.
-        let looked = !self.setup.headful || self.wait.seen_after(self.wait.read, self.policy().soak);
+        let looked = !self.setup.headful || self.wait.seen_after(self.wait.read_at, self.policy().soak);
         if self.has_soaked(now) && healthy && looked && self.is_in_service() {
             let is_proven = !self.is_first_overlap() || self.has_outlived_other(now);
             return (!self.other_is_registered() && is_proven).then_some(Outcome::Done);
         }
-        let patience = self.policy().soak + deadlines.healthy.max(deadlines.join);
-        if frozen.is_unfit_for(patience, now) && !change.is_stuck() {
-            let reason = format!("the soak does not come to an end{}", frozen.words());
+        let timeout = self.policy().soak + deadlines.healthy.max(deadlines.join);
+        if frozen.is_unstable_for(timeout, now) && !change.is_stuck() {
+            let reason = format!("the soak does not come to an end{}", frozen.suffix());
             return Some(change.failed(Cause::Surroundings, reason));
         }
-        self.judge_unasked(change, &self.calls.probe, UNASKED, now)
+        self.judge_failing_call(change, &self.calls.probe, PROBE_NOT_RUN, now)
     }
 
     pub(crate) fn has_soaked(&self, now: Timestamp) -> bool {
-        self.over(self.policy().soak, now)
+        self.has_elapsed(self.policy().soak, now)
     }
 
     /// Whether the last reading in this wait was in service. Always true for a headless service.
     pub(crate) fn is_in_service(&self) -> bool {
-        !self.setup.headful || self.wait.standing_ok && self.wait.not_in_service == 0
+        !self.setup.headful || (self.wait.standing_ok && self.wait.not_in_service == 0)
     }
 
     /// The outcome when the expected process is not running.
-    pub(crate) fn gone(&self) -> Outcome {
+    pub(crate) fn missing_outcome(&self) -> Outcome {
         if self.nothing_runs() { Outcome::Gone } else { Outcome::Occupied }
     }
 
@@ -365,8 +369,9 @@ impl Host {
             // The host rejoins the balancer, but starts no process.
             WayBack::Unlisted | WayBack::Barred { .. } => {}
             WayBack::StillServing(_) | WayBack::Rejoin(_) | WayBack::Restart => {
-                if change.from.as_ref().is_some_and(|from| self.life(&from.id, None) == Life::Gone) {
-                    return Some(self.gone());
+                if change.from.as_ref().is_some_and(|from| self.liveness(&from.id, None) == Liveness::Missing)
+                {
+                    return Some(self.missing_outcome());
                 }
             }
         }
@@ -374,12 +379,12 @@ impl Host {
             return Some(Outcome::Done);
         }
         // A host that was already out of service need not recover now. Its availability is reported afterwards.
-        let waited = self.over(self.policy().deadlines.join, now) && self.wait.standing_ok;
+        let waited = self.has_elapsed(self.policy().deadlines.join, now) && self.wait.standing_ok;
         // Polling begins only after the attempt to register.
         (waited || self.is_in_service()).then_some(Outcome::Done)
     }
 }
 
-fn not_there(change: &Change) -> Outcome {
+fn missing_process(change: &Change) -> Outcome {
     change.failed(Cause::Surroundings, "the supervisor no longer runs it".to_owned())
 }

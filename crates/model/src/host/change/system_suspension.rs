@@ -2,10 +2,10 @@
 //!
 //! The system machine holds the service's slot and reports for it, so these changes need no answer from the fleet.
 
-use crate::host::{Host, Phase, change::Outcome};
 use crate::{
     Fence, Timestamp,
     fleet::{Availability, ChangeGrant, Order, PhaseKind, Report},
+    host::{Host, Phase, change::Outcome},
 };
 
 /// The system machine's last request.
@@ -50,7 +50,7 @@ impl Host {
     #[must_use]
     pub fn status(&self) -> ServiceStatus {
         let suspension = self.suspension.request.flatten();
-        let presence = match (&self.ledger.change, self.watch.mine) {
+        let presence = match (&self.ledger.change, self.watch.availability) {
             (Some(change), _) if change.phase != Phase::Parked => Presence::Changing,
             (Some(change), _) if change.for_system => Presence::Suspended,
             (Some(_), _) => Presence::Absent,
@@ -89,7 +89,7 @@ impl Host {
         let parks = change.is_some_and(|change| change.park && change.phase.is_going());
         match request.filter(|fence| self.ledger.fence <= Some(*fence)) {
             Some(fence) if !parks && self.suspension.failure.is_none() => self.suspend(fence, now),
-            None if parks => self.remember().change.iter_mut().for_each(|change| change.park = false),
+            None if parks => self.ledger_mut().change.iter_mut().for_each(|change| change.park = false),
             _ => (),
         }
     }

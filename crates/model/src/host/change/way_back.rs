@@ -4,7 +4,7 @@
 
 use crate::{
     Fence, Release,
-    host::{Change, Host, observation::Life},
+    host::{Change, Host, observation::Liveness},
 };
 
 /// The state of a change's old release, [`Change::from`], as the target of a rollback.
@@ -48,7 +48,7 @@ impl WayBack {
 impl Host {
     pub(crate) fn way_back(&self, change: &Change) -> WayBack {
         let Some(from) = &change.from else {
-            let is_running = |release: &Release| self.life(&release.id, None) == Life::Runs;
+            let is_running = |release: &Release| self.liveness(&release.id, None) == Liveness::Running;
             let has_process = self.ledger.serving.as_ref().is_some_and(is_running);
             return if has_process { WayBack::Unlisted } else { WayBack::Empty };
         };
@@ -56,7 +56,7 @@ impl Host {
         let is_overlapping = !change.order.replaces() && change.phase.is_going();
         // A first overlap stops the old process before the change ends.
         let is_stopping = change.first_overlap && self.is_other_ending();
-        let survivor = self.runs_behind(from).filter(|_| is_overlapping && !is_stopping);
+        let survivor = self.fence_on_other_side(from).filter(|_| is_overlapping && !is_stopping);
         let serving = survivor.is_some() && self.other_serves();
         match survivor {
             _ if !change.fallback => WayBack::Barred { survivor, serving },

@@ -8,13 +8,13 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::{
-    Change, Exit, Host, Phase, Process, Step, TargetHealth,
-    change::{Outcome, WayBack},
-};
 use crate::{
     Timestamp,
     fleet::{Cause, ChangeGrant},
+    host::{
+        Change, Exit, Host, Phase, Process, Step, TargetHealth,
+        change::{Outcome, WayBack},
+    },
 };
 
 /// A set of zero-based instance numbers.
@@ -84,7 +84,7 @@ impl Change {
     }
 
     /// The current batch and its position, for `status`: `instance 1 (2 of 3)`.
-    pub(crate) fn batch_words(&self) -> Option<String> {
+    pub(crate) fn describe_batch(&self) -> Option<String> {
         let batches = self.batches.as_ref().filter(|it| !it.is_whole() && !it.current.is_empty())?;
         let numbers = batches.current.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
         let noun = if batches.current.len() == 1 { "instance" } else { "instances" };
@@ -143,9 +143,11 @@ impl Host {
         let Some(mut batches) = change.batches.clone() else { return next };
         let (before, after) = (change.phase.step(), next.step());
         let restores = self.way_back(change).restores();
+        let is_batch_done =
+            *outcome == Outcome::Done && (Some(Step::Soaking) <= after || before == Some(Step::Soaking));
         let step = match after {
             _ if change.phase.is_going() && !next.is_going() => {
-                self.turn_back(change, &mut batches, after, now)
+                self.plan_rollback(change, &mut batches, after, now)
             }
             // An old release in a crash loop passes its probe after each restart.
             Some(Step::Soaking) if change.is_stuck() && restores && change.has_pending() => after,
@@ -153,10 +155,7 @@ impl Host {
             Some(Step::Probing) if self.target(change).is_none() && matches!(outcome, Outcome::Failed(_)) => {
                 Some(Step::Checking)
             }
-            _ if change.has_pending()
-                && *outcome == Outcome::Done
-                && (Some(Step::Soaking) <= after || before == Some(Step::Soaking)) =>
-            {
+            _ if change.has_pending() && is_batch_done => {
                 batches.advance(&self.unhealthy());
                 Some(Step::Leaving)
             }
@@ -190,7 +189,7 @@ impl Host {
     }
 
     /// Plans the rollback. The batch that is out goes first, so that no further instance leaves meanwhile.
-    fn turn_back(
+    fn plan_rollback(
         &self,
         change: &Change,
         batches: &mut Batches,
@@ -228,8 +227,8 @@ impl Host {
         let deadlines = &self.policy().deadlines;
         let is_unhealthy = matches!(self.seen.standing, Some(TargetHealth::Unhealthy { .. }));
         let is_overdue = match change.phase.step()? {
-            Step::Probing => 0 < self.wait.misses && self.over(deadlines.healthy, now),
-            Step::Joining => is_unhealthy && self.over(deadlines.join, now),
+            Step::Probing => 0 < self.wait.probe_failures && self.has_elapsed(deadlines.healthy, now),
+            Step::Joining => is_unhealthy && self.has_elapsed(deadlines.join, now),
             _ => return None,
         };
         let has_failed = is_overdue || !batch.is_disjoint(&self.down());
@@ -263,7 +262,8 @@ impl Host {
         let crashed = |process: &Process| matches!(process, Process::Exited { fence, exit, .. } if *fence == change.fence && *exit != Exit::Unknown);
         let has_failed = change.phase.is_going() && !self.instances_where(crashed).is_empty();
         let is_miscounted = self.processes().count() != batches.count as usize;
-        if self.batch().is_some() && (self.is_all_down() && !has_failed || is_miscounted) {
+        let has_rebooted = self.is_all_down() && !has_failed;
+        if self.batch().is_some() && (has_rebooted || is_miscounted) {
             self.merge_batches();
         }
     }
@@ -271,7 +271,7 @@ impl Host {
     /// Maintenance that is requested in the middle of a change stops all instances together.
     pub(crate) fn merge_for_maintenance(&mut self, now: Timestamp) {
         let stops_all =
-            |change: &Change| change.phase.has_started_nothing() && (change.park || change.goal.is_none());
+            |change: &Change| change.phase.is_before_start() && (change.park || change.goal.is_none());
         if self.batch().is_some() && self.ledger.change.as_ref().is_some_and(stops_all) {
             self.merge_batches();
             self.enter_step(now);
@@ -279,7 +279,7 @@ impl Host {
     }
 
     fn merge_batches(&mut self) {
-        if let Some(change) = &mut self.remember().change {
+        if let Some(change) = &mut self.ledger_mut().change {
             change.batches.iter_mut().for_each(Batches::merge);
             change.enter(change.phase.clone().at(Some(Step::Leaving)));
         }
@@ -289,7 +289,7 @@ impl Host {
         if self.batches().map(|it| &it.current) != batches.as_ref().map(|it| &it.current) {
             (self.seen.probe, self.seen.standing) = (None, None);
         }
-        if let Some(change) = &mut self.remember().change {
+        if let Some(change) = &mut self.ledger_mut().change {
             change.batches = batches;
         }
     }

@@ -3,8 +3,10 @@
 //! The process is *running* if all run, *ready* if all are ready, and has *exited* as soon as one has. If some run and others are
 //! stopped, the fences tell why: under the newest fence a start is incomplete, and the process counts as *stopped*.
 
-use crate::Fence;
-use crate::host::{Observation, Process};
+use crate::{
+    Fence,
+    host::{Observation, Process},
+};
 
 /// Merges the observations of `all` keepers, of which the first `present` are in use.
 #[must_use]

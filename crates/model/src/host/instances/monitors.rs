@@ -5,13 +5,16 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use crate::host::{
-    Change, Effect, Event, Host, Instances, Miss, Process, Step, TargetHealth,
-    change::{Outcome, SOAK_MISSES},
-    observation::{Life, standing_words},
-    retries::{BALANCER_BACKOFF, Call, KEEPER_BACKOFF},
+use crate::{
+    Timestamp,
+    fleet::Cause,
+    host::{
+        Change, Effect, Event, Host, Instances, Miss, Process, Step, TargetHealth,
+        change::{Outcome, SOAK_PROBE_FAILURES},
+        observation::{Liveness, describe_standing},
+        retries::{BALANCER_BACKOFF, Call, KEEPER_BACKOFF},
+    },
 };
-use crate::{Timestamp, fleet::Cause};
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(2);
@@ -27,7 +30,7 @@ pub(crate) struct Monitor {
     probe: Call,
     health: Call,
     /// Consecutive failed probes, and the last one's reason.
-    misses: Option<(u32, String)>,
+    probe_failures: Option<(u32, String)>,
     /// The number of consecutive out-of-service readings, and the last one.
     bad_readings: Option<(u32, TargetHealth)>,
 }
@@ -39,7 +42,7 @@ impl Monitor {
 }
 
 /// Extends a streak of failures.
-fn one_more<T>(before: Option<(u32, T)>, last: T) -> (u32, T) {
+fn extend_streak<T>(before: Option<(u32, T)>, last: T) -> (u32, T) {
     (before.map_or(1, |(count, _)| count + 1), last)
 }
 
@@ -51,7 +54,7 @@ impl Host {
             }
             (Some(batches), _) => &batches.all() - &batches.current,
             // Find the unhealthy instance, so that the next change can begin with it.
-            (None, None) if self.would_batch() && 0 < self.wait.misses + self.wait.not_in_service => {
+            (None, None) if self.would_batch() && 0 < self.wait.probe_failures + self.wait.not_in_service => {
                 self.instances_where(|_| true)
             }
             (None, _) => Instances::new(),
@@ -60,8 +63,9 @@ impl Host {
 
     /// Whether the current batch is draining. Its last results are kept, so that a rollback knows whether to restart it.
     fn is_batch_draining(&self) -> bool {
-        let drains =
-            |change: &Change| change.phase.is_going() && self.step().is_some_and(|it| it < Step::Stopping);
+        let drains = |change: &Change| {
+            change.phase.is_going() && self.step().is_some_and(|step| step < Step::Stopping)
+        };
         self.ledger.change.as_ref().is_some_and(drains)
     }
 
@@ -76,8 +80,8 @@ impl Host {
                 (monitor.probe, monitor.health) = (Call::default(), Call::default());
                 continue;
             }
-            monitor.probe.plan(now);
-            monitor.health.plan(now);
+            monitor.probe.schedule(now);
+            monitor.health.schedule(now);
             if self.setup.probe && monitor.probe.is_due(now) {
                 let ticket = self.ticket();
                 monitor.probe.sent(ticket);
@@ -100,7 +104,7 @@ impl Host {
     }
 
     /// Probes each instance at once, to find the one that has failed the soak's probe.
-    pub(crate) fn hasten_monitors(&mut self, now: Timestamp) {
+    pub(crate) fn probe_instances_now(&mut self, now: Timestamp) {
         if self.step() == Some(Step::Soaking) {
             self.monitors.values_mut().for_each(|monitor| monitor.probe.advance(now));
         }
@@ -112,13 +116,14 @@ impl Host {
         self.monitors.values_mut().any(|monitor| match event {
             Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
                 match result {
-                    Ok(()) => monitor.misses = None,
+                    Ok(()) => monitor.probe_failures = None,
                     Err(Miss::Service(why)) => {
-                        monitor.misses = Some(one_more(monitor.misses.take(), why.clone()));
+                        monitor.probe_failures =
+                            Some(extend_streak(monitor.probe_failures.take(), why.clone()));
                     }
                     Err(Miss::Unasked(why)) => monitor.probe.failed(why.clone(), now, KEEPER_BACKOFF, seed),
                 }
-                monitor.probe.plan(now + PROBE_INTERVAL);
+                monitor.probe.schedule(now + PROBE_INTERVAL);
                 true
             }
             Event::StandingRead { ticket, result, .. } if monitor.health.answered(*ticket) => {
@@ -126,11 +131,11 @@ impl Host {
                     // An unused target says nothing about its process.
                     Ok(TargetHealth::InService | TargetHealth::Unused { .. }) => monitor.bad_readings = None,
                     Ok(bad) => {
-                        monitor.bad_readings = Some(one_more(monitor.bad_readings.take(), bad.clone()));
+                        monitor.bad_readings = Some(extend_streak(monitor.bad_readings.take(), bad.clone()));
                     }
                     Err(fault) => monitor.health.failed(fault.text.clone(), now, BALANCER_BACKOFF, seed),
                 }
-                monitor.health.plan(now + HEALTH_INTERVAL);
+                monitor.health.schedule(now + HEALTH_INTERVAL);
                 true
             }
             _ => false,
@@ -139,13 +144,14 @@ impl Host {
 
     /// The instances that are down, or whose last probe or balancer reading was unhealthy.
     pub(crate) fn unhealthy(&self) -> Instances {
-        let bad = self.monitors.iter().filter(|(_, it)| it.misses.is_some() || it.bad_readings.is_some());
+        let bad =
+            self.monitors.iter().filter(|(_, it)| it.probe_failures.is_some() || it.bad_readings.is_some());
         bad.map(|(number, _)| *number).chain(self.down()).collect()
     }
 
     /// The instances that need a restart: they are down, or their last probe failed. A balancer reading alone is not enough.
     pub(crate) fn broken(&self) -> Instances {
-        let missed = self.monitors.iter().filter(|(_, it)| it.misses.is_some());
+        let missed = self.monitors.iter().filter(|(_, it)| it.probe_failures.is_some());
         missed.map(|(number, _)| *number).chain(self.down()).collect()
     }
 
@@ -154,50 +160,58 @@ impl Host {
         let (cause, limit, reason) = match self.processes().nth(number as usize)?.1 {
             Process::Running { .. } => self.failed_checks(self.monitors.get(&number)?, now)?,
             Process::Exited { exit, .. } => {
-                (exit.blames(), self.policy().deadlines.healthy, self.exit_words_of(number, *exit))
+                (exit.cause(), self.policy().deadlines.healthy, self.describe_instance_exit(number, *exit))
             }
             Process::Stopped => return Some((Cause::Surroundings, "its process is gone".to_owned())),
         };
-        Some((self.wait.frozen.blame(cause, limit, now), reason))
+        Some((self.wait.frozen.attribute(cause, limit, now), reason))
     }
 
     /// The updated instances, each with the state of its new process.
-    pub(crate) fn changed_lives(&self) -> Vec<(u32, Life)> {
+    pub(crate) fn updated_liveness(&self) -> Vec<(u32, Liveness)> {
         let Some(change) = self.ledger.change.as_ref().filter(|it| it.phase.is_going()) else {
             return Vec::new();
         };
         let (Some(batches), Some(goal)) = (&change.batches, &change.goal) else { return Vec::new() };
-        let life = |number| self.life_of(Some(&[number].into()), &goal.id, Some(change.fence));
-        batches.changed().map(|number| (number, life(number))).collect()
+        let liveness = |number| self.liveness_of(Some(&[number].into()), &goal.id, Some(change.fence));
+        batches.changed().map(|number| (number, liveness(number))).collect()
     }
 
     /// Fails the change if an already updated instance has failed.
     pub(crate) fn judge_changed(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
-        self.changed_lives().into_iter().find_map(|(number, life)| {
-            let (cause, limit, reason) = match life {
-                Life::Runs => self.failed_checks(self.monitors.get(&number)?, now)?,
-                Life::Ended(exit) => (exit.blames(), deadlines.healthy, self.exit_words_of(number, exit)),
-                Life::Gone => (Cause::Surroundings, deadlines.healthy, "its process is gone".to_owned()),
-                Life::Unsure => return None,
+        self.updated_liveness().into_iter().find_map(|(number, liveness)| {
+            let (cause, limit, reason) = match liveness {
+                Liveness::Running => self.failed_checks(self.monitors.get(&number)?, now)?,
+                Liveness::Exited(exit) => {
+                    (exit.cause(), deadlines.healthy, self.describe_instance_exit(number, exit))
+                }
+                Liveness::Missing => {
+                    (Cause::Surroundings, deadlines.healthy, "its process is gone".to_owned())
+                }
+                Liveness::Unconfirmed => return None,
             };
-            let reason = format!("instance {number} failed after its update: {reason}{}", frozen.words());
-            Some(change.failed(frozen.blame(cause, limit, now), reason))
+            let reason = format!("instance {number} failed after its update: {reason}{}", frozen.suffix());
+            Some(change.failed(frozen.attribute(cause, limit, now), reason))
         })
     }
 
     /// If the instance has failed its checks, returns the cause, the grace period after a freeze, and the reason.
     fn failed_checks(&self, monitor: &Monitor, now: Timestamp) -> Option<(Cause, Duration, String)> {
         let (frozen, deadlines) = (&self.wait.frozen, &self.policy().deadlines);
-        match (&monitor.misses, &monitor.bad_readings) {
-            (Some((count, why)), _) if SOAK_MISSES <= *count && !frozen.excuses(deadlines.healthy, now) => {
+        match (&monitor.probe_failures, &monitor.bad_readings) {
+            (Some((count, why)), _)
+                if SOAK_PROBE_FAILURES <= *count && !frozen.in_grace_period(deadlines.healthy, now) =>
+            {
                 Some((Cause::Release, deadlines.healthy, format!("the probe failed: {why}")))
             }
-            (_, Some((count, health))) if BAD_READINGS <= *count && !frozen.excuses(deadlines.join, now) => {
+            (_, Some((count, health)))
+                if BAD_READINGS <= *count && !frozen.in_grace_period(deadlines.join, now) =>
+            {
                 Some((
-                    health.blames(),
+                    health.cause(),
                     deadlines.join,
-                    format!("the balancer says {}", standing_words(health)),
+                    format!("the balancer says {}", describe_standing(health)),
                 ))
             }
             _ => None,

@@ -8,7 +8,7 @@ use crate::Timestamp;
 const LOOP_RESTARTS: usize = 3;
 const WINDOW: Duration = Duration::from_secs(5 * 60);
 /// A crash loop ends after this long without a restart.
-const STABLE: Duration = Duration::from_secs(60);
+const STABLE_AFTER: Duration = Duration::from_secs(60);
 
 /// The times of the keeper's latest restarts of the service.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Restarts {
 
     pub(crate) fn is_loop(&self, now: Timestamp) -> bool {
         let (Some(first), Some(last)) = (self.times.front(), self.times.back()) else { return false };
-        self.times.len() == LOOP_RESTARTS && last.since(*first) < WINDOW && now.since(*last) < STABLE
+        self.times.len() == LOOP_RESTARTS && last.since(*first) < WINDOW && now.since(*last) < STABLE_AFTER
     }
 }
 

@@ -1,17 +1,19 @@
 //! Compares the supervisor's last observation with the processes that should be running.
 
-use crate::host::{Exit, Host, Instances, Observation, Process, observation::exit_words};
-use crate::{Fence, ReleaseId};
+use crate::{
+    Fence, ReleaseId,
+    host::{Exit, Host, Instances, Observation, Process, observation::describe_exit},
+};
 
 /// The state of the processes that should run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Life {
-    Runs,
-    Ended(Exit),
+pub(crate) enum Liveness {
+    Running,
+    Exited(Exit),
     /// The process is stopped, or a different one has replaced it.
-    Gone,
+    Missing,
     /// The supervisor has yet to confirm the state.
-    Unsure,
+    Unconfirmed,
 }
 
 impl Host {
@@ -56,51 +58,51 @@ impl Host {
     }
 
     /// The state of `release` in the current batch. If `fence` is given, only processes started under it count.
-    pub(crate) fn life(&self, release: &ReleaseId, fence: Option<Fence>) -> Life {
-        self.life_of(self.batch(), release, fence)
+    pub(crate) fn liveness(&self, release: &ReleaseId, fence: Option<Fence>) -> Liveness {
+        self.liveness_of(self.batch(), release, fence)
     }
 
     /// The state of `release` on the given instances, or on all: running if all are running, exited if any has exited.
-    pub(crate) fn life_of(
+    pub(crate) fn liveness_of(
         &self,
         instances: Option<&Instances>,
         release: &ReleaseId,
         fence: Option<Fence>,
-    ) -> Life {
+    ) -> Liveness {
         if self.front().is_none() {
-            return Life::Unsure;
+            return Liveness::Unconfirmed;
         }
         let fits = |of: &ReleaseId, under: &Fence| of == release && fence.is_none_or(|fence| fence == *under);
-        let mut life = Life::Runs;
+        let mut liveness = Liveness::Running;
         for (_, process) in self.processes_of(instances) {
             match process {
                 Process::Running { release: of, fence: under, .. } if fits(of, under) => {}
                 Process::Exited { release: of, fence: under, exit, .. } if fits(of, under) => {
-                    return Life::Ended(*exit);
+                    return Liveness::Exited(*exit);
                 }
-                _ => life = if self.seen.asked { Life::Gone } else { Life::Unsure },
+                _ => liveness = if self.seen.confirmed { Liveness::Missing } else { Liveness::Unconfirmed },
             }
         }
-        life
+        liveness
     }
 
     /// Describes the exit. In a batched change, the text names the instance.
-    pub(crate) fn end_words(&self, exit: Exit) -> String {
+    pub(crate) fn describe_process_exit(&self, exit: Exit) -> String {
         let ended = self.processes_of(self.batch()).find(|(_, it)| matches!(it, Process::Exited { .. }));
         match ended {
             Some((number, _)) if self.batches().is_some() => {
-                format!("instance {number}: {}", self.exit_words_of(number, exit))
+                format!("instance {number}: {}", self.describe_instance_exit(number, exit))
             }
-            Some((number, _)) => self.exit_words_of(number, exit),
-            None => exit_words(exit),
+            Some((number, _)) => self.describe_instance_exit(number, exit),
+            None => describe_exit(exit),
         }
     }
 
     /// Describes one instance's exit, including the supervisor's note.
-    pub(crate) fn exit_words_of(&self, instance: u32, exit: Exit) -> String {
+    pub(crate) fn describe_instance_exit(&self, instance: u32, exit: Exit) -> String {
         match self.processes().nth(instance as usize) {
-            Some((_, Process::Exited { note: Some(note), .. })) => format!("{}; {note}", exit_words(exit)),
-            _ => exit_words(exit),
+            Some((_, Process::Exited { note: Some(note), .. })) => format!("{}; {note}", describe_exit(exit)),
+            _ => describe_exit(exit),
         }
     }
 }

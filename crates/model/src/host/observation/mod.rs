@@ -9,7 +9,7 @@ mod types;
 pub use self::types::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth};
 pub(super) use self::{
     crash_loop::Restarts,
-    freeze_detection::Frozen,
-    liveness::Life,
-    polling::{Denial, POLL_LEAST, Seen, Wait, exit_words, standing_words},
+    freeze_detection::FreezeState,
+    liveness::Liveness,
+    polling::{Denial, MIN_POLL_INTERVAL, Observations, Wait, describe_exit, describe_standing},
 };

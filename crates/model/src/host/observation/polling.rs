@@ -2,22 +2,25 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use crate::host::{
-    Exit, FaultSeen, Host, Miss, Observation, Process, Step, TargetHealth, Ticket,
-    observation::{Frozen, Life},
-    retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
+use crate::{
+    ReleaseId, Timestamp,
+    fleet::Cause,
+    host::{
+        Exit, FaultSeen, Host, Miss, Observation, Process, Step, TargetHealth, Ticket,
+        observation::{FreezeState, Liveness},
+        retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
+    },
 };
-use crate::{ReleaseId, Timestamp, fleet::command::Cause};
 
 /// The latest response from each source.
 #[derive(Debug, Default)]
-pub(crate) struct Seen {
+pub(crate) struct Observations {
     /// The supervisor's last observation.
     pub(crate) observed: Option<Observation>,
     /// `observed` is the response to a call, rather than a notification, which may be stale.
-    pub(crate) asked: bool,
+    pub(crate) confirmed: bool,
     /// A response older than `observed` was discarded. The next response is accepted regardless.
-    doubted: bool,
+    discarded_stale: bool,
     /// The completion time and result of the current process's last probe.
     pub(crate) probe: Option<(Timestamp, Result<(), String>)>,
     pub(crate) standing: Option<TargetHealth>,
@@ -34,38 +37,38 @@ pub(crate) struct Wait {
     /// When the elapsed time was last persisted.
     pub(crate) checkpoint: Timestamp,
     /// When the step's leave, stop, start or join call succeeded.
-    pub(crate) acted: Option<Timestamp>,
+    pub(crate) acted_at: Option<Timestamp>,
     /// The elapsed time by which the drain will be over, according to the balancer.
     pub(crate) drain_limit: Option<Duration>,
     /// The last balancer query succeeded.
     pub(crate) standing_ok: bool,
     /// The request time of the last in-service reading.
-    pub(crate) good: Option<Timestamp>,
+    pub(crate) in_service_at: Option<Timestamp>,
     /// The number of consecutive out-of-service readings.
     pub(crate) not_in_service: u32,
     /// The total number of out-of-service readings.
-    pub(crate) ever_not_in_service: u32,
+    pub(crate) total_not_in_service: u32,
     /// When the balancer last reported the target as unused.
-    pub(crate) unused: Option<Timestamp>,
+    pub(crate) unused_at: Option<Timestamp>,
     /// The total number of balancer readings.
     pub(crate) readings: u32,
     /// The number of consecutive passed probes.
-    pub(crate) passes: u32,
+    pub(crate) probe_passes: u32,
     /// The number of consecutive failed probes.
-    pub(crate) misses: u32,
-    pub(crate) miss: Option<String>,
+    pub(crate) probe_failures: u32,
+    pub(crate) probe_error: Option<String>,
     /// When the old process of a first overlap ended.
-    pub(crate) alone: Option<Timestamp>,
+    pub(crate) alone_since: Option<Timestamp>,
     /// The request time of the last successful reading. For a cached response, this is the time of the original request.
-    pub(crate) read: Option<Timestamp>,
+    pub(crate) read_at: Option<Timestamp>,
     /// The start time of the last completed probe.
-    pub(crate) probed: Option<Timestamp>,
+    pub(crate) probed_at: Option<Timestamp>,
     /// The start time of the balancer query in flight.
-    pub(crate) reading: Timestamp,
+    pub(crate) query_sent_at: Timestamp,
     /// The start time of the probe in flight.
-    pub(crate) probing: Timestamp,
+    pub(crate) probe_sent_at: Timestamp,
     pub(crate) denied: Option<Denial>,
-    pub(crate) frozen: Frozen,
+    pub(crate) frozen: FreezeState,
 }
 
 /// A permanent error that ends a step.
@@ -77,21 +80,21 @@ pub(crate) struct Denial {
 }
 
 /// A poll that returns within this time is cheap, so it runs twice as often. Also the minimum interval for such polls.
-const POLL_QUICK: Duration = Duration::from_millis(1);
+const FAST_POLL_LATENCY: Duration = Duration::from_millis(1);
 /// Minimum interval for all other probes and balancer queries.
-pub(crate) const POLL_LEAST: Duration = Duration::from_millis(3);
-const POLL_MOST: Duration = Duration::from_secs(2);
+pub(crate) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(3);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval is at least this multiple of the last poll's latency, to limit the load on a slow balancer or service.
-const POLL_LOOKS: u32 = 4;
+const LATENCY_FACTOR: u32 = 4;
 /// The interval is the elapsed time divided by this, which bounds the relative delay in noticing that a step is done.
-const POLL_SHARE: u32 = 25;
+const ELAPSED_DIVISOR: u32 = 25;
 /// If a drain's end is known, the interval is the distance to its start or end, whichever is nearer, divided by this.
 /// Rare polls in the middle still detect an early end, and save the balancer's rate limit for the expected one.
-const POLL_SHARE_KNOWN: u32 = 4;
+const DRAIN_DIVISOR: u32 = 4;
 
 impl Exit {
     /// The cause of an unexpected exit. An unobserved exit, such as a power loss, does not count against the release.
-    pub(crate) fn blames(self) -> Cause {
+    pub(crate) fn cause(self) -> Cause {
         match self {
             Self::Code(_) | Self::Signal(_) => Cause::Release,
             Self::Unknown => Cause::Surroundings,
@@ -101,7 +104,7 @@ impl Exit {
 
 impl TargetHealth {
     /// The cause of being out of service. Only failed health checks count against the release.
-    pub(crate) fn blames(&self) -> Cause {
+    pub(crate) fn cause(&self) -> Cause {
         if matches!(self, Self::Unhealthy { .. }) { Cause::Release } else { Cause::Surroundings }
     }
 }
@@ -112,19 +115,19 @@ impl Wait {
     }
 
     pub(crate) fn elapsed(&self, now: Timestamp) -> Duration {
-        let until = self.frozen.stands_at().map_or(now, |stands| stands.min(now));
+        let until = self.frozen.soak_paused_at().map_or(now, |paused_at| paused_at.min(now));
         self.before + until.since(self.began)
     }
 
     /// The time of the last in-service reading, or the start of the wait if that is later.
-    pub(crate) fn was_in_service(&self) -> Timestamp {
-        self.good.unwrap_or(self.began).max(self.began)
+    pub(crate) fn last_in_service(&self) -> Timestamp {
+        self.in_service_at.unwrap_or(self.began).max(self.began)
     }
 
     /// Excludes `gap` from the elapsed time.
     pub(crate) fn skip(&mut self, gap: Duration) {
         self.began = self.began + gap;
-        self.good = self.good.map(|good| good + gap);
+        self.in_service_at = self.in_service_at.map(|good| good + gap);
     }
 
     /// The time at which the elapsed time reaches `length`.
@@ -139,21 +142,21 @@ impl Wait {
     }
 
     /// The delay before the next poll. It grows with the elapsed time, and shrinks near the known end of a drain.
-    pub(crate) fn poll(&self, look: Timestamp, now: Timestamp) -> Duration {
-        let (took, elapsed) = (now.since(look), self.elapsed(now));
-        let pause = match self.drain_limit {
-            Some(end) => elapsed.min(elapsed.abs_diff(end)) / POLL_SHARE_KNOWN,
-            None => elapsed / POLL_SHARE,
+    pub(crate) fn poll(&self, sent_at: Timestamp, now: Timestamp) -> Duration {
+        let (latency, elapsed) = (now.since(sent_at), self.elapsed(now));
+        let interval = match self.drain_limit {
+            Some(end) => elapsed.min(elapsed.abs_diff(end)) / DRAIN_DIVISOR,
+            None => elapsed / ELAPSED_DIVISOR,
         };
-        if took <= POLL_QUICK {
-            return (pause / 2).clamp(POLL_QUICK, POLL_MOST);
+        if latency <= FAST_POLL_LATENCY {
+            return (interval / 2).clamp(FAST_POLL_LATENCY, MAX_POLL_INTERVAL);
         }
-        pause.max(took * POLL_LOOKS).clamp(POLL_LEAST, POLL_MOST)
+        interval.max(latency * LATENCY_FACTOR).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
     }
 }
 
 impl Host {
-    pub(crate) fn observed(
+    pub(crate) fn on_observed(
         &mut self,
         ticket: Ticket,
         result: Result<Observation, FaultSeen>,
@@ -164,9 +167,9 @@ impl Host {
         }
         match result {
             Ok(observed) => {
-                self.calls.observe.worked();
+                self.calls.observe.succeeded();
                 let first = self.seen.observed.is_none();
-                self.learn(observed, now);
+                self.record_observation(observed, now);
                 if first {
                     self.resume(now);
                 }
@@ -176,53 +179,54 @@ impl Host {
     }
 
     /// Records an observation. If a newer one has already arrived, queries the supervisor again instead.
-    pub(crate) fn learn(&mut self, observed: Observation, now: Timestamp) {
+    pub(crate) fn record_observation(&mut self, observed: Observation, now: Timestamp) {
         let older = self.seen.observed.as_ref().is_some_and(|last| observed.change < last.change);
-        self.seen.doubted = older && !self.seen.doubted;
-        if self.seen.doubted {
-            self.seen.asked = false;
-            return self.calls.observe.plan(now);
+        self.seen.discarded_stale = older && !self.seen.discarded_stale;
+        if self.seen.discarded_stale {
+            self.seen.confirmed = false;
+            return self.calls.observe.schedule(now);
         }
         let front = observed.of(self.ledger.front());
         let ids = |of: Option<&Observation>| self.in_batch(of).filter_map(process_id).collect::<Vec<_>>();
         let ready = |of: Option<&Observation>| self.in_batch(of).all(is_ready);
         if ids(Some(front)) != ids(self.front()) {
             // The process has changed, so earlier probe results no longer apply.
-            (self.wait.passes, self.wait.misses, self.wait.miss) = (0, 0, None);
+            (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) = (0, 0, None);
             self.seen.probe = None;
             // A probe in flight also refers to the previous process.
-            if self.calls.probe.is_out() {
+            if self.calls.probe.is_in_flight() {
                 self.calls.probe.supersede(now);
-                self.calls.probe.plan(now);
+                self.calls.probe.schedule(now);
             }
         } else if ready(Some(front)) != ready(self.front()) {
             // Readiness has changed, so probe immediately.
             self.calls.probe.advance(now);
         }
         self.seen.observed = Some(observed);
-        self.seen.asked = true;
+        self.seen.confirmed = true;
     }
 
     /// Handles a supervisor notification. It is dropped if it is outdated or precedes the first observation.
-    pub(crate) fn news(&mut self, observed: Observation, now: Timestamp) {
+    pub(crate) fn on_process_changed(&mut self, observed: Observation, now: Timestamp) {
         let Some(last) = &self.seen.observed else { return };
         if observed.change < last.change {
-            return self.calls.observe.plan(now);
+            return self.calls.observe.schedule(now);
         }
-        self.learn(observed, now);
-        self.seen.asked = false;
-        if self.is_surprised() {
-            self.calls.observe.plan(now);
+        self.record_observation(observed, now);
+        self.seen.confirmed = false;
+        if self.needs_confirmation() {
+            self.calls.observe.schedule(now);
         }
     }
 
     /// Whether a notification shows an unexpected process state. It may be stale, so a direct query must confirm it.
-    fn is_surprised(&self) -> bool {
-        self.expected().is_some_and(|(release, fence)| self.life(&release, fence) == Life::Unsure)
-            || self.changed_lives().iter().any(|(_, life)| *life == Life::Unsure)
+    fn needs_confirmation(&self) -> bool {
+        self.expected()
+            .is_some_and(|(release, fence)| self.liveness(&release, fence) == Liveness::Unconfirmed)
+            || self.updated_liveness().iter().any(|(_, liveness)| *liveness == Liveness::Unconfirmed)
     }
 
-    pub(crate) fn standing_read(
+    pub(crate) fn on_standing_read(
         &mut self,
         ticket: Ticket,
         age: Duration,
@@ -234,13 +238,13 @@ impl Host {
         }
         match result {
             Ok(standing) => {
-                self.calls.standing.worked();
+                self.calls.standing.succeeded();
                 self.wait.standing_ok = true;
-                self.wait.read = Some(self.wait.reading - age);
+                self.wait.read_at = Some(self.wait.query_sent_at - age);
                 self.wait.readings += 1;
                 let good = standing == TargetHealth::InService;
                 if good {
-                    self.wait.good = self.wait.read;
+                    self.wait.in_service_at = self.wait.read_at;
                 }
                 self.wait.not_in_service = if good { 0 } else { self.wait.not_in_service + 1 };
                 // Some balancers accept a target again only after its drain has ended.
@@ -249,19 +253,19 @@ impl Host {
                         change.may_rejoin() && change.phase.step() == Some(Step::Joining)
                     });
                 if matches!(standing, TargetHealth::Unused { .. })
-                    || rejoins && standing == TargetHealth::Draining
+                    || (rejoins && standing == TargetHealth::Draining)
                 {
-                    self.wait.unused = Some(now);
+                    self.wait.unused_at = Some(now);
                 }
                 self.seen.standing = Some(standing);
-                self.wait.ever_not_in_service += u32::from(!good && !self.is_unused(now));
-                let pause = match self.standing_pause() {
+                self.wait.total_not_in_service += u32::from(!good && !self.is_unused(now));
+                let interval = match self.standing_interval() {
                     // Measure the interval from the original request of a cached response.
-                    Some(pause) => pause.saturating_sub(age),
-                    None => self.wait.poll(self.wait.reading, now),
+                    Some(interval) => interval.saturating_sub(age),
+                    None => self.wait.poll(self.wait.query_sent_at, now),
                 };
-                self.calls.standing.plan(now + pause);
-                self.act_again(now);
+                self.calls.standing.schedule(now + interval);
+                self.repeat_if_ineffective(now);
             }
             Err(fault) => {
                 self.wait.standing_ok = false;
@@ -270,7 +274,7 @@ impl Host {
         }
     }
 
-    pub(crate) fn probed(&mut self, ticket: Ticket, result: Result<(), Miss>, now: Timestamp) {
+    pub(crate) fn on_probed(&mut self, ticket: Ticket, result: Result<(), Miss>, now: Timestamp) {
         if !self.calls.probe.answered(ticket) {
             return;
         }
@@ -282,18 +286,22 @@ impl Host {
                 return self.calls.probe.failed(why, now, KEEPER_BACKOFF, self.setup.seed);
             }
         };
-        self.calls.probe.worked();
-        self.wait.probed = Some(self.wait.probing);
+        self.calls.probe.succeeded();
+        self.wait.probed_at = Some(self.wait.probe_sent_at);
         self.seen.probe = Some((now, result.clone()));
         match result {
-            Ok(()) => (self.wait.passes, self.wait.misses, self.wait.miss) = (self.wait.passes + 1, 0, None),
+            Ok(()) => {
+                (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) =
+                    (self.wait.probe_passes + 1, 0, None)
+            }
             Err(why) => {
-                (self.wait.passes, self.wait.misses, self.wait.miss) = (0, self.wait.misses + 1, Some(why));
-                self.hasten_monitors(now);
+                (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) =
+                    (0, self.wait.probe_failures + 1, Some(why));
+                self.probe_instances_now(now);
             }
         }
-        let pause = self.probe_pause(now);
-        self.calls.probe.plan(now + pause);
+        let interval = self.probe_interval(now);
+        self.calls.probe.schedule(now + interval);
     }
 
     /// Starts a new wait, discarding the previous one's results and calls. An earlier notification may now need confirmation.
@@ -302,8 +310,8 @@ impl Host {
         self.calls.act.supersede(now);
         self.calls.standing.reset();
         self.calls.probe.reset();
-        if self.is_surprised() {
-            self.calls.observe.plan(now);
+        if self.needs_confirmation() {
+            self.calls.observe.schedule(now);
         }
     }
 }
@@ -320,7 +328,7 @@ fn is_ready(process: &Process) -> bool {
     matches!(process, Process::Running { ready: true, .. })
 }
 
-pub(crate) fn exit_words(exit: Exit) -> String {
+pub(crate) fn describe_exit(exit: Exit) -> String {
     match exit {
         Exit::Code(code) => format!("exited with code {code}"),
         Exit::Signal(signal) => format!("was killed by signal {signal}"),
@@ -328,7 +336,7 @@ pub(crate) fn exit_words(exit: Exit) -> String {
     }
 }
 
-pub(crate) fn standing_words(standing: &TargetHealth) -> String {
+pub(crate) fn describe_standing(standing: &TargetHealth) -> String {
     match standing {
         TargetHealth::Absent => "absent".to_owned(),
         TargetHealth::Initial => "initial".to_owned(),

@@ -3,8 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::Side;
-use crate::{Fence, ReleaseId};
+use crate::{Fence, ReleaseId, host::Side};
 
 /// An adapter's classification of an error. The caller decides on retries and limits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,13 +27,9 @@ pub enum TargetHealth {
     /// Receiving requests.
     InService,
     /// Registered, and failing health checks.
-    Unhealthy {
-        reason: String,
-    },
+    Unhealthy { reason: String },
     /// Registered, but receiving no requests regardless of health, for example without a listener or in a disabled zone.
-    Unused {
-        reason: String,
-    },
+    Unused { reason: String },
     /// Receiving no new requests while those in flight finish.
     Draining,
 }

@@ -1,38 +1,31 @@
 //! Sends reports to the fleet in order, one at a time. Unacknowledged reports are sent again after a restart.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
-use crate::host::{
-    Answer, Effect, FaultSeen, GRANT_FRESH, Host, Phase, ReportId, Side, Ticket, Unanswered, change::Way,
-    end_of,
-};
+use super::output_tails::Tail;
 use crate::{
     Fence, ReleaseId, Timestamp,
-    fleet::{
-        Overlap,
-        assignment::{ChangeGrant, ServiceAssignment},
-        command::Report,
-        host::{Availability, PhaseKind},
-    },
+    fleet::{Availability, ChangeGrant, Overlap, PhaseKind, Report, ServiceAssignment},
+    host::{Answer, Effect, GRANT_FRESH, Host, PendingReport, Phase, ReportId, Side, change::Clearance},
 };
 
 /// A report is sent without the program's output if reading that takes longer than this.
-const TAIL_PATIENCE: Duration = Duration::from_secs(2);
+const TAIL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before repeating a refused request, or a correction that has had no effect.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_secs(5);
 /// Maximum number of queued availability reports. The oldest are dropped.
-const AVAILABILITIES: usize = 2;
+const MAX_QUEUED_AVAILABILITY: usize = 2;
 
 /// In-memory reporting state. Durable reports are queued in the ledger; the others are derived from the assignment.
 #[derive(Debug, Default)]
 pub(crate) struct Reports {
     in_flight: Option<(ReportId, Kind)>,
-    tails: Vec<Tail>,
+    pub(super) tails: Vec<Tail>,
     /// The time at which each correction was last acknowledged.
-    told: BTreeMap<Topic, Timestamp>,
-    ask_at: Timestamp,
+    reported: BTreeMap<Topic, Timestamp>,
+    next_request_at: Timestamp,
     /// The last confirmation from the fleet. If it came too late, the next request continues from its phase.
-    asked: Option<(Fence, PhaseKind)>,
+    confirmed: Option<(Fence, PhaseKind)>,
     refused: Option<String>,
 }
 
@@ -42,9 +35,9 @@ enum Kind {
     /// The head of the ledger's queue.
     Queued,
     /// A request to begin a change in this phase.
-    Ask(Fence, PhaseKind),
+    Begin(Fence, PhaseKind),
     /// A correction of the fleet's view of this host.
-    Difference(Topic),
+    Correction(Topic),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,9 +54,9 @@ enum Topic {
 impl Topic {
     /// Whether the assignment reflects the correction, or no longer needs it. The topic can then be reported again
     /// without delay, for example if a release is assigned a second time.
-    fn is_heard(&self, assigned: Option<&ServiceAssignment>) -> bool {
-        if let Self::Overlap(told) = self {
-            return assigned.and_then(|assigned| assigned.overlap.as_ref()) == Some(told);
+    fn is_resolved(&self, assigned: Option<&ServiceAssignment>) -> bool {
+        if let Self::Overlap(reported) = self {
+            return assigned.and_then(|assigned| assigned.overlap.as_ref()) == Some(reported);
         }
         let Self::Staged(id) = self else { return false };
         assigned.is_some_and(|assigned| {
@@ -72,29 +65,18 @@ impl Topic {
     }
 }
 
-/// A pending read of program output to attach to a report.
-#[derive(Debug)]
-struct Tail {
-    report: ReportId,
-    fence: Fence,
-    migration: bool,
-    side: Side,
-    ticket: Option<Ticket>,
-    until: Timestamp,
-}
-
 impl Reports {
     /// The times at which a report is due again, or an output read times out.
     pub(crate) fn deadlines(&self) -> impl Iterator<Item = Timestamp> {
         let tails = self.tails.iter().map(|tail| tail.until);
-        let again = self.told.values().map(|told| *told + AGAIN);
-        tails.chain(again).chain([self.ask_at])
+        let again = self.reported.values().map(|reported| *reported + RETRY_DELAY);
+        tails.chain(again).chain([self.next_request_at])
     }
 
     /// Suppresses corrections while the final report of a change or a migration is on its way.
     pub(crate) fn ended(&mut self, now: Timestamp) {
-        self.told.insert(Topic::Ended, now);
-        self.told.insert(Topic::MigrationEnded, now);
+        self.reported.insert(Topic::Ended, now);
+        self.reported.insert(Topic::MigrationEnded, now);
     }
 
     /// The fleet's reason for refusing to begin a change.
@@ -110,54 +92,24 @@ impl Host {
             return;
         }
         let first_unsent = usize::from(matches!(&self.reports.in_flight, Some((_, Kind::Queued))));
-        let ledger = self.remember();
+        let ledger = self.ledger_mut();
         if matches!(report, Report::Availability { .. }) {
-            let is_one = |waiting: &Unanswered| matches!(waiting.report, Report::Availability { .. });
-            let waiting: Vec<_> =
-                (first_unsent..ledger.reports.len()).filter(|at| is_one(&ledger.reports[*at])).collect();
-            for at in waiting.iter().take((waiting.len() + 1).saturating_sub(AVAILABILITIES)).rev() {
+            let is_availability =
+                |waiting: &PendingReport| matches!(waiting.report, Report::Availability { .. });
+            let waiting: Vec<_> = (first_unsent..ledger.reports.len())
+                .filter(|at| is_availability(&ledger.reports[*at]))
+                .collect();
+            for at in waiting.iter().take((waiting.len() + 1).saturating_sub(MAX_QUEUED_AVAILABILITY)).rev() {
                 ledger.reports.remove(*at);
             }
         }
         ledger.last_report.0 += 1;
         let id = ledger.last_report;
-        ledger.reports.push_back(Unanswered { id, report });
+        ledger.reports.push_back(PendingReport { id, report });
         if let Some((fence, migration)) = tail {
-            let until = now + TAIL_PATIENCE;
+            let until = now + TAIL_TIMEOUT;
             let side = if migration { Side::A } else { self.ledger.front() };
             self.reports.tails.push(Tail { report: id, fence, migration, side, ticket: None, until });
-        }
-    }
-
-    /// Starts the pending output reads, before another process logs under the same fence.
-    pub(crate) fn read_tails(&mut self) {
-        for at in 0..self.reports.tails.len() {
-            if self.reports.tails[at].ticket.is_none() {
-                let ticket = self.ticket();
-                let tail = &mut self.reports.tails[at];
-                tail.ticket = Some(ticket);
-                let (fence, migration, side) = (tail.fence, tail.migration, tail.side);
-                self.emit(Effect::ReadTail { ticket, fence, migration }.on(side));
-            }
-        }
-    }
-
-    pub(crate) fn reads_tail(&self, now: Timestamp) -> bool {
-        self.reports.tails.iter().any(|tail| tail.ticket.is_some() && now < tail.until)
-    }
-
-    pub(crate) fn tail_read(&mut self, ticket: Ticket, result: Result<String, FaultSeen>) {
-        let Some(at) = self.reports.tails.iter().position(|tail| tail.ticket == Some(ticket)) else { return };
-        let id = self.reports.tails.swap_remove(at).report;
-        let text = match result {
-            Ok(text) => Arc::from(end_of(&text)),
-            Err(fault) => return self.log(fault.text),
-        };
-        let queued = self.remember().reports.iter_mut().find(|queued| queued.id == id);
-        match queued.map(|queued| &mut queued.report) {
-            Some(Report::Failed { failure, .. } | Report::Stuck { failure, .. }) => failure.tail = text,
-            Some(Report::Availability { tail, .. } | Report::MigrationEnded { tail, .. }) => *tail = text,
-            _ => {}
         }
     }
 
@@ -165,7 +117,9 @@ impl Host {
     pub(crate) fn report(&mut self, now: Timestamp) {
         self.reports.tails.retain(|tail| now < tail.until);
         let assigned = self.assigned.as_ref().map(|(_, assigned)| assigned);
-        self.reports.told.retain(|topic, told| now < *told + AGAIN && !topic.is_heard(assigned));
+        self.reports
+            .reported
+            .retain(|topic, reported| now < *reported + RETRY_DELAY && !topic.is_resolved(assigned));
         self.read_tails();
         if self.reports.in_flight.is_some() {
             return;
@@ -181,32 +135,32 @@ impl Host {
             return;
         }
         let overlap = self.overlap();
-        let believed = self.believed_overlap().unwrap_or(&overlap);
+        let known = self.reported_overlap().unwrap_or(&overlap);
         let topic = Topic::Overlap(overlap.clone());
         let next = match self.grant_to_begin() {
             // Report the sides first, because a grant's `Order` depends on them.
-            _ if *believed != overlap && !self.reports.told.contains_key(&topic) => {
-                Some((Report::Overlap(overlap), Kind::Difference(topic)))
+            _ if *known != overlap && !self.reports.reported.contains_key(&topic) => {
+                Some((Report::Overlap(overlap), Kind::Correction(topic)))
             }
             Some(grant) if grant.revert => {
                 return self.decline(grant.fence, "asked to go back before it had begun", now);
             }
-            Some(grant) if believed.port != overlap.port || self.lacks_a_side(&grant) => None,
+            Some(grant) if known.port != overlap.port || self.awaits_free_side(&grant) => None,
             // Wait for the store to confirm that the release is still staged.
-            Some(_) if self.calls.query_staged.is_out() => None,
-            Some(grant) if !self.may_ask(&grant) => {
+            Some(_) if self.calls.query_staged.is_in_flight() => None,
+            Some(grant) if !self.may_have_release(&grant) => {
                 let text = "the release is not staged here";
                 return self.decline(grant.fence, text, now);
             }
-            Some(grant) if self.reports.ask_at <= now && self.seen.staged.is_some() => {
-                match self.way_of(&grant, now) {
-                    Way::Clear => Some(self.ask(&grant)),
-                    Way::Unknown => None,
-                    Way::Blocked(why) => return self.decline(grant.fence, &why, now),
+            Some(grant) if self.reports.next_request_at <= now && self.seen.staged.is_some() => {
+                match self.clearance(&grant, now) {
+                    Clearance::Clear => Some(self.begin_request(&grant)),
+                    Clearance::Unknown => None,
+                    Clearance::Blocked(why) => return self.decline(grant.fence, &why, now),
                 }
             }
             Some(_) => None,
-            None => self.difference(),
+            None => self.next_correction(),
         };
         if let Some((report, kind)) = next {
             // The report is not persisted, so its id need not be either.
@@ -233,92 +187,101 @@ impl Host {
     }
 
     /// The grant for which a request to begin is due now.
-    pub(crate) fn about_to_ask(&self, now: Timestamp) -> Option<ChangeGrant> {
-        let free = self.reports.in_flight.is_none() && self.reports.ask_at <= now;
-        self.grant_to_begin().filter(|grant| free && !grant.revert && !self.lacks_a_side(grant))
+    pub(crate) fn grant_to_confirm(&self, now: Timestamp) -> Option<ChangeGrant> {
+        let free = self.reports.in_flight.is_none() && self.reports.next_request_at <= now;
+        self.grant_to_begin().filter(|grant| free && !grant.revert && !self.awaits_free_side(grant))
     }
 
     /// Whether the grant's release is staged or not needed. Also true until the store has responded, so that the host waits.
-    fn may_ask(&self, grant: &ChangeGrant) -> bool {
+    fn may_have_release(&self, grant: &ChangeGrant) -> bool {
         let needed = grant.to.as_ref().filter(|_| !grant.park);
         self.seen.staged.is_none() || needed.is_none_or(|release| self.is_staged(&release.id))
     }
 
     fn decline(&mut self, fence: Fence, reason: &str, now: Timestamp) {
-        self.remember().fence = Some(fence);
+        self.ledger_mut().fence = Some(fence);
         self.reports.ended(now);
         self.push_report(Report::Abandoned { fence, reason: reason.to_owned() }, None, now);
         self.report(now);
     }
 
-    fn ask(&self, grant: &ChangeGrant) -> (Report, Kind) {
+    fn begin_request(&self, grant: &ChangeGrant) -> (Report, Kind) {
         let fence = grant.fence;
-        let told =
-            self.reports.asked.filter(|(asked, _)| *asked == fence).map_or(grant.phase, |(_, told)| told);
+        let reported = self
+            .reports
+            .confirmed
+            .filter(|(confirmed, _)| *confirmed == fence)
+            .map_or(grant.phase, |(_, reported)| reported);
         let order = self.order_of(grant);
         let old = grant.from.as_ref().filter(|_| !order.replaces());
         let reason = old.map(|old| format!("beside {}", old.id));
-        (Report::Moved { fence, from: told, to: order.first(), reason }, Kind::Ask(fence, order.first()))
+        (
+            Report::Moved { fence, from: reported, to: order.first(), reason },
+            Kind::Begin(fence, order.first()),
+        )
     }
 
     /// The next correction of the fleet's view of this host. A mismatch that persists is reported again after a delay.
-    fn difference(&mut self) -> Option<(Report, Kind)> {
+    fn next_correction(&mut self) -> Option<(Report, Kind)> {
         let (_, assigned) = self.assigned.as_ref()?;
-        let untold = |topic: &Topic| !self.reports.told.contains_key(topic);
-        if let Some(report) = self.ended_unheard(assigned).filter(|_| untold(&Topic::Ended)) {
-            return Some((report, Kind::Difference(Topic::Ended)));
+        let unreported = |topic: &Topic| !self.reports.reported.contains_key(topic);
+        if let Some(report) = self.lost_change_report(assigned).filter(|_| unreported(&Topic::Ended)) {
+            return Some((report, Kind::Correction(Topic::Ended)));
         }
-        if let Some(report) = self.migration_ended_unheard().filter(|_| untold(&Topic::MigrationEnded)) {
-            return Some((report, Kind::Difference(Topic::MigrationEnded)));
+        if let Some(report) = self.lost_migration_report().filter(|_| unreported(&Topic::MigrationEnded)) {
+            return Some((report, Kind::Correction(Topic::MigrationEnded)));
         }
         let steady = self.ledger.change.is_none() && assigned.change.is_none() && !assigned.held_by_system;
-        if steady && assigned.current != self.ledger.serving && untold(&Topic::Runs) {
+        if steady && assigned.current != self.ledger.serving && unreported(&Topic::Runs) {
             let report = Report::Runs { release: self.ledger.serving.clone() };
-            return Some((report, Kind::Difference(Topic::Runs)));
+            return Some((report, Kind::Correction(Topic::Runs)));
         }
-        if let Some(mine) = self.watch.mine.filter(|mine| steady && *mine != assigned.availability)
-            && untold(&Topic::Availability)
+        if let Some(availability) =
+            self.watch.availability.filter(|availability| steady && *availability != assigned.availability)
+            && unreported(&Topic::Availability)
         {
-            return Some((self.availability_report(mine), Kind::Difference(Topic::Availability)));
+            return Some((self.availability_report(availability), Kind::Correction(Topic::Availability)));
         }
         let staged = self.seen.staged.iter().flatten();
         let wanted = |id: &&ReleaseId| assigned.stage.iter().any(|release| release.id == **id);
-        let news = staged.filter(wanted).find(|id| {
-            !assigned.staged.contains(*id) && untold(&Topic::Staged((*id).clone())) && self.is_startable(id)
+        let newly_staged = staged.filter(wanted).find(|id| {
+            !assigned.staged.contains(*id)
+                && unreported(&Topic::Staged((*id).clone()))
+                && self.is_startable(id)
         });
-        if let Some(release) = news.cloned() {
-            let kind = Kind::Difference(Topic::Staged(release.clone()));
+        if let Some(release) = newly_staged.cloned() {
+            let kind = Kind::Correction(Topic::Staged(release.clone()));
             return Some((Report::Staged { release }, kind));
         }
-        if let Some(release) = self.lost(assigned).filter(|id| untold(&Topic::NotStaged((*id).clone()))) {
+        if let Some(release) = self.lost(assigned).filter(|id| unreported(&Topic::NotStaged((*id).clone()))) {
             let (release, reason) =
                 (release.clone(), "it is gone from the host, and fetched again".to_owned());
-            let kind = Kind::Difference(Topic::NotStaged(release.clone()));
+            let kind = Kind::Correction(Topic::NotStaged(release.clone()));
             return Some((Report::NotStaged { release, reason }, kind));
         }
-        if let Some((release, reason)) = self.blocked_news() {
-            let kind = Kind::Difference(Topic::NotStaged(release.clone()));
+        if let Some((release, reason)) = self.next_blocked_release() {
+            let kind = Kind::Correction(Topic::NotStaged(release.clone()));
             return Some((Report::NotStaged { release, reason }, kind));
         }
         let (_, assigned) = self.assigned.as_ref()?;
         let wanted = |id: &ReleaseId| assigned.stage.iter().any(|release| release.id == *id);
-        let mut troubles = self.staging.troubles.iter_mut();
-        let (release, trouble) = troubles.find(|(release, trouble)| !trouble.told && wanted(release))?;
-        trouble.told = true;
-        let report = Report::NotStaged { release: release.clone(), reason: trouble.reason.clone() };
-        Some((report, Kind::Difference(Topic::NotStaged(release.clone()))))
+        let mut failed = self.staging.failed.iter_mut();
+        let (release, failure) = failed.find(|(release, failure)| !failure.reported && wanted(release))?;
+        failure.reported = true;
+        let report = Report::NotStaged { release: release.clone(), reason: failure.reason.clone() };
+        Some((report, Kind::Correction(Topic::NotStaged(release.clone()))))
     }
 
     /// Rebuilds the final report of a change whose end the fleet has lost, for example in a cluster rebuild.
-    fn ended_unheard(&self, assigned: &ServiceAssignment) -> Option<Report> {
+    fn lost_change_report(&self, assigned: &ServiceAssignment) -> Option<Report> {
         let grant = assigned.change.as_ref()?;
         let fence = grant.fence;
         if self.ledger.change.is_some() || self.ledger.fence.is_none_or(|begun| begun < fence) {
             return None;
         }
         // `Changed` implies that the host is in service, so its current availability must be known first.
-        let serves = match self.watch.mine {
-            Some(mine) => mine == Availability::In,
+        let serves = match self.watch.availability {
+            Some(availability) => availability == Availability::In,
             None if self.ledger.serving.is_some() => return None,
             None => true,
         };
@@ -336,33 +299,39 @@ impl Host {
         wanted.into_iter().find(|id| assigned.staged.contains(*id) && !here.contains(*id))
     }
 
-    pub(crate) fn report_answered(&mut self, id: ReportId, answer: Answer, took: Duration, now: Timestamp) {
-        let Some((_, kind)) = self.reports.in_flight.take_if(|(under_way, _)| *under_way == id) else {
+    pub(crate) fn on_report_answered(
+        &mut self,
+        id: ReportId,
+        answer: Answer,
+        took: Duration,
+        now: Timestamp,
+    ) {
+        let Some((_, kind)) = self.reports.in_flight.take_if(|(in_flight, _)| *in_flight == id) else {
             return self.log(format!("ignored an unexpected response to report {}", id.0));
         };
         match (kind, answer) {
-            (Kind::Ask(fence, first), answer) => self.ask_answered((fence, first), answer, took, now),
+            (Kind::Begin(fence, first), answer) => self.on_begin_answered((fence, first), answer, took, now),
             (Kind::Queued, answer) => {
                 // During a change, the next step persists the ledger anyway, so avoid a write that would delay it. A crash before
                 // then only causes a duplicate report.
                 let changes = self.ledger.change.is_some();
-                let ledger = if changes { &mut self.ledger } else { self.remember() };
-                if let Some(told) = ledger.reports.pop_front()
+                let ledger = if changes { &mut self.ledger } else { self.ledger_mut() };
+                if let Some(reported) = ledger.reports.pop_front()
                     && let Answer::Refused(why) = answer
                 {
-                    self.log(format!("the fleet refused the report {}: {why}", told.report.subject()));
+                    self.log(format!("the fleet refused the report {}: {why}", reported.report.subject()));
                 }
             }
-            (Kind::Difference(topic), answer) => {
+            (Kind::Correction(topic), answer) => {
                 if let Answer::Refused(why) = answer {
                     self.log(format!("the fleet refused the report {topic:?}: {why}"));
                 }
-                self.reports.told.insert(topic, now);
+                self.reports.reported.insert(topic, now);
             }
         }
     }
 
-    fn ask_answered(
+    fn on_begin_answered(
         &mut self,
         (fence, first): (Fence, PhaseKind),
         answer: Answer,
@@ -370,15 +339,15 @@ impl Host {
         now: Timestamp,
     ) {
         if let Answer::Refused(why) = answer {
-            self.reports.ask_at = now + AGAIN;
+            self.reports.next_request_at = now + RETRY_DELAY;
             self.reports.refused = Some(format!("the fleet refused to start change {fence}: {why}"));
-            self.reports.asked = None;
+            self.reports.confirmed = None;
             return;
         }
         self.reports.refused = None;
-        self.reports.asked = Some((fence, first));
+        self.reports.confirmed = Some((fence, first));
         let grant = self.grant_to_begin().filter(|grant| grant.fence == fence && !grant.revert);
-        match grant.filter(|grant| self.order_of(grant).first() == first && !self.lacks_a_side(grant)) {
+        match grant.filter(|grant| self.order_of(grant).first() == first && !self.awaits_free_side(grant)) {
             Some(grant) if took <= GRANT_FRESH => self.begin(grant, false, now),
             Some(_) => {
                 self.log(format!("permission to start change {fence} took {took:?}: requesting it again"));

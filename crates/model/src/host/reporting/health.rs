@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Timestamp;
-use crate::host::{
-    Host, Other, Process, Side,
-    observation::{exit_words, standing_words},
+use crate::{
+    Timestamp,
+    host::{
+        Host, Other, Process, Side,
+        observation::{describe_exit, describe_standing},
+    },
 };
 
 /// The health of a service on one host.
@@ -85,7 +87,7 @@ impl Host {
                 ago: now.since(*at),
                 reason: result.clone().err().unwrap_or_default(),
             }),
-            standing: self.seen.standing.as_ref().map(standing_words),
+            standing: self.seen.standing.as_ref().map(describe_standing),
             beside: self.ledger.sides.as_ref().filter(|sides| sides.front == Side::B).map(|sides| sides.port),
             other: self.ledger.other().cloned(),
         }
@@ -99,7 +101,7 @@ fn instance(process: &Process) -> Instance {
             Instance { pid: Some(*pid), restarts: *restarts, ended: None }
         }
         Process::Exited { exit, restarts, .. } => {
-            Instance { pid: None, restarts: *restarts, ended: Some(exit_words(*exit)) }
+            Instance { pid: None, restarts: *restarts, ended: Some(describe_exit(*exit)) }
         }
     }
 }

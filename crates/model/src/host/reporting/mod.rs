@@ -2,6 +2,7 @@
 
 mod fleet_reports;
 mod health;
+mod output_tails;
 mod sighting;
 
 pub(super) use self::fleet_reports::Reports;

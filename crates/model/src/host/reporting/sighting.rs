@@ -4,12 +4,10 @@ use std::{collections::BTreeSet, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use crate::host::{
-    Change, Health, Host, Phase, Process, Step, TargetHealth, observation::standing_words, words,
-};
 use crate::{
     Fence, ReleaseId, Revision, StageProgress, Timestamp,
-    fleet::host::{Availability, PhaseKind},
+    fleet::{Availability, PhaseKind},
+    host::{Change, Health, Host, Phase, Process, Step, TargetHealth, observation::describe_standing, words},
 };
 
 const OTHER_DRAIN: &str = "the other port to drain";
@@ -64,8 +62,8 @@ impl Host {
             Some(Process::Stopped) | None => (None, 0),
         };
         let change = self.ledger.change.as_ref();
-        let asks = self.grant_to_begin();
-        let phase = match (change, &asks) {
+        let pending_grant = self.grant_to_begin();
+        let phase = match (change, &pending_grant) {
             // Each batch repeats the steps, but the phase that the fleet knows only advances.
             (Some(change), _) if change.batches.is_some() => change.told,
             (Some(change), _) => change.kind_of(&change.phase),
@@ -80,81 +78,87 @@ impl Host {
         Sighting {
             revision: self.assigned.as_ref().map(|(revision, _)| *revision),
             phase,
-            fence: change.map(|change| change.fence).or(asks.map(|grant| grant.fence)),
+            fence: change.map(|change| change.fence).or(pending_grant.map(|grant| grant.fence)),
             release: release.cloned(),
             since: self.wait.elapsed(now),
-            availability: match (change, self.watch.mine) {
-                (Some(change), _) if !change.order.replaces() && self.stays_in(change) => Availability::In,
+            availability: match (change, self.watch.availability) {
+                (Some(change), _) if !change.order.replaces() && self.is_either_side_serving(change) => {
+                    Availability::In
+                }
                 (Some(_), _) => Availability::Out,
-                (None, mine) => mine.unwrap_or(Availability::Unknown),
+                (None, availability) => availability.unwrap_or(Availability::Unknown),
             },
             trouble: self.trouble(now),
             obstacle: self.obstacle(),
-            obstacle_beside: self.outlook().and_then(|outlook| outlook.beside.clone()),
+            obstacle_beside: self.prestart_result().and_then(|outlook| outlook.beside.clone()),
             waits_for: self.waits_for(now),
             pid,
             restarts,
             health: self.health(now),
             staged: self.seen.staged.clone().unwrap_or_default(),
-            staging: self.staging.now.clone(),
+            staging: self.staging.current.clone(),
             staging_progress: None,
             unanswered: self.ledger.reports.len(),
         }
     }
 
     /// A message suffix that names the current batch. Empty if there is none.
-    fn on_batch(&self) -> String {
-        let batch = self.ledger.change.as_ref().and_then(Change::batch_words);
+    fn batch_suffix(&self) -> String {
+        let batch = self.ledger.change.as_ref().and_then(Change::describe_batch);
         batch.map(|batch| format!(" on {batch}")).unwrap_or_default()
     }
 
     /// Whether either side is in service during an overlap.
-    fn stays_in(&self, change: &Change) -> bool {
+    fn is_either_side_serving(&self, change: &Change) -> bool {
         let front = match &self.seen.standing {
             Some(standing) => *standing == TargetHealth::InService,
             // There has been no balancer reading since the sides were swapped back.
             None => !change.phase.is_going() && change.rejoins.is_some(),
         };
-        self.other_serves() || front && !self.nothing_runs()
+        self.other_serves() || (front && !self.nothing_runs())
     }
 
     /// Describes the most relevant current problem.
     fn trouble(&self, now: Timestamp) -> Option<String> {
-        let calls = self.calls.all().into_iter().find_map(|call| call.trouble(now));
+        let calls = self.calls.all().into_iter().find_map(|call| call.describe_error(now));
         // A refusal matters only while a grant is pending.
-        let asks = self.grant_to_begin().is_some();
-        let miss =
-            || self.wait.miss.as_ref().map(|miss| format!("the probe is failing{}: {miss}", self.on_batch()));
+        let pending_grant = self.grant_to_begin().is_some();
+        let probe_error = || {
+            self.wait
+                .probe_error
+                .as_ref()
+                .map(|probe_error| format!("the probe is failing{}: {probe_error}", self.batch_suffix()))
+        };
         let stuck = || match self.ledger.change.as_ref().map(|change| &change.phase) {
             Some(Phase::Stuck { failure, .. }) => Some(format!("rollback failed: {}", failure.reason)),
             _ => None,
         };
         let unused = || match (&self.ledger.change, &self.seen.standing) {
             (Some(_), Some(standing @ TargetHealth::Unused { .. })) if self.is_unused(now) => {
-                Some(format!("the balancer says {}", standing_words(standing)))
+                Some(format!("the balancer says {}", describe_standing(standing)))
             }
             _ => None,
         };
-        let out = || match (&self.ledger.change, self.watch.mine, &self.watch.why) {
+        let out = || match (&self.ledger.change, self.watch.availability, &self.watch.why) {
             (None, Some(Availability::Out), Some((_, why))) if self.ledger.serving.is_some() => {
                 Some(why.clone())
             }
             _ => None,
         };
         let staging = || {
-            let (release, trouble) = self.staging.troubles.iter().next()?;
-            let again = words(trouble.again.since(now));
+            let (release, trouble) = self.staging.failed.iter().next()?;
+            let again = words(trouble.retry_at.since(now));
             Some(format!("{release} is not staged: {}; retrying in {again}", trouble.reason))
         };
         calls
-            .or_else(|| self.reports.refused().filter(|_| asks).map(str::to_owned))
-            .or_else(miss)
+            .or_else(|| self.reports.refused().filter(|_| pending_grant).map(str::to_owned))
+            .or_else(probe_error)
             .or_else(unused)
             .or_else(stuck)
             .or_else(|| self.overdue_drain(now))
-            .or_else(|| self.untold_obstacle())
+            .or_else(|| self.unreported_obstacle())
             .or_else(out)
-            .or_else(|| self.migration.trouble().map(str::to_owned))
+            .or_else(|| self.migration.blocked_by().map(str::to_owned))
             .or_else(staging)
     }
 
@@ -165,7 +169,7 @@ impl Host {
         }
         let Some(change) = &self.ledger.change else {
             if let Some(grant) = self.grant_to_begin() {
-                let what = if self.lacks_a_side(&grant) { OTHER_DRAIN } else { "permission to start" };
+                let what = if self.awaits_free_side(&grant) { OTHER_DRAIN } else { "permission to start" };
                 return Some(what.to_owned());
             }
             return self.ledger.returning.then(|| "its return to service".to_owned());
@@ -176,10 +180,10 @@ impl Host {
             (_, Some(Step::Checking)) => "its registration state from the balancer",
             (_, Some(Step::Leaving)) => "connections to drain",
             (_, Some(Step::Settling)) => "in-flight work to settle",
-            (_, Some(Step::Stopping)) if self.wait.acted.is_some() => return Some(OTHER_DRAIN.to_owned()),
+            (_, Some(Step::Stopping)) if self.wait.acted_at.is_some() => return Some(OTHER_DRAIN.to_owned()),
             (_, Some(Step::Stopping)) => "the process to stop",
             (_, Some(Step::Starting)) => "the process to start",
-            (_, Some(Step::Probing | Step::Soaking)) if self.unasked_until().is_some() => {
+            (_, Some(Step::Probing | Step::Soaking)) if self.probe_error_deadline().is_some() => {
                 "the probe to become runnable"
             }
             (_, Some(Step::Probing)) => "the probe to pass",
@@ -200,14 +204,14 @@ impl Host {
             (_, Some(Step::Soaking)) => "the soak to end",
             (_, Some(Step::Idle) | None) => "a new slot",
         };
-        let what = format!("{what}{}", self.on_batch());
-        let stands = change.phase.step() == Some(Step::Soaking) && 0 < self.wait.not_in_service;
-        let left = match self.unasked_until() {
-            _ if stands || self.is_unused(now) => None,
+        let what = format!("{what}{}", self.batch_suffix());
+        let is_paused = change.phase.step() == Some(Step::Soaking) && 0 < self.wait.not_in_service;
+        let left = match self.probe_error_deadline() {
+            _ if is_paused || self.is_unused(now) => None,
             Some(until) => Some(until.since(now)),
             None => self.limit().map(|limit| limit.saturating_sub(self.wait.elapsed(now))),
         };
-        let frozen = self.wait.frozen.words();
+        let frozen = self.wait.frozen.suffix();
         Some(match left.filter(|left| !left.is_zero()) {
             Some(left) => {
                 // Round up, because this is an upper bound.

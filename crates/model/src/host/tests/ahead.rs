@@ -38,7 +38,7 @@ fn a_release_that_this_host_cannot_start_does_not_count_as_staged_until_it_can()
         wants(&mut world, &["b"]);
         world.run(secs(60));
         assert_eq!(reasons(&world), ["no environment file"], "said once");
-        assert_eq!((world.was_told("staged b"), world.acts.len()), (0, 0), "{:?}", world.acts);
+        assert_eq!((world.report_count("staged b"), world.acts.len()), (0, 0), "{:?}", world.acts);
         let seen = world.host.sighting(world.now);
         assert_eq!((seen.obstacle.as_deref(), seen.trouble), (of_any, None), "said once");
         wants(&mut world, &[]);
@@ -47,7 +47,11 @@ fn a_release_that_this_host_cannot_start_does_not_count_as_staged_until_it_can()
         assert_eq!(trouble.as_deref(), Some("no environment file"), "without a push it says so itself");
         wants(&mut world, &["b"]);
         world.outlook = Outlook::default();
-        assert!(world.run_until(secs(5), |world| world.was_told("staged b") == 1), "{:?}", world.told());
+        assert!(
+            world.run_until(secs(5), |world| world.report_count("staged b") == 1),
+            "{:?}",
+            world.report_names()
+        );
         assert_eq!(world.host.sighting(world.now).trouble, None);
     }
 }
@@ -58,7 +62,12 @@ fn an_obstacle_of_one_release_holds_no_other() {
     world.outlook = of_release("b", "no interpreter");
     wants(&mut world, &["b", "c"]);
     world.run(secs(20));
-    assert_eq!((world.was_told("staged b"), world.was_told("staged c")), (0, 1), "{:?}", world.told());
+    assert_eq!(
+        (world.report_count("staged b"), world.report_count("staged c")),
+        (0, 1),
+        "{:?}",
+        world.report_names()
+    );
 }
 
 #[test]
@@ -73,16 +82,16 @@ fn what_was_put_in_the_way_after_staging_is_seen_before_the_host_leaves() {
         let mut world = serving(HEADFUL, Some("a"));
         wants(&mut world, &["b", "a"]);
         world.run(secs(5));
-        world.forget();
+        world.clear_history();
         world.outlook = outlook;
         world.change(Some("a"), Some("b")).run(secs(30));
-        assert_eq!((world.told(), reasons(&world)), (vec!["abandoned".to_owned()], vec![why]));
+        assert_eq!((world.report_names(), reasons(&world)), (vec!["abandoned".to_owned()], vec![why]));
         assert_eq!(world.acts, [""; 0], "nothing was touched");
-        world.forget();
+        world.clear_history();
         world.outlook = Outlook::default();
         world.grant(grant(6, Some("a"), Some("b")));
         world.run(secs(120));
-        assert_eq!(world.was_told("changed"), 1, "{:?}", world.told());
+        assert_eq!(world.report_count("changed"), 1, "{:?}", world.report_names());
     }
 }
 
@@ -97,13 +106,13 @@ fn a_way_back_is_taken_unless_what_it_goes_back_to_cannot_start() {
             let mut world = serving(HEADFUL, Some("b"));
             wants(&mut world, &["a"]);
             world.run(secs(5));
-            world.forget();
+            world.clear_history();
             world.outlook = outlook;
             let mut given = grant(5, Some("b"), Some("a"));
             change(&mut given);
             world.grant(given);
             world.run(secs(120));
-            assert_eq!(world.was_told("changed") == 1, is_taken, "{:?}", world.told());
+            assert_eq!(world.report_count("changed") == 1, is_taken, "{:?}", world.report_names());
             assert_eq!(world.acts.is_empty(), !is_taken, "what serves is touched only for what can start");
         }
     }
@@ -119,13 +128,13 @@ fn a_host_that_is_out_and_one_that_comes_back_after_a_reboot_try_the_start_itsel
     assert_eq!(world.host.sighting(world.now).availability, Availability::In);
 
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
     world.run(secs(60));
     assert_eq!(world.host.sighting(world.now).availability, Availability::Out);
     world.outlook = of_host("no environment file");
     wants(&mut world, &["b", "a"]);
     world.change(Some("a"), Some("b")).run(secs(120));
-    assert_eq!(world.was_told("changed"), 1, "{:?}", world.told());
+    assert_eq!(world.report_count("changed"), 1, "{:?}", world.report_names());
 }
 
 #[test]
@@ -133,10 +142,10 @@ fn a_look_that_takes_long_holds_the_question_back_and_a_change_has_none() {
     let mut world = serving(HEADFUL, Some("a"));
     wants(&mut world, &["b", "a"]);
     world.run(secs(5));
-    world.forget();
-    world.look_ms = 4_000;
+    world.clear_history();
+    world.prestart_check_ms = 4_000;
     world.change(Some("a"), Some("b")).run(secs(3));
-    assert_eq!(world.told(), [""; 0], "it looks before it asks");
+    assert_eq!(world.report_names(), [""; 0], "it looks before it asks");
     world.run(secs(120));
-    assert_eq!(world.was_told("changed"), 1, "{:?}", world.told());
+    assert_eq!(world.report_count("changed"), 1, "{:?}", world.report_names());
 }

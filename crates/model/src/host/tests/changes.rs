@@ -21,7 +21,7 @@ fn a_change_leaves_drains_stops_starts_probes_joins_and_soaks_in_this_order() {
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
     assert_eq!(world.next, Some("b".parse().unwrap()), "what can be verified while it leaves");
     assert_eq!(
-        world.told(),
+        world.report_names(),
         [
             "granted > draining",
             "draining > stopping",
@@ -34,9 +34,9 @@ fn a_change_leaves_drains_stops_starts_probes_joins_and_soaks_in_this_order() {
     );
     assert_eq!(world.host.ledger().serving, Some(release("b")));
     assert_eq!(world.disk, *world.host.ledger(), "what it holds is on disk");
-    world.forget();
+    world.clear_history();
     world.run(secs(120));
-    assert_eq!(world.told(), [""; 0], "nothing more to say");
+    assert_eq!(world.report_names(), [""; 0], "nothing more to say");
     assert_eq!(world.acts, [""; 0]);
     assert_eq!(world.running(), Some("b"));
 }
@@ -68,7 +68,7 @@ fn a_first_release_has_nothing_to_leave_or_stop() {
     let mut world = serving(HEADFUL, None);
     assert!(world.change(None, Some("b")).run_until(secs(60), settled));
     assert_eq!(world.acts, ["start b", "join"]);
-    assert_eq!(world.was_told("changed"), 1);
+    assert_eq!(world.report_count("changed"), 1);
 }
 
 #[test]
@@ -95,17 +95,17 @@ fn a_headless_service_neither_leaves_nor_joins() {
         let mut world = serving(setup, Some("a"));
         assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled), "{setup:?}");
         assert_eq!(world.acts, ["stop", "start b"], "{setup:?}");
-        assert_eq!(world.was_told("changed"), 1, "{setup:?}");
+        assert_eq!(world.report_count("changed"), 1, "{setup:?}");
     }
 }
 
 #[test]
 fn without_a_probe_a_host_that_exits_while_it_soaks_has_failed() {
     let mut world = serving(BARE, Some("a"));
-    world.behaves("b", process::Behaviour { exits: Some((secs(4), 3)), ..process::GOOD });
+    world.set_behaviour("b", process::Behaviour { exits: Some((secs(4), 3)), ..process::GOOD });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
     assert_eq!(world.acts, ["stop", "start b", "start a"]);
-    assert_eq!(world.was_told("reverted"), 1);
+    assert_eq!(world.report_count("reverted"), 1);
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn maintenance_parks_the_host_until_it_is_admitted() {
     world.grant(parked.clone());
     world.run(secs(60));
     assert_eq!(world.acts, ["leave", "stop"]);
-    assert_eq!(world.was_told("parked"), 1);
+    assert_eq!(world.report_count("parked"), 1);
     assert_eq!(world.next, None, "nothing is to be started soon");
     world.crash();
     world.run(secs(60));
@@ -126,8 +126,8 @@ fn maintenance_parks_the_host_until_it_is_admitted() {
     world.grant(parked);
     assert!(world.run_until(secs(60), settled));
     assert_eq!(world.acts, ["leave", "stop", "start a", "join"]);
-    assert_eq!(world.was_told("parked > starting"), 1);
-    assert_eq!(world.was_told("changed"), 1);
+    assert_eq!(world.report_count("parked > starting"), 1);
+    assert_eq!(world.report_count("changed"), 1);
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn maintenance_that_ends_with_nothing_to_run_starts_nothing() {
     assert!(world.run_until(secs(60), settled));
     assert_eq!(world.acts, ["leave", "stop"]);
     assert_eq!(world.host.ledger().serving, None);
-    assert_eq!(world.was_told("changed"), 1);
+    assert_eq!(world.report_count("changed"), 1);
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn maintenance_is_over_only_when_the_fleet_has_said_so_since() {
     parked.park = true;
     world.grant(parked);
     world.run(secs(60));
-    world.forget();
+    world.clear_history();
     // A restarted agent receives an assignment from before the grant, which must not end the maintenance.
     world.assignment.change = None;
     world.revision = 50;
@@ -174,11 +174,11 @@ fn maintenance_is_over_only_when_the_fleet_has_said_so_since() {
 #[test]
 fn nothing_is_touched_before_the_fleet_has_said_yes_in_time() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.slow_answer = secs(4);
+    world.fleet_latency = secs(4);
     world.change(Some("a"), Some("b")).run(secs(11));
     assert_eq!(world.acts, [""; 0]);
-    assert_eq!(world.told(), ["granted > draining", "draining > draining", "draining > draining"]);
-    world.slow_answer = secs(1);
+    assert_eq!(world.report_names(), ["granted > draining", "draining > draining", "draining > draining"]);
+    world.fleet_latency = secs(1);
     assert!(world.run_until(secs(90), settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 }
@@ -189,7 +189,7 @@ fn a_refused_change_is_forgotten_and_asked_for_again_later() {
     world.refuses = true;
     world.change(Some("a"), Some("b")).run(secs(4));
     assert_eq!(world.acts, [""; 0]);
-    assert_eq!(world.told(), ["granted > draining"], "it waits before it asks again");
+    assert_eq!(world.report_names(), ["granted > draining"], "it waits before it asks again");
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Granted);
     assert!(sighting.trouble.is_some_and(|trouble| trouble.contains("refused to start change 1.5: no")));
@@ -201,26 +201,26 @@ fn a_refused_change_is_forgotten_and_asked_for_again_later() {
 fn a_grant_for_a_release_that_is_not_here_is_given_back() {
     let mut world = serving(HEADFUL, Some("a"));
     world.change(Some("a"), Some("zz")).run(secs(5));
-    assert_eq!(world.told(), ["abandoned"]);
+    assert_eq!(world.report_names(), ["abandoned"]);
     assert_eq!(world.acts, [""; 0]);
 }
 
 #[test]
 fn a_service_that_says_that_it_is_ready_is_probed_at_once() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), |world| world.running() == Some("b")));
     let say = |world: &mut World, said: bool| {
         let Process::Running { ready, .. } = &mut world.process else { panic!("it runs") };
         *ready = said;
-        world.news();
+        world.notify();
     };
     say(&mut world, false);
     world.run(secs(30));
-    world.behaves("b", GOOD);
+    world.set_behaviour("b", GOOD);
     let said = world.now;
     say(&mut world, true);
-    assert!(world.run_until(secs(60), |world| world.was_told("probing > joining") == 1));
+    assert!(world.run_until(secs(60), |world| world.report_count("probing > joining") == 1));
     let took = world.now.since(said);
     assert!(took < Duration::from_millis(100), "it waited {took:?} for the probe's turn");
 }
@@ -233,7 +233,7 @@ fn a_drain_waits_for_the_instances_that_run() {
     let Process::Running { release, fence, .. } = alive.clone() else { panic!("{alive:?}") };
     let ended = Process::Exited { release, fence, exit: Exit::Code(1), restarts: 0, note: None };
     (world.process, world.instances, world.keep) = (ended.clone(), vec![alive, ended], false);
-    world.news();
+    world.notify();
     world.change(Some("a"), Some("b"));
     let left = |world: &World| world.acts == ["leave"];
     assert!(world.run_until(secs(60), left), "{:?}", world.acts);
@@ -250,7 +250,12 @@ fn a_release_that_takes_long_to_verify_has_all_its_time_to_get_healthy() {
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(600), settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
-    assert_eq!((world.was_told("failed"), world.was_told("changed")), (0, 1), "{:?}", world.told());
+    assert_eq!(
+        (world.report_count("failed"), world.report_count("changed")),
+        (0, 1),
+        "{:?}",
+        world.report_names()
+    );
 }
 
 /// The reading that started the soak may be stale, from before the host deregistered.
@@ -295,7 +300,7 @@ fn a_soak_on_a_host_that_was_frozen_has_its_length_too() {
     let mut world = serving(HEADFUL, Some("a"));
     let is = |phase| move |world: &World| world.host.sighting(world.now).phase == phase;
     world.assignment.policy.soak = secs(20);
-    world.behaves("b", Behaviour { in_service: Some(secs(10)), ..GOOD });
+    world.set_behaviour("b", Behaviour { in_service: Some(secs(10)), ..GOOD });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), is(PhaseKind::Joining)));
     world.freeze(secs(20), secs(0));
     assert!(world.run_until(secs(60), is(PhaseKind::Soaking)));
@@ -319,7 +324,7 @@ fn what_was_read_before_a_soak_was_over_does_not_end_it() {
     world.run(Duration::from_millis(200));
     world.unhealthy_until = world.now + secs(2);
     world.run(Duration::from_millis(1_500));
-    assert_eq!(world.was_told("changed"), 0, "not in service when its soak was over");
+    assert_eq!(world.report_count("changed"), 0, "not in service when its soak was over");
     assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("b"));
 }
@@ -328,7 +333,7 @@ fn what_was_read_before_a_soak_was_over_does_not_end_it() {
 fn a_drained_host_whose_slot_is_broken_does_not_restart_a_quarantined_release() {
     let mut world = serving(HEADFUL, Some("a"));
     world.grant(ChangeGrant { park: true, fallback: false, ..grant(5, Some("a"), Some("a")) });
-    assert!(world.run_until(secs(60), |world| world.was_told("parked") == 1));
+    assert!(world.run_until(secs(60), |world| world.report_count("parked") == 1));
     world.assignment.change = None;
     world.assign();
     assert!(world.run_until(secs(60), |world| world.disk.change.is_none()));

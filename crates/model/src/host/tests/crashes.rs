@@ -17,7 +17,7 @@ fn count(world: &World, act: &str) -> usize {
 fn crash_everywhere(setup: Setup, behaviour: Behaviour, check: impl Fn(&World, usize)) {
     let run = |crash_at: Option<usize>| {
         let mut world = serving(setup, Some("a"));
-        world.behaves("b", behaviour);
+        world.set_behaviour("b", behaviour);
         world.crash_at = crash_at;
         let ended = world.change(Some("a"), Some("b")).run_until(secs(900), settled);
         assert!(ended, "crash before effect {crash_at:?}: {:?}", world.host.sighting(world.now));
@@ -40,8 +40,12 @@ fn a_good_change_ends_well_wherever_the_agent_is_killed() {
             assert_eq!(world.host.ledger().serving, Some(release("b")), "crash before effect {at}");
             let starts = (count(world, "start a"), count(world, "start b"), count(world, "stop"));
             assert_eq!(starts, (0, 1, 1), "crash before effect {at}: {:?}", world.acts);
-            assert_eq!(world.was_told("failed") + world.was_told("stuck"), 0, "crash before effect {at}");
-            assert!(1 <= world.was_told("changed"), "crash before effect {at}");
+            assert_eq!(
+                world.report_count("failed") + world.report_count("stuck"),
+                0,
+                "crash before effect {at}"
+            );
+            assert!(1 <= world.report_count("changed"), "crash before effect {at}");
         });
     }
 }
@@ -60,9 +64,9 @@ fn a_bad_change_goes_back_wherever_the_agent_is_killed() {
             assert_eq!(world.host.ledger().serving, Some(release("a")), "crash before effect {at}");
             let starts = (count(world, "start a"), count(world, "start b"));
             assert_eq!(starts, (1, 1), "crash before effect {at}: {:?}", world.acts);
-            assert_eq!(world.was_told("stuck"), 0, "crash before effect {at}");
-            assert!(1 <= world.was_told("failed"), "crash before effect {at}");
-            assert!(1 <= world.was_told("reverted"), "crash before effect {at}");
+            assert_eq!(world.report_count("stuck"), 0, "crash before effect {at}");
+            assert!(1 <= world.report_count("failed"), "crash before effect {at}");
+            assert!(1 <= world.report_count("reverted"), "crash before effect {at}");
         });
     }
 }
@@ -75,7 +79,7 @@ fn a_migration_is_started_once_wherever_the_agent_is_killed() {
         world.migrate("b", 5);
         world.run(secs(3));
         world.end_migration(crate::host::Exit::Code(0));
-        let ended = world.run_until(secs(60), |world| world.was_told("migration ended") > 0);
+        let ended = world.run_until(secs(60), |world| world.report_count("migration ended") > 0);
         assert!(ended, "crash before effect {crash_at:?}: {:?}", world.host.sighting(world.now));
         world
     };
@@ -98,7 +102,7 @@ fn a_reboot_in_the_middle_of_a_change_starts_what_the_step_is_about() {
         world.reboot();
         assert!(world.run_until(secs(120), settled), "{act}: {:?}", world.host.sighting(world.now));
         assert_eq!(world.running(), Some("b"), "{act}: {:?}", world.acts);
-        assert_eq!(world.was_told("failed"), 0, "{act}: nobody saw it fail");
+        assert_eq!(world.report_count("failed"), 0, "{act}: nobody saw it fail");
     }
 }
 
@@ -113,7 +117,7 @@ fn a_first_release_that_drains_again_is_reverted_and_not_abandoned() {
     given.revert = true;
     world.grant(given);
     assert!(world.run_until(secs(120), settled), "{:?}", world.acts);
-    assert_eq!((world.was_told("abandoned"), world.was_told("reverted")), (0, 1));
+    assert_eq!((world.report_count("abandoned"), world.report_count("reverted")), (0, 1));
     assert_eq!(count(&world, "start b"), 1);
 }
 
@@ -125,8 +129,12 @@ fn a_first_release_whose_second_drain_times_out_is_not_abandoned() {
     world.run(Duration::from_millis(50));
     world.api_down_until = world.now + secs(3_600);
     world.reboot();
-    assert!(world.run_until(secs(600), |world| world.was_told("failed") == 1), "{:?}", world.told());
-    assert_eq!((world.was_told("abandoned"), count(&world, "join")), (0, 1));
+    assert!(
+        world.run_until(secs(600), |world| world.report_count("failed") == 1),
+        "{:?}",
+        world.report_names()
+    );
+    assert_eq!((world.report_count("abandoned"), count(&world, "join")), (0, 1));
 }
 
 #[test]
@@ -138,13 +146,13 @@ fn a_reboot_while_it_gives_up_brings_the_old_release_back() {
     world.reboot();
     assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("a"));
-    assert_eq!(world.told().last().map(String::as_str), Some("abandoned"));
+    assert_eq!(world.report_names().last().map(String::as_str), Some("abandoned"));
 }
 
 #[test]
 fn a_wait_goes_on_from_what_was_written_of_it() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(30), |world| world.acts.last().is_some_and(|act| act == "start b")));
     let started = world.now;
@@ -152,7 +160,7 @@ fn a_wait_goes_on_from_what_was_written_of_it() {
         world.run(secs(9));
         world.crash();
     }
-    assert!(world.run_until(secs(120), |world| world.was_told("failed") == 1));
+    assert!(world.run_until(secs(120), |world| world.report_count("failed") == 1));
     let took = world.now.since(started);
     assert!(took < secs(90), "six restarts made of the deadline of a minute {took:?}");
 }
@@ -162,7 +170,7 @@ fn an_agent_that_is_killed_again_and_again_still_gets_there() {
     for (behaviour, running) in [(GOOD, "b"), (Behaviour { in_service: None, ..GOOD }, "a")] {
         for every in 12..60 {
             let mut world = serving(HEADFUL, Some("a"));
-            world.behaves("b", behaviour);
+            world.set_behaviour("b", behaviour);
             (world.crash_at, world.crash_every) = (Some(every), Some(every));
             let ended = world.change(Some("a"), Some("b")).run_until(secs(1_800), settled);
             assert!(ended, "crash every {every} effects: {:?}", world.host.sighting(world.now));
@@ -184,7 +192,7 @@ fn a_first_release_and_one_that_is_taken_away_end_well_wherever_the_agent_is_kil
         for at in 0..run(None).effects {
             let world = run(Some(at));
             assert_eq!(world.running(), to, "crash before effect {at}");
-            assert_eq!(world.was_told("failed"), 0, "crash before effect {at}");
+            assert_eq!(world.report_count("failed"), 0, "crash before effect {at}");
         }
     }
 }
@@ -193,14 +201,18 @@ fn a_first_release_and_one_that_is_taken_away_end_well_wherever_the_agent_is_kil
 fn a_stuck_host_stays_stuck_and_recovers_wherever_the_agent_is_killed() {
     let run = |crash_at: Option<usize>| {
         let mut world = serving(HEADFUL, Some("a"));
-        world.behaves("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
-        world.behaves("a", Behaviour { healthy: None, ..GOOD });
+        world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
+        world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
         world.crash_at = crash_at;
         world.change(Some("a"), Some("b")).run(secs(200));
-        assert!(1 <= world.was_told("stuck"), "crash before effect {crash_at:?}: {:?}", world.told());
+        assert!(
+            1 <= world.report_count("stuck"),
+            "crash before effect {crash_at:?}: {:?}",
+            world.report_names()
+        );
         assert_eq!(world.running(), Some("a"), "crash before effect {crash_at:?}");
         let effects = world.effects;
-        world.behaves("a", GOOD);
+        world.set_behaviour("a", GOOD);
         assert!(world.run_until(secs(60), settled), "crash before effect {crash_at:?}");
         assert_eq!(world.host.ledger().serving, Some(release("a")));
         effects
@@ -222,7 +234,7 @@ fn what_an_agent_started_before_it_was_killed_is_neither_started_nor_verified_ag
 
     // The process exits while the agent is down.
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
+    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
     world.verify_ms = 2_000;
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));
@@ -230,5 +242,5 @@ fn what_an_agent_started_before_it_was_killed_is_neither_started_nor_verified_ag
     world.crash();
     assert!(world.run_until(secs(60), settled));
     assert_eq!(count(&world, "start b"), 1, "{:?}", world.acts);
-    assert_eq!((world.was_told("failed"), world.running()), (1, Some("a")));
+    assert_eq!((world.report_count("failed"), world.running()), (1, Some("a")));
 }

@@ -7,9 +7,9 @@ use super::{
 };
 
 /// A small seeded random generator, so that failures are reproducible.
-struct Dice(u64);
+struct Rng(u64);
 
-impl Dice {
+impl Rng {
     fn below(&mut self, limit: u64) -> u64 {
         self.0 = self.0.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
         (self.0 >> 33) % limit
@@ -25,14 +25,14 @@ impl Dice {
     }
 }
 
-fn disturb(world: &mut World, dice: &mut Dice) {
-    match dice.below(8) {
+fn disturb(world: &mut World, rng: &mut Rng) {
+    match rng.below(8) {
         0 => world.crash(),
         1 => world.reboot(),
-        2 => world.api_down_until = world.now + secs(dice.below(400)),
-        3 => world.cut_off = !world.cut_off,
+        2 => world.api_down_until = world.now + secs(rng.below(400)),
+        3 => world.partitioned = !world.partitioned,
         4 => world.exit_now(),
-        5 => world.drain = secs(dice.below(30)),
+        5 => world.drain = secs(rng.below(30)),
         6 => {
             let given = world.assignment.change.clone();
             if let Some(mut given) = given.filter(|given| given.phase < PhaseKind::Reverting) {
@@ -40,30 +40,30 @@ fn disturb(world: &mut World, dice: &mut Dice) {
                 world.grant(given);
             }
         }
-        _ => world.crash_at = Some(world.effects + usize::try_from(dice.below(30)).unwrap()),
+        _ => world.crash_at = Some(world.effects + usize::try_from(rng.below(30)).unwrap()),
     }
-    world.run(Duration::from_millis(dice.below(20_000)));
+    world.run(Duration::from_millis(rng.below(20_000)));
 }
 
 fn disorder(seed: u64) {
-    let mut dice = Dice(seed);
-    let setup = [HEADFUL, HEADFUL, HEADLESS][usize::try_from(dice.below(3)).unwrap()];
+    let mut rng = Rng(seed);
+    let setup = [HEADFUL, HEADFUL, HEADLESS][usize::try_from(rng.below(3)).unwrap()];
     let mut world = serving(setup, Some("a"));
     for round in 0..4 {
-        let to = ["a", "b", "c"][usize::try_from(dice.below(3)).unwrap()];
-        let bad = dice.behaviour();
-        world.behaves(to, bad);
+        let to = ["a", "b", "c"][usize::try_from(rng.below(3)).unwrap()];
+        let bad = rng.behaviour();
+        world.set_behaviour(to, bad);
         let from = world.assignment.current.clone();
         world.grant(grant(10 + round, from.as_ref().map(|release| release.id.as_str()), Some(to)));
-        for _ in 0..dice.below(12) {
-            disturb(&mut world, &mut dice);
+        for _ in 0..rng.below(12) {
+            disturb(&mut world, &mut rng);
         }
         // Stop injecting faults, and let the host recover.
-        (world.cut_off, world.crash_at, world.drain) = (false, None, secs(3));
+        (world.partitioned, world.crash_at, world.drain) = (false, None, secs(3));
         world.api_down_until = world.now;
         world.run(secs(600));
         for id in ["a", "b", "c"] {
-            world.behaves(id, GOOD);
+            world.set_behaviour(id, GOOD);
         }
         world.exit_now();
         world.crash();

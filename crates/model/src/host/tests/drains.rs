@@ -1,6 +1,6 @@
 //! Drain timeouts when the balancer reports a drain time.
 
-use super::{balancer::Place, *};
+use super::{balancer::Registration, *};
 use crate::Timestamp;
 
 fn settled(world: &World) -> bool {
@@ -12,16 +12,16 @@ fn a_drain_is_not_given_up_before_it_is_over_by_the_balancers_own_account() {
     let deadline = Policy::default().deadlines.drain;
     let long = deadline + secs(180);
     let mut world = serving(HEADFUL, Some("a"));
-    (world.drain, world.told_drain) = (long, Some(long));
+    (world.drain, world.reported_drain) = (long, Some(long));
     assert!(world.change(Some("a"), Some("b")).run_until(secs(900), settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 
     // The drain outlasts the reported time, which is first longer and then shorter than the policy's deadline.
     for (told, limit) in [(long, long + secs(30)), (secs(5), deadline)] {
         let mut world = serving(HEADFUL, Some("a"));
-        (world.drain, world.told_drain) = (secs(36_000), Some(told));
+        (world.drain, world.reported_drain) = (secs(36_000), Some(told));
         let began = world.now;
-        let over = |world: &World| world.was_told("draining > aborting") == 1;
+        let over = |world: &World| world.report_count("draining > aborting") == 1;
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), over));
         let took = world.now.since(began);
         assert!(limit <= took && took < limit + secs(5), "it drained for {took:?} instead of {limit:?}");
@@ -36,24 +36,24 @@ fn what_was_told_of_a_drain_holds_through_restarts_and_is_not_told_again() {
     let long = deadline + secs(180);
     // The agent restarts after the policy's deadline, during a balancer outage.
     let mut world = serving(HEADFUL, Some("a"));
-    (world.drain, world.told_drain) = (long, Some(long));
+    (world.drain, world.reported_drain) = (long, Some(long));
     world.change(Some("a"), Some("b")).run(deadline + secs(60));
     world.crash();
     world.api_down_until = world.now + secs(30);
     assert!(world.run_until(secs(900), settled));
-    assert_eq!(world.running(), Some("b"), "{:?}", world.told());
+    assert_eq!(world.running(), Some("b"), "{:?}", world.report_names());
 
     // Another client keeps registering the target.
     let mut world = serving(HEADFUL, Some("a"));
-    (world.drain, world.told_drain) = (secs(300), Some(secs(300)));
+    (world.drain, world.reported_drain) = (secs(300), Some(secs(300)));
     let began = world.now;
     world.change(Some("a"), Some("b"));
-    let over = |world: &World| world.was_told("draining > aborting") == 1;
+    let over = |world: &World| world.report_count("draining > aborting") == 1;
     while world.now.since(began) < deadline + secs(60) && !over(&world) {
-        world.place = Place::Joined(Timestamp(0));
+        world.registration = Registration::Joined(Timestamp(0));
         world.run(secs(1));
     }
-    assert!(over(&world), "{:?} {:?}", world.told(), world.acts);
+    assert!(over(&world), "{:?} {:?}", world.report_names(), world.acts);
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn the_end_of_a_drain_that_is_known_is_seen_soon_and_with_few_looks() {
     // A poll takes 20 ms. The end of the drain is noticed within one poll and one interval.
     for (drain, looks) in [(secs(4), 28), (secs(30), 48), (secs(300), 190)] {
         let mut world = serving(HEADFUL, Some("a"));
-        (world.drain, world.told_drain) = (drain, Some(drain));
+        (world.drain, world.reported_drain) = (drain, Some(drain));
         let began = world.now;
         let stops = |world: &World| world.acts == ["leave", "stop"];
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), stops));
@@ -71,7 +71,7 @@ fn the_end_of_a_drain_that_is_known_is_seen_soon_and_with_few_looks() {
     }
     // A drain that ends earlier than reported is also noticed promptly.
     let mut world = serving(HEADFUL, Some("a"));
-    (world.drain, world.told_drain) = (secs(1), Some(secs(300)));
+    (world.drain, world.reported_drain) = (secs(1), Some(secs(300)));
     let began = world.now;
     let stops = |world: &World| world.acts == ["leave", "stop"];
     assert!(world.change(Some("a"), Some("b")).run_until(secs(900), stops));

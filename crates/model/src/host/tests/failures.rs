@@ -23,14 +23,14 @@ fn failure(world: &World) -> Failure {
 
 fn fails(behaviour: Behaviour) -> World {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", behaviour);
+    world.set_behaviour("b", behaviour);
     assert!(
         world.change(Some("a"), Some("b")).run_until(secs(600), settled),
         "{:?}",
         world.host.sighting(world.now)
     );
-    assert_eq!(world.was_told("failed"), 1);
-    assert_eq!(world.told().last().map(String::as_str), Some("reverted"));
+    assert_eq!(world.report_count("failed"), 1);
+    assert_eq!(world.report_names().last().map(String::as_str), Some("reverted"));
     assert_eq!(world.running(), Some("a"));
     assert_eq!(world.host.ledger().serving, Some(release("a")));
     world
@@ -50,7 +50,7 @@ fn a_release_that_exits_at_start_fails_at_once() {
 fn what_the_supervisor_says_of_an_exit_besides_is_part_of_the_reason() {
     let mut world = serving(HEADFUL, Some("a"));
     world.note = Some("it left 2 processes behind".to_owned());
-    world.behaves("b", Behaviour { exits: Some((Duration::from_millis(100), 0)), ..GOOD });
+    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 0)), ..GOOD });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(600), settled));
     assert_eq!(failure(&world).reason, "exited with code 0; it left 2 processes behind");
 }
@@ -60,17 +60,17 @@ fn an_end_that_nobody_saw_is_no_word_against_the_release() {
     // The host loses power between changes.
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(20));
-    world.forget();
+    world.clear_history();
     world.reboot();
     world.run(secs(60));
-    let blamed = |world: &World| {
+    let failure_cause = |world: &World| {
         world.reports.iter().find_map(|report| match report {
             Report::Availability { availability: Availability::Out, cause, .. } => Some(*cause),
             Report::Failed { failure, .. } => Some(failure.cause),
             _ => None,
         })
     };
-    assert_eq!(blamed(&world), Some(Cause::Surroundings), "{:?}", world.told());
+    assert_eq!(failure_cause(&world), Some(Cause::Surroundings), "{:?}", world.report_names());
 
     // A process started by a previous keeper exits during a change.
     let mut world = serving(HEADFUL, Some("a"));
@@ -78,9 +78,9 @@ fn an_end_that_nobody_saw_is_no_word_against_the_release() {
     assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Joining));
     let Process::Running { release, fence, .. } = world.process.clone() else { panic!("b does not run") };
     world.process = Process::Exited { release, fence, exit: Exit::Unknown, restarts: 0, note: None };
-    world.news();
+    world.notify();
     assert!(world.run_until(secs(600), settled));
-    assert_eq!(blamed(&world), Some(Cause::Surroundings), "{:?}", world.told());
+    assert_eq!(failure_cause(&world), Some(Cause::Surroundings), "{:?}", world.report_names());
     assert_eq!(world.running(), Some("a"));
 }
 
@@ -117,10 +117,10 @@ fn a_release_that_exits_while_it_soaks_fails() {
 #[test]
 fn a_first_release_that_fails_leaves_nothing_running() {
     let mut world = serving(HEADFUL, None);
-    world.behaves("b", Behaviour { in_service: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
     assert!(world.change(None, Some("b")).run_until(secs(600), settled));
     assert_eq!(world.acts, ["start b", "join", "leave", "stop"]);
-    assert_eq!(world.told().last().map(String::as_str), Some("reverted"));
+    assert_eq!(world.report_names().last().map(String::as_str), Some("reverted"));
     assert_eq!((world.running(), &world.host.ledger().serving), (None, &None));
 }
 
@@ -138,7 +138,7 @@ fn a_throttled_balancer_delays_a_change_and_condemns_nothing() {
         "it is visible"
     );
     assert!(world.run_until(secs(60), settled));
-    assert_eq!((world.was_told("failed"), world.was_told("changed")), (0, 1));
+    assert_eq!((world.report_count("failed"), world.report_count("changed")), (0, 1));
 }
 
 #[test]
@@ -148,7 +148,7 @@ fn a_drain_that_does_not_end_makes_the_host_join_again() {
     let pid = world.host.sighting(world.now).pid;
     assert!(world.change(Some("a"), Some("b")).run_until(secs(600), settled));
     assert_eq!(world.acts, ["leave", "join"]);
-    assert_eq!(world.told(), ["granted > draining", "draining > aborting", "abandoned"]);
+    assert_eq!(world.report_names(), ["granted > draining", "draining > aborting", "abandoned"]);
     assert_eq!(world.host.sighting(world.now).pid, pid, "the old process was never stopped");
 }
 
@@ -160,18 +160,18 @@ fn what_is_gone_when_a_drain_does_not_end_is_started_before_anything_is_waited_f
     world.change(Some("a"), Some("b")).run(secs(1));
     // The supervisor reports the process as gone, which the host ignores while it drains.
     world.process = Process::Stopped;
-    world.news();
+    world.notify();
     assert!(
-        world.run_until(drain + secs(30), |world| world.was_told("draining > aborting") == 1),
+        world.run_until(drain + secs(30), |world| world.report_count("draining > aborting") == 1),
         "{:?} {:?}",
-        world.told(),
+        world.report_names(),
         world.host.sighting(world.now)
     );
     let back = |world: &World| world.running() == Some("a");
     let soon = world.assignment.policy.deadlines.join / 4;
     assert!(world.run_until(soon, back), "{:?}", world.host.sighting(world.now));
     assert!(world.run_until(secs(600), settled));
-    assert_eq!(world.was_told("failed"), 0, "{:?}", world.told());
+    assert_eq!(world.report_count("failed"), 0, "{:?}", world.report_names());
 }
 
 #[test]
@@ -181,14 +181,14 @@ fn what_runs_in_place_of_the_old_release_is_stopped_before_that_is_started() {
     let wrong = grant(5, Some("a"), Some("c"));
     world.grant(wrong.clone());
     assert!(
-        world.run_until(secs(2), |world| world.was_told("granted > draining") == 1),
+        world.run_until(secs(2), |world| world.report_count("granted > draining") == 1),
         "{:?}",
-        world.told()
+        world.report_names()
     );
     world.run(Duration::from_millis(100));
     world.grant(ChangeGrant { revert: true, ..wrong });
     assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
-    assert_eq!((world.running(), world.was_told("stuck")), (Some("a"), 0), "{:?}", world.told());
+    assert_eq!((world.running(), world.report_count("stuck")), (Some("a"), 0), "{:?}", world.report_names());
     assert!(world.acts.ends_with(&["stop".into(), "start a".into(), "join".into()]), "{:?}", world.acts);
 }
 
@@ -197,7 +197,7 @@ fn a_balancer_that_refuses_to_deregister_makes_the_host_give_up_at_once() {
     let mut world = serving(HEADFUL, Some("a"));
     world.leave_fault = Some(FaultKind::Permanent);
     assert!(world.change(Some("a"), Some("b")).run_until(secs(10), settled));
-    assert_eq!(world.told(), ["granted > draining", "draining > aborting", "abandoned"]);
+    assert_eq!(world.report_names(), ["granted > draining", "draining > aborting", "abandoned"]);
     let reason = world.reports.iter().find_map(|report| match report {
         Report::Abandoned { reason, .. } => Some(reason.clone()),
         _ => None,
@@ -213,30 +213,33 @@ fn a_balancer_that_refuses_to_deregister_makes_the_host_give_up_at_once() {
 #[test]
 fn a_host_that_cannot_go_back_is_stuck_until_the_old_release_recovers() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { healthy: None, ..GOOD });
-    world.behaves("a", Behaviour { exits: Some((secs(2), 1)), healthy: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { exits: Some((secs(2), 1)), healthy: None, ..GOOD });
     world.change(Some("a"), Some("b")).run(secs(600));
-    assert_eq!((world.was_told("failed"), world.was_told("stuck"), world.was_told("reverted")), (1, 1, 0));
+    assert_eq!(
+        (world.report_count("failed"), world.report_count("stuck"), world.report_count("reverted")),
+        (1, 1, 0)
+    );
     let sighting = world.host.sighting(world.now);
     assert_eq!(sighting.phase, PhaseKind::Stuck);
     assert!(0 < sighting.restarts, "the keeper goes on starting it");
-    world.behaves("a", GOOD);
+    world.set_behaviour("a", GOOD);
     world.exit_now();
     let waits_for = |world: &World| world.host.sighting(world.now).waits_for.unwrap_or_default();
     let soaks = |world: &World| waits_for(world).starts_with("the soak to end, up to ");
     assert!(world.run_until(secs(30), soaks), "{}", waits_for(&world));
     assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
-    assert_eq!(world.told().last().map(String::as_str), Some("reverted"));
+    assert_eq!(world.report_names().last().map(String::as_str), Some("reverted"));
 }
 
 #[test]
 fn a_stuck_host_takes_a_newer_grant() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { exits: Some((secs(1), 1)), healthy: None, ..GOOD });
-    world.behaves("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { exits: Some((secs(1), 1)), healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
     world.change(Some("a"), Some("b")).run(secs(200));
-    assert_eq!(world.was_told("stuck"), 1);
-    world.forget();
+    assert_eq!(world.report_count("stuck"), 1);
+    world.clear_history();
     world.grant(grant(9, Some("a"), Some("c")));
     assert!(world.run_until(secs(60), settled));
     assert_eq!(world.acts, ["leave", "stop", "start c", "join"]);
@@ -245,12 +248,12 @@ fn a_stuck_host_takes_a_newer_grant() {
 #[test]
 fn a_host_that_may_not_go_back_takes_itself_out_and_says_so() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { in_service: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
     let mut given = grant(5, Some("a"), Some("b"));
     given.fallback = false;
     world.grant(given);
     world.run(secs(600));
-    assert_eq!((world.was_told("failed"), world.was_told("stuck")), (1, 1));
+    assert_eq!((world.report_count("failed"), world.report_count("stuck")), (1, 1));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join", "leave", "stop"]);
     assert_eq!(world.running(), None, "a quarantined release is not started");
 }
@@ -273,8 +276,8 @@ fn asked_to_go_back_it_does_so_from_wherever_it_is() {
         world.grant(given);
         assert!(world.run_until(secs(60), settled), "{act}");
         assert_eq!(world.acts, acts, "{act}");
-        assert_eq!(world.told().last().map(String::as_str), Some(last), "{act}");
-        assert_eq!(world.was_told("failed"), 0, "{act}");
+        assert_eq!(world.report_names().last().map(String::as_str), Some(last), "{act}");
+        assert_eq!(world.report_count("failed"), 0, "{act}");
     }
 }
 
@@ -285,7 +288,7 @@ fn asked_to_go_back_before_it_began_it_gives_the_grant_back() {
     given.revert = true;
     world.grant(given);
     world.run(secs(5));
-    assert_eq!(world.told(), ["abandoned"]);
+    assert_eq!(world.report_names(), ["abandoned"]);
     assert_eq!(world.acts, [""; 0]);
 }
 
@@ -295,18 +298,22 @@ fn cut_off_after_it_began_a_host_still_finishes_or_goes_back_and_reports_later()
         [(GOOD, "b", "changed"), (Behaviour { healthy: None, ..GOOD }, "a", "reverted")]
     {
         let mut world = serving(HEADFUL, Some("a"));
-        world.behaves("b", behaviour);
+        world.set_behaviour("b", behaviour);
         world.change(Some("a"), Some("b"));
         assert!(world.run_until(secs(10), |world| world.acts == ["leave"]));
-        world.cut_off = true;
+        world.partitioned = true;
         assert!(world.run_until(secs(600), |world| world.host.ledger().change.is_none()), "{last}");
         assert_eq!(world.running(), Some(running));
         // The agent restarts during the partition, and keeps its reports.
         world.crash();
         world.run(secs(60));
-        world.cut_off = false;
+        world.partitioned = false;
         world.crash();
-        assert!(world.run_until(secs(60), |world| world.was_told(last) == 1), "{:?}", world.told());
+        assert!(
+            world.run_until(secs(60), |world| world.report_count(last) == 1),
+            "{:?}",
+            world.report_names()
+        );
         assert_eq!(world.running(), Some(running), "{last}");
     }
 }
@@ -319,7 +326,7 @@ fn a_keeper_that_does_not_answer_is_no_word_on_the_service() {
     let mut world = serving(HEADFUL, Some("a"));
     silent(&mut world);
     world.run(secs(60));
-    assert_eq!(world.told(), [""; 0]);
+    assert_eq!(world.report_names(), [""; 0]);
     assert!(trouble(&world).contains("through the keeper of web: no answer"), "{}", trouble(&world));
     // During the soak: the host waits until the keeper responds again.
     let mut world = serving(HEADFUL, Some("a"));
@@ -327,7 +334,12 @@ fn a_keeper_that_does_not_answer_is_no_word_on_the_service() {
     assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Soaking));
     silent(&mut world);
     world.run(secs(50));
-    assert_eq!((world.was_told("failed"), world.was_told("changed")), (0, 0), "{:?}", world.told());
+    assert_eq!(
+        (world.report_count("failed"), world.report_count("changed")),
+        (0, 0),
+        "{:?}",
+        world.report_names()
+    );
     let sighting = world.host.sighting(world.now);
     let waits_for = sighting.waits_for.unwrap_or_default();
     assert!(
@@ -336,13 +348,21 @@ fn a_keeper_that_does_not_answer_is_no_word_on_the_service() {
     );
     assert!(trouble(&world).contains("no answer"), "{}", trouble(&world));
     world.keeper_is_silent = false;
-    assert!(world.run_until(secs(20), |world| world.was_told("changed") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(20), |world| world.report_count("changed") == 1),
+        "{:?}",
+        world.report_names()
+    );
     // Before the first passed probe: the step times out without blaming the release.
     let mut world = serving(HEADFUL, Some("a"));
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.host.sighting(world.now).phase == PhaseKind::Starting));
     silent(&mut world);
-    assert!(world.run_until(secs(90), |world| world.was_told("failed") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(90), |world| world.report_count("failed") == 1),
+        "{:?}",
+        world.report_names()
+    );
     let failure = failure(&world);
     assert_eq!(failure.cause, Cause::Surroundings);
     assert!(failure.reason.contains("no answer"), "{}", failure.reason);

@@ -25,7 +25,7 @@ fn up_ready_healthy_and_in_service_are_kept_apart() {
 
     // The new release is up immediately, healthy after 5 s, and in service 4 s later.
     let slow = Behaviour { healthy: Some(secs(5)), in_service: Some(secs(4)), ..GOOD };
-    world.behaves("b", slow);
+    world.set_behaviour("b", slow);
     world.change(Some("a"), Some("b"));
     let started = |world: &World| world.running() == Some("b");
     assert!(world.run_until(secs(60), started));
@@ -44,17 +44,17 @@ fn up_ready_healthy_and_in_service_are_kept_apart() {
 fn a_steady_service_that_gets_sick_is_out_with_the_reason_and_comes_back() {
     let mut world = serving(HEADFUL, Some("a"));
     let before = world.process.clone();
-    world.behaves("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
     let out = |world: &World| world.host.sighting(world.now).availability == Availability::Out;
     assert!(world.run_until(secs(10), out), "nobody notices: {:?}", world.host.sighting(world.now));
     assert_eq!(world.process, before, "it is left alone: what is to become of it is not decided here");
     assert_eq!((health(&world).up(), probe(&world).passed), (1, false));
-    assert_eq!(world.told(), ["out"]);
+    assert_eq!(world.report_names(), ["out"]);
     let trouble = world.host.sighting(world.now).trouble.unwrap_or_default();
     assert!(trouble.contains("connection refused"), "{trouble}");
-    world.behaves("a", GOOD);
+    world.set_behaviour("a", GOOD);
     assert!(world.run_until(secs(30), |world| !out(world)));
-    assert_eq!(world.told(), ["out", "in"]);
+    assert_eq!(world.report_names(), ["out", "in"]);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn a_service_that_is_asked_says_whether_it_is_ready_and_every_instance_is_seen()
     if let Process::Running { ready, status, .. } = &mut world.process {
         (*ready, *status) = (false, Some("warming up".to_owned()));
     }
-    world.news();
+    world.notify();
     world.run(secs(1));
     let seen = health(&world);
     assert_eq!((seen.ready, seen.status.as_deref()), (Some(false), Some("warming up")));

@@ -24,7 +24,7 @@ fn a_migration_is_reported_as_it_starts_and_as_it_ends() {
         world.migrate("b", 5);
         world.run(secs(5));
         assert_eq!(
-            (world.acts.clone(), world.told()),
+            (world.acts.clone(), world.report_names()),
             (vec!["migrate b".into()], vec!["migration started".into()])
         );
         assert_eq!(world.host.sighting(world.now).trouble, None);
@@ -133,7 +133,7 @@ fn a_lock_that_is_taken_away_before_the_start_is_let_go() {
     world.staged.insert(release("zz").id);
     world.crash();
     world.run(secs(60));
-    assert_eq!((world.acts.clone(), world.told()), (vec![], vec![]));
+    assert_eq!((world.acts.clone(), world.report_names()), (vec![], vec![]));
     let state = world.host.ledger().migration.as_ref().map(|note| note.state);
     assert_eq!(state, Some(MigrationProgress::Ended));
 }
@@ -174,7 +174,7 @@ fn an_end_that_was_lost_with_the_old_cluster_is_told_again_from_the_record() {
     let lock = world.assignment.migrate.clone();
     world.end_migration(Exit::Code(0));
     world.run(secs(5));
-    world.forget();
+    world.clear_history();
     // The cluster was rebuilt from a replica that had not seen the result.
     world.assignment.migrate = lock;
     world.assign();
@@ -191,7 +191,7 @@ fn what_became_of_another_release_under_the_same_number_or_under_an_older_one_is
         world.run(secs(5));
         world.end_migration(Exit::Code(0));
         world.run(secs(5));
-        world.forget();
+        world.clear_history();
         // The rebuilt cluster holds a different grant.
         world.migrate(named, number);
         world.run(secs(8));

@@ -67,7 +67,7 @@ fn release(id: &str) -> Release {
 }
 
 /// An assignment without grants or releases to stage.
-fn nothing(current: Option<&str>) -> ServiceAssignment {
+fn idle_assignment(current: Option<&str>) -> ServiceAssignment {
     ServiceAssignment {
         signatures: Default::default(),
         overlap: None,
@@ -105,12 +105,12 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
 fn serving(setup: Setup, serving: Option<&str>) -> World {
     let ledger =
         Ledger { serving: serving.map(release), fence: serving.map(|_| fence(1)), ..Ledger::default() };
-    let mut world = World::new(setup, ledger, nothing(serving));
+    let mut world = World::new(setup, ledger, idle_assignment(serving));
     if let Some(id) = serving {
         world.is_running(id, fence(1));
     }
     world.boot();
     world.run(secs(2));
-    world.forget();
+    world.clear_history();
     world
 }

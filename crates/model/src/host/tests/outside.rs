@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{balancer::Place, world::World};
+use super::{balancer::Registration, world::World};
 use crate::{
     Fence, Release, ReleaseId,
     fleet::{Availability, PhaseKind, Report},
@@ -22,17 +22,17 @@ impl World {
             }
             Effect::Log(text) => self.logs.push(text),
             Effect::Observe { ticket } => {
-                let result = self.supervisor_says();
+                let result = self.query_supervisor();
                 self.later(5, Event::Observed { ticket, result });
             }
             Effect::QueryStanding { ticket, age } => {
-                let (old, result) = match &self.told_others {
+                let (old, result) = match &self.cached_standing {
                     Some((at, standing)) if self.now.since(*at) < age => {
                         (self.now.since(*at), Ok(standing.clone()))
                     }
                     _ => {
                         self.standing_read += 1;
-                        (Duration::ZERO, self.balancer_says().map(|()| self.standing()))
+                        (Duration::ZERO, self.check_balancer_api().map(|()| self.standing()))
                     }
                 };
                 self.later(20, Event::StandingRead { ticket, age: old, result });
@@ -44,7 +44,7 @@ impl World {
                 self.later(5, Event::StagedRead { ticket, result });
             }
             Effect::Stage { ticket, release, preflight } => {
-                let usable = if preflight && self.setup.headful { self.balancer_says() } else { Ok(()) };
+                let usable = if preflight && self.setup.headful { self.check_balancer_api() } else { Ok(()) };
                 let result = usable.and_then(|()| self.stage(release));
                 self.later(400, Event::StageEnded { ticket, result });
             }
@@ -55,11 +55,11 @@ impl World {
             }
             Effect::LookAhead { ticket, .. } => {
                 let outlook = self.outlook.clone();
-                self.later(self.look_ms, Event::LookedAhead { ticket, outlook });
+                self.later(self.prestart_check_ms, Event::LookedAhead { ticket, outlook });
             }
             Effect::Leave { ticket, next } => {
                 self.next = next;
-                let result = self.leave().map(|()| self.told_drain);
+                let result = self.leave().map(|()| self.reported_drain);
                 self.later(20, Event::Left { ticket, result });
             }
             Effect::Join { ticket } => {
@@ -70,7 +70,7 @@ impl World {
         }
     }
 
-    fn supervisor_says(&self) -> Result<Observation, FaultSeen> {
+    fn query_supervisor(&self) -> Result<Observation, FaultSeen> {
         let text = "connect to the keeper of web: too many open files".to_owned();
         let fault = FaultSeen { kind: FaultKind::Transient, text };
         if self.supervisor_is_gone { Err(fault) } else { Ok(self.observed()) }
@@ -79,7 +79,7 @@ impl World {
     fn supervise(&mut self, effect: Effect) {
         match effect {
             Effect::Stop { ticket, .. } if self.supervisor_is_gone => {
-                let result = self.supervisor_says().map_err(Denied::Fault);
+                let result = self.query_supervisor().map_err(Denied::Fault);
                 self.later(50, Event::Stopped { ticket, result });
             }
             Effect::Stop { ticket, fence, .. } => {
@@ -91,7 +91,7 @@ impl World {
                 self.later(self.verify_ms, Event::Started { ticket, result });
             }
             Effect::KeepRunning { ticket, fence, keep } => {
-                let result = self.welcome(fence);
+                let result = self.check_fence(fence);
                 self.keep = keep;
                 self.restart_if_kept();
                 self.later(5, Event::Kept { ticket, result });
@@ -133,31 +133,31 @@ impl World {
     }
 
     fn leave(&mut self) -> Result<(), FaultSeen> {
-        self.balancer_says()?;
+        self.check_balancer_api()?;
         if let Some(kind) = self.leave_fault {
             return Err(FaultSeen { kind, text: "deregister: access denied".into() });
         }
         self.acts.push("leave".into());
-        if let Place::Joined(_) = self.place {
-            self.place = Place::Left(self.now);
+        if let Registration::Joined(_) = self.registration {
+            self.registration = Registration::Left(self.now);
         }
         Ok(())
     }
 
     fn join(&mut self) -> Result<(), FaultSeen> {
         assert!(self.is_healthy() || self.setup.probe, "P4: joined without a process");
-        self.balancer_says()?;
+        self.check_balancer_api()?;
         self.acts.push("join".into());
-        if !matches!(self.place, Place::Joined(_)) {
+        if !matches!(self.registration, Registration::Joined(_)) {
             let old = self.host.sighting(self.now).phase == PhaseKind::Aborting;
             // An abort rejoins with a process that was never stopped, so it needs no probe.
             assert!(old || self.is_healthy(), "P4: joined before the probe passed");
-            self.place = Place::Joined(self.now);
+            self.registration = Registration::Joined(self.now);
         }
         Ok(())
     }
 
-    fn welcome(&mut self, offered: Fence) -> Result<(), Denied> {
+    fn check_fence(&mut self, offered: Fence) -> Result<(), Denied> {
         match self.newest {
             Some(newest) if offered < newest => Err(Denied::Stale { newest }),
             _ => {
@@ -169,28 +169,28 @@ impl World {
 
     /// Consumes and returns the injected error for an operation, if there is one.
     fn denial(&mut self, what: &str) -> Result<(), Denied> {
-        match self.denies.iter().position(|(denied, _)| *denied == what) {
-            Some(at) => Err(self.denies.remove(at).1),
+        match self.injected_errors.iter().position(|(denied, _)| *denied == what) {
+            Some(at) => Err(self.injected_errors.remove(at).1),
             None => Ok(()),
         }
     }
 
     fn stop(&mut self, fence: Fence) -> Result<Observation, Denied> {
         self.denial("stop")?;
-        self.welcome(fence)?;
+        self.check_fence(fence)?;
         if let Process::Running { .. } = self.process {
             let gone = matches!(self.standing(), TargetHealth::Absent);
             assert!(gone || !self.setup.headful, "P4: stopped while the balancer says {:?}", self.standing());
             self.acts.push("stop".into());
         }
         (self.process, self.keep) = (Process::Stopped, false);
-        self.news();
+        self.notify();
         Ok(self.observed())
     }
 
     fn start(&mut self, fence: Fence, id: ReleaseId) -> Result<Observation, Denied> {
         self.denial("start")?;
-        self.welcome(fence)?;
+        self.check_fence(fence)?;
         if let Process::Running { release, fence: under, .. } = &self.process {
             if (release, *under) == (&id, fence) {
                 return Ok(self.observed());
@@ -204,7 +204,7 @@ impl World {
         self.acts.push(format!("start {id}"));
         self.keep = false;
         self.run_process(id, fence, 0);
-        self.news();
+        self.notify();
         Ok(self.observed())
     }
 
@@ -223,38 +223,38 @@ impl World {
         }
         self.acts.push(format!("migrate {id}"));
         self.migration = Some((id, MigrationRun::Running { fence, pid: 9 }));
-        self.news();
+        self.notify();
         Ok(())
     }
 
     pub(super) fn end_migration(&mut self, how: Exit) {
         if let Some((id, MigrationRun::Running { fence, .. })) = self.migration.clone() {
             self.migration = Some((id, MigrationRun::Ended { fence, exit: how }));
-            self.news();
+            self.notify();
         }
     }
 
     fn propose(&mut self, id: ReportId, report: Report) {
         let asks = matches!(&report, Report::Moved { to: PhaseKind::Draining, .. });
-        if self.cut_off {
+        if self.partitioned {
             return;
         }
         if self.fleet.is_some() {
-            return self.propose_in_earnest(id, report);
+            return self.propose_to_real_fleet(id, report);
         }
         let answer = if asks && self.refuses { Answer::Refused("no".into()) } else { Answer::Accepted };
         if answer == Answer::Accepted {
-            self.believe(&report);
+            self.apply_report(&report);
         }
         self.reports.push(report);
         self.proposed.push(id.0);
-        let took = self.slow_answer;
+        let took = self.fleet_latency;
         let ms = u64::try_from(took.as_millis()).unwrap();
         self.later(ms, Event::ReportAnswered { id, answer, took });
     }
 
     /// Applies a report to the stub fleet's assignment.
-    fn believe(&mut self, report: &Report) {
+    fn apply_report(&mut self, report: &Report) {
         let granted = self.assignment.change.clone();
         let now = &mut self.assignment;
         match report {

@@ -3,8 +3,8 @@
 use crate::{
     fleet::{Cause, Failure, PhaseKind},
     host::{
-        Phase, Step, Why,
-        change::{Ending, Next, Outcome, Terms, WayBack},
+        Phase, RevertReason, Step,
+        change::{Conditions, Ending, Next, Outcome, WayBack},
     },
 };
 
@@ -19,7 +19,7 @@ const STEPS: [Step; 8] = [
     Step::Soaking,
 ];
 
-const TERMS: Terms = Terms {
+const CONDITIONS: Conditions = Conditions {
     headful: true,
     park: false,
     goal: true,
@@ -34,10 +34,10 @@ fn failure() -> Failure {
     Failure { phase: PhaseKind::Probing, cause: Cause::Release, reason: "no".into(), tail: "".into() }
 }
 
-fn walk(mut phase: Phase, terms: Terms) -> (Vec<String>, Ending) {
+fn walk(mut phase: Phase, conditions: Conditions) -> (Vec<String>, Ending) {
     let mut passed = vec![phase.to_string()];
     loop {
-        match phase.after(Outcome::Done, terms).expect("done is in turn") {
+        match phase.after(Outcome::Done, conditions).expect("done is in turn") {
             Next::Phase(next) => phase = next,
             Next::End(ending) => return (passed, ending),
         }
@@ -48,28 +48,32 @@ fn walk(mut phase: Phase, terms: Terms) -> (Vec<String>, Ending) {
 #[test]
 fn each_way_passes_its_steps_in_order() {
     let first = || Phase::first(true);
-    let (passed, ending) = walk(first(), TERMS);
+    let (passed, ending) = walk(first(), CONDITIONS);
     assert_eq!(passed, ["leaving", "settling", "stopping", "starting", "probing", "joining", "soaking"]);
     assert_eq!(ending, Ending::Changed);
-    let (passed, _) = walk(first(), Terms { headful: false, ..TERMS });
+    let (passed, _) = walk(first(), Conditions { headful: false, ..CONDITIONS });
     assert_eq!(passed.last().map(String::as_str), Some("soaking"));
     assert!(!passed.contains(&"joining".to_owned()));
-    let (passed, ending) = walk(first(), Terms { goal: false, ..TERMS });
+    let (passed, ending) = walk(first(), Conditions { goal: false, ..CONDITIONS });
     assert_eq!((passed.last().map(String::as_str), ending), (Some("stopping"), Ending::Changed));
-    let back = Phase::Reverting { step: Step::Leaving, why: Why::Failed };
-    assert_eq!(walk(back.clone(), TERMS).1, Ending::Reverted);
-    let (passed, ending) = walk(back, Terms { way_back: WayBack::Empty, ..TERMS });
+    let back = Phase::Reverting { step: Step::Leaving, why: RevertReason::Failed };
+    assert_eq!(walk(back.clone(), CONDITIONS).1, Ending::Reverted);
+    let (passed, ending) = walk(back, Conditions { way_back: WayBack::Empty, ..CONDITIONS });
     assert_eq!((passed.last().map(String::as_str), ending), (Some("reverting (stopping)"), Ending::Reverted));
 }
 
 #[test]
 fn a_failure_leads_back_from_every_step_after_the_drain() {
     for step in STEPS {
-        let next = Phase::Going { step }.after(Outcome::Failed(failure()), TERMS);
+        let next = Phase::Going { step }.after(Outcome::Failed(failure()), CONDITIONS);
         let expected =
             if matches!(step, Step::Joining | Step::Soaking) { Step::Leaving } else { Step::Checking };
-        assert_eq!(next, Ok(Next::Phase(Phase::Reverting { step: expected, why: Why::Failed })), "{step}");
-        let no_fallback = Terms { way_back: BARRED, ..TERMS };
+        assert_eq!(
+            next,
+            Ok(Next::Phase(Phase::Reverting { step: expected, why: RevertReason::Failed })),
+            "{step}"
+        );
+        let no_fallback = Conditions { way_back: BARRED, ..CONDITIONS };
         let next = Phase::Going { step }.after(Outcome::Failed(failure()), no_fallback);
         assert_eq!(next, Ok(Next::Phase(Phase::Stuck { step: expected, failure: failure() })), "{step}");
     }
@@ -78,61 +82,63 @@ fn a_failure_leads_back_from_every_step_after_the_drain() {
 #[test]
 fn giving_up_is_in_turn_only_before_anything_is_stopped() {
     for step in STEPS {
-        let next = Phase::Going { step }.after(Outcome::GaveUp("slow".into()), TERMS);
+        let next = Phase::Going { step }.after(Outcome::GaveUp("slow".into()), CONDITIONS);
         assert_eq!(next.is_ok(), step < Step::Stopping, "{step}");
-        let back = Phase::Reverting { step, why: Why::Failed };
-        assert!(back.after(Outcome::GaveUp("slow".into()), TERMS).is_err(), "{step}");
+        let back = Phase::Reverting { step, why: RevertReason::Failed };
+        assert!(back.after(Outcome::GaveUp("slow".into()), CONDITIONS).is_err(), "{step}");
     }
 }
 
 #[test]
 fn what_is_out_of_turn_is_refused_and_named() {
-    let refusal = Phase::Parked.after(Outcome::Done, TERMS).expect_err("a parked host waits for an operator");
+    let refusal =
+        Phase::Parked.after(Outcome::Done, CONDITIONS).expect_err("a parked host waits for an operator");
     assert_eq!(refusal.to_string(), "Done is out of turn while parked");
     for phase in [Phase::Parked, Phase::Aborting { reason: "x".into() }] {
-        assert!(phase.after(Outcome::Failed(failure()), TERMS).is_err(), "{phase}");
-        assert!(phase.after(Outcome::Registered, TERMS).is_err(), "{phase}");
+        assert!(phase.after(Outcome::Failed(failure()), CONDITIONS).is_err(), "{phase}");
+        assert!(phase.after(Outcome::Registered, CONDITIONS).is_err(), "{phase}");
     }
 }
 
 #[test]
 fn what_runs_in_place_of_the_old_release_is_stopped_only_for_one_that_may_run() {
     let aborting = Phase::Aborting { reason: "x".into() };
-    let why = Why::Abandoned { reason: "x".into() };
+    let why = RevertReason::Abandoned { reason: "x".into() };
     let leaves = Next::Phase(Phase::Reverting { step: Step::Leaving, why });
-    assert_eq!(aborting.after(Outcome::Occupied, TERMS), Ok(leaves));
-    assert!(aborting.after(Outcome::Occupied, Terms { way_back: BARRED, ..TERMS }).is_err());
+    assert_eq!(aborting.after(Outcome::Occupied, CONDITIONS), Ok(leaves));
+    assert!(aborting.after(Outcome::Occupied, Conditions { way_back: BARRED, ..CONDITIONS }).is_err());
 }
 
 #[test]
 fn parked_hosts_come_back_the_way_they_are_asked_to() {
-    let admitted = Phase::Parked.after(Outcome::Admitted, TERMS);
+    let admitted = Phase::Parked.after(Outcome::Admitted, CONDITIONS);
     assert_eq!(admitted, Ok(Next::Phase(Phase::Going { step: Step::Starting })));
-    let nothing = Terms { goal: false, way_back: WayBack::Empty, ..TERMS };
+    let nothing = Conditions { goal: false, way_back: WayBack::Empty, ..CONDITIONS };
     assert_eq!(Phase::Parked.after(Outcome::Admitted, nothing), Ok(Next::End(Ending::Changed)));
     assert_eq!(Phase::Parked.after(Outcome::TurnBack, nothing), Ok(Next::End(Ending::Reverted)));
 }
 
 #[test]
 fn no_way_leads_back_to_a_release_that_may_not_run() {
-    let condemned = Terms { way_back: BARRED, ..TERMS };
-    let first = Terms { way_back: WayBack::Empty, ..TERMS };
+    let quarantined = Conditions { way_back: BARRED, ..CONDITIONS };
+    let first = Conditions { way_back: WayBack::Empty, ..CONDITIONS };
     for step in [Step::Stopping, Step::Starting, Step::Probing, Step::Joining, Step::Soaking] {
-        let turned = |terms| Phase::Going { step }.after(Outcome::TurnBack, terms);
+        let turned = |conditions| Phase::Going { step }.after(Outcome::TurnBack, conditions);
         let expected =
             if matches!(step, Step::Joining | Step::Soaking) { Step::Leaving } else { Step::Checking };
-        let back = Ok(Next::Phase(Phase::Reverting { step: expected, why: Why::Asked }));
-        assert_eq!((turned(TERMS), turned(first)), (back.clone(), back), "{step}");
-        assert!(turned(condemned).is_err(), "{step}: it goes on, and the fleet decides what comes next");
+        let back = Ok(Next::Phase(Phase::Reverting { step: expected, why: RevertReason::Asked }));
+        assert_eq!((turned(CONDITIONS), turned(first)), (back.clone(), back), "{step}");
+        assert!(turned(quarantined).is_err(), "{step}: it goes on, and the fleet decides what comes next");
     }
-    let parked = |terms| Phase::Parked.after(Outcome::TurnBack, terms);
-    let starting = Phase::Reverting { step: Step::Starting, why: Why::Asked };
-    assert_eq!(parked(TERMS), Ok(Next::Phase(starting)));
-    assert!(parked(condemned).is_err());
+    let parked = |conditions| Phase::Parked.after(Outcome::TurnBack, conditions);
+    let starting = Phase::Reverting { step: Step::Starting, why: RevertReason::Asked };
+    assert_eq!(parked(CONDITIONS), Ok(Next::Phase(starting)));
+    assert!(parked(quarantined).is_err());
     let aborting = Phase::Aborting { reason: "slow".into() };
-    let starting = Phase::Reverting { step: Step::Starting, why: Why::Abandoned { reason: "slow".into() } };
-    assert_eq!(aborting.after(Outcome::Gone, TERMS), Ok(Next::Phase(starting)));
-    assert!(aborting.after(Outcome::Gone, condemned).is_err());
+    let starting =
+        Phase::Reverting { step: Step::Starting, why: RevertReason::Abandoned { reason: "slow".into() } };
+    assert_eq!(aborting.after(Outcome::Gone, CONDITIONS), Ok(Next::Phase(starting)));
+    assert!(aborting.after(Outcome::Gone, quarantined).is_err());
 }
 
 /// A replacement process must pass its probe before it receives requests, even if the host was already registered.
@@ -141,19 +147,23 @@ fn a_process_that_is_gone_is_started_after_the_host_has_left_where_it_may_be_reg
     for step in STEPS {
         let expected =
             if matches!(step, Step::Joining | Step::Soaking) { Step::Leaving } else { Step::Starting };
-        let going = Phase::Going { step }.after(Outcome::Gone, TERMS);
+        let going = Phase::Going { step }.after(Outcome::Gone, CONDITIONS);
         assert_eq!(going, Ok(Next::Phase(Phase::Going { step: expected })), "{step}");
-        let back = Phase::Reverting { step, why: Why::Failed }.after(Outcome::Gone, TERMS);
-        assert_eq!(back, Ok(Next::Phase(Phase::Reverting { step: expected, why: Why::Failed })), "{step}");
+        let back = Phase::Reverting { step, why: RevertReason::Failed }.after(Outcome::Gone, CONDITIONS);
+        assert_eq!(
+            back,
+            Ok(Next::Phase(Phase::Reverting { step: expected, why: RevertReason::Failed })),
+            "{step}"
+        );
     }
 }
 
 #[test]
 fn another_release_may_be_wanted_until_one_is_started() {
     for step in STEPS {
-        assert_eq!(Phase::Going { step }.has_started_nothing(), step <= Step::Stopping, "{step}");
-        assert!(!Phase::Reverting { step, why: Why::Asked }.has_started_nothing(), "{step}");
+        assert_eq!(Phase::Going { step }.is_before_start(), step <= Step::Stopping, "{step}");
+        assert!(!Phase::Reverting { step, why: RevertReason::Asked }.is_before_start(), "{step}");
     }
-    assert!(Phase::Parked.has_started_nothing());
-    assert!(!Phase::Aborting { reason: "slow".into() }.has_started_nothing());
+    assert!(Phase::Parked.is_before_start());
+    assert!(!Phase::Aborting { reason: "slow".into() }.is_before_start());
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::{
-    balancer::Place,
-    world::{Happening, World},
+    balancer::Registration,
+    world::{Scheduled, World},
 };
 use crate::{
     Fence, ReleaseId, Timestamp,
@@ -35,7 +35,8 @@ impl World {
         self.pid += 1;
         self.process = running(id.parse().unwrap(), under, self.pid, 0);
         (self.keep, self.newest, self.started) = (true, Some(under), Timestamp(0));
-        self.place = if self.setup.headful { Place::Joined(Timestamp(0)) } else { Place::Absent };
+        self.registration =
+            if self.setup.headful { Registration::Joined(Timestamp(0)) } else { Registration::Absent };
     }
 
     /// Reboots the host. The process is gone, with an unknown exit status.
@@ -49,10 +50,10 @@ impl World {
     }
 
     /// Freezes the host and its service for `length`. The balancer reports it as unhealthy for another `unhealthy_for`.
-    pub(super) fn freeze(&mut self, length: Duration, ill: Duration) {
+    pub(super) fn freeze(&mut self, length: Duration, unhealthy_for: Duration) {
         self.now = self.now + length;
         self.started = self.started + length;
-        self.unhealthy_until = self.now + ill;
+        self.unhealthy_until = self.now + unhealthy_for;
     }
 
     pub(super) fn process_exits(&mut self, of: u32) {
@@ -63,7 +64,7 @@ impl World {
             self.process =
                 Process::Exited { release, fence, exit: Exit::Code(code), restarts, note: self.note.clone() };
             self.restart_if_kept();
-            self.news();
+            self.notify();
         }
     }
 
@@ -77,20 +78,20 @@ impl World {
                 true => self.run_process(release, fence, restarts + 1),
                 false => self.restart_if_kept(),
             }
-            self.news();
+            self.notify();
         }
     }
 
     pub(super) fn restart_if_kept(&mut self) {
         if self.keep && matches!(self.process, Process::Exited { .. }) {
             let pid = self.pid;
-            self.schedule(self.now + Duration::from_millis(500), Happening::Restart(pid));
+            self.schedule(self.now + Duration::from_millis(500), Scheduled::Restart(pid));
         }
     }
 
     pub(super) fn exit_now(&mut self) {
         let pid = self.pid;
-        self.schedule(self.now, Happening::Exit(pid));
+        self.schedule(self.now, Scheduled::Exit(pid));
     }
 
     pub(super) fn run_process(&mut self, release: ReleaseId, fence: Fence, restarts: u32) {
@@ -98,12 +99,12 @@ impl World {
         self.started = self.now;
         if let Some((after, _)) = self.behaviour(&release).exits {
             let pid = self.pid;
-            self.schedule(self.now + after, Happening::Exit(pid));
+            self.schedule(self.now + after, Scheduled::Exit(pid));
         }
         self.process = running(release, fence, self.pid, restarts);
     }
 
-    pub(super) fn news(&mut self) {
+    pub(super) fn notify(&mut self) {
         self.change += 1;
         let observed = self.observed();
         self.later(1, Event::ProcessChanged(observed));

@@ -38,14 +38,14 @@ fn trouble(world: &World) -> String {
 #[test]
 fn a_keeper_that_is_away_for_a_moment_fails_nothing() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.denies = vec![
+    world.injected_errors = vec![
         ("stop", fault(FaultKind::Transient)),
         ("stop", fault(FaultKind::Throttled)),
         ("start", fault(FaultKind::Transient)),
         ("start", fault(FaultKind::Throttled)),
     ];
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
-    assert_eq!((world.was_told("failed"), world.running()), (0, Some("b")), "{:?}", world.reports);
+    assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{:?}", world.reports);
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn what_cannot_be_started_ends_at_once_and_only_what_cannot_be_run_is_the_releas
         (exec, Cause::Release, "no interpreter"),
     ] {
         let mut world = serving(HEADFUL, Some("a"));
-        world.denies = vec![("start", denied)];
+        world.injected_errors = vec![("start", denied)];
         world.change(Some("a"), Some("b"));
         let failed = |world: &World| failure(world).is_some();
         assert!(world.run_until(secs(20), failed), "{reason}: {:?}", world.host.sighting(world.now));
@@ -77,7 +77,7 @@ fn a_process_that_is_not_there_once_it_was_started_is_no_word_against_the_releas
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| world.running() == Some("b")));
     world.process = Process::Stopped;
-    world.news();
+    world.notify();
     assert!(world.run_until(secs(10), |world| failure(world).is_some()), "{}", trouble(&world));
     let failure = failure(&world).unwrap();
     assert_eq!((failure.phase, failure.cause), (PhaseKind::Starting, Cause::Surroundings));
@@ -87,19 +87,19 @@ fn a_process_that_is_not_there_once_it_was_started_is_no_word_against_the_releas
 #[test]
 fn what_failed_is_not_kept_running_while_it_cannot_be_stopped() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(300), |world| failure(world).is_some()));
     world.supervisor_is_gone = true;
-    assert!(world.run_until(secs(600), |world| world.was_told("stuck") == 1));
+    assert!(world.run_until(secs(600), |world| world.report_count("stuck") == 1));
     world.run(secs(5));
     assert_eq!((world.running(), world.keep), (Some("b"), false));
 
     // The same case, with the old release barred.
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { in_service: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
     world.grant(ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) });
-    assert!(world.run_until(secs(300), |world| world.was_told("stuck") == 1));
+    assert!(world.run_until(secs(300), |world| world.report_count("stuck") == 1));
     world.run(secs(1));
     assert_eq!((world.running(), world.keep), (Some("b"), false), "it drains");
 }
@@ -110,7 +110,11 @@ fn an_old_release_that_ends_as_soon_as_it_is_started_is_left_to_its_keeper() {
     let exits = Behaviour { exits: Some((Duration::from_millis(5), 1)), healthy: None, ..GOOD };
     (world.behaviours, world.verify_ms) = ([("a".into(), exits), ("b".into(), exits)].into(), 30);
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(60), |world| world.was_told("stuck") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(60), |world| world.report_count("stuck") == 1),
+        "{:?}",
+        world.report_names()
+    );
     world.run(secs(60));
     let starts = world.acts.iter().filter(|act| *act == "start a").count();
     assert!(starts <= 2, "{starts} times");
@@ -121,7 +125,7 @@ fn an_old_release_that_ends_as_soon_as_it_is_started_is_left_to_its_keeper() {
 fn a_migration_that_could_not_be_called_is_tried_again_and_started_once() {
     for denied in [fault(FaultKind::Transient), Denied::Occupied { text: "ask the keeper: no".to_owned() }] {
         let mut world = serving(HEADFUL, Some("a"));
-        world.denies = vec![("migrate", denied)];
+        world.injected_errors = vec![("migrate", denied)];
         world.migrate("b", 5);
         assert!(world.run_until(secs(2), |world| trouble(world).starts_with("ask the keeper: no; retrying")));
         assert_eq!((world.acts.len(), end(&world)), (0, None));
@@ -153,7 +157,7 @@ fn a_migration_that_was_refused_for_good_is_given_back_and_one_that_cannot_be_ru
         (Denied::Exec { text: "no shell".into() }, MigrationEnd::Failed { reason: "no shell".into() }),
     ] {
         let mut world = serving(HEADFUL, Some("a"));
-        world.denies = vec![("migrate", denied)];
+        world.injected_errors = vec![("migrate", denied)];
         world.migrate("b", 5);
         world.run(secs(2));
         assert_eq!(end(&world), Some(&expected));
@@ -170,7 +174,7 @@ fn a_migration_that_could_not_be_stopped_is_told_to_stop_again() {
         Denied::Occupied { text: "busy".to_owned() },
     ] {
         let mut world = serving(HEADFUL, Some("a"));
-        world.denies = vec![("stop migration", denied)];
+        world.injected_errors = vec![("stop migration", denied)];
         world.migrate("b", 5);
         world.run(secs(610));
         assert_eq!(world.acts, ["migrate b", "stop migration", "stop migration"]);

@@ -1,7 +1,7 @@
 //! Leaving and joining the balancer: deadlines, and repeating a call that another agent has undone.
 
 use super::{
-    balancer::Place,
+    balancer::Registration,
     process::{Behaviour, GOOD},
     *,
 };
@@ -12,9 +12,9 @@ fn settled(world: &World) -> bool {
 }
 
 /// A change from a to b in which `act` has just been done.
-fn carried_to(act: &str, b: Behaviour) -> World {
+fn run_to(act: &str, b: Behaviour) -> World {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", b);
+    world.set_behaviour("b", b);
     world.change(Some("a"), Some("b"));
     let done = |world: &World| world.acts.last().is_some_and(|last| last == act);
     assert!(world.run_until(secs(60), done), "{act}: {:?}", world.acts);
@@ -23,17 +23,17 @@ fn carried_to(act: &str, b: Behaviour) -> World {
 
 #[test]
 fn what_another_undoes_is_asked_for_again_after_a_while() {
-    let mut world = carried_to("leave", GOOD);
-    world.place = Place::Joined(Timestamp(0));
+    let mut world = run_to("leave", GOOD);
+    world.registration = Registration::Joined(Timestamp(0));
     assert!(!world.run_until(secs(8), |world| world.acts != ["leave"]), "it may take a moment");
     assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.acts, ["leave", "leave", "stop", "start b", "join"]);
 
-    for place in [Place::Absent, Place::Left(Timestamp(1_000_000))] {
-        let mut world = carried_to("join", Behaviour { in_service: Some(secs(5)), ..GOOD });
-        (world.place, world.drain) = (place, secs(3_600));
-        assert!(world.run_until(secs(60), settled), "{place:?}: {:?}", world.host.sighting(world.now));
-        assert_eq!(world.acts, ["leave", "stop", "start b", "join", "join"], "{place:?}");
+    for registration in [Registration::Absent, Registration::Left(Timestamp(1_000_000))] {
+        let mut world = run_to("join", Behaviour { in_service: Some(secs(5)), ..GOOD });
+        (world.registration, world.drain) = (registration, secs(3_600));
+        assert!(world.run_until(secs(60), settled), "{registration:?}: {:?}", world.host.sighting(world.now));
+        assert_eq!(world.acts, ["leave", "stop", "start b", "join", "join"], "{registration:?}");
     }
 }
 
@@ -41,7 +41,7 @@ fn what_another_undoes_is_asked_for_again_after_a_while() {
 fn what_takes_its_time_is_asked_for_once() {
     let mut world = serving(HEADFUL, Some("a"));
     world.drain = secs(60);
-    world.behaves("b", Behaviour { in_service: Some(secs(60)), ..GOOD });
+    world.set_behaviour("b", Behaviour { in_service: Some(secs(60)), ..GOOD });
     assert!(world.change(Some("a"), Some("b")).run_until(secs(300), settled));
     assert_eq!(world.acts, ["leave", "stop", "start b", "join"]);
 }
@@ -53,17 +53,17 @@ fn a_drain_has_its_time_from_its_beginning_and_a_join_from_the_registration() {
     let limit = world.assignment.policy.deadlines.drain;
     (world.drain, world.api_down_until) = (secs(3_600), began + secs(200));
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(900), |world| world.was_told("draining > aborting") == 1));
+    assert!(world.run_until(secs(900), |world| world.report_count("draining > aborting") == 1));
     let took = world.now.since(began);
     assert!(took < limit + secs(20), "it drained for {took:?}");
 
     // The target needs 100 s of its 120 s deadline. Registration fails for the first 100 s, during which the agent crashes.
-    let mut world = carried_to("start b", Behaviour { in_service: Some(secs(100)), ..GOOD });
+    let mut world = run_to("start b", Behaviour { in_service: Some(secs(100)), ..GOOD });
     world.api_down_until = world.now + secs(100);
     world.run(secs(90));
     world.crash();
     assert!(world.run_until(secs(300), settled), "{:?}", world.host.sighting(world.now));
-    assert_eq!((world.was_told("failed"), world.running()), (0, Some("b")), "{:?}", world.told());
+    assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{:?}", world.report_names());
 }
 
 #[test]
@@ -71,13 +71,13 @@ fn an_agent_that_is_killed_while_its_host_joins_again_leaves_the_old_process_alo
     let mut world = serving(HEADFUL, Some("a"));
     let before = world.process.clone();
     world.drain = secs(3_600);
-    world.behaves("a", Behaviour { in_service: Some(secs(30)), ..GOOD });
+    world.set_behaviour("a", Behaviour { in_service: Some(secs(30)), ..GOOD });
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(600), |world| world.acts == ["leave", "join"]), "{:?}", world.acts);
     world.run(secs(5));
     world.crash();
     assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
-    assert_eq!(world.told().last().map(String::as_str), Some("abandoned"));
+    assert_eq!(world.report_names().last().map(String::as_str), Some("abandoned"));
     assert!(world.acts.iter().all(|act| act == "leave" || act == "join"), "{:?}", world.acts);
     assert_eq!(world.process, before);
 }
@@ -87,19 +87,19 @@ fn an_agent_that_is_killed_while_its_host_joins_again_leaves_the_old_process_alo
 fn a_moment_in_which_it_is_not_well_ends_no_soak() {
     let soaks = |world: &World| world.host.sighting(world.now).phase == PhaseKind::Soaking;
     for (by_probe, tenth) in [true, false].into_iter().flat_map(|by| (0..60).map(move |at| (by, at))) {
-        let mut world = carried_to("join", GOOD);
+        let mut world = run_to("join", GOOD);
         assert!(world.run_until(secs(60), soaks));
         world.run(Duration::from_millis(100 * tenth));
         if by_probe {
-            world.behaves("b", Behaviour { healthy: None, ..GOOD });
+            world.set_behaviour("b", Behaviour { healthy: None, ..GOOD });
             world.run(Duration::from_millis(900));
-            world.behaves("b", GOOD);
+            world.set_behaviour("b", GOOD);
         } else {
             world.unhealthy_until = world.now + Duration::from_millis(1_800);
         }
         assert!(world.run_until(secs(60), settled), "{:?}", world.host.sighting(world.now));
         assert_eq!(
-            (world.was_told("failed"), world.running()),
+            (world.report_count("failed"), world.running()),
             (0, Some("b")),
             "after {tenth}: {:?}",
             world.reports
@@ -115,7 +115,7 @@ fn what_happens_shortly_before_a_deadline_is_seen() {
         let before = Duration::from_millis(ms);
         let mut world = serving(HEADFUL, Some("a"));
         world.drain = deadlines.drain - before;
-        world.behaves("b", Behaviour { in_service: Some(deadlines.join - before), ..GOOD });
+        world.set_behaviour("b", Behaviour { in_service: Some(deadlines.join - before), ..GOOD });
         assert!(world.change(Some("a"), Some("b")).run_until(secs(900), settled));
         assert_eq!(world.acts, ["leave", "stop", "start b", "join"], "{ms} ms before");
     }
@@ -125,7 +125,7 @@ fn what_happens_shortly_before_a_deadline_is_seen() {
 fn what_has_left_though_nobody_let_it_is_stopped_all_the_same() {
     let mut world = serving(HEADFUL, Some("a"));
     world.leave_fault = Some(FaultKind::Throttled);
-    world.place = Place::Absent;
+    world.registration = Registration::Absent;
     assert!(world.change(Some("a"), Some("b")).run_until(secs(60), settled));
     assert_eq!(world.acts, ["stop", "start b", "join"]);
 }
@@ -163,6 +163,6 @@ fn asked_to_go_back_where_the_old_release_may_not_run_it_does_so_only_while_it_r
     world.run(secs(1));
     world.supervisor_is_gone = false;
     assert!(world.run_until(secs(60), settled));
-    assert_eq!(world.running(), Some("b"), "{:?}", world.told());
+    assert_eq!(world.running(), Some("b"), "{:?}", world.report_names());
     assert!(!world.logs.iter().any(|log| log.contains("out of turn")), "{:?}", world.logs);
 }

@@ -7,7 +7,7 @@ use crate::{
 };
 
 /// A host without a running process that has received the list of staged releases.
-fn knows(staged: &[&str]) -> Host {
+fn host_with_staged(staged: &[&str]) -> Host {
     let mut host = Host::new(BARE, Ledger::default());
     let effects = host.handle(Event::Booted, Timestamp(0));
     let process = Process::Stopped;
@@ -30,7 +30,7 @@ fn ids(ids: &[&str]) -> BTreeSet<ReleaseId> {
 
 fn wants(host: &mut Host, stage: &[&str]) -> Vec<Effect> {
     let stage = stage.iter().map(|id| release(id)).collect();
-    let assignment = Box::new(ServiceAssignment { stage, ..nothing(None) });
+    let assignment = Box::new(ServiceAssignment { stage, ..idle_assignment(None) });
     host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2))
 }
 
@@ -69,7 +69,7 @@ fn assert_asked_again(host: &mut Host, query: Ticket, before: &[&str], now: &[&s
 #[test]
 fn what_was_staged_while_the_store_was_asked_is_not_staged_again() {
     for more in [&["x"][..], &["x", "y"][..]] {
-        let mut host = knows(&[]);
+        let mut host = host_with_staged(&[]);
         let mut effects = wants(&mut host, more);
         let query = asked(&effects).expect("it asks what it has");
         for _ in more {
@@ -83,10 +83,10 @@ fn what_was_staged_while_the_store_was_asked_is_not_staged_again() {
 #[test]
 fn what_was_collected_while_the_store_was_asked_is_not_here() {
     for gone in [&["x"][..], &["x", "y"][..]] {
-        let mut host = knows(&["a", "x", "y"]);
+        let mut host = host_with_staged(&["a", "x", "y"]);
         let query = asked(&wants(&mut host, &[])).expect("it asks what it has");
         for id in gone {
-            host.calls.collect.plan(Timestamp(3));
+            host.calls.collect.schedule(Timestamp(3));
             let effects = host.handle(Event::DeadlinePassed, Timestamp(3));
             let ticket = collecting(&effects).expect("it collects");
             let result = Ok(vec![release(id).id]);
@@ -107,14 +107,14 @@ fn a_new_signature_ends_the_pause_also_when_it_comes_during_an_attempt() {
         let signature = Signature { content: "x".into(), armored: "".into() };
         let signatures = [(release("x").id, vec![signature; count])].into();
         let assignment =
-            Box::new(ServiceAssignment { stage: vec![release("x")], signatures, ..nothing(None) });
+            Box::new(ServiceAssignment { stage: vec![release("x")], signatures, ..idle_assignment(None) });
         staging(&host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2)))
     };
     let fails = |host: &mut Host, ticket| {
         let result = Err(FaultSeen { kind: FaultKind::Permanent, text: "too few".into() });
         staging(&host.handle(Event::StageEnded { ticket, result }, Timestamp(2)))
     };
-    let host = &mut knows(&[]);
+    let host = &mut host_with_staged(&[]);
     let first = signed(host, 1).unwrap();
     assert_eq!((fails(host, first), signed(host, 1)), (None, None));
     let second = signed(host, 2).unwrap();

@@ -1,7 +1,7 @@
 //! Monitoring and recovery between changes.
 
 use super::{
-    balancer::Place,
+    balancer::Registration,
     process::{Behaviour, GOOD},
     *,
 };
@@ -19,14 +19,14 @@ fn a_restarted_agent_finds_the_process_again() {
     world.run(secs(30));
     assert_eq!(world.acts, [""; 0]);
     assert_eq!(world.host.sighting(world.now).pid, pid);
-    assert_eq!(world.told(), [""; 0], "nothing has changed for the fleet");
+    assert_eq!(world.report_names(), [""; 0], "nothing has changed for the fleet");
 }
 
 #[test]
 fn after_a_reboot_it_serves_again_without_asking_anyone() {
     for setup in [HEADFUL, HEADLESS, BARE] {
         let mut world = serving(setup, Some("a"));
-        world.cut_off = true;
+        world.partitioned = true;
         world.reboot();
         world.run(secs(20));
         assert_eq!(world.running(), Some("a"), "{setup:?}");
@@ -51,7 +51,7 @@ fn after_a_reboot_it_serves_again_though_the_balancer_does_not_answer() {
 #[test]
 fn a_return_that_the_agent_did_not_live_to_see_is_ended_by_the_next_one() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.place = Place::Absent;
+    world.registration = Registration::Absent;
     world.reboot();
     assert!(world.run_until(secs(10), |world| world.acts == ["start a"]));
     world.crash();
@@ -66,7 +66,7 @@ fn an_exit_is_reported_with_its_output_and_so_is_the_return() {
     world.run(secs(5));
     world.exit_now();
     world.run(secs(20));
-    assert_eq!(world.told(), ["out", "in"]);
+    assert_eq!(world.report_names(), ["out", "in"]);
     let Report::Availability { cause, reason, tail, .. } = &world.reports[0] else {
         panic!("{:?}", world.reports)
     };
@@ -77,7 +77,7 @@ fn an_exit_is_reported_with_its_output_and_so_is_the_return() {
 #[test]
 fn flapping_while_cut_off_leaves_the_last_word_only() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.cut_off = true;
+    world.partitioned = true;
     for _ in 0..20 {
         world.exit_now();
         world.run(secs(10));
@@ -90,31 +90,31 @@ fn flapping_while_cut_off_leaves_the_last_word_only() {
 fn three_failed_probes_put_a_host_out() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(5));
-    world.behaves("a", Behaviour { healthy: None, ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: None, ..GOOD });
     world.run(secs(20));
-    assert_eq!(world.told(), ["out"]);
-    world.behaves("a", GOOD);
+    assert_eq!(world.report_names(), ["out"]);
+    world.set_behaviour("a", GOOD);
     world.run(secs(20));
-    assert_eq!(world.told(), ["out", "in"]);
+    assert_eq!(world.report_names(), ["out", "in"]);
 }
 
 #[test]
 fn what_is_started_anew_after_a_freeze_may_take_its_time() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("a", Behaviour { healthy: Some(secs(100)), ..GOOD });
+    world.set_behaviour("a", Behaviour { healthy: Some(secs(100)), ..GOOD });
     world.freeze(secs(30), secs(0));
     // The process did not survive the freeze, and its replacement becomes healthy only after the grace period.
     world.process = Process::Stopped;
-    world.news();
+    world.notify();
     world.run(secs(90));
     assert_eq!(world.acts, ["start a"]);
     let causes = world.reports.iter().filter_map(|report| match report {
         Report::Availability { availability: Availability::Out, cause, .. } => Some(*cause),
         _ => None,
     });
-    assert_eq!(causes.collect::<Vec<_>>(), [Cause::Surroundings], "{:?}", world.told());
+    assert_eq!(causes.collect::<Vec<_>>(), [Cause::Surroundings], "{:?}", world.report_names());
     world.run(secs(60));
-    assert_eq!(world.told(), ["out", "in"]);
+    assert_eq!(world.report_names(), ["out", "in"]);
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn an_answer_of_the_process_before_is_none_of_the_next_one() {
         world.probe_ms = 250;
         world.run(Duration::from_millis(after));
         world.process = Process::Stopped;
-        world.news();
+        world.notify();
         assert!(world.run_until(secs(10), |world| world.acts == ["start a"]), "{:?}", world.acts);
         world.run(Duration::from_millis(270));
         let probe = world.host.sighting(world.now).health.probe;
@@ -136,9 +136,9 @@ fn an_answer_of_the_process_before_is_none_of_the_next_one() {
 fn a_host_that_someone_deregistered_is_reported_and_not_registered_again() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(5));
-    world.place = Place::Absent;
+    world.registration = Registration::Absent;
     world.run(secs(60));
-    assert_eq!(world.told(), ["out"]);
+    assert_eq!(world.report_names(), ["out"]);
     assert_eq!(world.acts, [""; 0]);
     let Report::Availability { cause, .. } = &world.reports[0] else { panic!("{:?}", world.reports) };
     assert_eq!(*cause, Cause::Surroundings);
@@ -150,9 +150,9 @@ fn an_answer_that_others_were_given_counts_no_longer_than_one_of_its_own() {
         let mut world = serving(HEADFUL, Some("a"));
         let reads = world.standing_read;
         world.run(Duration::from_millis(asked));
-        world.told_others = Some((world.now, TargetHealth::InService));
-        world.place = Place::Absent;
-        let found_out = world.run_until(secs(13), |world| world.told() == ["out"]);
+        world.cached_standing = Some((world.now, TargetHealth::InService));
+        world.registration = Registration::Absent;
+        let found_out = world.run_until(secs(13), |world| world.report_names() == ["out"]);
         assert!(found_out, "others asked after {asked} ms");
         assert!(world.standing_read <= reads + 3, "others asked after {asked} ms");
     }
@@ -163,9 +163,9 @@ fn one_bad_answer_that_others_were_given_is_not_read_twice() {
     for asked in (0..10_000).step_by(500) {
         let mut world = serving(HEADFUL, Some("a"));
         world.run(Duration::from_millis(asked));
-        world.told_others = Some((world.now, TargetHealth::Initial));
+        world.cached_standing = Some((world.now, TargetHealth::Initial));
         world.run(secs(30));
-        assert_eq!(world.told(), [""; 0], "others asked after {asked} ms");
+        assert_eq!(world.report_names(), [""; 0], "others asked after {asked} ms");
     }
 }
 
@@ -173,11 +173,11 @@ fn one_bad_answer_that_others_were_given_is_not_read_twice() {
 fn a_host_that_changes_or_has_just_changed_asks_for_itself() {
     let mut world = serving(HEADFUL, Some("a"));
     // A cached response that never expires.
-    world.told_others = Some((Timestamp(u64::MAX), TargetHealth::Absent));
+    world.cached_standing = Some((Timestamp(u64::MAX), TargetHealth::Absent));
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(120), |world| world.was_told("changed") == 1));
+    assert!(world.run_until(secs(120), |world| world.report_count("changed") == 1));
     world.run(secs(5));
-    assert_eq!(world.was_told("out"), 0, "{:?}", world.told());
+    assert_eq!(world.report_count("out"), 0, "{:?}", world.report_names());
 }
 
 #[test]
@@ -187,11 +187,11 @@ fn what_the_fleet_believes_wrongly_is_set_right() {
     world.assignment.availability = Availability::Unknown;
     world.assign();
     world.run(secs(5));
-    assert_eq!(world.told(), ["in"]);
+    assert_eq!(world.report_names(), ["in"]);
     world.assignment.current = Some(release("c"));
     world.assign();
     world.run(secs(5));
-    assert_eq!(world.told(), ["in", "runs"]);
+    assert_eq!(world.report_names(), ["in", "runs"]);
     assert_eq!(world.assignment.current, Some(release("a")));
 }
 
@@ -203,7 +203,7 @@ fn an_older_assignment_is_dropped() {
     let revision = Revision(world.revision - 1);
     world.later(1, Event::Assigned { revision, assignment: Box::new(older) });
     world.run(secs(5));
-    assert_eq!(world.told(), [""; 0]);
+    assert_eq!(world.report_names(), [""; 0]);
     assert!(world.logs.iter().any(|log| log.contains("outdated assignment")), "{:?}", world.logs);
 }
 
@@ -220,7 +220,7 @@ fn news_that_were_overtaken_are_dropped() {
     let mut world = serving(HEADFUL, Some("a"));
     world.exit_now();
     world.run(secs(5));
-    world.forget();
+    world.clear_history();
     let old = Observation {
         change: 0,
         process: Process::Stopped,
@@ -231,7 +231,7 @@ fn news_that_were_overtaken_are_dropped() {
     };
     world.later(1, Event::ProcessChanged(old));
     world.run(secs(5));
-    assert_eq!((world.told(), world.acts.clone()), (vec![], vec![]));
+    assert_eq!((world.report_names(), world.acts.clone()), (vec![], vec![]));
 }
 
 #[test]
@@ -242,8 +242,8 @@ fn wanted_releases_are_staged_one_after_the_other_and_again_after_a_fault() {
     world.assign();
     world.run(secs(30));
     assert_eq!(world.acts, ["stage x", "stage y", "stage x", "stage y"]);
-    assert_eq!(world.was_told("staged x") + world.was_told("staged y"), 2);
-    assert_eq!(world.was_told("not staged x") + world.was_told("not staged y"), 2);
+    assert_eq!(world.report_count("staged x") + world.report_count("staged y"), 2);
+    assert_eq!(world.report_count("not staged x") + world.report_count("not staged y"), 2);
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn a_release_that_is_here_already_is_reported_and_not_fetched() {
     world.assignment.stage = vec![release("c")];
     world.assign();
     world.run(secs(5));
-    assert_eq!((world.told(), world.acts.clone()), (vec!["staged c".to_owned()], vec![]));
+    assert_eq!((world.report_names(), world.acts.clone()), (vec!["staged c".to_owned()], vec![]));
 }
 
 #[test]
@@ -263,8 +263,8 @@ fn a_release_that_is_wanted_once_more_is_reported_at_once() {
         world.assignment.staged.clear();
         world.assign();
         world.run(secs(1));
-        assert_eq!(world.told(), ["staged c"]);
-        world.forget();
+        assert_eq!(world.report_names(), ["staged c"]);
+        world.clear_history();
         world.assignment.stage = vec![];
         world.assign();
         world.run(secs(1));
@@ -277,7 +277,11 @@ fn a_change_whose_end_was_lost_with_the_old_cluster_is_told_again() {
         let mut world = serving(HEADFUL, Some("a"));
         world.grant(ChangeGrant { phase: PhaseKind::Soaking, ..grant(number, Some("z"), Some(to)) });
         world.run(secs(8));
-        assert_eq!(world.told().first().map(String::as_str), Some(told), "granted to go to {to}, serves a");
+        assert_eq!(
+            world.report_names().first().map(String::as_str),
+            Some(told),
+            "granted to go to {to}, serves a"
+        );
         assert_eq!(world.acts, [""; 0], "nothing is done under a grant that was used up");
     }
 }
@@ -287,8 +291,8 @@ fn the_end_of_a_change_is_told_once_while_the_fleet_takes_note() {
     let mut world = serving(HEADFUL, Some("a"));
     world.grant(grant(5, Some("a"), Some("b")));
     world.run(secs(120));
-    let ends = world.told().iter().filter(|told| *told == "changed").count();
-    assert_eq!(ends, 1, "{:?}", world.told());
+    let ends = world.report_names().iter().filter(|told| *told == "changed").count();
+    assert_eq!(ends, 1, "{:?}", world.report_names());
 }
 
 #[test]
@@ -298,7 +302,11 @@ fn a_host_that_has_lost_a_release_says_so_when_it_learns_that_it_is_wanted() {
     world.staged.remove(&release("b").id);
     world.assignment.stage = vec![release("b")];
     world.assign();
-    assert!(world.run_until(secs(2), |world| world.told() == ["not staged b"]), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(2), |world| world.report_names() == ["not staged b"]),
+        "{:?}",
+        world.report_names()
+    );
     assert!(world.run_until(secs(2), |world| world.acts == ["stage b"]), "and it is fetched again");
 }
 
@@ -311,6 +319,10 @@ fn a_grant_for_a_release_that_was_lost_meanwhile_disturbs_nothing() {
     world.run(secs(1));
     world.staged.remove(&release("b").id);
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(5), |world| world.was_told("abandoned") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(5), |world| world.report_count("abandoned") == 1),
+        "{:?}",
+        world.report_names()
+    );
     assert!(!world.acts.contains(&"leave".to_owned()), "{:?}", world.acts);
 }

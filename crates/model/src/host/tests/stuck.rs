@@ -17,14 +17,21 @@ fn stuck(setup: Setup, a: Behaviour) -> World {
 /// Like `stuck`, but the next attempts also fail, with the given errors.
 fn denied(setup: Setup, a: Behaviour, again: Vec<Denied>) -> World {
     let mut world = serving(setup, Some("a"));
-    world.behaves("a", a);
-    world.behaves("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..GOOD });
+    world.set_behaviour("a", a);
+    world.set_behaviour(
+        "b",
+        Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..GOOD },
+    );
     world.change(Some("a"), Some("b"));
     let started = |world: &World| world.acts.iter().any(|act| act == "start b");
     assert!(world.run_until(secs(60), started), "{:?}", world.acts);
     let first = Denied::Exec { text: WHY.into() };
-    world.denies = [first].into_iter().chain(again).map(|no| ("start", no)).collect();
-    assert!(world.run_until(secs(60), |world| world.was_told("stuck") == 1), "{:?}", world.told());
+    world.injected_errors = [first].into_iter().chain(again).map(|no| ("start", no)).collect();
+    assert!(
+        world.run_until(secs(60), |world| world.report_count("stuck") == 1),
+        "{:?}",
+        world.report_names()
+    );
     world
 }
 
@@ -48,7 +55,7 @@ fn waits_for(world: &World) -> String {
 }
 
 fn goes_back(world: &mut World, about: &str) {
-    let back = |world: &World| world.was_told("reverted") == 1;
+    let back = |world: &World| world.report_count("reverted") == 1;
     assert!(world.run_until(secs(60), back), "{about}: {}", waits_for(world));
     assert_eq!(world.running(), Some("a"), "{about}");
 }
@@ -88,9 +95,9 @@ fn a_stuck_host_tries_to_start_its_old_release_without_a_deadline_and_not_at_the
         let mut world = denied(HEADFUL, GOOD, vec![no.clone(); 500]);
         world.run(secs(300));
         assert_eq!(why(&world), Some(WHY), "{no:?}");
-        let tries = 500 - world.denies.len();
+        let tries = 500 - world.injected_errors.len();
         assert!(least <= tries && tries < 100, "{no:?}: {tries} times");
-        world.denies.clear();
+        world.injected_errors.clear();
         goes_back(&mut world, "it can be started");
     }
 }
@@ -98,9 +105,13 @@ fn a_stuck_host_tries_to_start_its_old_release_without_a_deadline_and_not_at_the
 #[test]
 fn a_stuck_host_that_may_not_go_back_stops_what_failed_without_a_deadline() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { in_service: None, ..GOOD });
+    world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
     world.grant(ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) });
-    assert!(world.run_until(secs(300), |world| world.was_told("stuck") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(300), |world| world.report_count("stuck") == 1),
+        "{:?}",
+        world.report_names()
+    );
     let first = why(&world).map(str::to_owned);
     world.supervisor_is_gone = true;
     world.run(secs(600));
@@ -115,10 +126,10 @@ fn a_stuck_host_that_may_not_go_back_stops_what_failed_without_a_deadline() {
 #[test]
 fn what_the_keeper_of_a_stuck_host_loses_is_started_again_and_is_not_why_it_is_stuck() {
     let mut world = denied(HEADFUL, GOOD, vec![Denied::Fault(fault())]);
-    world.forget();
+    world.clear_history();
     assert!(world.run_until(secs(30), |world| world.acts == ["start a"]), "{:?}", world.acts);
     world.process = Process::Stopped;
-    world.news();
+    world.notify();
     assert!(world.run_until(secs(30), |world| world.acts == ["start a", "start a"]), "{:?}", world.acts);
     assert_eq!(why(&world), Some(WHY));
     goes_back(&mut world, "started twice");
@@ -158,8 +169,8 @@ fn a_stuck_host_that_is_about_to_join_leaves_before_it_begins_anew() {
         let joins = |world: &World| world.acts.last().is_some_and(|act| act == "join");
         assert!(world.run_until(secs(60), joins), "{:?}", world.acts);
         world.run(Duration::from_millis(waits));
-        world.place = super::balancer::Place::Absent;
-        world.forget();
+        world.registration = super::balancer::Registration::Absent;
+        world.clear_history();
         world.grant(grant(9, Some("a"), Some("c")));
         let stops = |world: &World| world.acts.iter().any(|act| act == "stop");
         assert!(world.run_until(secs(60), stops), "{:?}", world.acts);
@@ -170,23 +181,30 @@ fn a_stuck_host_that_is_about_to_join_leaves_before_it_begins_anew() {
 #[test]
 fn what_a_host_is_to_come_back_with_and_its_store_has_lost_is_fetched_again() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..GOOD });
+    world.set_behaviour(
+        "b",
+        Behaviour { exits: Some((Duration::from_millis(100), 7)), healthy: None, ..GOOD },
+    );
     world.change(Some("a"), Some("b"));
     world.assignment.stage.clear();
     world.assign();
     let started = |world: &World| world.acts.iter().any(|act| act == "start b");
     assert!(world.run_until(secs(60), started), "{:?}", world.acts);
     world.staged.remove(&release("a").id);
-    assert!(world.run_until(secs(60), |world| world.was_told("failed") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(60), |world| world.report_count("failed") == 1),
+        "{:?}",
+        world.report_names()
+    );
     world.assignment.stage = vec![release("c")];
     world.assign();
     world.run(Duration::from_millis(100));
-    let first = world.host.wanted_here().next().map(|release| release.id.as_str());
+    let first = world.host.required_releases().next().map(|release| release.id.as_str());
     assert_eq!(first, Some("a"), "before anything else: it is out without it");
     goes_back(&mut world, "in the middle of a change");
     // After a reboot, with the fleet and the balancer unreachable (P8).
     let mut world = serving(HEADFUL, Some("a"));
-    world.cut_off = true;
+    world.partitioned = true;
     world.api_down_until = world.now + secs(600);
     world.staged.clear();
     world.reboot();

@@ -12,7 +12,7 @@ fn no_change_begins_before_the_store_has_said_what_is_here() {
     world.store_is_gone = true;
     world.crash();
     world.change(Some("a"), Some("b")).run(secs(60));
-    assert_eq!((world.told(), world.acts.clone()), (vec![], vec![]));
+    assert_eq!((world.report_names(), world.acts.clone()), (vec![], vec![]));
     world.store_is_gone = false;
     assert!(world.run_until(secs(120), settled), "{:?}", world.host.sighting(world.now));
     assert_eq!(world.running(), Some("b"));
@@ -21,29 +21,41 @@ fn no_change_begins_before_the_store_has_said_what_is_here() {
 #[test]
 fn asked_to_go_back_while_it_asks_for_leave_to_begin_it_does_not_begin() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.slow_answer = secs(1);
+    world.fleet_latency = secs(1);
     world.change(Some("a"), Some("b")).run(Duration::from_millis(500));
     let given = world.assignment.change.clone().unwrap();
     world.grant(ChangeGrant { revert: true, ..given });
-    assert!(world.run_until(secs(10), |world| world.was_told("abandoned") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(10), |world| world.report_count("abandoned") == 1),
+        "{:?}",
+        world.report_names()
+    );
     assert_eq!(world.acts, [""; 0]);
 }
 
 #[test]
 fn a_change_that_the_fleet_has_lost_is_called_done_only_once_it_is_seen_in_service() {
     let mut world = serving(HEADFUL, Some("a"));
-    world.place = super::balancer::Place::Absent;
+    world.registration = super::balancer::Registration::Absent;
     world.assignment.change =
         Some(ChangeGrant { phase: PhaseKind::Soaking, ..grant(1, Some("z"), Some("a")) });
     world.crash();
-    assert!(world.run_until(secs(30), |world| world.was_told("abandoned") == 1), "{:?}", world.told());
-    assert_eq!(world.was_told("changed"), 0, "{:?}", world.told());
+    assert!(
+        world.run_until(secs(30), |world| world.report_count("abandoned") == 1),
+        "{:?}",
+        world.report_names()
+    );
+    assert_eq!(world.report_count("changed"), 0, "{:?}", world.report_names());
 
     let ledger = Ledger { fence: Some(fence(5)), ..Ledger::default() };
     let change = Some(ChangeGrant { phase: PhaseKind::Soaking, ..grant(5, None, Some("b")) });
-    let mut world = World::new(HEADFUL, ledger, ServiceAssignment { change, ..nothing(None) });
+    let mut world = World::new(HEADFUL, ledger, ServiceAssignment { change, ..idle_assignment(None) });
     world.boot();
-    assert!(world.run_until(secs(10), |world| world.was_told("abandoned") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(10), |world| world.report_count("abandoned") == 1),
+        "{:?}",
+        world.report_names()
+    );
 }
 
 #[test]
@@ -65,8 +77,12 @@ fn each_new_reason_why_a_release_is_not_here_is_told_once_and_it_is_fetched_less
     world.stage_faults = 4;
     world.assignment.stage = vec![release("x")];
     world.assign();
-    assert!(world.run_until(secs(60), |world| world.was_told("staged x") == 1), "{:?}", world.told());
-    assert_eq!(world.was_told("not staged x"), 2, "{:?}", world.reports);
+    assert!(
+        world.run_until(secs(60), |world| world.report_count("staged x") == 1),
+        "{:?}",
+        world.report_names()
+    );
+    assert_eq!(world.report_count("not staged x"), 2, "{:?}", world.reports);
 
     let mut world = serving(HEADFUL, Some("a"));
     world.stage_faults = 1_000;
@@ -98,5 +114,5 @@ fn what_runs_is_not_told_in_the_middle_of_a_change_that_the_fleet_has_lost() {
     (world.assignment.change, world.assignment.current) = (None, Some(release("z")));
     world.assign();
     world.run(secs(2));
-    assert_eq!(world.was_told("runs"), 0, "{:?}", world.told());
+    assert_eq!(world.report_count("runs"), 0, "{:?}", world.report_names());
 }

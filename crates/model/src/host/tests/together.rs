@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// A fleet of one host, and the leader's in-memory state.
-pub(super) struct Real {
+pub(super) struct RealFleet {
     fleet: Fleet,
     sightings: Sightings,
     sequence: u64,
@@ -30,7 +30,7 @@ fn web() -> ServiceName {
     "web".parse().unwrap()
 }
 
-impl Real {
+impl RealFleet {
     fn apply(&mut self, act: Act) -> Reply {
         self.sequence += 1;
         let command = Command { proposer: "h1.x".into(), sequence: self.sequence, at: WallTime(0), act };
@@ -39,7 +39,7 @@ impl Real {
 }
 
 impl World {
-    pub(super) fn propose_in_earnest(&mut self, id: ReportId, report: Report) {
+    pub(super) fn propose_to_real_fleet(&mut self, id: ReportId, report: Report) {
         let Some(real) = &mut self.fleet else { return };
         let reply = real.apply(Act::Report { host: h1(), service: web(), report: report.clone() });
         let answer = match reply {
@@ -109,10 +109,10 @@ impl World {
 }
 
 fn together(setup: Setup) -> World {
-    let mut world = World::new(setup, Ledger::default(), nothing(None));
+    let mut world = World::new(setup, Ledger::default(), idle_assignment(None));
     world.now = crate::Timestamp(1_000_000);
     let sightings = Sightings::new(secs(3_600), world.now);
-    let mut real = Real { fleet: Fleet::default(), sightings, sequence: 0, refusals: vec![] };
+    let mut real = RealFleet { fleet: Fleet::default(), sightings, sequence: 0, refusals: vec![] };
     let declares = BTreeMap::from([(
         web(),
         Declaration { port: 80, probe: None, balancer: Some("web".into()), channel: None, backs_up: false },
@@ -160,13 +160,13 @@ fn a_release_that_fails_is_taken_back_and_the_fleet_agrees_on_what_runs() {
     ] {
         let mut world = together(HEADFUL);
         world.push("a");
-        world.behaves("b", behaviour);
+        world.set_behaviour("b", behaviour);
         world.push("b");
         assert_eq!(world.running(), Some("a"));
         assert_eq!(world.refusals(), [""; 0]);
         assert_eq!(world.assignment.current, Some(release("a")));
         assert_eq!(world.assignment.availability, Availability::In);
-        assert_eq!(world.was_told("failed"), 1, "{:?}", world.told());
+        assert_eq!(world.report_count("failed"), 1, "{:?}", world.report_names());
     }
 }
 
@@ -177,7 +177,7 @@ fn a_host_in_maintenance_whose_slot_is_broken_is_not_forgotten() {
     world.push("a");
     world.ask(Request::Drain { host: h1() });
     world.run(secs(30));
-    world.forget();
+    world.clear_history();
     world.ask(Request::BreakSlot { host: h1() });
     world.run(secs(30));
     assert_eq!(world.running(), None, "it stays out: {:?}", world.acts);
@@ -190,10 +190,10 @@ fn a_host_in_maintenance_whose_slot_is_broken_is_not_forgotten() {
     // The maintenance ends before the host sees a new slot: the host returns to service by itself.
     world.ask(Request::Drain { host: h1() });
     world.run(secs(30));
-    world.cut_off = true;
+    world.partitioned = true;
     world.ask(Request::BreakSlot { host: h1() });
     world.ask(Request::Admit { host: h1() });
-    world.cut_off = false;
+    world.partitioned = false;
     assert_eq!(world.assignment.change, None);
     world.assign();
     assert!(world.run_until(secs(60), |world| world.assignment.availability == Availability::In));
@@ -206,15 +206,19 @@ fn a_host_in_maintenance_whose_slot_is_broken_is_not_forgotten() {
 fn a_release_that_is_gone_from_a_host_is_told_and_staged_again() {
     let mut world = together(HEADFUL);
     world.push("a");
-    world.forget();
+    world.clear_history();
     world.staged.clear();
     world.stage_faults = 1;
     world.crash();
     let known = |world: &World| world.assignment.staged.contains(&release("a").id);
-    assert!(world.run_until(secs(20), |world| !known(world)), "the fleet learns of it: {:?}", world.told());
-    assert!(world.run_until(secs(60), known), "and that it is here again: {:?}", world.told());
-    assert_eq!(world.told().last().map(String::as_str), Some("staged a"));
-    assert_eq!(world.was_told("not staged a"), 2, "that it is gone, and why it could not be fetched");
+    assert!(
+        world.run_until(secs(20), |world| !known(world)),
+        "the fleet learns of it: {:?}",
+        world.report_names()
+    );
+    assert!(world.run_until(secs(60), known), "and that it is here again: {:?}", world.report_names());
+    assert_eq!(world.report_names().last().map(String::as_str), Some("staged a"));
+    assert_eq!(world.report_count("not staged a"), 2, "that it is gone, and why it could not be fetched");
     assert_eq!(world.running(), Some("a"), "what runs is not touched");
     assert_eq!(world.refusals(), [""; 0]);
 }
@@ -223,14 +227,14 @@ fn a_release_that_is_gone_from_a_host_is_told_and_staged_again() {
 fn maintenance_and_a_restart_pass_through_the_same_grants() {
     let mut world = together(HEADFUL);
     world.push("a");
-    world.forget();
+    world.clear_history();
     world.ask(Request::Drain { host: h1() });
     world.run(secs(30));
     assert_eq!(world.acts, ["leave", "stop"]);
     world.ask(Request::Admit { host: h1() });
     world.run(secs(60));
     assert_eq!(world.acts, ["leave", "stop", "start a", "join"]);
-    world.forget();
+    world.clear_history();
     world.ask(Request::Restart);
     for _ in 0..60 {
         world.run(secs(1));

@@ -13,7 +13,7 @@ fn settled(world: &World) -> bool {
 /// A host changing from a to b, whose target becomes unused in `phase`.
 fn unused_while(phase: PhaseKind) -> World {
     let mut world = serving(HEADFUL, Some("a"));
-    world.behaves("b", Behaviour { in_service: Some(secs(20)), ..GOOD });
+    world.set_behaviour("b", Behaviour { in_service: Some(secs(20)), ..GOOD });
     world.change(Some("a"), Some("b"));
     let there = |world: &World| world.host.sighting(world.now).phase == phase;
     assert!(world.run_until(secs(60), there), "it never was {phase:?}");
@@ -27,13 +27,13 @@ fn a_host_that_gets_nothing_waits_where_it_is_says_why_and_goes_on_by_itself() {
         let mut world = unused_while(phase);
         world.run(secs(3_590));
         let sighting = world.host.sighting(world.now);
-        assert_eq!(sighting.phase, phase, "{:?}", world.told());
+        assert_eq!(sighting.phase, phase, "{:?}", world.report_names());
         let says = "the balancer says it gets no requests (no listener)";
         assert_eq!(sighting.trouble.as_deref(), Some(says), "{phase:?}");
         assert_eq!(sighting.waits_for.as_deref(), Some("the balancer to report it in service"), "{phase:?}");
         // The 20 s of health checks that follow do not count as soaked either.
         assert!(world.run_until(secs(60), settled), "{phase:?}: {:?}", world.host.sighting(world.now));
-        assert_eq!((world.was_told("failed"), world.running()), (0, Some("b")), "{phase:?}");
+        assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{phase:?}");
         assert!(world.unused_until + secs(20) + Policy::default().soak <= world.now, "{phase:?}");
     }
 }
@@ -43,10 +43,10 @@ fn what_the_balancer_finds_unhealthy_afterwards_has_failed_once_it_had_its_time(
     for phase in [PhaseKind::Joining, PhaseKind::Soaking] {
         let mut world = unused_while(phase);
         world.run(secs(600));
-        world.behaves("b", Behaviour { in_service: None, ..GOOD });
+        world.set_behaviour("b", Behaviour { in_service: None, ..GOOD });
         world.unused_until = world.now;
         let join = Policy::default().deadlines.join;
-        let failed = |world: &World| world.was_told("failed") == 1;
+        let failed = |world: &World| world.report_count("failed") == 1;
         assert!(!world.run_until(join - secs(3), failed), "{phase:?}: {:?}", world.reports);
         assert!(world.run_until(secs(10), failed), "{phase:?}: {:?}", world.host.sighting(world.now));
         let blamed = world.reports.iter().any(
@@ -65,5 +65,10 @@ fn a_host_that_gets_nothing_goes_back_when_it_is_asked_to() {
     assert!(world.run_until(secs(60), |world| world.running() == Some("a")), "{:?}", world.acts);
     world.unused_until = world.now + secs(300);
     assert!(world.run_until(secs(600), settled), "{:?}", world.host.sighting(world.now));
-    assert_eq!((world.was_told("reverted"), world.was_told("stuck")), (1, 0), "{:?}", world.told());
+    assert_eq!(
+        (world.report_count("reverted"), world.report_count("stuck")),
+        (1, 0),
+        "{:?}",
+        world.report_names()
+    );
 }

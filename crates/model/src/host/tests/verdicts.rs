@@ -10,13 +10,13 @@ use crate::{
     host::{Denied, Exit, FaultKind, FaultSeen, MigrationProgress, Process},
 };
 
-const ILL: Behaviour = Behaviour { healthy: None, ..GOOD };
+const UNHEALTHY: Behaviour = Behaviour { healthy: None, ..GOOD };
 
 fn settled(world: &World) -> bool {
     world.assignment.change.is_none() && world.host.ledger().change.is_none()
 }
 
-fn carried_to(setup: Setup, phase: PhaseKind) -> World {
+fn run_to(setup: Setup, phase: PhaseKind) -> World {
     let mut world = serving(setup, Some("a"));
     world.change(Some("a"), Some("b"));
     let there = |world: &World| world.host.sighting(world.now).phase == phase;
@@ -38,9 +38,9 @@ fn waits_for(world: &World) -> String {
 #[test]
 fn a_release_whose_probe_fails_again_while_it_soaks_has_failed_also_in_the_last_moment() {
     for after_ms in [500, 3_500] {
-        let mut world = carried_to(HEADLESS, PhaseKind::Soaking);
+        let mut world = run_to(HEADLESS, PhaseKind::Soaking);
         world.run(Duration::from_millis(after_ms));
-        world.behaves("b", ILL);
+        world.set_behaviour("b", UNHEALTHY);
         assert!(world.run_until(secs(60), settled), "{}", waits_for(&world));
         let failure = failure(&world).expect("it failed");
         assert_eq!((failure.phase, failure.cause), (PhaseKind::Soaking, Cause::Release), "{after_ms}");
@@ -67,9 +67,9 @@ fn another_process_than_the_one_that_was_started_is_no_word_for_or_against_the_r
     .into_iter()
     .enumerate()
     {
-        let mut world = carried_to(HEADFUL, PhaseKind::Joining);
+        let mut world = run_to(HEADFUL, PhaseKind::Joining);
         (world.process, world.keep) = (other, false);
-        world.news();
+        world.notify();
         assert!(world.run_until(secs(5), |world| failure(world).is_some()), "{at}: {}", waits_for(&world));
         let failure = failure(&world).unwrap();
         assert_eq!(
@@ -83,7 +83,7 @@ fn another_process_than_the_one_that_was_started_is_no_word_for_or_against_the_r
 fn a_release_that_ends_before_its_start_is_answered_has_failed_while_it_was_started() {
     let mut world = serving(HEADFUL, Some("a"));
     world.verify_ms = 30;
-    world.behaves("b", Behaviour { exits: Some((Duration::from_millis(5), 7)), ..ILL });
+    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(5), 7)), ..UNHEALTHY });
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(60), |world| failure(world).is_some()), "{}", waits_for(&world));
     let failed = failure(&world).unwrap();
@@ -95,7 +95,7 @@ fn a_release_that_ends_before_its_start_is_answered_has_failed_while_it_was_star
 fn a_start_that_is_never_answered_well_ends_at_its_deadline() {
     let mut world = serving(HEADFUL, Some("a"));
     let no = || Denied::Fault(FaultSeen { kind: FaultKind::Transient, text: "ask the keeper: no".into() });
-    world.denies = (0..200).map(|_| ("start", no())).collect();
+    world.injected_errors = (0..200).map(|_| ("start", no())).collect();
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(90), |world| failure(world).is_some()), "{}", waits_for(&world));
     let failed = failure(&world).unwrap();
@@ -106,14 +106,14 @@ fn a_start_that_is_never_answered_well_ends_at_its_deadline() {
 /// A stuck host whose keeper has just lost its process.
 fn stuck_without_its_process() -> World {
     let mut world = serving(HEADFUL, Some("a"));
-    (world.behaviours) = [("a".into(), ILL), ("b".into(), ILL)].into();
+    (world.behaviours) = [("a".into(), UNHEALTHY), ("b".into(), UNHEALTHY)].into();
     world.change(Some("a"), Some("b"));
-    assert!(world.run_until(secs(300), |world| world.was_told("stuck") == 1));
+    assert!(world.run_until(secs(300), |world| world.report_count("stuck") == 1));
     world.run(secs(10));
-    world.behaves("a", GOOD);
+    world.set_behaviour("a", GOOD);
     world.process = Process::Stopped;
-    world.forget();
-    world.news();
+    world.clear_history();
+    world.notify();
     world
 }
 
@@ -129,7 +129,7 @@ fn a_stuck_host_starts_again_what_its_keeper_loses_as_soon_as_it_has_started_it(
     let mut world = stuck_without_its_process();
     assert!(world.run_until(secs(30), |world| world.acts == ["start a"]), "{:?}", world.acts);
     world.process = Process::Stopped;
-    world.news();
+    world.notify();
     assert!(world.run_until(secs(30), settled), "{}", waits_for(&world));
     assert_eq!(
         (world.acts.clone(), world.running()),
@@ -141,9 +141,9 @@ fn a_stuck_host_starts_again_what_its_keeper_loses_as_soon_as_it_has_started_it(
 fn why_a_host_could_not_go_back_is_seen() {
     let mut world = serving(HEADFUL, Some("a"));
     let given = ChangeGrant { fallback: false, ..grant(5, Some("a"), Some("b")) };
-    world.behaves("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
+    world.set_behaviour("b", Behaviour { exits: Some((Duration::from_millis(100), 7)), ..GOOD });
     world.grant(given);
-    assert!(world.run_until(secs(60), |world| world.was_told("stuck") == 1));
+    assert!(world.run_until(secs(60), |world| world.report_count("stuck") == 1));
     world.run(secs(5));
     let trouble = world.host.sighting(world.now).trouble;
     assert_eq!(trouble.as_deref(), Some("rollback failed: exited with code 7"));
@@ -151,7 +151,7 @@ fn why_a_host_could_not_go_back_is_seen() {
 
 #[test]
 fn a_soak_says_how_long_it_lasts_at_most_and_then_what_it_waits_for() {
-    let mut world = carried_to(HEADFUL, PhaseKind::Soaking);
+    let mut world = run_to(HEADFUL, PhaseKind::Soaking);
     assert_eq!(waits_for(&world), "the soak to end, up to 5s left");
     world.run(Duration::from_millis(700));
     assert_eq!(waits_for(&world), "the soak to end, up to 5s left", "of 4.3 s");
@@ -159,16 +159,16 @@ fn a_soak_says_how_long_it_lasts_at_most_and_then_what_it_waits_for() {
     world.unhealthy_until = world.now + Duration::from_millis(1_700);
     world.run(Duration::from_millis(1_200));
     assert_eq!(waits_for(&world), "the balancer to report it in service");
-    assert_eq!(world.was_told("changed"), 0);
+    assert_eq!(world.report_count("changed"), 0);
 }
 
 #[test]
 fn what_comes_back_after_a_reboot_is_out_until_it_is_well() {
     for setup in [HEADFUL, HEADLESS] {
         let mut world = serving(setup, Some("a"));
-        world.behaves("a", Behaviour { healthy: Some(secs(30)), in_service: Some(secs(30)), ..GOOD });
+        world.set_behaviour("a", Behaviour { healthy: Some(secs(30)), in_service: Some(secs(30)), ..GOOD });
         world.run(secs(5));
-        world.place = super::balancer::Place::Absent;
+        world.registration = super::balancer::Registration::Absent;
         world.reboot();
         let well = if setup.headful { 60 } else { 30 };
         world.run(secs(well - 2));
@@ -184,23 +184,23 @@ fn what_comes_back_after_a_reboot_is_out_until_it_is_well() {
 fn what_was_seen_before_a_freeze_counts_no_more() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(12));
-    assert!(0 < world.host.wait.passes && world.host.wait.standing_ok);
+    assert!(0 < world.host.wait.probe_passes && world.host.wait.standing_ok);
     world.freeze(secs(60), secs(0));
     world.feed(crate::host::Event::DeadlinePassed);
     let wait = &world.host.wait;
-    assert_eq!((wait.passes, wait.misses, wait.readings, wait.not_in_service), (0, 0, 0, 0));
-    assert!(!wait.standing_ok && wait.read.is_none() && wait.probed.is_none());
+    assert_eq!((wait.probe_passes, wait.probe_failures, wait.readings, wait.not_in_service), (0, 0, 0, 0));
+    assert!(!wait.standing_ok && wait.read_at.is_none() && wait.probed_at.is_none());
 }
 
 #[test]
 fn an_answer_from_before_a_freeze_says_nothing_of_what_is_after_it() {
     let mut world = serving(HEADFUL, Some("a"));
-    assert!(world.run_until(secs(5), |world| world.host.calls.probe.is_out()));
-    world.behaves("a", ILL);
+    assert!(world.run_until(secs(5), |world| world.host.calls.probe.is_in_flight()));
+    world.set_behaviour("a", UNHEALTHY);
     world.freeze(secs(60), secs(0));
     world.run(Duration::from_millis(500));
-    assert_eq!(world.host.wait.passes, 0);
-    assert_ne!(world.host.wait.probed, None, "it was looked at anew");
+    assert_eq!(world.host.wait.probe_passes, 0);
+    assert_ne!(world.host.wait.probed_at, None, "it was looked at anew");
 }
 
 /// The balancer reports the host as unhealthy some time after a freeze. That pauses the soak, but does not fail it.
@@ -216,7 +216,12 @@ fn a_soak_stands_still_while_its_host_is_not_well_after_a_freeze() {
     world.run(secs(3));
     world.unhealthy_until = world.now + secs(40);
     world.run(secs(77));
-    assert_eq!((world.was_told("changed"), world.was_told("failed")), (0, 0), "{:?}", world.told());
+    assert_eq!(
+        (world.report_count("changed"), world.report_count("failed")),
+        (0, 0),
+        "{:?}",
+        world.report_names()
+    );
     assert!(world.run_until(secs(30), settled), "{}", waits_for(&world));
     assert_eq!(world.running(), Some("b"));
 }
@@ -224,11 +229,11 @@ fn a_soak_stands_still_while_its_host_is_not_well_after_a_freeze() {
 #[test]
 fn a_soak_goes_on_after_a_freeze_also_where_there_is_nothing_to_look_at() {
     for setup in [HEADLESS, BARE] {
-        let mut world = carried_to(setup, PhaseKind::Soaking);
+        let mut world = run_to(setup, PhaseKind::Soaking);
         world.run(secs(1));
         world.freeze(secs(10), secs(0));
         assert!(world.run_until(secs(10), settled), "{setup:?}: {}", waits_for(&world));
-        assert_eq!((world.was_told("failed"), world.running()), (0, Some("b")), "{setup:?}");
+        assert_eq!((world.report_count("failed"), world.running()), (0, Some("b")), "{setup:?}");
     }
 }
 
@@ -239,13 +244,17 @@ fn a_host_that_serves_nothing_yet_tries_again_by_itself() {
     world.stage_faults = 1;
     world.assignment.stage = vec![release("x")];
     world.assign();
-    assert!(world.run_until(secs(20), |world| world.was_told("staged x") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(20), |world| world.report_count("staged x") == 1),
+        "{:?}",
+        world.report_names()
+    );
 
     let mut world = serving(HEADFUL, None);
     world.refuses = true;
     world.change(None, Some("b")).run(secs(1));
     world.refuses = false;
-    assert!(world.run_until(secs(10), |world| !world.acts.is_empty()), "{:?}", world.told());
+    assert!(world.run_until(secs(10), |world| !world.acts.is_empty()), "{:?}", world.report_names());
 }
 
 #[test]
@@ -270,7 +279,11 @@ fn what_nobody_needs_is_collected_after_a_change_and_nothing_else() {
     assert_eq!(world.host.sighting(world.now).staged, world.staged);
     world.assignment.stage.push(release("next"));
     world.assign();
-    assert!(world.run_until(secs(5), |world| world.was_told("staged next") == 1), "{:?}", world.told());
+    assert!(
+        world.run_until(secs(5), |world| world.report_count("staged next") == 1),
+        "{:?}",
+        world.report_names()
+    );
 }
 
 #[test]
@@ -280,7 +293,7 @@ fn the_newest_incarnation_is_known_of_a_change_of_one_under_way_and_of_a_migrati
     assert_eq!(ledger.obeyed(), None);
     ledger.fence = Some(of(2));
     assert_eq!(ledger.obeyed(), Some(Incarnation(2)));
-    ledger.migration = Some(crate::host::MigrationNote {
+    ledger.migration = Some(crate::host::MigrationEntry {
         fence: of(4),
         release: release("b"),
         state: MigrationProgress::Ended,
@@ -295,22 +308,22 @@ fn a_host_that_the_balancer_finds_ill_is_out_after_a_second_look() {
     let mut world = serving(HEADFUL, Some("a"));
     world.run(secs(5));
     world.unhealthy_until = world.now + secs(100);
-    assert!(world.run_until(secs(13), |world| world.told() == ["out"]), "{:?}", world.told());
+    assert!(world.run_until(secs(13), |world| world.report_names() == ["out"]), "{:?}", world.report_names());
 }
 
 #[test]
 fn a_host_that_is_out_for_a_moment_has_left_service_only_if_it_stays_out() {
     // The outage is too short to be detected as a freeze, and the balancer is slow to report the recovery.
     for moment in [1_000, 2_500, 4_500] {
-        let mut world = carried_to(HEADFUL, PhaseKind::Soaking);
+        let mut world = run_to(HEADFUL, PhaseKind::Soaking);
         world.run(secs(1));
         world.unhealthy_until = world.now + Duration::from_millis(moment);
         let began = world.unhealthy_until;
         assert!(world.run_until(secs(60), settled), "{moment} ms: {}", waits_for(&world));
-        assert_eq!((world.was_told("changed"), world.was_told("failed")), (1, 0), "{moment} ms");
+        assert_eq!((world.report_count("changed"), world.report_count("failed")), (1, 0), "{moment} ms");
         assert!(began + secs(2) <= world.now, "{moment} ms: it was out, and that is no soak");
     }
-    let mut world = carried_to(HEADFUL, PhaseKind::Soaking);
+    let mut world = run_to(HEADFUL, PhaseKind::Soaking);
     world.unhealthy_until = world.now + secs(3_600);
     assert!(world.run_until(secs(10), |world| failure(world).is_some()), "{}", waits_for(&world));
     let failed = failure(&world).unwrap();
@@ -320,7 +333,7 @@ fn a_host_that_is_out_for_a_moment_has_left_service_only_if_it_stays_out() {
 
 #[test]
 fn a_host_that_comes_and_goes_while_it_soaks_has_an_end() {
-    let mut world = carried_to(HEADFUL, PhaseKind::Soaking);
+    let mut world = run_to(HEADFUL, PhaseKind::Soaking);
     world.assignment.policy.soak = secs(60);
     world.assign();
     for round in 0.. {

@@ -30,7 +30,7 @@ fn until_the_supervisor_has_said_what_runs_nothing_else_is_done() {
     let first = host.handle(Event::Booted, Timestamp(0));
     assert_eq!(first.len(), 2, "only the supervisor and the store are asked: {first:?}");
     let change = Some(grant(5, Some("a"), Some("b")));
-    let assignment = Box::new(ServiceAssignment { change, ..nothing(Some("a")) });
+    let assignment = Box::new(ServiceAssignment { change, ..idle_assignment(Some("a")) });
     let effects = host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(1));
     assert_eq!(effects, []);
     let fault = FaultSeen { kind: FaultKind::Transient, text: "reach the keeper: refused".into() };

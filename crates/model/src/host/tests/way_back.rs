@@ -4,7 +4,7 @@ use super::{process::running, *};
 use crate::{
     fleet::Order,
     host::{
-        Change, Observation, Other, Phase, Process, Retirement, Side, Sides, Step, Why,
+        Change, Observation, Other, Phase, Process, Retirement, RevertReason, Side, Sides, Step,
         change::WayBack::{self, Barred, Empty, Rejoin, Restart, StillServing, Unlisted},
     },
 };
@@ -33,9 +33,11 @@ fn way_back(order: Order, givens: &[Given]) -> WayBack {
         match given {
             Given::OldSideIs(step) => old.step = *step,
             Given::OldProcessDied => observed.process = Process::Stopped,
-            Given::WasOutOfService => host.watch.mine = Some(Availability::Out),
+            Given::WasOutOfService => host.watch.availability = Some(Availability::Out),
             Given::FirstOverlap => change.first_overlap = true,
-            Given::TurnedBack => change.phase = Phase::Reverting { step: Step::Leaving, why: Why::Failed },
+            Given::TurnedBack => {
+                change.phase = Phase::Reverting { step: Step::Leaving, why: RevertReason::Failed }
+            }
             Given::Quarantined => change.fallback = false,
             Given::GrantLacksOld => (change.from, change.fallback) = (None, false),
             Given::NeverServed => host.ledger.serving = None,

@@ -5,14 +5,14 @@ use std::{
     time::Duration,
 };
 
-use super::{balancer::Place, fence, grant, process::Behaviour};
+use super::{balancer::Registration, fence, grant, process::Behaviour};
 use crate::{
     Fence, ReleaseId, Revision, Timestamp,
     fleet::{ChangeGrant, MigrationGrant, Report, ServiceAssignment},
     host::{Denied, Event, FaultKind, Host, Ledger, MigrationRun, Outlook, Process, Setup, TargetHealth},
 };
 
-pub(super) enum Happening {
+pub(super) enum Scheduled {
     ToHost(u64, Box<Event>),
     Exit(u32),
     Restart(u32),
@@ -25,7 +25,7 @@ pub(super) struct World {
     pub(super) assignment: ServiceAssignment,
     pub(super) revision: u64,
     pub(super) setup: Setup,
-    pub(super) queue: BTreeMap<(Timestamp, u64), Happening>,
+    pub(super) queue: BTreeMap<(Timestamp, u64), Scheduled>,
     pub(super) counter: u64,
     pub(super) agent: u64,
     // The supervisor.
@@ -39,7 +39,7 @@ pub(super) struct World {
     /// Probes cannot run, because the keeper does not respond.
     pub(super) keeper_is_silent: bool,
     /// Errors to inject once each, by operation: start, stop, migrate, stop migration.
-    pub(super) denies: Vec<(&'static str, Denied)>,
+    pub(super) injected_errors: Vec<(&'static str, Denied)>,
     /// Observe and stop calls fail.
     pub(super) supervisor_is_gone: bool,
     pub(super) newest: Option<Fence>,
@@ -48,14 +48,14 @@ pub(super) struct World {
     pub(super) migration: Option<(ReleaseId, MigrationRun)>,
     pub(super) behaviours: BTreeMap<String, Behaviour>,
     // The balancer.
-    pub(super) place: Place,
+    pub(super) registration: Registration,
     pub(super) drain: Duration,
     /// The drain time that the balancer reports.
-    pub(super) told_drain: Option<Duration>,
+    pub(super) reported_drain: Option<Duration>,
     /// The number of uncached health queries.
     pub(super) standing_read: u32,
     /// A cached response from another host's query, with its time.
-    pub(super) told_others: Option<(Timestamp, TargetHealth)>,
+    pub(super) cached_standing: Option<(Timestamp, TargetHealth)>,
     pub(super) api_down_until: Timestamp,
     /// The error to return for every deregistration.
     pub(super) leave_fault: Option<FaultKind>,
@@ -74,10 +74,10 @@ pub(super) struct World {
     pub(super) store_is_gone: bool,
     /// The number of migrate calls that succeed without starting anything.
     pub(super) migrations_forgotten: u32,
-    pub(super) cut_off: bool,
-    pub(super) slow_answer: Duration,
+    pub(super) partitioned: bool,
+    pub(super) fleet_latency: Duration,
     pub(super) probe_ms: u64,
-    pub(super) look_ms: u64,
+    pub(super) prestart_check_ms: u64,
     /// The duration of `VerifyAndStart`.
     pub(super) verify_ms: u64,
     pub(super) refuses: bool,
@@ -92,7 +92,7 @@ pub(super) struct World {
     /// Crash again after this many effects. Polls do not count, because their number depends on the length of a wait.
     pub(super) crash_every: Option<usize>,
     /// The real fleet machine. If `None`, a stub responds to reports.
-    pub(super) fleet: Option<Box<super::together::Real>>,
+    pub(super) fleet: Option<Box<super::together::RealFleet>>,
 }
 
 impl World {
@@ -114,18 +114,18 @@ impl World {
             note: None,
             keep: false,
             keeper_is_silent: false,
-            denies: vec![],
+            injected_errors: vec![],
             supervisor_is_gone: false,
             newest: None,
             change: 0,
             pid: 10,
             migration: None,
             behaviours: BTreeMap::new(),
-            place: Place::Absent,
+            registration: Registration::Absent,
             drain: Duration::from_secs(3),
-            told_drain: None,
+            reported_drain: None,
             standing_read: 0,
-            told_others: None,
+            cached_standing: None,
             api_down_until: Timestamp(0),
             leave_fault: None,
             next: None,
@@ -136,10 +136,10 @@ impl World {
             outlook: Outlook::default(),
             store_is_gone: false,
             migrations_forgotten: 0,
-            cut_off: false,
-            slow_answer: Duration::from_millis(10),
+            partitioned: false,
+            fleet_latency: Duration::from_millis(10),
             probe_ms: 2,
-            look_ms: 5,
+            prestart_check_ms: 5,
             verify_ms: 10,
             refuses: false,
             acts: vec![],
@@ -167,7 +167,7 @@ impl World {
     }
 
     pub(super) fn assign(&mut self) {
-        if self.cut_off {
+        if self.partitioned {
             return;
         }
         self.revision += 1;
@@ -196,11 +196,11 @@ impl World {
         self.assign();
     }
 
-    pub(super) fn behaves(&mut self, id: &str, behaviour: Behaviour) {
+    pub(super) fn set_behaviour(&mut self, id: &str, behaviour: Behaviour) {
         self.behaviours.insert(id.to_owned(), behaviour);
     }
 
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear_history(&mut self) {
         self.acts.clear();
         self.reports.clear();
         self.effects = 0;
@@ -209,12 +209,12 @@ impl World {
     pub(super) fn later(&mut self, ms: u64, event: Event) {
         let at = self.now + Duration::from_millis(ms);
         let agent = self.agent;
-        self.schedule(at, Happening::ToHost(agent, Box::new(event)));
+        self.schedule(at, Scheduled::ToHost(agent, Box::new(event)));
     }
 
-    pub(super) fn schedule(&mut self, at: Timestamp, happening: Happening) {
+    pub(super) fn schedule(&mut self, at: Timestamp, scheduled: Scheduled) {
         self.counter += 1;
-        self.queue.insert((at, self.counter), happening);
+        self.queue.insert((at, self.counter), scheduled);
     }
 
     /// Advances virtual time by `length`.
@@ -230,10 +230,10 @@ impl World {
         done(self)
     }
 
-    pub(super) fn run_while(&mut self, length: Duration, goes_on: impl Fn(&Self) -> bool) {
+    pub(super) fn run_while(&mut self, length: Duration, condition: impl Fn(&Self) -> bool) {
         let end = self.now + length;
         let mut events_left = 200_000;
-        while goes_on(self) {
+        while condition(self) {
             let next = self.queue.first_key_value().map(|((at, _), _)| *at);
             let Some(at) = next.into_iter().chain(self.host.deadline()).min().filter(|at| *at <= end) else {
                 break;
@@ -246,20 +246,20 @@ impl World {
             );
             self.now = self.now.max(at);
             if next == Some(at) {
-                let (_, happening) = self.queue.pop_first().unwrap();
-                self.happen(happening);
+                let (_, scheduled) = self.queue.pop_first().unwrap();
+                self.deliver(scheduled);
             } else {
                 self.feed(Event::DeadlinePassed);
             }
         }
     }
 
-    pub(super) fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::ToHost(agent, event) if agent == self.agent => self.feed(*event),
-            Happening::ToHost(..) => {}
-            Happening::Exit(of) => self.process_exits(of),
-            Happening::Restart(of) => self.process_restarts(of),
+    pub(super) fn deliver(&mut self, scheduled: Scheduled) {
+        match scheduled {
+            Scheduled::ToHost(agent, event) if agent == self.agent => self.feed(*event),
+            Scheduled::ToHost(..) => {}
+            Scheduled::Exit(of) => self.process_exits(of),
+            Scheduled::Restart(of) => self.process_restarts(of),
         }
     }
 
@@ -270,22 +270,22 @@ impl World {
                 self.crash_at = self.crash_every.map(|every| self.effects + every);
                 return self.crash();
             }
-            let looks = matches!(
+            let is_poll = matches!(
                 effect,
                 crate::host::Effect::QueryStanding { .. } | crate::host::Effect::Probe { .. }
             );
-            self.effects += usize::from(self.crash_every.is_none() || !looks);
+            self.effects += usize::from(self.crash_every.is_none() || !is_poll);
             self.perform(effect);
         }
     }
 
     /// The names of the reports, in order.
-    pub(super) fn told(&self) -> Vec<String> {
+    pub(super) fn report_names(&self) -> Vec<String> {
         self.reports.iter().map(name).collect()
     }
 
-    pub(super) fn was_told(&self, what: &str) -> usize {
-        self.told().iter().filter(|told| *told == what).count()
+    pub(super) fn report_count(&self, what: &str) -> usize {
+        self.report_names().iter().filter(|told| *told == what).count()
     }
 }
 

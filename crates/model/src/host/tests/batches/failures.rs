@@ -57,11 +57,11 @@ fn without_a_fallback_the_healthy_current_batch_stays_and_the_failed_instance_is
 
 #[test]
 fn without_a_fallback_a_current_batch_that_is_still_starting_gets_its_deadline() {
-    for (recovers, releases) in [(true, "-ba"), (false, "--a")] {
+    for (soak_paused_at, releases) in [(true, "-ba"), (false, "--a")] {
         let mut rig = Rig::serving(ONE);
         rig.instances[1].sick = vec!["b"];
         without_fallback(&mut rig).until_act("start b 1").instances[0].sick = vec!["b"];
-        rig.until(is_stuck).instances[1].sick.retain(|_| !recovers);
+        rig.until(is_stuck).instances[1].sick.retain(|_| !soak_paused_at);
         assert_eq!(rig.wait(secs(600)).releases(), releases);
         assert!(is_at(&rig, Step::Idle));
     }
@@ -90,7 +90,7 @@ fn a_rollback_restarts_a_hung_instance_that_was_not_updated() {
     let mut rig = two_hung();
     rig.instances[1].sick = vec!["b"];
     rig.change_to("b").wait(secs(600));
-    assert_eq!((is_stuck(&rig), told(&rig).pop().unwrap()), (false, "reverted".into()));
+    assert_eq!((is_stuck(&rig), report_names(&rig).pop().unwrap()), (false, "reverted".into()));
     assert!(rig.acts.ends_with(&turns("a", &[2])), "{:?}", rig.acts);
 }
 
@@ -99,6 +99,6 @@ fn a_rollback_restarts_a_hung_instance_that_was_draining() {
     let mut rig = two_hung();
     rig.change_to("b").until_act("leave 2").crash(1);
     rig.wait(secs(600));
-    assert_eq!((is_stuck(&rig), told(&rig).pop().unwrap()), (false, "reverted".into()));
+    assert_eq!((is_stuck(&rig), report_names(&rig).pop().unwrap()), (false, "reverted".into()));
     assert_eq!(rig.acts[4..], turns("a", &[2, 1]));
 }

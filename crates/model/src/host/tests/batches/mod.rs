@@ -19,7 +19,7 @@ fn turns(release: &str, instances: &[u32]) -> Vec<String> {
     instances.iter().flat_map(|number| acts.iter().map(move |act| format!("{act} {number}"))).collect()
 }
 
-fn told(rig: &Rig) -> Vec<String> {
+fn report_names(rig: &Rig) -> Vec<String> {
     let of_change = |report: &&Report| !matches!(report, Report::Availability { .. } | Report::Runs { .. });
     rig.reports.iter().filter(of_change).map(name).collect()
 }
@@ -37,7 +37,7 @@ fn is_at(rig: &Rig, step: Step) -> bool {
 }
 
 fn is_stuck(rig: &Rig) -> bool {
-    told(rig).contains(&"stuck".to_owned())
+    report_names(rig).contains(&"stuck".to_owned())
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn each_instance_is_back_before_the_next_leaves_and_the_fleet_hears_each_phase_o
     assert_eq!((&rig.acts, rig.fewest_serving), (&turns("b", &[0, 1, 2]), 2));
     let phases = ["granted", "draining", "stopping", "starting", "probing", "joining", "soaking"];
     let moves = phases.windows(2).map(|pair| pair.join(" > "));
-    assert_eq!(told(&rig), moves.chain(["changed".to_owned()]).collect::<Vec<_>>());
+    assert_eq!(report_names(&rig), moves.chain(["changed".to_owned()]).collect::<Vec<_>>());
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn instances_change_together_without_the_key_with_another_count_and_for_maintena
     let mut rig = Rig::serving(ONE);
     rig.change_to("a").until_act("leave 1");
     rig.assignment.change.as_mut().unwrap().park = true;
-    rig.assign().until(|rig| told(rig).contains(&"parked".to_owned()));
+    rig.assign().until(|rig| report_names(rig).contains(&"parked".to_owned()));
     assert_eq!(rig.releases(), "---");
 }
 
@@ -106,7 +106,7 @@ fn a_failure_rolls_back_the_failed_instance_first_and_leaves_the_untouched_one_a
         ["leave 1", "stop 1", "start b 1", "stop 1", "start a 1", "join 1", "leave 0"]
     );
     assert_eq!(rig.acts[10..], turns("a", &[0]));
-    assert_eq!((failure(&rig).cause, told(&rig).pop().unwrap()), (Cause::Release, "reverted".into()));
+    assert_eq!((failure(&rig).cause, report_names(&rig).pop().unwrap()), (Cause::Release, "reverted".into()));
     assert_eq!((rig.releases(), rig.fewest_serving), ("aaa".into(), 2));
 
     // The instances run under different fences now.
@@ -155,13 +155,13 @@ fn an_abort_or_an_endless_drain_after_the_first_instance_rolls_it_back() {
     let mut rig = Rig::serving(ONE);
     rig.change_to("b").until_act("leave 1").assignment.change.as_mut().unwrap().revert = true;
     rig.assign().until_ended();
-    assert_eq!((rig.releases(), told(&rig).pop().unwrap()), ("aaa".into(), "reverted".into()));
+    assert_eq!((rig.releases(), report_names(&rig).pop().unwrap()), ("aaa".into(), "reverted".into()));
 
     for (endless, end, acts) in [(0, "abandoned", 2), (1, "reverted", 10)] {
         let mut rig = Rig::serving(ONE);
         rig.instances[endless].drain = secs(9000);
         rig.change_to("b").until_ended();
-        assert_eq!((rig.releases(), told(&rig).pop().unwrap()), ("aaa".into(), end.into()));
+        assert_eq!((rig.releases(), report_names(&rig).pop().unwrap()), ("aaa".into(), end.into()));
         assert_eq!((rig.acts.len(), rig.fewest_serving), (acts, 2), "{:?}", rig.acts);
     }
 }
@@ -214,7 +214,7 @@ fn the_agent_can_be_killed_before_any_effect() {
         for at in 1..=whole.effects {
             let rig = run(Some(at));
             assert_eq!((&rig.acts, rig.fewest_serving), (&whole.acts, 2), "killed before effect {at}");
-            assert_eq!(told(&rig).pop(), told(&whole).pop(), "killed before effect {at}");
+            assert_eq!(report_names(&rig).pop(), report_names(&whole).pop(), "killed before effect {at}");
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::super::{fence, grant, nothing, process::running, release, secs};
+use super::super::{fence, grant, idle_assignment, process::running, release, secs};
 use crate::{
     Fence, ReleaseId, Revision, Timestamp,
     fleet::{Report, ServiceAssignment},
@@ -68,7 +68,7 @@ impl Rig {
             setup,
             now: Timestamp(1_000_000),
             disk: serde_json::to_string(&Stored::from(ledger)).unwrap(),
-            assignment: nothing(Some("a")),
+            assignment: idle_assignment(Some("a")),
             instances: (1..=3).map(instance).collect(),
             events: VecDeque::new(),
             changes: 10,
