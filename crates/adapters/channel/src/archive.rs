@@ -1,4 +1,4 @@
-//! An archive on a web server. Its digest is known, so a change on the network is noticed even without TLS.
+//! Downloads an archive from a web server. The digest is known in advance, so tampering is detected even without TLS.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::http::Http;
 /// A mirror may first fetch or scan the whole file.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The bytes of an archive.
+/// The streaming body of an archive download.
 #[derive(Debug)]
-pub struct Arriving {
+pub struct ArchiveBody {
     response: Box<Response>,
     attempted: String,
 }
@@ -25,10 +25,11 @@ impl Http {
     ///
     /// # Errors
     /// The server does not answer in time, or does not return the archive.
-    pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<Arriving>, Fault> {
+    pub async fn open(&self, resume: Option<&Resume>) -> Result<Opened<ArchiveBody>, Fault> {
         let mut request = self.request();
         if let Some(resume) = resume {
-            // No `If-Range`: a mirror with another tag would start over. Length and digest show a replacement.
+            // No `If-Range`: a mirror with a different ETag would restart the download. The length and digest checks
+            // detect a replaced archive.
             request = request.header("range", &resume.range());
         }
         let limits =
@@ -36,12 +37,12 @@ impl Http {
         let response = self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
         let head = Head::read(response.status().as_u16(), |name| response.header(name));
         let head = head.map_err(|(kind, cause)| self.fault(kind, cause))?;
-        Ok(Opened { head, body: Arriving { response: Box::new(response), attempted: self.attempted() } })
+        Ok(Opened { head, body: ArchiveBody { response: Box::new(response), attempted: self.attempted() } })
     }
 }
 
 #[ports::async_trait]
-impl Body for Arriving {
+impl Body for ArchiveBody {
     async fn next(&mut self) -> Result<Option<Bytes>, Fault> {
         let chunk = self.response.chunk().await;
         chunk.map_err(|error| Fault::new(FaultKind::Transient, self.attempted.clone(), error))
@@ -58,7 +59,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers one request with this, and says what was asked.
+    /// Serves one response. The task returns the request that it received.
     async fn serve(answer: &str) -> (Http, tokio::task::JoinHandle<String>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let authority = listener.local_addr().unwrap().to_string();
@@ -75,7 +76,7 @@ mod tests {
         (Http::plain(&Web { authority, path: "/a.tar.zst".into() }), served)
     }
 
-    async fn read(mut body: Arriving) -> Result<Vec<u8>, Fault> {
+    async fn read(mut body: ArchiveBody) -> Result<Vec<u8>, Fault> {
         let mut all = Vec::new();
         while let Some(bytes) = body.next().await? {
             all.extend(bytes);
@@ -89,15 +90,15 @@ mod tests {
         let opened = http.open(None).await.unwrap();
         assert_eq!(opened.head, Head { from: 0, length: Some(4), tag: Some("\"1\"".into()), encoding: None });
         assert_eq!(read(opened.body).await.unwrap_err().kind, FaultKind::Transient, "it was cut off");
-        let asked = served.await.unwrap();
-        assert!(!asked.contains("range") && asked.contains("accept-encoding: identity\r\n"), "{asked}");
+        let request = served.await.unwrap();
+        assert!(!request.contains("range") && request.contains("accept-encoding: identity\r\n"), "{request}");
         let rest = "HTTP/1.1 206 Partial\r\ncontent-range: bytes 2-3/4\r\ncontent-length: 2\r\n\r\ncd";
         let (http, served) = serve(rest).await;
         let opened = http.open(Some(&Resume { from: 2, tag: Some("\"1\"".into()) })).await.unwrap();
         assert_eq!((opened.head.from, opened.head.length), (2, Some(4)));
         assert_eq!(read(opened.body).await.unwrap(), b"cd");
-        let asked = served.await.unwrap();
-        assert!(asked.contains("range: bytes=2-\r\n") && !asked.contains("if-range"), "{asked}");
+        let request = served.await.unwrap();
+        assert!(request.contains("range: bytes=2-\r\n") && !request.contains("if-range"), "{request}");
     }
 
     #[tokio::test]
@@ -121,10 +122,10 @@ mod tests {
         let (http, _served) = serve("HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n").await;
         let fault = http.open(None).await.unwrap_err();
         assert_eq!(fault.kind, FaultKind::Permanent);
-        let said = Chain(&fault).to_string();
+        let message = Chain(&fault).to_string();
         assert!(
-            said.ends_with("/a.tar.zst: it answered 404: upload the archive, or correct the address"),
-            "{said}"
+            message.ends_with("/a.tar.zst: it answered 404: upload the archive, or correct the address"),
+            "{message}"
         );
     }
 }

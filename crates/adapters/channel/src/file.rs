@@ -1,4 +1,4 @@
-//! A file of this host.
+//! A channel in a local file.
 
 use std::{
     io::{ErrorKind, Read},
@@ -14,26 +14,25 @@ use ports::{
     channel::{Content, LIMIT_BYTES, Poll},
 };
 
-/// A file of this host: read whole each time, so that nothing has to tell one content from another.
+/// A channel in a local file. Each poll reads the whole file, so no ETag is needed.
 #[derive(Debug, Clone)]
 pub struct File {
     path: PathBuf,
-    /// A read that has not ended, such as one of a file system that is away: no other is begun beside it.
+    /// Set during a read, so that reads do not pile up on a hung file system.
     reading: Arc<AtomicBool>,
 }
 
 impl File {
-    /// At this path.
     #[must_use]
     pub fn new(path: &Path) -> Self {
         Self { path: path.to_owned(), reading: Arc::default() }
     }
 }
 
-/// Lets the next read begin when this one has ended, however it did.
-struct Ends(Arc<AtomicBool>);
+/// Clears the `reading` flag on drop.
+struct ReadGuard(Arc<AtomicBool>);
 
-impl Drop for Ends {
+impl Drop for ReadGuard {
     fn drop(&mut self) {
         self.0.store(false, Ordering::Release);
     }
@@ -48,10 +47,10 @@ impl Channel for File {
             let why = std::io::Error::other("the previous read has not finished");
             return Err(Fault::new(FaultKind::Transient, attempted, why));
         }
-        let ends = Ends(self.reading.clone());
+        let guard = ReadGuard(self.reading.clone());
         let read = tokio::task::spawn_blocking(move || {
-            let _ends = ends;
-            // A pipe or a device has no end, and its opening may have none either.
+            let _guard = guard;
+            // Opening or reading a pipe or device can block forever.
             if !path.metadata()?.is_file() {
                 return Err(std::io::Error::other("it is not a regular file"));
             }
@@ -79,11 +78,11 @@ mod tests {
         let channel = File::new(&path);
         assert_eq!(channel.poll(None).await.unwrap(), Poll::NotFound);
         std::fs::write(&path, "/a\n").unwrap();
-        let says = |bytes: &[u8]| Poll::Content(Content { bytes: bytes.to_vec(), tag: None });
-        assert_eq!(channel.poll(None).await.unwrap(), says(b"/a\n"));
+        let content = |bytes: &[u8]| Poll::Content(Content { bytes: bytes.to_vec(), tag: None });
+        assert_eq!(channel.poll(None).await.unwrap(), content(b"/a\n"));
         let long = vec![b'a'; LIMIT_BYTES + 10];
         std::fs::write(&path, &long).unwrap();
-        assert_eq!(channel.poll(None).await.unwrap(), says(&long[..=LIMIT_BYTES]));
+        assert_eq!(channel.poll(None).await.unwrap(), content(&long[..=LIMIT_BYTES]));
         assert!(File::new(folder.path()).poll(None).await.is_err(), "a folder says nothing");
     }
 

@@ -11,9 +11,9 @@ use ports::{
 
 use crate::redirects::{Redirects, is_plaintext};
 
-/// The time to the last byte of a pointer, or to connect for an archive.
+/// Timeout for reading a whole pointer, or for connecting to download an archive.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same, with time for the handshake.
+/// Like `HTTP_TIMEOUT`, with extra time for the TLS handshake.
 const HTTPS_TIMEOUT: Duration = Duration::from_secs(6);
 const MAX_REDIRECTS: u8 = 5;
 
@@ -28,13 +28,13 @@ pub struct Http {
 }
 
 impl Http {
-    /// At an `http://` address.
+    /// Creates a client for an `http://` address.
     #[must_use]
     pub fn plain(address: &Web) -> Self {
         Self::new("http", address, HTTP_TIMEOUT)
     }
 
-    /// At an `https://` address.
+    /// Creates a client for an `https://` address.
     #[must_use]
     pub fn tls(address: &Web) -> Self {
         Self::new("https", address, HTTPS_TIMEOUT)
@@ -60,7 +60,7 @@ impl Http {
     }
 
     pub(crate) fn request(&self) -> Request {
-        // Without this header, a server may compress as it likes.
+        // Without this header, a server may use any content encoding.
         Request::get(&self.url)
             .header("accept-encoding", "identity")
             .headers(self.headers.0.iter().map(|(name, value)| (&**name, &**value)))
@@ -118,22 +118,22 @@ mod tests {
 
     use super::*;
 
-    /// Answers one request after the other with these, and says what was asked.
+    /// Serves the responses in order. The task returns the requests that it received.
     async fn serve(answers: Vec<String>) -> (Http, tokio::task::JoinHandle<Vec<String>>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let authority = listener.local_addr().unwrap().to_string();
         let served = tokio::spawn(async move {
-            let mut asked = Vec::new();
+            let mut requests = Vec::new();
             for answer in answers {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = Vec::new();
                 while !request.ends_with(b"\r\n\r\n") {
                     request.push(stream.read_u8().await.unwrap());
                 }
-                asked.push(String::from_utf8(request).unwrap());
+                requests.push(String::from_utf8(request).unwrap());
                 stream.write_all(answer.as_bytes()).await.unwrap();
             }
-            asked
+            requests
         });
         (Http::plain(&Web { authority, path: "/web?a=b".into() }), served)
     }
@@ -151,17 +151,17 @@ mod tests {
             answer("200 OK", "", ""),
         ])
         .await;
-        let said = Content { bytes: b"/a\n".to_vec(), tag: Some("\"1\"".into()) };
-        assert_eq!(channel.poll(None).await.unwrap(), Poll::Content(said));
+        let content = Content { bytes: b"/a\n".to_vec(), tag: Some("\"1\"".into()) };
+        assert_eq!(channel.poll(None).await.unwrap(), Poll::Content(content));
         assert_eq!(channel.poll(Some("\"1\"")).await.unwrap(), Poll::NotModified);
         assert_eq!(channel.poll(None).await.unwrap(), Poll::NotFound);
         assert_eq!(
             channel.poll(None).await.unwrap(),
             Poll::Content(Content { bytes: Vec::new(), tag: None })
         );
-        let asked = served.await.unwrap();
-        assert!(asked[0].starts_with("GET /web?a=b HTTP/1.1\r\n"), "{}", asked[0]);
-        assert!(!asked[0].contains("if-none-match") && asked[1].contains("if-none-match: \"1\"\r\n"));
+        let requests = served.await.unwrap();
+        assert!(requests[0].starts_with("GET /web?a=b HTTP/1.1\r\n"), "{}", requests[0]);
+        assert!(!requests[0].contains("if-none-match") && requests[1].contains("if-none-match: \"1\"\r\n"));
     }
 
     #[tokio::test]
@@ -204,8 +204,8 @@ mod tests {
     async fn what_is_long_is_cut() {
         let long = "a".repeat(LIMIT_BYTES * 3);
         let (channel, _served) = serve(vec![answer("200 OK", "", &long)]).await;
-        let Poll::Content(said) = channel.poll(None).await.unwrap() else { panic!("it says nothing") };
-        assert_eq!(said.bytes.len(), LIMIT_BYTES + 1);
+        let Poll::Content(content) = channel.poll(None).await.unwrap() else { panic!("it says nothing") };
+        assert_eq!(content.bytes.len(), LIMIT_BYTES + 1);
     }
 
     #[tokio::test]

@@ -1,11 +1,10 @@
 //! Channels in files and on web servers, archives on web servers, and the format of a channel's pointer.
 //!
-//! The leader reads a channel. What it found becomes one entry of the log, with a hash of the text (`mark`), so the
-//! same text is pushed once, also when the leader changes or the fleet restarts. An operator's later push or roll back
-//! is left alone until CI writes something new.
+//! The leader polls a channel, and logs the result with a hash of the content (`mark`). The same content is therefore
+//! pushed only once, even across leader changes and restarts. A later push or rollback by an operator stays in effect
+//! until CI writes new content.
 //!
-//! Absent on purpose: S3, which is in the crate `aws`; and the decision what to do with a pointer
-//! (`model::fleet::channel`).
+//! Out of scope: S3 (see the crate `aws`), and acting on a pointer (see `model::fleet::channel`).
 
 mod archive;
 mod file;
@@ -13,8 +12,8 @@ mod http;
 mod pointer;
 mod redirects;
 
-pub use archive::Arriving;
+pub use archive::ArchiveBody;
 pub use file::File;
 pub use http::Http;
-pub use pointer::{Pointer, Unfit, mark};
+pub use pointer::{InvalidPointer, Pointer, mark};
 pub use redirects::Redirects;

@@ -1,4 +1,4 @@
-//! What a channel says: a release, and where it comes from.
+//! Parses a channel's content: a pointer to a release.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -8,50 +8,44 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
-/// Longest source, and longest part of where it comes from, in bytes: as with a push.
+/// The length limits are the same as for a push.
 const SOURCE_LIMIT_BYTES: usize = 4096;
 const PROVENANCE_LIMIT_BYTES: usize = 512;
 
-/// A release, and where it comes from.
+/// The source and provenance of the release to deploy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pointer {
-    /// As a push names it: a store path, or a directory.
+    /// The release's location, in the form that `push` accepts.
     pub source: String,
-    /// Where it comes from.
     pub provenance: Provenance,
 }
 
-/// Why what a channel says is no pointer.
+/// The reason why a channel's content is not a valid pointer.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Unfit {
-    /// Too long.
+pub enum InvalidPointer {
     #[error("it is longer than {LIMIT_BYTES} bytes; it must name only one release")]
     TooLong,
-    /// There is nothing in it.
     #[error("it is empty; put a store path in it, or JSON with \"path\"")]
     Empty,
-    /// In an encoding that cannot be known.
+    /// The text encoding is not recognised.
     #[error("it {0}")]
-    NoText(NotText),
-    /// More than one line, and no JSON.
+    Encoding(NotText),
     #[error("it has more than one line and is not JSON; put one store path in it, or JSON with \"path\"")]
-    ManyLines,
-    /// JSON, but not ours.
+    MultipleLines,
+    /// The JSON is malformed or has the wrong shape.
     #[error("its JSON cannot be read: {0}")]
     Json(String),
-    /// Other than one package with an output `out`.
     #[error(
         "it looks like the output of `nix build --json`, but does not list exactly one package with an output \"out\""
     )]
-    NotOneBuilt,
-    /// The path is too long, or has more than one line.
+    NotOnePackage,
     #[error("its path must be one line of at most {SOURCE_LIMIT_BYTES} bytes")]
     Path,
 }
 
-/// The JSON form. Only `path` can stop a release: the rest are labels, and unknown keys are ignored.
+/// The JSON form. Only `path` is validated. The other fields are labels, and unknown keys are ignored.
 #[derive(Deserialize)]
-struct Written {
+struct JsonPointer {
     path: String,
     #[serde(default, deserialize_with = "label")]
     git_rev: String,
@@ -61,7 +55,7 @@ struct Written {
     author: String,
 }
 
-/// One line within the limit. Scripts write `null` for what they do not know, and numbers for runs.
+/// Converts any JSON value to one truncated line. Scripts write `null` for unknown values, and numbers for run ids.
 fn label<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     let mut text = match Value::deserialize(from)? {
         Value::Null => String::new(),
@@ -72,54 +66,57 @@ fn label<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
     Ok(text)
 }
 
-/// What `nix build --json` prints of one package; there is more in it.
+/// The relevant part of one package in the output of `nix build --json`.
 #[derive(Deserialize)]
-struct Built {
+struct NixBuildResult {
     outputs: BTreeMap<String, String>,
 }
 
 impl Pointer {
-    /// Reads what a channel says: one line with the path, JSON of ours, or what `nix build --json` prints.
+    /// Parses a single path, a JSON pointer object, or the output of `nix build --json`.
     ///
     /// # Errors
-    /// See [`Unfit`].
-    pub fn read(said: &[u8]) -> Result<Self, Unfit> {
-        if LIMIT_BYTES < said.len() {
-            return Err(Unfit::TooLong);
+    /// See [`InvalidPointer`].
+    pub fn read(content: &[u8]) -> Result<Self, InvalidPointer> {
+        if LIMIT_BYTES < content.len() {
+            return Err(InvalidPointer::TooLong);
         }
-        let text = model::text::decode(said).map_err(Unfit::NoText)?;
+        let text = model::text::decode(content).map_err(InvalidPointer::Encoding)?;
         let text = text.trim();
         if text.is_empty() {
-            return Err(Unfit::Empty);
+            return Err(InvalidPointer::Empty);
         }
-        let unreadable = |error: serde_json::Error| Unfit::Json(error.to_string());
+        let unreadable = |error: serde_json::Error| InvalidPointer::Json(error.to_string());
         let pointer = if text.starts_with('{') {
-            let Written { path, git_rev, run, author } = serde_json::from_str(text).map_err(unreadable)?;
+            let JsonPointer { path, git_rev, run, author } =
+                serde_json::from_str(text).map_err(unreadable)?;
             Self { source: path, provenance: Provenance { git_rev, ci_run: run, author } }
         } else if text.starts_with('[') {
-            let built: Vec<Built> = serde_json::from_str(text).map_err(unreadable)?;
-            let [Built { outputs }] = built.as_slice() else { return Err(Unfit::NotOneBuilt) };
-            let source = outputs.get("out").ok_or(Unfit::NotOneBuilt)?.clone();
+            let built: Vec<NixBuildResult> = serde_json::from_str(text).map_err(unreadable)?;
+            let [NixBuildResult { outputs }] = built.as_slice() else {
+                return Err(InvalidPointer::NotOnePackage);
+            };
+            let source = outputs.get("out").ok_or(InvalidPointer::NotOnePackage)?.clone();
             Self { source, provenance: Provenance::default() }
         } else if text.contains('\n') {
-            return Err(Unfit::ManyLines);
+            return Err(InvalidPointer::MultipleLines);
         } else {
             Self { source: text.to_owned(), provenance: Provenance::default() }
         };
         if pointer.source.is_empty() {
-            return Err(Unfit::Empty);
+            return Err(InvalidPointer::Empty);
         }
         if SOURCE_LIMIT_BYTES < pointer.source.len() || pointer.source.contains(char::is_control) {
-            return Err(Unfit::Path);
+            return Err(InvalidPointer::Path);
         }
         Ok(pointer)
     }
 }
 
-/// Stands for all that a channel says: white space around it is no part of it.
+/// A fingerprint of a channel's content, ignoring leading and trailing whitespace.
 #[must_use]
-pub fn mark(said: &[u8]) -> String {
-    let digest = Sha256::digest(said.trim_ascii());
+pub fn mark(content: &[u8]) -> String {
+    let digest = Sha256::digest(content.trim_ascii());
     digest.iter().fold(String::new(), |mut text, byte| {
         let _ = write!(text, "{byte:02x}");
         text
@@ -132,7 +129,7 @@ mod tests {
 
     #[test]
     fn an_empty_path_is_no_pointer() {
-        assert_eq!(Pointer::read(br#"{"path": ""}"#), Err(Unfit::Empty));
+        assert_eq!(Pointer::read(br#"{"path": ""}"#), Err(InvalidPointer::Empty));
     }
 
     #[test]
@@ -160,71 +157,76 @@ mod tests {
 
     #[test]
     fn a_path_alone_is_enough() {
-        for said in [PATH.to_owned(), format!("{PATH}\n"), format!("  {PATH}\r\n\n")] {
-            let pointer = Pointer::read(said.as_bytes()).unwrap();
-            assert_eq!((pointer.source.as_str(), pointer.provenance.is_empty()), (PATH, true), "{said:?}");
+        for content in [PATH.to_owned(), format!("{PATH}\n"), format!("  {PATH}\r\n\n")] {
+            let pointer = Pointer::read(content.as_bytes()).unwrap();
+            assert_eq!((pointer.source.as_str(), pointer.provenance.is_empty()), (PATH, true), "{content:?}");
         }
     }
 
     #[test]
     fn json_says_where_it_comes_from() {
-        let said =
+        let content =
             format!(r#"{{"path": "{PATH}", "git_rev": "1a2b", "run": "https://ci/7", "author": "ann"}}"#);
-        let Pointer { source, provenance } = Pointer::read(said.as_bytes()).unwrap();
+        let Pointer { source, provenance } = Pointer::read(content.as_bytes()).unwrap();
         assert_eq!(
             (source.as_str(), provenance.to_string().as_str()),
             (PATH, "git 1a2b by ann, https://ci/7")
         );
-        let said = format!(r#"{{"path": "{PATH}"}}"#);
-        assert!(Pointer::read(said.as_bytes()).unwrap().provenance.is_empty());
+        let content = format!(r#"{{"path": "{PATH}"}}"#);
+        assert!(Pointer::read(content.as_bytes()).unwrap().provenance.is_empty());
     }
 
     #[test]
     fn a_pointer_is_the_same_however_it_was_saved() {
-        let said = format!("{{\"path\": \"{PATH}\",\r\n \"author\": null, \"run\": null}}\r\n");
-        let marked = format!("\u{feff}{said}");
+        let content = format!("{{\"path\": \"{PATH}\",\r\n \"author\": null, \"run\": null}}\r\n");
+        let marked = format!("\u{feff}{content}");
         let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
-        for said in [said.as_bytes(), marked.as_bytes(), &utf16, format!("\u{feff}{PATH}\n").as_bytes()] {
-            let Pointer { source, provenance } = Pointer::read(said).unwrap();
-            assert_eq!((source.as_str(), provenance.is_empty()), (PATH, true), "{said:x?}");
+        for content in [content.as_bytes(), marked.as_bytes(), &utf16, format!("\u{feff}{PATH}\n").as_bytes()]
+        {
+            let Pointer { source, provenance } = Pointer::read(content).unwrap();
+            assert_eq!((source.as_str(), provenance.is_empty()), (PATH, true), "{content:x?}");
         }
     }
 
     #[test]
     fn what_nix_build_prints_is_enough() {
-        let said =
+        let content =
             format!(r#"[{{"drvPath": "/nix/store/x.drv", "outputs": {{"lib": "/l", "out": "{PATH}"}}}}]"#);
-        assert_eq!(Pointer::read(said.as_bytes()).unwrap().source, PATH);
+        assert_eq!(Pointer::read(content.as_bytes()).unwrap().source, PATH);
     }
 
     #[test]
     fn what_is_no_pointer_says_why() {
-        let why = |said: &[u8]| Pointer::read(said).unwrap_err();
-        assert_eq!(why(b""), Unfit::Empty);
-        assert_eq!(why(b" \n"), Unfit::Empty);
-        assert_eq!(why(b"/a\n/b\n"), Unfit::ManyLines);
-        assert_eq!(why(b"\xff\xfe"), Unfit::Empty, "a byte-order mark alone");
+        let why = |content: &[u8]| Pointer::read(content).unwrap_err();
+        assert_eq!(why(b""), InvalidPointer::Empty);
+        assert_eq!(why(b" \n"), InvalidPointer::Empty);
+        assert_eq!(why(b"/a\n/b\n"), InvalidPointer::MultipleLines);
+        assert_eq!(why(b"\xff\xfe"), InvalidPointer::Empty, "a byte-order mark alone");
         assert!(why(b"/a\xff").to_string().contains("it must be UTF-8 text, but line 1"));
-        assert_eq!(why(&vec![b'a'; LIMIT_BYTES + 1]), Unfit::TooLong);
-        for (said, words) in [
+        assert_eq!(why(&vec![b'a'; LIMIT_BYTES + 1]), InvalidPointer::TooLong);
+        for (content, words) in [
             (r#"{"git_rev": "1"}"#, "missing field `path`"),
             (r#"{"path": "#, "EOF"),
             (r#"["/a"]"#, "invalid type"),
             ("[]", "one package"),
             (r#"[{"outputs": {"lib": "/a"}}]"#, "one package"),
         ] {
-            assert!(why(said.as_bytes()).to_string().contains(words), "{said}: {}", why(said.as_bytes()));
+            assert!(
+                why(content.as_bytes()).to_string().contains(words),
+                "{content}: {}",
+                why(content.as_bytes())
+            );
         }
-        assert_eq!(why(br#"{"path": "/a\n/b"}"#), Unfit::Path);
+        assert_eq!(why(br#"{"path": "/a\n/b"}"#), InvalidPointer::Path);
     }
 
     #[test]
     fn a_label_never_stops_a_release() {
         let long = "é".repeat(300);
-        let said = format!(
+        let content = format!(
             r#"{{"path": "/a", "branch": "main", "author": "ann\tb\n", "run": 7, "git_rev": "{long}"}}"#
         );
-        let Provenance { git_rev, ci_run, author } = Pointer::read(said.as_bytes()).unwrap().provenance;
+        let Provenance { git_rev, ci_run, author } = Pointer::read(content.as_bytes()).unwrap().provenance;
         assert_eq!((git_rev.len(), &*ci_run, &*author), (512, "7", "ann b"));
     }
 

@@ -1,13 +1,13 @@
-//! The host's settings that restrict redirects, so that a server cannot lead the agent past them.
+//! Applies the host's download restrictions to redirects, so that a server cannot bypass them.
 
 use httpclient::{RedirectPolicy, Url};
 use model::ServiceName;
 use ports::channel::is_below;
 
-/// Where a redirect may lead. The default allows https and loopback, and sends no headers there.
+/// The allowed redirect targets. The default allows https and loopback, and forwards no configured headers.
 #[derive(Debug, Clone, Default)]
 pub struct Redirects {
-    /// Whether it may lead to `http://` outside loopback.
+    /// Whether the target may be `http://` outside loopback.
     pub allows_plaintext: bool,
     /// The target must be within the `sources` of each of these services.
     pub sources: Vec<(ServiceName, Vec<String>)>,

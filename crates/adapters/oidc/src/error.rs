@@ -1,65 +1,52 @@
-//! Why a token was refused or could not be obtained.
+//! Errors from verifying or requesting a token.
 
 /// Why a token was refused or could not be obtained. The message is complete, so that it can be sent to a client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
-    /// It is not a signed JWT.
+    /// The token is not a signed JWT.
     #[error("the token is malformed: {0}; pass the job's OIDC token unchanged")]
     Malformed(&'static str),
-    /// It is not signed with an accepted algorithm.
     #[error("the token's algorithm is {0:?}; have the issuer sign with RS256 or ES256")]
     Algorithm(String),
     /// A required claim is missing or unusable.
     #[error("the token's claim `{0}` is missing or invalid; use an issuer that sets it as RFC 7519 says")]
     Claim(&'static str),
-    /// Its issuer is not configured.
+    /// The token's issuer is not configured.
     #[error("the token's issuer {0:?} is not trusted; name it as people.NAME.oidc.issuer on the hosts")]
     Issuer(String),
-    /// The issuer does not list its key.
+    /// The signing key is not in the issuer's key set.
     #[error("the issuer lists no usable key {0:?}; if the key is new, try again in 10 s")]
     UnknownKey(String),
-    /// The issuer's key did not sign it.
     #[error("the token's signature does not match its issuer's key; get a new token, and pass it unchanged")]
     Signature,
-    /// It was made for another recipient.
+    /// The token was issued for another audience.
     #[error("the token's audience is {found:?}; get a token for {expected}")]
-    Audience {
-        /// What the token names.
-        found: String,
-        /// What is accepted.
-        expected: String,
-    },
-    /// It ended this many seconds ago.
+    Audience { found: String, expected: String },
+    /// The token expired this many seconds ago.
     #[error("the token expired {0} s ago; get a new one, or correct the host's clock")]
     Expired(u64),
-    /// It begins in this many seconds.
+    /// The token becomes valid in this many seconds.
     #[error("the token is not valid for another {0} s; correct the host's clock")]
     Early(u64),
-    /// It lasts this many seconds, which is too long.
+    /// The token's lifetime, in seconds, exceeds the limit.
     #[error(
         "the token lasts {0} s; get one that lasts 24 hours at most (in GitLab, lower the job's timeout)"
     )]
     Lifetime(u64),
     /// The issuer's keys could not be fetched.
     #[error("fetch the keys of {issuer}: {cause}; check that the host reaches this URL, and try again")]
-    Unavailable {
-        /// As configured.
-        issuer: String,
-        /// What went wrong.
-        cause: String,
-    },
+    Unavailable { issuer: String, cause: String },
     /// This variable of GitHub Actions is missing.
     #[error("{0} is not set; run in GitHub Actions, and give the job the permission `id-token: write`")]
     Environment(&'static str),
-    /// GitHub Actions gave no token.
+    /// The token request to GitHub Actions failed permanently.
     #[error("ask GitHub Actions for a token: {0}; run the job again")]
     Github(String),
     /// GitHub Actions failed on every attempt, in a way that may be temporary.
     #[error("ask GitHub Actions for a token: {attempts} attempts failed, the last one with: {cause}")]
     GithubUnavailable {
-        /// The number of requests.
         attempts: usize,
-        /// Why the last one failed.
+        /// The error of the last attempt.
         cause: String,
     },
 }

@@ -33,7 +33,7 @@ pub struct Issuer {
 struct State {
     url: String,
     key: EcdsaKeyPair,
-    /// By the secret with which a job asks for tokens.
+    /// The claims of each job, keyed by its bearer secret.
     jobs: Mutex<BTreeMap<String, Claims>>,
     /// The statuses with which the next requests for a token fail.
     failures: Mutex<VecDeque<u16>>,
@@ -49,12 +49,12 @@ impl Issuer {
         Ok(Self { server: tokio::spawn(serve(listener, state.clone())), state })
     }
 
-    /// What its tokens have as `iss`.
+    /// The issuer's URL, which is also the `iss` claim of its tokens.
     pub fn url(&self) -> String {
         self.state.url.clone()
     }
 
-    /// A token with a new `jti` that lasts five minutes.
+    /// Issues a token with a new `jti`, valid for five minutes.
     pub fn token(&self, audience: &str, claims: &[(&str, &str)]) -> String {
         self.state.token(audience, owned(claims))
     }

@@ -1,16 +1,16 @@
-//! One small GET, without redirects. Errors never quote a header or a body.
+//! Size-limited GET requests, without redirects. Errors never quote a header or a body.
 
 use std::time::Duration;
 
 use httpclient::{Client, Limits, Request, StatusCode};
 
-pub(crate) const LIMIT: Duration = Duration::from_secs(5);
-pub(crate) const LATE: &str = "no answer within 5 s";
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const TIMEOUT_MESSAGE: &str = "no answer within 5 s";
 const MAX_BYTES: u64 = 256 * 1024;
 
-/// One time limit for all requests of `work`.
-pub(crate) async fn in_time<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
-    tokio::time::timeout(LIMIT, work).await.map_err(|_| LATE)?
+/// Applies a single timeout to all requests in `work`.
+pub(crate) async fn with_timeout<T>(work: impl Future<Output = Result<T, String>>) -> Result<T, String> {
+    tokio::time::timeout(TIMEOUT, work).await.map_err(|_| TIMEOUT_MESSAGE)?
 }
 
 /// An https URL, or an http URL on loopback.
@@ -22,7 +22,7 @@ pub(crate) struct Url {
 impl Url {
     pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let parsed = httpclient::Url::parse(text).map_err(|error| error.to_string())?;
-        // No names: a resolver could send even `localhost` elsewhere.
+        // Plain http requires an IP address, because even `localhost` could resolve to another host.
         if !parsed.is_https() && !parsed.ip().is_some_and(|ip| ip.is_loopback()) {
             return Err("the URL must be https, or http with a loopback address".to_owned());
         }

@@ -1,4 +1,4 @@
-//! How a job of GitHub Actions gets its token.
+//! Requests an OIDC token from within a GitHub Actions job.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ pub(crate) const URL_VARIABLE: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
 pub(crate) const TOKEN_VARIABLE: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";
 
 /// The pauses between attempts. GitHub's endpoint has short outages.
-const PAUSES: [Duration; 5] = [seconds(1), seconds(2), seconds(4), seconds(8), seconds(8)];
+const RETRY_DELAYS: [Duration; 5] = [seconds(1), seconds(2), seconds(4), seconds(8), seconds(8)];
 /// The time limit of one attempt. GitHub sometimes takes more than 10 s.
 const TIMEOUT: Duration = seconds(20);
 
@@ -22,7 +22,7 @@ const fn seconds(count: u64) -> Duration {
     Duration::from_secs(count)
 }
 
-/// A new token for `audience`, for the job of GitHub Actions that this process runs in.
+/// Requests a token for `audience` on behalf of the current GitHub Actions job.
 ///
 /// Retries temporary failures, and calls `on_retry` with the cause and the pause before each retry. It gives up with
 /// [`Error::GithubUnavailable`] after 23 s at the earliest, and 143 s at the latest.
@@ -32,7 +32,7 @@ pub async fn github_token(audience: &str, on_retry: impl Fn(&str, Duration)) -> 
     let (url, bearer) = (variable(URL_VARIABLE)?, variable(TOKEN_VARIABLE)?);
     let separator = if url.contains('?') { '&' } else { '?' };
     let url = Url::parse(&format!("{url}{separator}audience={}", escape(audience))).map_err(Error::Github)?;
-    let mut pauses = PAUSES.into_iter();
+    let mut pauses = RETRY_DELAYS.into_iter();
     let answer = loop {
         let cause = match timeout(TIMEOUT, url.get(Some(&bearer))).await {
             Ok(Ok(answer)) => break answer,
@@ -41,7 +41,7 @@ pub async fn github_token(audience: &str, on_retry: impl Fn(&str, Duration)) -> 
             Err(_) => format!("no answer within {} s", TIMEOUT.as_secs()),
         };
         let Some(pause) = pauses.next() else {
-            return Err(Error::GithubUnavailable { attempts: PAUSES.len() + 1, cause });
+            return Err(Error::GithubUnavailable { attempts: RETRY_DELAYS.len() + 1, cause });
         };
         on_retry(&cause, pause);
         sleep(pause).await;

@@ -11,14 +11,14 @@ use crate::{
     keys::{self, Key, Keys},
 };
 
-/// How long keys are used without asking again, and so how long a withdrawn key is still accepted.
-const FRESH: Duration = Duration::from_secs(10 * 60);
+/// How long keys are cached before a refresh. A revoked key is still accepted for this long.
+const CACHE_TTL: Duration = Duration::from_secs(10 * 60);
 /// How long keys are used while the issuer is down.
-const KEPT: Duration = Duration::from_secs(24 * 3600);
-/// The least time between two fetches: any unauthenticated caller can send a token with an unknown key.
-const PAUSE: Duration = Duration::from_secs(10);
+const MAX_STALE_AGE: Duration = Duration::from_secs(24 * 3600);
+/// Rate-limits fetches, because any unauthenticated caller can send a token with an unknown key.
+const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a call waits for a fetch if it has a cached key to fall back on.
-const SHORT_WAIT: Duration = Duration::from_secs(2);
+const REFRESH_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(crate) struct Issuer {
@@ -30,8 +30,8 @@ pub(crate) struct Issuer {
 struct Cache {
     keys: Keys,
     fetched: Option<SystemTime>,
-    asked: Option<SystemTime>,
-    /// Of the latest fetch; none while it runs.
+    last_attempt: Option<SystemTime>,
+    /// The result of the latest fetch; `None` while a fetch is running.
     outcome: Option<Result<(), String>>,
 }
 
@@ -47,28 +47,32 @@ impl Issuer {
     }
 
     pub(crate) async fn key(&self, id: &str, now: SystemTime) -> Result<Key, Error> {
-        if let Some(key) = self.cache.borrow().key(id, FRESH, now) {
+        if let Some(key) = self.cache.borrow().key(id, CACHE_TTL, now) {
             return Ok(key);
         }
         self.refresh(now);
-        let wait = if self.cache.borrow().key(id, KEPT, now).is_some() { SHORT_WAIT } else { fetch::LIMIT };
+        let wait = if self.cache.borrow().key(id, MAX_STALE_AGE, now).is_some() {
+            REFRESH_WAIT
+        } else {
+            fetch::TIMEOUT
+        };
         let _ = timeout(wait, self.cache.subscribe().wait_for(|cache| cache.outcome.is_some())).await;
         let cache = self.cache.borrow();
         let unavailable =
             |cause: &str| Error::Unavailable { issuer: self.url.clone(), cause: cause.to_owned() };
-        cache.key(id, KEPT, now).ok_or_else(|| match &cache.outcome {
+        cache.key(id, MAX_STALE_AGE, now).ok_or_else(|| match &cache.outcome {
             Some(Ok(())) => Error::UnknownKey(excerpt(id)),
             Some(Err(cause)) => unavailable(cause),
-            None => unavailable(fetch::LATE),
+            None => unavailable(fetch::TIMEOUT_MESSAGE),
         })
     }
 
-    /// Fetches in a task of its own, so that a client that hangs up cannot use up the attempt for all others.
+    /// Fetches in a separate task, so that a client's disconnect cannot cancel the rate-limited attempt.
     fn refresh(&self, now: SystemTime) {
         let is_due = self.cache.send_if_modified(|cache| {
-            let is_due = !is_within(cache.asked, PAUSE, now);
+            let is_due = !is_within(cache.last_attempt, MIN_FETCH_INTERVAL, now);
             if is_due {
-                (cache.asked, cache.outcome) = (Some(now), None);
+                (cache.last_attempt, cache.outcome) = (Some(now), None);
             }
             is_due
         });
@@ -77,7 +81,7 @@ impl Issuer {
         }
         let (issuer, cache) = (self.url.clone(), self.cache.clone());
         tokio::spawn(async move {
-            let found = fetch::in_time(discover(&issuer)).await;
+            let found = fetch::with_timeout(discover(&issuer)).await;
             if let Err(cause) = &found {
                 tracing::warn!(issuer, cause, "fetch the keys of an OIDC issuer");
             }
@@ -88,7 +92,7 @@ impl Issuer {
     }
 }
 
-/// In both directions, so that a clock that is set back neither keeps keys nor blocks fetches.
+/// Compares the absolute difference, so that setting the clock back neither extends the cache nor blocks fetches.
 fn is_within(then: Option<SystemTime>, span: Duration, now: SystemTime) -> bool {
     then.is_some_and(|then| now.duration_since(then).unwrap_or_else(|ahead| ahead.duration()) < span)
 }

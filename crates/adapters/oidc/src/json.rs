@@ -1,4 +1,4 @@
-//! JSON objects that name no member twice: two readers could disagree about which one counts.
+//! Parses JSON objects and rejects duplicate keys, which different parsers could resolve differently.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -22,7 +22,7 @@ impl Object {
         self.0.get(name)
     }
 
-    /// A member that is a string, and not empty.
+    /// Returns a member if it is a non-empty string.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         self.get(name)?.as_str().filter(|text| !text.is_empty())
     }

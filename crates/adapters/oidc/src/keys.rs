@@ -13,7 +13,7 @@ use crate::{
     token::{Algorithm, Token},
 };
 
-/// By `kid`.
+/// Public keys, indexed by `kid`.
 pub(crate) type Keys = BTreeMap<String, Key>;
 
 #[derive(Clone, Debug)]

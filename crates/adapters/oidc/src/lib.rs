@@ -1,9 +1,9 @@
 //! Verifies the OIDC tokens of CI jobs, and asks GitHub Actions for one.
 //!
-//! Promise: only configured issuers are contacted, whatever a token says, and no error holds a token.
-//! Absent on purpose: which claims give which role, and that a token counts once. Both are the caller's.
+//! Guarantees: only configured issuers are contacted, regardless of a token's content. No error contains a token.
+//! Out of scope: mapping claims to roles, and replay protection. The caller does both.
 //!
-//! Not tried with GitHub or GitLab themselves: tests use issuers on loopback.
+//! Tested only against issuers on loopback, not against GitHub or GitLab.
 
 mod error;
 #[cfg(feature = "fake")]
@@ -20,7 +20,7 @@ use std::{collections::BTreeMap, time::SystemTime};
 pub use crate::{error::Error, github::github_token, token::Verified};
 use crate::{error::excerpt, issuer::Issuer, token::Token};
 
-/// Verifies tokens of some issuers. Keep it between calls: it caches their keys.
+/// Verifies tokens from a fixed set of issuers. Reuse one instance, because it caches their keys.
 #[derive(Debug)]
 pub struct Verifier {
     issuers: BTreeMap<String, Issuer>,
@@ -32,9 +32,9 @@ impl Verifier {
         Self { issuers: issuers.into_iter().map(|url| (url.clone(), Issuer::new(url))).collect() }
     }
 
-    /// What `token` says, if a trusted issuer signed it for one of `audiences` and it is valid at `now`.
+    /// Returns the claims of `token`, if a trusted issuer signed it for one of `audiences` and it is valid at `now`.
     ///
-    /// Takes 5 s at most. Cached keys age by `now` as well.
+    /// Takes at most 5 s. `now` also determines the age of cached keys.
     pub async fn verify(
         &self,
         token: &str,

@@ -1,6 +1,6 @@
-//! The form of a token, and the rules for its claims. No I/O.
+//! Parses a token and validates its claims. No I/O.
 //!
-//! Absent on purpose: the headers `jwk`, `jku`, `x5u` and `x5c`, by which a token would choose its own key.
+//! Out of scope: the headers `jwk`, `jku`, `x5u` and `x5c`, by which a token would choose its own key.
 
 use std::{
     collections::BTreeMap,
@@ -16,18 +16,18 @@ use crate::{
 };
 
 const MAX_BYTES: usize = 16 * 1024;
-/// The caller stores each id until its token ends, so both are limited.
+/// The caller stores each id until its token expires, so both the length and the lifetime are limited.
 const MAX_ID_BYTES: usize = 256;
 const MAX_LIFETIME_SECS: u64 = 24 * 3600;
 /// How far our clock may be behind the issuer's.
 const SKEW_SECS: u64 = 300;
 
-/// What an issuer has signed.
+/// The claims of a verified token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// As configured.
+    /// The issuer's URL, as configured.
     pub issuer: String,
-    /// The claim `jti`. Recognise a used token by this and the issuer: an ES256 signature has two valid forms.
+    /// The claim `jti`. Detect replays by id and issuer, not by the token's text: an ES256 signature has two valid forms.
     pub id: String,
     /// The claim `exp`. The token is refused from this moment on, without leeway.
     pub ends: SystemTime,
@@ -108,7 +108,7 @@ impl<'a> Token<'a> {
         Err(Error::Audience { found: excerpt(&found.join(", ")), expected: audiences.join(" or ") })
     }
 
-    /// Returns the token's end.
+    /// Returns the token's expiry time.
     fn check_times(&self, now: SystemTime) -> Result<SystemTime, Error> {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let (issued, ends) = (self.seconds("iat")?, self.seconds("exp")?);
@@ -128,7 +128,7 @@ impl<'a> Token<'a> {
         Ok(UNIX_EPOCH + Duration::from_secs(ends))
     }
 
-    /// RFC 7519 allows fractions of a second; they are cut off.
+    /// Reads a timestamp claim. RFC 7519 allows fractional seconds, which are truncated.
     fn seconds(&self, name: &'static str) -> Result<u64, Error> {
         let number = self.claims.get(name).and_then(Value::as_f64);
         let time = number.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());

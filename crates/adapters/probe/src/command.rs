@@ -1,7 +1,7 @@
 //! A program that probes a service: exit code 0 passes.
 //!
-//! Promise: one probe at a time. [`process`] kills whatever a probe leaves behind.
-//! Absent on purpose: a shell. Name one in the command if it is needed.
+//! Guarantees: one probe at a time. [`process`] kills whatever a probe leaves behind.
+//! Out of scope: a shell. Name one in the command if it is needed.
 
 use std::{os::unix::process::CommandExt as _, path::Path, process::Command, sync::Arc, time::Duration};
 
@@ -9,20 +9,20 @@ use ports::prober::ProbeFailure;
 use subprocess::process::{self, Stdout};
 use tokio::{sync::Mutex, task};
 
-use crate::{Find, Surroundings};
+use crate::{ResolveContext, Surroundings};
 
-/// The longest part of a program's last line that becomes a reason, in characters.
+/// Maximum number of characters of the program's last output line to include in a failure.
 const REASON_LIMIT: usize = 300;
 
 /// Runs programs, one at a time.
 pub(crate) struct Runner {
-    surroundings: Arc<Find>,
-    turn: Mutex<()>,
+    context: Arc<ResolveContext>,
+    lock: Mutex<()>,
 }
 
 impl Runner {
-    pub(crate) fn new(surroundings: Arc<Find>) -> Self {
-        Self { surroundings, turn: Mutex::new(()) }
+    pub(crate) fn new(context: Arc<ResolveContext>) -> Self {
+        Self { context, lock: Mutex::new(()) }
     }
 
     /// Runs `argv`, after any probe that is under way.
@@ -30,10 +30,11 @@ impl Runner {
         let [program, arguments @ ..] = argv else {
             return Err(ProbeFailure::NotRun("the command is empty".into()));
         };
-        let _turn = self.turn.lock().await;
+        let _guard = self.lock.lock().await;
         let failed = |why: String| ProbeFailure::NotRun(format!("run {program}: {why}"));
-        let find = self.surroundings.clone();
-        let found = task::spawn_blocking(move || find()).await.map_err(|error| failed(error.to_string()))?;
+        let resolve = self.context.clone();
+        let found =
+            task::spawn_blocking(move || resolve()).await.map_err(|error| failed(error.to_string()))?;
         let command = command(program, arguments, &found.map_err(failed)?);
         let finished = process::run(command, Stdout::Messages, timeout).await;
         let finished = finished.map_err(|error| failed(process::reason(&error)))?;
@@ -46,16 +47,16 @@ impl Runner {
     }
 }
 
-fn command(program: &str, arguments: &[String], surroundings: &Surroundings) -> Command {
+fn command(program: &str, arguments: &[String], context: &Surroundings) -> Command {
     let mut command = Command::new(program);
-    if let Some(account) = &surroundings.account {
+    if let Some(account) = &context.account {
         // This also drops all supplementary groups.
         command.uid(account.uid).gid(account.gid);
     }
     command
         .args(arguments)
         .env_clear()
-        .envs(&surroundings.environment)
-        .current_dir(surroundings.working_directory.as_deref().unwrap_or(Path::new("/")));
+        .envs(&context.environment)
+        .current_dir(context.working_directory.as_deref().unwrap_or(Path::new("/")));
     command
 }

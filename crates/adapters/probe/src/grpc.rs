@@ -1,4 +1,4 @@
-//! The standard health service of gRPC, without TLS, over a connection of its own.
+//! Probes the standard gRPC health service over a new plaintext connection.
 
 use std::{error::Error, io, net::SocketAddr, time::Duration};
 
@@ -9,12 +9,12 @@ use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-use crate::words::{reason, shown};
+use crate::errors::{format_timeout, reason};
 
-/// Most that is taken of the other side's own words, in characters.
-const WORDS_LIMIT: usize = 200;
+/// Maximum number of characters to quote from the server's error message.
+const MESSAGE_LIMIT: usize = 200;
 
-/// Asks for the health of `service`, or of the whole server.
+/// Checks the health of `service`, or of the whole server if it is `None`.
 pub(crate) async fn check(
     service: Option<&str>,
     timeout: Duration,
@@ -24,7 +24,8 @@ pub(crate) async fn check(
     let endpoint = Endpoint::from_shared(format!("http://{address}"));
     let endpoint = endpoint.map_err(|error| ProbeFailure::Failed(format!("connect: {error}")))?;
     let connected = time::timeout_at(deadline, endpoint.connect()).await;
-    let no_connection = || ProbeFailure::Failed(format!("connect: no connection within {}", shown(timeout)));
+    let no_connection =
+        || ProbeFailure::Failed(format!("connect: no connection within {}", format_timeout(timeout)));
     let channel = connected
         .map_err(|_| no_connection())?
         .map_err(|error| ProbeFailure::Failed(format!("connect: {}", cause(&error))))?;
@@ -32,7 +33,7 @@ pub(crate) async fn check(
     let request = HealthCheckRequest { service: service.unwrap_or_default().to_owned() };
     let mut client = HealthClient::new(channel);
     let answered = time::timeout_at(deadline, client.check(request)).await;
-    let no_answer = || ProbeFailure::Failed(format!("no answer within {}", shown(timeout)));
+    let no_answer = || ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)));
     let about =
         service.map_or_else(|| "gRPC health".to_owned(), |service| format!("gRPC health of {service}"));
     match answered.map_err(|_| no_answer())? {
@@ -42,22 +43,22 @@ pub(crate) async fn check(
             ServingStatus::ServiceUnknown => Err(ProbeFailure::Failed(format!("{about}: no such service"))),
             ServingStatus::Unknown => Err(ProbeFailure::Failed(format!("{about}: unknown"))),
         },
-        Err(status) => Err(ProbeFailure::Failed(format!("{about}: {}", refused(&status)))),
+        Err(status) => Err(ProbeFailure::Failed(format!("{about}: {}", describe_status(&status)))),
     }
 }
 
-fn refused(status: &Status) -> String {
+fn describe_status(status: &Status) -> String {
     match status.code() {
         Code::NotFound => "no such service".to_owned(),
         Code::Unimplemented => "the server does not offer grpc.health.v1.Health".to_owned(),
         code => {
-            let said: String = status.message().chars().take(WORDS_LIMIT).collect();
-            if said.is_empty() { format!("{code:?}") } else { format!("{code:?}, {said}") }
+            let message: String = status.message().chars().take(MESSAGE_LIMIT).collect();
+            if message.is_empty() { format!("{code:?}") } else { format!("{code:?}, {message}") }
         }
     }
 }
 
-/// The system's reason where there is one among the causes.
+/// Describes an error, preferring an I/O error in its source chain.
 fn cause(error: &(dyn Error + 'static)) -> String {
     let mut at = Some(error);
     while let Some(error) = at {

@@ -1,34 +1,34 @@
 //! Probes a service once: over HTTP, TCP or gRPC, or with a program.
 //!
-//! Each probe opens its own connection, so it meets the process that listens now, and ends within its time-out. Its
-//! errors are written for operators.
+//! Each probe opens a new connection, so that it reaches the process that is currently listening, and finishes within
+//! its timeout. Error messages are written for operators.
 //!
-//! Absent on purpose: retries, redirects and TLS. `model` decides how many failures make a host unhealthy.
+//! Out of scope: retries, redirects and TLS. `model` decides how many failures make a host unhealthy.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, sync::Arc};
 
 use ports::{ProbeSpec, Prober, prober::ProbeFailure, supervisor::Account};
 
 mod command;
+mod errors;
 mod grpc;
 mod network;
-mod words;
 
 pub use network::{http, tcp};
 
-/// What a program that probes a service is given.
+/// The execution context of a command probe.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Surroundings {
-    /// Its whole environment; nothing is inherited but what stands here.
+    /// The complete environment. No other variables are inherited.
     pub environment: BTreeMap<String, String>,
-    /// As whom it runs; none: as this process.
+    /// The account to run as. Defaults to that of this process.
     pub account: Option<Account>,
-    /// Where it runs; none: at the root.
+    /// Defaults to `/`.
     pub working_directory: Option<PathBuf>,
 }
 
-/// Finds what a program is to be given, or says in words why it cannot be. May take its time.
-type Find = dyn Fn() -> Result<Surroundings, String> + Send + Sync;
+/// Resolves a command probe's context, or returns an error message. May block.
+type ResolveContext = dyn Fn() -> Result<Surroundings, String> + Send + Sync;
 
 /// Probes one service, or one instance of it.
 pub struct ServiceProber {
@@ -36,9 +36,9 @@ pub struct ServiceProber {
 }
 
 impl ServiceProber {
-    /// A prober whose programs run in what `surroundings` finds, each time anew and where it may block.
-    pub fn new(surroundings: impl Fn() -> Result<Surroundings, String> + Send + Sync + 'static) -> Self {
-        Self { command: command::Runner::new(Arc::new(surroundings)) }
+    /// Creates a prober that calls `context` on a blocking thread before each command probe.
+    pub fn new(context: impl Fn() -> Result<Surroundings, String> + Send + Sync + 'static) -> Self {
+        Self { command: command::Runner::new(Arc::new(context)) }
     }
 }
 

@@ -1,7 +1,6 @@
 //! Probes over HTTP and TCP.
 //!
-//! A probe opens its own connection, so that it meets whoever listens now, and ends within its time-out, the
-//! connection included.
+//! Each probe opens a new connection. The timeout includes the time to connect.
 
 use std::{collections::BTreeMap, future::poll_fn, io, net::SocketAddr, time::Duration};
 
@@ -13,12 +12,12 @@ use hyper_util::rt::TokioIo;
 use ports::prober::ProbeFailure;
 use tokio::{net::TcpStream, time};
 
-use crate::words::{lacks_means, reason, shown};
+use crate::errors::{format_timeout, is_resource_exhaustion, reason};
 
-/// Most header lines of an answer: as many as curl takes.
+/// Maximum number of response headers; the same as curl's.
 const HEADERS_LIMIT: usize = 5000;
-/// How long the rest of an answer may take once its status is known. Whoever is cut off in the middle of it writes an error to its log.
-const REST_LIMIT: Duration = Duration::from_millis(100);
+/// Timeout for reading the body once the status is known. Servers log an error if a client disconnects mid-response.
+const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Probes by connecting.
 ///
@@ -26,13 +25,13 @@ const REST_LIMIT: Duration = Duration::from_millis(100);
 /// The connection was not accepted in time.
 pub async fn tcp(timeout: Duration, address: SocketAddr) -> Result<(), ProbeFailure> {
     let connected = time::timeout(timeout, connect(address)).await;
-    connected.unwrap_or_else(|_| Err(no_connection(timeout))).map(part)
+    connected.unwrap_or_else(|_| Err(no_connection(timeout))).map(close)
 }
 
 /// Probes with a GET request.
 ///
 /// # Errors
-/// It was not answered in time with `status`.
+/// The server did not respond with `status` in time.
 pub async fn http(
     path: &str,
     status: u16,
@@ -41,15 +40,15 @@ pub async fn http(
     address: SocketAddr,
 ) -> Result<(), ProbeFailure> {
     let request = request(path, headers, address)?;
-    let answered = within(timeout, request, address).await?;
+    let answered = fetch_status(timeout, request, address).await?;
     if answered == status {
         return Ok(());
     }
     Err(ProbeFailure::Failed(format!("GET {path} answered {answered}")))
 }
 
-/// Sends the request; the answer's status must arrive before `timeout` is over, from the connection on.
-async fn within(
+/// Connects, sends the request and returns the response status, all within `timeout`.
+async fn fetch_status(
     timeout: Duration,
     request: Request<Empty<Bytes>>,
     address: SocketAddr,
@@ -57,63 +56,64 @@ async fn within(
     let deadline = time::Instant::now() + timeout;
     let connected = time::timeout_at(deadline, connect(address)).await;
     let stream = connected.unwrap_or_else(|_| Err(no_connection(timeout)))?;
-    let answered = ask(stream, request, deadline).await;
-    answered.unwrap_or_else(|| Err(ProbeFailure::Failed(format!("no answer within {}", shown(timeout)))))
+    let answered = send(stream, request, deadline).await;
+    answered
+        .unwrap_or_else(|| Err(ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)))))
 }
 
 async fn connect(address: SocketAddr) -> Result<TcpStream, ProbeFailure> {
     TcpStream::connect(address).await.map_err(|error| {
         let words = format!("connect: {}", reason(&error));
-        if lacks_means(&error) { ProbeFailure::NotRun(words) } else { ProbeFailure::Failed(words) }
+        if is_resource_exhaustion(&error) { ProbeFailure::NotRun(words) } else { ProbeFailure::Failed(words) }
     })
 }
 
-/// The answer's status; none when there was no answer before the deadline. The rest is read, as far as it comes at once, and does not count.
-async fn ask(
+/// Returns the response status, or `None` at the deadline. The body is read for a short time and discarded.
+async fn send(
     stream: TcpStream,
     request: Request<Empty<Bytes>>,
     deadline: time::Instant,
 ) -> Option<Result<u16, ProbeFailure>> {
-    let asked = format!("GET {}", request.uri());
-    let failed = |error: hyper::Error| ProbeFailure::Failed(format!("{asked}: {}", why(&error)));
+    let label = format!("GET {}", request.uri());
+    let failed = |error: hyper::Error| ProbeFailure::Failed(format!("{label}: {}", describe(&error)));
     let (mut sender, mut connection) = match client().handshake(TokioIo::new(stream)).await {
         Ok(ready) => ready,
         Err(error) => return Some(Err(failed(error))),
     };
     let exchange = async {
-        let answer = match time::timeout_at(deadline, sender.send_request(request)).await.ok()? {
-            Ok(answer) => answer,
+        let response = match time::timeout_at(deadline, sender.send_request(request)).await.ok()? {
+            Ok(response) => response,
             Err(error) => return Some((Err(failed(error)), false)),
         };
-        let (status, closes) = (answer.status().as_u16(), closes(&answer));
-        let mut rest = answer.into_body();
-        let until = deadline.min(time::Instant::now() + REST_LIMIT);
-        let _ = time::timeout_at(until, async { while let Some(Ok(_)) = rest.frame().await {} }).await;
+        let (status, closes) = (response.status().as_u16(), closes(&response));
+        let mut body = response.into_body();
+        let until = deadline.min(time::Instant::now() + BODY_TIMEOUT);
+        let _ = time::timeout_at(until, async { while let Some(Ok(_)) = body.frame().await {} }).await;
         Some((Ok(status), closes))
     };
     let answered = {
-        // Not shut down by itself: who closes first is decided below.
+        // No automatic shutdown, because the code below decides which side closes first.
         let traffic = poll_fn(|context| connection.poll_without_shutdown(context));
         tokio::pin!(exchange);
         tokio::select! {
             biased;
             answered = &mut exchange => answered,
-            // Its end is the answer's end too, which says more.
+            // If the connection ends, the exchange ends too, with a more specific result.
             _ = traffic => exchange.await,
         }
     };
     let stream = connection.into_parts().io.into_inner();
     if matches!(answered, Some((_, true))) {
-        let until = deadline.min(time::Instant::now() + REST_LIMIT);
+        let until = deadline.min(time::Instant::now() + BODY_TIMEOUT);
         let _ = time::timeout_at(until, closed(&stream)).await;
-        // Also when it has not closed yet: its end of the connection may be on its way.
+        // Reset even if the server has not closed yet, because its FIN may be in flight.
         let _ = stream.set_zero_linger();
     }
-    part(stream);
+    close(stream);
     answered.map(|(status, _)| status)
 }
 
-/// A client that takes what curl takes.
+/// A client that parses responses as leniently as curl.
 fn client() -> http1::Builder {
     let mut client = http1::Builder::new();
     client
@@ -125,13 +125,13 @@ fn client() -> http1::Builder {
 }
 
 /// Whether the server closes the connection by itself.
-fn closes<B>(answer: &Response<B>) -> bool {
-    let says = |word: &str| {
-        let lines = answer.headers().get_all(header::CONNECTION).into_iter();
+fn closes<B>(response: &Response<B>) -> bool {
+    let has_option = |word: &str| {
+        let lines = response.headers().get_all(header::CONNECTION).into_iter();
         let mut words = lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
-        words.any(|said| said.trim().eq_ignore_ascii_case(word))
+        words.any(|option| option.trim().eq_ignore_ascii_case(word))
     };
-    says("close") || answer.version() == Version::HTTP_10 && !says("keep-alive")
+    has_option("close") || (response.version() == Version::HTTP_10 && !has_option("keep-alive"))
 }
 
 /// Waits until the server has closed its end.
@@ -146,18 +146,19 @@ async fn closed(stream: &TcpStream) {
     }
 }
 
-/// Closes a connection so that the server's port is free as soon as the server ends. The side that closes first stays in TIME_WAIT for a
-/// minute, in which a server without SO_REUSEADDR cannot listen on the port again. So the prober closes first; where the server
-/// was quicker, the connection is reset, which ends it on both sides.
-fn part(stream: TcpStream) {
+/// Closes a connection without leaving the server's port in TIME_WAIT.
+///
+/// The side that closes first stays in TIME_WAIT for a minute, during which a server without SO_REUSEADDR cannot bind
+/// the port again. The prober therefore closes first, or resets the connection if the server has already closed.
+fn close(stream: TcpStream) {
     for _ in 0..64 {
-        // Asked of the system itself: the runtime may not have heard of it yet.
+        // Read directly from the socket, because the runtime may not have seen the readiness event yet.
         match rustix::io::read(&stream, &mut [0; 4096]) {
             Ok(0) => {
                 let _ = stream.set_zero_linger();
                 break;
             }
-            // It said something that nobody asked for. Unread, it would reset the connection.
+            // Discard unexpected data. Closing with unread data would reset the connection.
             Ok(_) | Err(rustix::io::Errno::INTR) => (),
             Err(_) => break,
         }
@@ -188,10 +189,10 @@ fn request(
 }
 
 fn no_connection(timeout: Duration) -> ProbeFailure {
-    ProbeFailure::Failed(format!("connect: no connection within {}", shown(timeout)))
+    ProbeFailure::Failed(format!("connect: no connection within {}", format_timeout(timeout)))
 }
 
-fn why(error: &hyper::Error) -> String {
+fn describe(error: &hyper::Error) -> String {
     if error.is_incomplete_message() || error.is_canceled() || error.is_closed() {
         return "the connection was closed before a response".into();
     }

@@ -14,10 +14,10 @@ mod command;
 mod grpc;
 mod parting;
 
-/// Longest wait of a test for something that must happen.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// Timeout for events that a test expects.
+const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A service that reads one request a connection, and then does as it is told. Ends with the test.
+/// A server that reads one request per connection and sends a fixed response. It stops with the test.
 struct Service {
     address: SocketAddr,
     requests: mpsc::UnboundedReceiver<String>,
@@ -31,14 +31,14 @@ impl Drop for Service {
 }
 
 impl Service {
-    /// The request that it was sent.
+    /// Waits for the next received request.
     async fn request(&mut self) -> String {
-        let request = time::timeout(PATIENCE, self.requests.recv()).await;
+        let request = time::timeout(TEST_TIMEOUT, self.requests.recv()).await;
         request.expect("a request arrives in time").expect("the service runs")
     }
 }
 
-/// `None` keeps the connection open and says nothing.
+/// With `None`, the server keeps the connection open and never responds.
 async fn service(answer: Option<&'static str>) -> Service {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a bound address");
@@ -74,18 +74,18 @@ fn http(path: &str, timeout: Duration) -> ProbeSpec {
     ProbeSpec::Http { path: path.into(), status: 200, headers: BTreeMap::new(), timeout }
 }
 
-/// A prober without surroundings: for all but programs.
+/// A prober with an empty command context, for network probes.
 fn bare() -> ServiceProber {
     ServiceProber::new(|| Ok(Surroundings::default()))
 }
 
 async fn probe(spec: &ProbeSpec, address: SocketAddr) -> Result<(), String> {
-    let probed = time::timeout(PATIENCE, bare().probe(spec, address)).await;
+    let probed = time::timeout(TEST_TIMEOUT, bare().probe(spec, address)).await;
     probed.expect("a probe ends within its own time-out").map_err(|failure| failure.to_string())
 }
 
-/// An address where nothing listens: the port was free a moment ago, and is not given out again at once.
-async fn nobody() -> SocketAddr {
+/// An address with no listener. The kernel is unlikely to reuse the freed port immediately.
+async fn unused_address() -> SocketAddr {
     TcpListener::bind("127.0.0.1:0").await.and_then(|listener| listener.local_addr()).expect("a free port")
 }
 
@@ -96,7 +96,7 @@ async fn the_status_wanted_passes_and_the_request_is_as_told() {
         path: "/healthz?deep=1".into(),
         status: 204,
         headers: BTreeMap::from([("Host".into(), "www.example.org".into()), ("X-Probe".into(), "1".into())]),
-        timeout: PATIENCE,
+        timeout: TEST_TIMEOUT,
     };
     assert_eq!(probe(&spec, service.address).await, Ok(()));
     let request = service.request().await.to_lowercase();
@@ -114,7 +114,7 @@ async fn the_status_wanted_passes_and_the_request_is_as_told() {
 #[tokio::test]
 async fn without_a_host_header_the_address_is_sent() {
     let mut service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")).await;
-    assert_eq!(probe(&http("/", PATIENCE), service.address).await, Ok(()));
+    assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, Ok(()));
     let request = service.request().await.to_lowercase();
     assert!(request.contains(&format!("\r\nhost: {}\r\n", service.address)), "{request}");
 }
@@ -122,14 +122,14 @@ async fn without_a_host_header_the_address_is_sent() {
 #[tokio::test]
 async fn an_answer_without_an_end_is_an_answer() {
     let service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 1000000\r\n\r\nthe beg")).await;
-    assert_eq!(probe(&http("/", PATIENCE), service.address).await, Ok(()));
+    assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, Ok(()));
 }
 
 #[tokio::test]
 async fn every_probe_has_a_connection_of_its_own() {
     let mut service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")).await;
     for _ in 0..3 {
-        assert_eq!(probe(&http("/", PATIENCE), service.address).await, Ok(()));
+        assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, Ok(()));
         service.request().await;
     }
 }
@@ -144,7 +144,7 @@ async fn every_failure_has_words_for_people() {
         ("SSH-2.0-OpenSSH_9.9\r\n", "GET /healthz: the response is not HTTP"),
     ] {
         let mut service = service(Some(answer)).await;
-        let probed = probe(&http("/healthz", PATIENCE), service.address).await;
+        let probed = probe(&http("/healthz", TEST_TIMEOUT), service.address).await;
         assert_eq!(probed, Err(words.into()), "after {answer:?}");
         service.request().await;
         assert!(service.requests.is_empty(), "a redirect was followed, or a failure tried again");
@@ -169,7 +169,7 @@ async fn a_service_that_drips_is_left_when_the_time_is_over() {
         let (mut stream, _) = listener.accept().await.expect("a connection");
         let head = std::iter::once(&b"HTTP/1.1 200 OK\r\nx: "[..]).chain(std::iter::repeat(&b"x"[..]));
         let mut pace = time::interval(Duration::from_millis(5));
-        // Every byte is progress, and none of them ends the head.
+        // Keep sending bytes without ever completing the headers.
         for part in head {
             if stream.write_all(part).await.is_err() {
                 break;
@@ -186,19 +186,19 @@ async fn a_service_that_drips_is_left_when_the_time_is_over() {
 async fn a_connection_is_all_that_tcp_wants() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let address = listener.local_addr().expect("a bound address");
-    assert_eq!(probe(&ProbeSpec::Tcp { timeout: PATIENCE }, address).await, Ok(()));
+    assert_eq!(probe(&ProbeSpec::Tcp { timeout: TEST_TIMEOUT }, address).await, Ok(()));
 }
 
 #[tokio::test]
 async fn where_nobody_listens_the_connection_is_refused() {
     let refused = Err("connect: connection refused".to_owned());
-    assert_eq!(probe(&ProbeSpec::Tcp { timeout: PATIENCE }, nobody().await).await, refused);
-    assert_eq!(probe(&http("/", PATIENCE), nobody().await).await, refused);
+    assert_eq!(probe(&ProbeSpec::Tcp { timeout: TEST_TIMEOUT }, unused_address().await).await, refused);
+    assert_eq!(probe(&http("/", TEST_TIMEOUT), unused_address().await).await, refused);
 }
 
 #[tokio::test]
 async fn a_connection_that_does_not_come_about_is_given_up() {
-    // A queue of one that nobody empties: further connections wait for ever.
+    // Nothing accepts from this backlog of one, so further connections hang.
     let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
     socket.bind("127.0.0.1:0".parse().expect("an address")).expect("a free port");
     let listener = socket.listen(1).expect("it listens");
@@ -216,13 +216,13 @@ async fn a_connection_that_does_not_come_about_is_given_up() {
 
 #[tokio::test]
 async fn what_cannot_be_sent_is_a_failure_not_a_panic() {
-    let address = nobody().await;
+    let address = unused_address().await;
     for path in ["no slash", "noslash", "", "/a b"] {
-        let failure = probe(&http(path, PATIENCE), address).await.expect_err("it was sent");
+        let failure = probe(&http(path, TEST_TIMEOUT), address).await.expect_err("it was sent");
         assert!(failure.starts_with(&format!("GET {path}: ")), "{failure}");
     }
     let headers = BTreeMap::from([("bad name".to_owned(), "x".to_owned())]);
-    let spec = ProbeSpec::Http { path: "/".into(), status: 200, headers, timeout: PATIENCE };
+    let spec = ProbeSpec::Http { path: "/".into(), status: 200, headers, timeout: TEST_TIMEOUT };
     let failure = probe(&spec, address).await.expect_err("it was sent");
     assert!(failure.starts_with("GET /: "), "{failure}");
 }

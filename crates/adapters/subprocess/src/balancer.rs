@@ -1,6 +1,6 @@
 //! A balancer that a user's program controls.
 //!
-//! Promise: the calls of one service run one at a time and in order, so a late `leave` cannot overtake a `join`.
+//! Guarantees: the calls of one service run one at a time and in order, so a late `leave` cannot overtake a `join`.
 
 use std::{collections::BTreeMap, net::SocketAddr, process::Command, sync::Arc, time::Duration};
 
@@ -14,9 +14,9 @@ use crate::{
 };
 
 /// How long an idle host reuses the answer `in-service`. Each call may count against the rate limit of an API.
-const REUSE_FOR: Duration = Duration::from_secs(29);
-/// The highest age of an answer that a host accepts during a change.
-const CHANGE_AGE: Duration = Duration::from_secs(1);
+const HEALTH_CACHE_TTL: Duration = Duration::from_secs(29);
+/// The maximum age of a cached result that a host accepts during a change.
+const MAX_AGE_DURING_CHANGE: Duration = Duration::from_secs(1);
 
 /// Orders the calls of one service. All its balancers share a clone.
 #[derive(Debug, Clone, Default)]
@@ -25,7 +25,7 @@ pub struct CallQueue(Arc<Mutex<Recent>>);
 /// The results of earlier calls.
 #[derive(Debug, Default)]
 struct Recent {
-    /// When each target was last found in service, unless a later call has put that in doubt.
+    /// When each target was last reported in service. Any later call for a target removes its entry.
     in_service: BTreeMap<SocketAddr, Instant>,
     /// The last call that timed out, and when.
     timeout: Option<(Action, Instant, Failure)>,
@@ -70,7 +70,7 @@ impl ProgramBalancer {
         Self { program, service, queue }
     }
 
-    /// Waits for the turn, runs the program, and passes its output to `read` before the next call starts.
+    /// Waits for earlier calls, runs the program, and passes its output to `read` before the next call starts.
     async fn call<T>(
         &self,
         action: Action,
@@ -128,11 +128,11 @@ impl Balancer for ProgramBalancer {
         .await
     }
 
-    /// Only an idle host passes an `age` above `CHANGE_AGE`. A reused answer is reported as new, because the host would
+    /// Only an idle host passes an `age` above `MAX_AGE_DURING_CHANGE`. A reused answer is reported as new, because the host would
     /// otherwise ask again at once.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
-        let is_recent = |at: &Instant| at.elapsed() < REUSE_FOR;
-        if CHANGE_AGE < age
+        let is_recent = |at: &Instant| at.elapsed() < HEALTH_CACHE_TTL;
+        if MAX_AGE_DURING_CHANGE < age
             && self.queue.0.lock().await.in_service.get(&target.address).is_some_and(is_recent)
         {
             return Ok((TargetHealth::InService, Duration::ZERO));

@@ -1,8 +1,8 @@
 //! An inventory that a user's program prints.
 //!
-//! Promise: only a line with `"state": "terminated"`, in the valid output of a successful run, reports a host as terminated.
+//! Guarantees: only a line with `"state": "terminated"`, in the valid output of a successful run, reports a host as terminated.
 //!
-//! The program runs on demand, once in each poll interval, and in the background: a slow one delays no frequent caller.
+//! The program runs on demand, once per poll interval. It runs in the background, so frequent callers do not wait.
 
 mod lines;
 
@@ -20,13 +20,12 @@ use tracing::{info, warn};
 
 use crate::call::{Failure, Program};
 
-/// The most hosts that a notice names.
+/// Maximum number of hosts named in a notice.
 const NAMED_LIMIT: usize = 10;
 
 /// The settings of a [`ProgramInventory`].
 #[derive(Debug, Clone)]
 pub struct InventoryOptions {
-    /// The program.
     pub program: Program,
     /// The time between two runs.
     pub poll: Duration,
@@ -88,7 +87,7 @@ impl ProgramInventory {
             if let Some(own) = result.iter().flatten().find(|listed| listed.host == options.host) {
                 state.own_zone.clone_from(&own.zone);
             }
-            // A host that joined during the run may be too new for it.
+            // The output may predate a host that joined during the run.
             let unlisted = state.unlisted.iter().filter(|(_, since)| **since <= started);
             let notice = notice(&result, unlisted.map(|(host, _)| host).chain([&options.host]).collect());
             match (&notice, state.last.as_ref().and_then(|last| last.notice.as_ref())) {
@@ -101,7 +100,7 @@ impl ProgramInventory {
         });
     }
 
-    /// The result of the last run if `is_recent` accepts it, otherwise of the next one that it accepts.
+    /// Returns the result of the latest run, starting new runs until one satisfies `is_recent`.
     async fn list_if(&self, is_recent: impl Fn(&Run) -> bool) -> Result<Vec<Listed>, Fault> {
         let mut changes = self.state.subscribe();
         loop {

@@ -1,7 +1,7 @@
 //! Runs a user's program with a time limit, and implements [`ports::Balancer`], [`ports::Inventory`] and alarms with one.
 //!
-//! Promise: a program that hangs, fails or prints nonsense yields an error with cause and fix, never a result.
-//! Absent on purpose: a shell, and retries of balancer calls.
+//! Guarantees: a program that hangs, fails or prints invalid output always yields an error with the cause and the fix.
+//! Out of scope: a shell, and retries of balancer calls.
 
 mod alarm;
 mod balancer;

@@ -1,6 +1,6 @@
 //! Runs one process in its own process group, and collects its output.
 //!
-//! Promise: when a run has ended or is cancelled, everything that it started is killed, unless that has left the process
+//! Guarantees: when a run has ended or is cancelled, everything that it started is killed, unless that has left the process
 //! group. If the agent itself is killed, the program runs on.
 
 use std::{
@@ -15,7 +15,7 @@ use std::{
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tokio::{net::unix::pipe, task, time};
 
-/// The size of one read, and of the end of the messages that is kept.
+/// The size of one read, and of the retained tail of the program's messages.
 const CHUNK_BYTES: usize = 4096;
 /// The longest message that is quoted, in characters.
 const MESSAGE_LIMIT: usize = 500;
@@ -25,13 +25,10 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How a program's standard output is used.
 #[derive(Debug, Clone, Copy)]
 pub enum Stdout {
-    /// As messages, together with its standard error.
+    /// Merged with standard error, for diagnostics.
     Messages,
-    /// As data.
-    Data {
-        /// The most that is kept.
-        limit_bytes: usize,
-    },
+    /// Captured separately, as the program's result.
+    Data { limit_bytes: usize },
 }
 
 /// The result of a run.
@@ -51,7 +48,7 @@ impl Finished {
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let Some(status) = self.status else {
-            return Some(format!("did not exit within {}", shown(self.timeout)));
+            return Some(format!("did not exit within {}", format_timeout(self.timeout)));
         };
         match (status.code(), status.signal()) {
             (Some(0), _) => None,
@@ -88,12 +85,12 @@ pub async fn run(mut command: Command, stdout: Stdout, timeout: Duration) -> io:
         never = messages.read_forever() => match never {},
         never = read_data => match never {},
     };
-    // Before the leader is reaped, so that the group's id cannot have been reused.
+    // Kill before reaping the leader, so that the group id cannot have been reused.
     group.kill();
     let status = if let Ok(exited) = exited {
         Some(exited.and_then(|()| group.reap())?)
     } else {
-        // It should be gone before the caller starts the next one.
+        // Give the program time to exit before the caller starts the next one.
         let _ = time::timeout(KILL_TIMEOUT, group.exited()).await;
         None
     };
@@ -113,7 +110,7 @@ pub fn reason(error: &io::Error) -> String {
 
 /// Formats a time limit: in whole seconds if possible, otherwise in milliseconds.
 #[must_use]
-pub fn shown(duration: Duration) -> String {
+pub fn format_timeout(duration: Duration) -> String {
     if duration.subsec_nanos() == 0 {
         format!("{} s", duration.as_secs())
     } else {
@@ -182,7 +179,7 @@ impl Drop for Group {
     }
 }
 
-/// The end of what a program writes to one pipe.
+/// Buffers the output of one pipe. Beyond the limit, only the tail is kept.
 struct Output {
     pipe: pipe::Receiver,
     kept: Vec<u8>,
@@ -219,8 +216,8 @@ impl Output {
         }
     }
 
-    /// Reads what is in the pipe now, directly, because the runtime may not have seen it yet. It does not wait for the
-    /// end: a process that has left the group can hold the pipe open, and write forever.
+    /// Drains the pipe with direct reads, because the runtime may not have seen the data yet. Does not wait for EOF,
+    /// because a process that has left the group can keep the pipe open indefinitely.
     fn finish(mut self) -> Self {
         let mut buffer = [0; CHUNK_BYTES];
         // 1 MiB, the default limit of a pipe's size.
@@ -240,7 +237,7 @@ mod tests {
 
     #[test]
     fn times_are_shown_as_people_write_them() {
-        assert_eq!(shown(Duration::from_secs(2)), "2 s");
-        assert_eq!(shown(Duration::from_millis(1500)), "1500 ms");
+        assert_eq!(format_timeout(Duration::from_secs(2)), "2 s");
+        assert_eq!(format_timeout(Duration::from_millis(1500)), "1500 ms");
     }
 }

@@ -1,4 +1,4 @@
-//! A fleet in a stand-in for AWS on loopback: each host is an instance that is found by its tag, behind an ALB that carries requests.
+//! Runs a fleet against a fake AWS on loopback. Hosts are tagged instances behind an ALB that forwards real requests.
 
 use std::{net::SocketAddr, process::Command, time::Duration};
 
@@ -10,33 +10,33 @@ use fakeaws::{
 
 use crate::fleet::{Agent, SERVICE, SERVICE_PORT};
 
-/// Port of the metadata service on each host's own address: agents on one machine have to be told apart.
+/// Port of the metadata service. Each host has its own listener, so that agents on one machine get distinct identities.
 pub const METADATA_PORT: u16 = 7102;
 
 /// The tag that makes an instance a host of the fleet.
 pub const TAG: (&str, &str) = ("deployinator:cluster", "demo");
 
-/// The account, and the load balancer in it.
+/// A fake AWS account with one load balancer.
 pub struct Cloud {
-    /// Makes instances, and makes things go wrong.
+    /// The control API, which launches instances and injects faults.
     pub control: Control,
-    /// Where the load balancer takes requests.
+    /// The address of the load balancer's listener.
     pub front: SocketAddr,
     /// The target group of the service.
     pub group: GroupView,
     server: Server,
 }
 
-/// What an agent is told of it.
+/// The account settings that an agent needs.
 #[derive(Debug, Clone)]
 pub struct Account {
-    /// Where all APIs are.
+    /// The endpoint URL for all AWS APIs.
     pub api: String,
     /// The ARN of the target group.
     pub group: String,
 }
 
-/// Hides the account of whoever runs this from a program that is about to be started: it is to know none but the stand-in.
+/// Removes the user's `AWS_*` variables from a command's environment, so that it uses only the fake account.
 pub fn without_own_account(command: &mut Command) {
     let known = std::env::vars_os().map(|(name, _)| name);
     for name in known.filter(|name| name.as_encoded_bytes().starts_with(b"AWS_")) {
@@ -44,7 +44,7 @@ pub fn without_own_account(command: &mut Command) {
     }
 }
 
-/// A group that drains and checks as fast as a test can wait for.
+/// Target group options with a short deregistration delay, for tests.
 #[must_use]
 pub fn quick() -> GroupOptions {
     GroupOptions {
@@ -56,10 +56,10 @@ pub fn quick() -> GroupOptions {
 }
 
 impl Cloud {
-    /// An account with one target group behind an ALB.
+    /// Starts an account with one target group behind an ALB.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The fake cannot be started or configured.
     pub async fn start(options: &GroupOptions) -> Result<Self> {
         let settings = Settings { pending: Duration::ZERO, ..Settings::default() };
         let server =
@@ -73,7 +73,6 @@ impl Cloud {
         Ok(Self { control, front, group, server })
     }
 
-    /// What the agents of a fleet are told of it.
     #[must_use]
     pub fn account(&self) -> Account {
         Account { api: self.server.api_url(), group: self.group.arn.clone() }
@@ -82,7 +81,7 @@ impl Cloud {
     /// Launches the instance that an agent runs on.
     ///
     /// # Errors
-    /// It cannot be launched.
+    /// The address is not IPv4, or a control request fails.
     pub async fn launch(&self, agent: &Agent) -> Result<()> {
         let std::net::IpAddr::V4(ip) = agent.address.ip() else {
             anyhow::bail!("{} is not IPv4", agent.address)
@@ -100,26 +99,26 @@ impl Cloud {
         opened.map(drop).with_context(|| format!("open the metadata service of {}", agent.host))
     }
 
-    /// What became of the requests that the load balancer got.
+    /// The load balancer's request counters.
     ///
     /// # Errors
-    /// It does not say.
+    /// The control request fails.
     pub async fn counters(&self) -> Result<Counters> {
         self.control.counters(SERVICE).await.context("count the requests")
     }
 
-    /// Counts requests and states of targets from now.
+    /// Resets the request counters and the history of target states.
     ///
     /// # Errors
-    /// It does not.
+    /// The control request fails.
     pub async fn reset_counters(&self) -> Result<()> {
         self.control.reset(SERVICE).await.context("reset the counters")
     }
 
-    /// The fewest targets that were healthy at a time since the counters were reset.
+    /// The minimum number of healthy targets since the last reset.
     ///
     /// # Errors
-    /// It does not say.
+    /// The control request fails, or there are no samples.
     pub async fn healthy_min(&self) -> Result<u32> {
         let samples = self.control.samples(SERVICE).await.context("read the targets' state history")?;
         samples.iter().map(|sample| sample.healthy).min().context("at least one sample")
@@ -127,13 +126,13 @@ impl Cloud {
 }
 
 impl Account {
-    /// What the agent on `host`'s own address finds in its environment: it calls nothing but this account.
+    /// Environment variables that direct all AWS calls of the agent at `host` to this account.
     pub(crate) fn environment(&self, host: SocketAddr) -> Vec<(String, String)> {
         let metadata = format!("http://{}", SocketAddr::new(host.ip(), METADATA_PORT));
         let own = [
             ("AWS_ENDPOINT_URL", self.api.as_str()),
             ("AWS_EC2_METADATA_SERVICE_ENDPOINT", &metadata),
-            // Whoever runs this may have real ones.
+            // The user may have real credentials in these files.
             ("AWS_CONFIG_FILE", "/dev/null"),
             ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
         ];

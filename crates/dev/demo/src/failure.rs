@@ -1,4 +1,4 @@
-//! How a test tells the runner of `cargo verify` what kind of failure it had. Only a missed deadline is retried.
+//! Classifies test failures for the runner of `cargo verify`, which retries only missed deadlines.
 //!
 //! The runner reads the test's output: see `crates/dev/xtask/src/testing/failure.rs`.
 
@@ -10,12 +10,12 @@ use std::{
 
 use anyhow::anyhow;
 
-/// The error of a wait that has reached its deadline. `what` says what was waited for.
+/// The error for a timed-out wait. `what` describes the awaited condition.
 pub fn missed_deadline(what: impl Display) -> anyhow::Error {
     anyhow!("deadline has elapsed").context(what.to_string())
 }
 
-/// Reports something that a test may not have asserted yet. If the test then misses a deadline, it is not retried.
+/// Reports a failure that the test may not have asserted yet, so that a later timeout is not retried.
 pub fn forbid_retry(why: impl Display) {
     eprintln!("no retry: {why}");
 }

@@ -1,7 +1,7 @@
-//! A fleet on loopback: real agents as processes, each with an address of its own, and the local balancer in front.
+//! Runs a fleet of real agent processes, each on its own loopback address.
 
 mod agent;
-mod asking;
+mod client;
 mod configuration;
 
 use std::{
@@ -28,31 +28,30 @@ use crate::{
     trust,
 };
 
-/// Port of every agent; each has an address of its own.
+/// All agents use the same port, on different addresses.
 pub const AGENT_PORT: u16 = 7100;
-/// Port at which the others reach an agent that stands behind a proxy.
+/// The advertised port of an agent behind a proxy.
 pub const PROXY_PORT: u16 = 7101;
 /// Port of the service on every host.
 pub const SERVICE_PORT: u16 = 8100;
-/// Its second port, where it has one.
+/// The service's second port, if `beside` is configured.
 pub const BESIDE_PORT: u16 = 8180;
-/// The service.
+/// The name of the fleet's service.
 pub const SERVICE: &str = "web";
 
-/// What a fleet is like.
+/// The configuration of a test fleet.
 #[derive(Debug, Clone, Default)]
 pub struct Shape {
-    /// How many hosts.
     pub hosts: usize,
     /// The hosts get the addresses after this one. The default is a random loopback address.
     pub base_address: Option<Ipv4Addr>,
-    /// The admin API of the balancer; a headless service without.
+    /// The URL of the balancer's admin API. `None` makes the service headless.
     pub balancer: Option<String>,
-    /// The account that the hosts are instances of; without one they are listed in their configuration.
+    /// The fake AWS account for an EC2 inventory. `None` selects a static inventory.
     pub account: Option<Account>,
-    /// Its agents speak plaintext, as those of older releases do.
+    /// Disables TLS.
     pub plaintext: bool,
-    /// Its service is not probed.
+    /// Omits the service's health probe.
     pub unprobed: bool,
     /// Lines to add to the configuration of every host.
     pub extra: String,
@@ -62,37 +61,37 @@ pub struct Shape {
     pub service: String,
 }
 
-/// A fleet on loopback. Dropping it kills the agents; [`crate::reaper`] ends what they left.
+/// A fleet on loopback. Dropping it kills the agents; use [`crate::reaper`] to kill their keepers and services.
 #[derive(Debug)]
 pub struct Fleet {
-    /// The agents, by the number of their host.
+    /// The agents, in host order.
     pub agents: Vec<Agent>,
     programs: Programs,
     dir: PathBuf,
     shape: Shape,
     net: [u8; 2],
-    /// Where every agent is reached by the others.
+    /// The port that every agent advertises.
     port: u16,
 }
 
 impl Fleet {
-    /// Writes the configurations below `dir`; nothing is started yet. Addresses are drawn, so that fleets do not meet.
+    /// Writes the configuration files in `dir`, without starting agents. Random addresses keep concurrent fleets apart.
     ///
     /// # Errors
     /// A file cannot be written.
     pub fn new(dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
-        Self::reached_at(AGENT_PORT, dir, shape, programs)
+        Self::with_advertised_port(AGENT_PORT, dir, shape, programs)
     }
 
-    /// A fleet whose agents reach each other at [`PROXY_PORT`] of each address, where somebody has to pass on what they say.
+    /// Like [`Self::new`], but the agents advertise [`PROXY_PORT`]. The caller must run the proxies.
     ///
     /// # Errors
     /// A file cannot be written.
     pub fn proxied(dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
-        Self::reached_at(PROXY_PORT, dir, shape, programs)
+        Self::with_advertised_port(PROXY_PORT, dir, shape, programs)
     }
 
-    fn reached_at(port: u16, dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
+    fn with_advertised_port(port: u16, dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
         ensure!((1..=200).contains(&shape.hosts), "a fleet has 1 to 200 hosts, not {}", shape.hosts);
         let net = [rand::random_range(1..=250), rand::random_range(0..=250)];
         if !shape.plaintext {
@@ -105,7 +104,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// Adds a host that knows all the others, which do not know it. It is not started yet.
+    /// Adds a stopped host whose inventory lists all hosts. The other inventories are not updated.
     ///
     /// # Errors
     /// Its configuration cannot be written.
@@ -113,7 +112,7 @@ impl Fleet {
         self.add_knowing(&(0..self.agents.len()).collect::<Vec<_>>())
     }
 
-    /// Adds a host whose inventory lists only these others, and itself. It is not started yet.
+    /// Adds a stopped host whose inventory lists only itself and `others`.
     ///
     /// # Errors
     /// Its configuration cannot be written.
@@ -125,7 +124,7 @@ impl Fleet {
         Ok(self.agents.len() - 1)
     }
 
-    /// Writes the configuration of host `number`, which lists these hosts.
+    /// Writes the configuration of host `number`, with `listed` as its inventory.
     fn configure(&self, number: usize, listed: &[usize]) -> Result<Agent> {
         let expected = self.shape.hosts.min(listed.len());
         let [second, third] = self.net;
@@ -157,7 +156,7 @@ impl Fleet {
         Ok(Agent { host, address, advertised, under, program, environment, config, log, state, child: None })
     }
 
-    /// The host of this number: an instance id where the fleet is in an account.
+    /// The name of host `number`, which is an instance id with the fake AWS.
     fn name(&self, number: usize) -> String {
         let [second, third] = self.net;
         match self.shape.account {
@@ -169,15 +168,15 @@ impl Fleet {
     /// Starts every agent.
     ///
     /// # Errors
-    /// One cannot be started.
+    /// An agent cannot be started.
     pub fn start_all(&mut self) -> Result<()> {
         (0..self.agents.len()).try_for_each(|number| self.start(number))
     }
 
-    /// Starts one agent, which must not run.
+    /// Starts one agent.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The agent is already running, or cannot be spawned.
     pub fn start(&mut self, number: usize) -> Result<()> {
         let agent = &mut self.agents[number];
         ensure!(agent.child.is_none(), "the agent of {} is already running", agent.host);
@@ -190,16 +189,16 @@ impl Fleet {
         command.args(words).envs(agent.environment.iter().cloned());
         command.arg("run").arg("--config").arg(&agent.config).stdin(Stdio::null());
         command.stdout(log.try_clone().context("share the agent's log")?).stderr(log);
-        // A group of its own: Ctrl-C is for whoever started the fleet, who stops it in order.
+        // A separate process group keeps Ctrl-C from the agent, so that the caller can shut the fleet down cleanly.
         command.process_group(0);
         agent.child = Some(command.spawn().with_context(|| format!("start {}", program.display()))?);
         Ok(())
     }
 
-    /// Kills one agent with SIGKILL; what it supervises runs on.
+    /// Kills one agent with SIGKILL. Its services keep running.
     ///
     /// # Errors
-    /// It does not run.
+    /// The agent is not running.
     pub fn kill(&mut self, number: usize) -> Result<ExitStatus> {
         let agent = &mut self.agents[number];
         let mut child =
@@ -208,10 +207,10 @@ impl Fleet {
         child.wait().context("wait for the agent")
     }
 
-    /// Ends a host for good: its agent, its keeper, its service and its disk.
+    /// Simulates the permanent loss of a host: kills all its processes and deletes its state directory.
     ///
     /// # Errors
-    /// Its agent does not run, its logs have a panic, or its files stay.
+    /// The agent is not running, a log contains a panic, or the directory cannot be deleted.
     pub fn lose(&mut self, number: usize) -> Result<()> {
         self.kill(number)?;
         let Agent { state, log, .. } = &self.agents[number];
@@ -221,10 +220,10 @@ impl Fleet {
         fs::remove_dir_all(state).with_context(|| format!("remove {}", state.display()))
     }
 
-    /// The process of one agent.
+    /// The pid of one agent.
     ///
     /// # Errors
-    /// It does not run.
+    /// The agent is not running.
     pub fn pid(&self, number: usize) -> Result<Pid> {
         let agent = &self.agents[number];
         let child =
@@ -235,15 +234,15 @@ impl Fleet {
     /// Sends a signal to one agent.
     ///
     /// # Errors
-    /// It does not run.
+    /// The agent is not running.
     pub fn signal(&self, number: usize, signal: Signal) -> Result<()> {
         Ok(kill_process(self.pid(number)?, signal)?)
     }
 
-    /// Stops one agent with SIGTERM and waits for its end.
+    /// Sends SIGTERM to one agent and waits for it to exit.
     ///
     /// # Errors
-    /// It does not end in time.
+    /// The agent is not running, or does not exit in time.
     pub async fn stop(&mut self, number: usize) -> Result<ExitStatus> {
         self.signal(number, Signal::TERM)?;
         let deadline = Instant::now() + Duration::from_secs(15);
@@ -268,14 +267,14 @@ impl Fleet {
         }
     }
 
-    /// Whether an agent ended by itself, and how.
+    /// The host and exit status of the first agent that has exited on its own.
     pub fn ended(&mut self) -> Option<(String, ExitStatus)> {
         self.agents
             .iter_mut()
             .find_map(|agent| Some((agent.host.clone(), agent.child.as_mut()?.try_wait().ok()??)))
     }
 
-    /// How an agent ended by itself, if it did; it can be started again then.
+    /// Takes the exit status of an agent that has exited on its own, so that it can be started again.
     pub fn take_ended(&mut self, number: usize) -> Option<ExitStatus> {
         let child = &mut self.agents[number].child;
         let status = child.as_mut()?.try_wait().ok()??;
@@ -289,16 +288,16 @@ impl Fleet {
         self.agents.iter().map(|agent| agent.address.to_string()).collect()
     }
 
-    /// The number of the host of this name.
+    /// The index of `host` in [`Self::agents`].
     #[must_use]
     pub fn number(&self, host: &str) -> Option<usize> {
         self.agents.iter().position(|agent| agent.host == host)
     }
 
-    /// Waits until `what` holds of the status; says what it waited for when it does not come.
+    /// Polls the status until `holds` returns true. `what` describes the condition in errors.
     ///
     /// # Errors
-    /// The deadline passed, or an agent ended.
+    /// The wait times out, or an agent exits.
     pub async fn wait_for(
         &mut self,
         what: &str,
@@ -333,7 +332,7 @@ impl Fleet {
     /// Waits until every host has enrolled.
     ///
     /// # Errors
-    /// They do not in time.
+    /// The wait times out, or an agent exits.
     pub async fn formed(&mut self) -> Result<()> {
         let hosts = self.agents.len();
         // The level rises one entry after the last voter has enrolled. Released agents may keep it at 1.
@@ -348,7 +347,7 @@ impl Fleet {
         self.wait_for("every host has enrolled", Duration::from_secs(60), all).await.map(drop)
     }
 
-    /// The end of an agent's log.
+    /// The last 20 lines of an agent's log.
     #[must_use]
     pub fn log_tail(&self, host: &str) -> String {
         let agent = self.agents.iter().find(|agent| agent.host == host);
@@ -362,7 +361,7 @@ impl Drop for Fleet {
     fn drop(&mut self) {
         for agent in &mut self.agents {
             if let Some(child) = &mut agent.child {
-                // One that ended by itself is as wanted.
+                // The agent may have exited already.
                 let _: io::Result<()> = child.kill();
                 let _ = child.wait();
             }

@@ -1,8 +1,7 @@
-//! Callers of a service behind a balancer, who notice every request that did not end well.
+//! A load generator that counts every failed request.
 //!
-//! Promise: a request that was sent and got no complete answer with a 2xx status counts as failed. Nothing that
-//! reached the wire is ever sent again. A kept connection that the other side closed *between* requests is no failure:
-//! as in any client, the next request gets a new one.
+//! Guarantees: a request that was sent and got no complete 2xx response counts as failed, and is never retried.
+//! If the server closes a keep-alive connection *between* requests, that is not a failure: the client reconnects.
 
 use std::{
     collections::BTreeMap,
@@ -19,31 +18,27 @@ use tokio_util::sync::CancellationToken;
 
 mod caller;
 
-use caller::{Asked, Caller, Ended};
+use caller::{CallResult, Caller, RequestSpec};
 
 use crate::failure;
 
-/// Most distinct reasons that are kept; others are only counted.
+/// Maximum number of distinct failure reasons to record. Further reasons are only counted.
 pub const REASONS_LIMIT: usize = 20;
 
-/// Who calls what, and how often.
+/// The target and the request mix. Each worker sends one request at a time.
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
-    /// Where requests go.
     pub target: SocketAddr,
-    /// Callers that send short requests, one after the other.
     pub short_workers: usize,
-    /// What a caller of short requests waits after each.
+    /// A worker's pause after each request.
     pub think: Duration,
-    /// Callers that send long requests, one after the other.
     pub long_workers: usize,
-    /// Callers that send uploads, one after the other.
     pub upload_workers: usize,
-    /// How long a long request or an upload takes, in milliseconds; drawn anew for each.
+    /// The range from which the duration of each long request or upload is drawn.
     pub long_ms: RangeInclusive<u64>,
-    /// Longest wait for a complete answer, beyond what a long request or an upload takes.
+    /// Request timeout, in addition to the intended duration of a long request or upload.
     pub patience: Duration,
-    /// A connection that is older gets no more requests. Without it, a connection is kept for ever.
+    /// Maximum age at which a connection is reused. `None` means unlimited.
     pub keep: Option<Duration>,
 }
 
@@ -64,28 +59,25 @@ impl LoadOptions {
     }
 }
 
-/// What became of the requests that ended so far.
+/// Statistics of the finished requests.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Totals {
-    /// Requests that ended, well or not.
+    /// All requests, including long ones, uploads and failures.
     pub requests: u64,
-    /// Of these, long ones.
     pub long_requests: u64,
-    /// Of all, uploads.
     pub uploads: u64,
-    /// Of all, those that did not end well.
     pub failed: u64,
-    /// Why, and how often: the first [`REASONS_LIMIT`] that differ.
+    /// Failure counts for the first [`REASONS_LIMIT`] distinct reasons.
     pub reasons: BTreeMap<String, u64>,
     /// Failures for other reasons.
     pub other_reasons: u64,
-    /// Good answers of each release.
+    /// Successful responses per release.
     pub releases: BTreeMap<String, u64>,
-    /// Connections that were made.
+    /// Connection attempts.
     pub connections: u64,
 }
 
-/// A load that runs. Dropping it stops it in the middle of its requests.
+/// A running load generator. Dropping it aborts the requests in flight.
 #[derive(Debug)]
 pub struct Load {
     totals: Arc<Mutex<Totals>>,
@@ -116,7 +108,7 @@ impl Load {
         load
     }
 
-    /// What became of the requests that ended so far.
+    /// The totals so far.
     #[must_use]
     pub fn snapshot(&self) -> Totals {
         self.totals.lock().unwrap_or_else(PoisonError::into_inner).clone()
@@ -141,35 +133,35 @@ impl Drop for Load {
     }
 }
 
-/// What a caller sends.
+/// The kind of request that a worker sends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Short,
-    /// Its answer comes in pieces.
+    /// The response body is streamed slowly.
     Long,
-    /// It is sent in pieces.
+    /// The request body is streamed slowly.
     Upload,
 }
 
-/// One caller: sends a request, counts how it ended, thinks, and again.
+/// Sends requests and records their results until `stop` is cancelled.
 async fn work(options: Arc<LoadOptions>, kind: Kind, totals: Arc<Mutex<Totals>>, stop: CancellationToken) {
     let mut caller = Caller::new(options.target, options.keep);
     while !stop.is_cancelled() {
         let ms = if kind == Kind::Short { 0 } else { rand::rng().random_range(options.long_ms.clone()) };
         let takes = Duration::from_millis(ms);
-        let asked = match kind {
-            Kind::Short => Asked::Get("/".to_owned()),
-            Kind::Long => Asked::Get(format!("/slow?ms={ms}")),
-            Kind::Upload => Asked::Upload(takes),
+        let spec = match kind {
+            Kind::Short => RequestSpec::Get("/".to_owned()),
+            Kind::Long => RequestSpec::Get(format!("/slow?ms={ms}")),
+            Kind::Upload => RequestSpec::Upload(takes),
         };
-        let ended = caller.call(&asked, options.patience + takes).await;
+        let ended = caller.call(&spec, options.patience + takes).await;
         totals.lock().unwrap_or_else(PoisonError::into_inner).count(kind, ended);
         stop.run_until_cancelled(tokio::time::sleep(options.think)).await;
     }
 }
 
 impl Totals {
-    fn count(&mut self, kind: Kind, ended: Ended) {
+    fn count(&mut self, kind: Kind, ended: CallResult) {
         self.requests += 1;
         self.long_requests += u64::from(kind == Kind::Long);
         self.uploads += u64::from(kind == Kind::Upload);
@@ -199,10 +191,10 @@ mod tests {
             for reason in 0..REASONS_LIMIT + 5 {
                 let outcome = Err(format!("reason {reason:02}"));
                 let kind = if round == 0 { Kind::Long } else { Kind::Upload };
-                totals.count(kind, Ended { outcome, connections: 1 });
+                totals.count(kind, CallResult { outcome, connections: 1 });
             }
         }
-        totals.count(Kind::Short, Ended { outcome: Ok("r1".to_owned()), connections: 0 });
+        totals.count(Kind::Short, CallResult { outcome: Ok("r1".to_owned()), connections: 0 });
         assert_eq!((totals.requests, totals.failed), (51, 50));
         assert_eq!((totals.long_requests, totals.uploads), (25, 25));
         assert_eq!((totals.reasons.len(), totals.other_reasons), (REASONS_LIMIT, 10));

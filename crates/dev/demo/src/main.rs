@@ -1,4 +1,4 @@
-//! `deployinator-demo`: a fleet rolls on this machine, under load.
+//! `deployinator-demo`: runs a rollout under load on this machine.
 
 use std::process::ExitCode;
 

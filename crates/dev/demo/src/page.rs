@@ -10,17 +10,15 @@ use tokio::{
 
 /// The server of the web page. Dropping it kills the process.
 pub struct Page {
-    /// The process.
     pub process: Child,
-    /// The page's address.
     pub url: String,
 }
 
 impl Page {
-    /// Starts it with `cli`, a command line that is pointed at a fleet.
+    /// Starts the server. `cli` must already be configured for a fleet.
     ///
     /// # Errors
-    /// It cannot be started, or ends without printing an address.
+    /// The process cannot be started, or exits without printing a URL.
     pub async fn start(cli: impl Into<Command>, arguments: &[&str]) -> Result<Self> {
         let mut cli = cli.into();
         cli.arg("ui").args(arguments).stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true);

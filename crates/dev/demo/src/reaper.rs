@@ -1,4 +1,4 @@
-//! Ends what was started, and nothing else: keepers and services leave their parents on purpose, so that this process adopts them.
+//! Kills the descendants of this process. Keepers and services detach from their parents, so this process adopts them.
 
 use std::{
     collections::BTreeMap,
@@ -11,18 +11,18 @@ use std::{
 
 use rustix::process::{Pid, Signal, getpid, kill_process, set_child_subreaper};
 
-/// From SIGTERM to SIGKILL.
+/// Time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(8);
 
-/// Makes this process the parent of whatever its descendants leave behind.
+/// Makes this process a subreaper, which inherits its orphaned descendants.
 ///
 /// # Errors
-/// The kernel refused.
+/// The `prctl` call fails.
 pub fn adopt() -> io::Result<()> {
     Ok(set_child_subreaper(Some(getpid()))?)
 }
 
-/// Every process below this one, whatever it is called and whoever started it.
+/// All live descendants of this process.
 #[must_use]
 pub fn descendants() -> Vec<Pid> {
     let mut children: BTreeMap<i32, Vec<i32>> = BTreeMap::new();
@@ -42,7 +42,7 @@ pub fn descendants() -> Vec<Pid> {
     found
 }
 
-/// The parent in `/proc/PID/stat`: the second field after the command's closing parenthesis. A zombie has ended already.
+/// Reads the parent pid from `/proc/PID/stat`, two fields after the command name. Returns `None` for a zombie.
 fn parent(pid: i32) -> Option<i32> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     let mut fields = stat.rsplit_once(')')?.1.split_ascii_whitespace();
@@ -50,7 +50,7 @@ fn parent(pid: i32) -> Option<i32> {
     (state != "Z").then(|| fields.next()?.parse().ok()).flatten()
 }
 
-/// Whether a process works in `dir`, or was told of it: its working directory or an argument is there.
+/// Whether a process's working directory or one of its arguments is inside `dir`.
 #[must_use]
 pub fn is_of(pid: Pid, dir: &Path) -> bool {
     let proc = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
@@ -62,7 +62,7 @@ pub fn is_of(pid: Pid, dir: &Path) -> bool {
             .any(|part| Path::new(OsStr::from_bytes(part)).starts_with(dir))
 }
 
-/// Kills every process below this one that is of `dir`, and waits until they are gone. Others are left alone.
+/// Kills the descendants that use `dir`, and waits until they have exited.
 pub fn kill_of(dir: &Path) {
     loop {
         let left: Vec<Pid> = descendants().into_iter().filter(|pid| is_of(*pid, dir)).collect();
@@ -70,14 +70,14 @@ pub fn kill_of(dir: &Path) {
             return;
         }
         for pid in left {
-            // One that is gone by now is as wanted.
+            // The process may have exited already.
             let _ = kill_process(pid, Signal::KILL);
         }
         std::thread::sleep(Duration::from_millis(10));
     }
 }
 
-/// Ends every process below this one, and waits until they are gone.
+/// Terminates all descendants, and waits until they have exited.
 pub fn end_all() {
     let began = Instant::now();
     let mut signal = Signal::TERM;
@@ -87,7 +87,7 @@ pub fn end_all() {
             return;
         }
         for pid in left {
-            // One that is gone by now is as wanted.
+            // The process may have exited already.
             let _ = kill_process(pid, signal);
         }
         if GRACE < began.elapsed() {

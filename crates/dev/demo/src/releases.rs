@@ -18,20 +18,19 @@ pub enum Bad {
     Migrate,
 }
 
-/// What a release is made of.
+/// The parameters of a generated release.
 #[derive(Debug, Clone)]
 pub struct Recipe {
-    /// Makes it another release than the others.
+    /// Written into the release, so that different names give different release ids.
     pub name: String,
-    /// How it misbehaves.
     pub bad: Option<Bad>,
-    /// Time from its start until it listens, in milliseconds.
+    /// Delay before the service starts listening.
     pub start_ms: u64,
-    /// Whether it brings `bin/migrate`.
+    /// Whether to include `bin/migrate`.
     pub migrates: bool,
-    /// Time that its migration takes, in milliseconds.
+    /// Duration of the migration.
     pub migrate_ms: u64,
-    /// So much is added to its size, so that it takes longer to stage and to verify.
+    /// Size of a padding file that slows down staging and verification.
     pub ballast_bytes: u64,
     /// Shell commands that `bin/serve` begins with.
     pub first: String,
@@ -93,7 +92,7 @@ fn script(path: &Path, line: &str) -> io::Result<()> {
     fs::set_permissions(path, fs::Permissions::from_mode(0o755))
 }
 
-/// How often migrations were run, as they counted themselves.
+/// The number of migration runs recorded in `file`.
 #[must_use]
 pub fn runs(file: &Path) -> usize {
     fs::read_to_string(file).map_or(0, |text| text.lines().count())

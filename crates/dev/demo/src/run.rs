@@ -1,4 +1,4 @@
-//! A program that starts a fleet, from start to end: whatever comes of it, nothing that it started is left.
+//! The entry point for programs that start a fleet. It cleans up all child processes before returning.
 
 use std::{fmt::Display, future::Future, process::ExitCode, time::Duration};
 
@@ -9,8 +9,8 @@ use crate::reaper;
 /// Exit code of a program that was interrupted.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// Runs `work` until it ends or somebody interrupts it, then ends all that was started. Exits with its code, or with `failed` when it has
-/// none; `name` is what the program calls itself when it says why.
+/// Runs `work` until it finishes or is interrupted, then terminates all descendants. Returns the exit code from `work`,
+/// or `failed` on an error. Error messages are prefixed with `name`.
 pub fn to_the_end<E: Display>(name: &str, failed: u8, work: impl Future<Output = Result<u8, E>>) -> ExitCode {
     if let Err(error) = reaper::adopt() {
         eprintln!("{name}: become the reaper of orphaned processes: {error}");

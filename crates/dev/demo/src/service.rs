@@ -1,11 +1,11 @@
-//! The service that the demo rolls: it says who it is, can answer slowly, and stops the way a service should.
+//! The demo's HTTP service. It reports its release and host, can respond slowly, and shuts down gracefully.
 //!
 //! ```text
-//! GET /healthz     200, or 503 when it was told to be unhealthy
+//! GET /healthz     200, or 503 if configured as unhealthy
 //! GET /metrics     the number of other requests by status, for Prometheus
 //! GET /            release and host
-//! GET /slow?ms=N   the same, in pieces, complete after N ms
-//! POST /upload     the same, once all of what was sent has been read
+//! GET /slow?ms=N   the same, streamed over N ms
+//! POST /upload     the same, after reading the whole request body
 //! ```
 
 use std::{
@@ -28,42 +28,41 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
-use crate::pieces::Pieces;
+use crate::slow_body::SlowBody;
 
 pub mod migrate;
-pub mod odd;
 pub mod program;
+pub mod quirks;
 
-/// Names the release in every answer.
+/// The response header with the release id.
 pub const RELEASE_HEADER: &str = "x-demo-release";
-/// Names the host in every answer.
+/// The response header with the host name.
 pub const HOST_HEADER: &str = "x-demo-host";
 
-/// How long requests in flight may go on once the service was told to stop.
+/// Time for in-flight requests to finish during shutdown.
 pub const STOP_GRACE: Duration = Duration::from_secs(5);
 
-/// Longest time that a caller can ask `/slow` for.
+/// Maximum duration of a `/slow` request.
 const SLOW_LIMIT: Duration = Duration::from_secs(600);
 
-/// Pause after a connection could not be accepted: asking at once changes nothing.
+/// Delay after a failed `accept`, to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// How the service is started.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// Where it listens. Port 0: any free one.
+    /// Port 0 selects a free port.
     pub listen: SocketAddr,
-    /// Its release, as it says in its answers.
+    /// The release id to report in responses.
     pub release: String,
-    /// Its host, as it says in its answers.
+    /// The host name to report in responses.
     pub host: String,
     /// Whether `/healthz` answers 200.
     pub healthy: bool,
-    /// Whether it answers 500 to everything except `/healthz` and `/metrics`.
+    /// Whether to respond with 500 to everything except `/healthz` and `/metrics`.
     pub fails_requests: bool,
 }
 
-/// A service that runs. Dropping it is killing it: connections break.
+/// A running service. Dropping it aborts all connections.
 #[derive(Debug)]
 pub struct Service {
     address: SocketAddr,
@@ -72,9 +71,9 @@ pub struct Service {
     tasks: TaskTracker,
 }
 
-/// What answers need to know.
+/// State shared by all requests.
 #[derive(Debug)]
-struct Identity {
+struct State {
     release: String,
     host: String,
     healthy: bool,
@@ -82,13 +81,13 @@ struct Identity {
     requests: Mutex<BTreeMap<u16, u64>>,
 }
 
-type Answer = Response<UnsyncBoxBody<Bytes, Infallible>>;
+type HttpResponse = Response<UnsyncBoxBody<Bytes, Infallible>>;
 
 impl Service {
-    /// Starts a service on the current runtime; on the socket that this process was handed, if there is one.
+    /// Starts the service on the current runtime. Uses an inherited socket if there is one.
     ///
     /// # Errors
-    /// When the address cannot be listened on.
+    /// The address cannot be bound.
     pub async fn start(options: Options) -> io::Result<Self> {
         let listener = match listenfd::ListenFd::from_env().take_tcp_listener(0)? {
             Some(held) => TcpListener::from_std(held)?,
@@ -96,10 +95,9 @@ impl Service {
         };
         let address = listener.local_addr()?;
         let Options { release, host, healthy, fails_requests, .. } = options;
-        let identity =
-            Arc::new(Identity { release, host, healthy, fails_requests, requests: Mutex::default() });
+        let state = Arc::new(State { release, host, healthy, fails_requests, requests: Mutex::default() });
         let (stop, kill, tasks) = (CancellationToken::new(), CancellationToken::new(), TaskTracker::new());
-        let accepting = accept(listener, identity, stop.clone(), kill.clone(), tasks.clone());
+        let accepting = accept(listener, state, stop.clone(), kill.clone(), tasks.clone());
         let (stopped, killed) = (stop.clone(), kill.clone());
         tasks.spawn(async move {
             tokio::select! {
@@ -111,13 +109,13 @@ impl Service {
         Ok(Self { address, stop, kill, tasks })
     }
 
-    /// Where it listens.
+    /// The bound address.
     #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Accepts no more, lets requests in flight go on for up to `grace`, and returns when it is gone.
+    /// Stops accepting connections, waits up to `grace` for in-flight requests, and then aborts the rest.
     pub async fn stop(self, grace: Duration) {
         self.stop.cancel();
         self.tasks.close();
@@ -136,7 +134,7 @@ impl Drop for Service {
 
 async fn accept(
     listener: TcpListener,
-    identity: Arc<Identity>,
+    state: Arc<State>,
     stop: CancellationToken,
     kill: CancellationToken,
     tasks: TaskTracker,
@@ -144,7 +142,7 @@ async fn accept(
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                let serving = serve(stream, identity.clone(), stop.clone());
+                let serving = serve(stream, state.clone(), stop.clone());
                 tasks.spawn(kill.clone().run_until_cancelled_owned(serving));
             }
             Err(error) => {
@@ -155,17 +153,17 @@ async fn accept(
     }
 }
 
-async fn serve(stream: TcpStream, identity: Arc<Identity>, stop: CancellationToken) {
+async fn serve(stream: TcpStream, state: Arc<State>, stop: CancellationToken) {
     if stream.set_nodelay(true).is_err() {
         return;
     }
     let service = service_fn(move |request| {
-        let identity = identity.clone();
-        async move { Ok::<_, Infallible>(identity.answer(request).await) }
+        let state = state.clone();
+        async move { Ok::<_, Infallible>(state.answer(request).await) }
     });
     let mut connection =
         pin!(http1::Builder::new().timer(TokioTimer::new()).serve_connection(TokioIo::new(stream), service));
-    // A caller that breaks off is its own affair.
+    // A client disconnect is not a server error.
     let _ = tokio::select! {
         ended = connection.as_mut() => ended,
         () = stop.cancelled() => {
@@ -175,8 +173,8 @@ async fn serve(stream: TcpStream, identity: Arc<Identity>, stop: CancellationTok
     };
 }
 
-impl Identity {
-    async fn answer(&self, request: Request<Incoming>) -> Answer {
+impl State {
+    async fn answer(&self, request: Request<Incoming>) -> HttpResponse {
         let is_counted = !matches!(request.uri().path(), "/healthz" | "/metrics");
         let mut answer = match (request.method(), request.uri().path()) {
             (&Method::GET | &Method::HEAD, "/healthz") if self.healthy => {
@@ -207,7 +205,7 @@ impl Identity {
         answer
     }
 
-    fn metrics(&self) -> Answer {
+    fn metrics(&self) -> HttpResponse {
         let requests = self.requests.lock().unwrap_or_else(PoisonError::into_inner);
         let lines =
             requests.iter().map(|(code, count)| format!("http_requests_total{{code=\"{code}\"}} {count}\n"));
@@ -216,17 +214,17 @@ impl Identity {
         answer
     }
 
-    fn slow(&self, query: Option<&str>) -> Answer {
+    fn slow(&self, query: Option<&str>) -> HttpResponse {
         let asked = query.unwrap_or_default().split('&').find_map(|pair| pair.strip_prefix("ms="));
         match asked.and_then(|ms| ms.parse().ok()).map(Duration::from_millis) {
             Some(time) if time <= SLOW_LIMIT => {
-                Response::new(Pieces::new(time, self.line().into()).boxed_unsync())
+                Response::new(SlowBody::new(time, self.line().into()).boxed_unsync())
             }
             _ => plain(StatusCode::BAD_REQUEST, "ms must be a number from 0 to 600000\n".into()),
         }
     }
 
-    async fn upload(&self, mut body: Incoming) -> Answer {
+    async fn upload(&self, mut body: Incoming) -> HttpResponse {
         while let Some(frame) = body.frame().await {
             if let Err(error) = frame {
                 return plain(StatusCode::BAD_REQUEST, format!("read the upload: {error}\n"));
@@ -240,7 +238,7 @@ impl Identity {
     }
 }
 
-fn plain(status: StatusCode, text: String) -> Answer {
+fn plain(status: StatusCode, text: String) -> HttpResponse {
     let mut answer = Response::new(Full::new(Bytes::from(text)).boxed_unsync());
     *answer.status_mut() = status;
     answer

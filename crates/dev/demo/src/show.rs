@@ -33,8 +33,8 @@ use crate::{
     trust,
 };
 
-/// Exit code of a show that did not end as it should, whatever the rollout did.
-const EXIT_SHOW_FAILED: u8 = 70;
+/// Exit code for a failure of the demo itself, regardless of the rollout's outcome.
+const EXIT_DEMO_FAILED: u8 = 70;
 
 /// Run a rollout on this machine, with real agents, a load balancer, traffic, and a release pushed through the public API.
 #[derive(Debug, Parser)]
@@ -80,25 +80,25 @@ enum Victim {
     Holder,
 }
 
-/// Runs the show. Under the name of the demo's service the program is that service: installed, it comes without the other one.
+/// Runs the demo, or the service if invoked as `demo-service`, which is not installed as a separate executable.
 #[must_use]
 pub fn main() -> ExitCode {
     if std::env::args_os().next().is_some_and(|name| Path::new(&name).ends_with(service::program::NAME)) {
         return service::program::main();
     }
     let arguments = Arguments::parse();
-    run::to_the_end("demo", EXIT_SHOW_FAILED, show(arguments))
+    run::to_the_end("demo", EXIT_DEMO_FAILED, show(arguments))
 }
 
-/// What is on the stage.
-struct Stage {
+/// The demo's fleet, load balancer and files.
+struct Demo {
     dir: tempfile::TempDir,
     programs: Programs,
     front: Front,
     fleet: Arc<Mutex<Fleet>>,
 }
 
-/// What sends requests to the fleet.
+/// The load balancer in front of the fleet.
 enum Front {
     Local(Server),
     Cloud(Cloud),
@@ -120,7 +120,7 @@ impl Front {
         Ok(())
     }
 
-    /// The fewest hosts that were in service at a time since the counters were reset.
+    /// The minimum number of hosts in service since the last reset.
     async fn in_service_min(&self) -> Result<u64> {
         Ok(match self {
             Self::Local(balancer) => balancer.counters(SERVICE).in_service_min.into(),
@@ -130,54 +130,54 @@ impl Front {
 }
 
 async fn show(arguments: Arguments) -> Result<u8> {
-    let stage = set(&arguments).await?;
-    let first = stage.release(&Recipe::good("release-1"))?;
+    let demo = set_up(&arguments).await?;
+    let first = demo.release(&Recipe::good("release-1"))?;
     let began = Instant::now();
-    quietly(stage.push(&first).await).await.context("release 1")?;
+    run_quietly(demo.push(&first).await).await.context("release 1")?;
     say(&format!("release 1 is in service on {} hosts ({})", arguments.hosts, seconds(began.elapsed())));
     if arguments.overlaps() {
-        let mut restart = stage.cli().await;
+        let mut restart = demo.cli().await;
         restart.args(["restart", "--service", SERVICE, "--wait", "--by", "demo"]);
-        quietly(restart).await.context("restart")?;
+        run_quietly(restart).await.context("restart")?;
         say(&format!(
             "with beside = {BESIDE_PORT}, a restart confirmed that two instances of the service can run on one host"
         ));
     }
 
-    let _page = if arguments.ui { Some(stage.serve_page().await?) } else { None };
-    stage.front.reset_counters().await?;
-    let load = Load::start(LoadOptions::new(stage.front.address()));
-    let second = stage.release(&Recipe { bad: arguments.bad, ..Recipe::good("release-2") })?;
-    say(&format!("sending load to http://{}; pushing release 2", stage.front.address()));
+    let _page = if arguments.ui { Some(demo.serve_page().await?) } else { None };
+    demo.front.reset_counters().await?;
+    let load = Load::start(LoadOptions::new(demo.front.address()));
+    let second = demo.release(&Recipe { bad: arguments.bad, ..Recipe::good("release-2") })?;
+    say(&format!("sending load to http://{}; pushing release 2", demo.front.address()));
     println!();
     let killer = arguments.kill.map(|victim| {
-        let struck = Arc::new(AtomicBool::new(false));
-        (tokio::spawn(kill(stage.fleet.clone(), victim, struck.clone())), struck)
+        let has_killed = Arc::new(AtomicBool::new(false));
+        (tokio::spawn(kill(demo.fleet.clone(), victim, has_killed.clone())), has_killed)
     });
     let began = Instant::now();
-    let code = stage.push_live(&second).await?;
+    let code = demo.push_live(&second).await?;
     let took = began.elapsed();
-    if let Some((killer, struck)) = killer {
-        if struck.load(Ordering::Acquire) {
+    if let Some((killer, has_killed)) = killer {
+        if has_killed.load(Ordering::Acquire) {
             killer.await.context("kill an agent")??;
         } else {
             killer.abort();
             say("no agent was killed: the rollout ended before any host was changed");
         }
     }
-    // What the last host does after its change counts as well.
+    // Keep the load running briefly, to catch failures after the last host's change.
     sleep(Duration::from_millis(500)).await;
     let totals = load.stop().await;
-    stage.sum_up(&totals, took, code).await?;
+    demo.print_summary(&totals, took, code).await?;
     if arguments.keep || arguments.ui {
-        stage.keep().await;
+        demo.keep().await;
     }
     let failed = totals.failed;
-    drop(stage);
+    drop(demo);
     if failed == 0 { Ok(code) } else { bail!("{failed} requests failed") }
 }
 
-async fn set(arguments: &Arguments) -> Result<Stage> {
+async fn set_up(arguments: &Arguments) -> Result<Demo> {
     let dir = tempfile::Builder::new()
         .prefix("deployinator-demo-")
         .tempdir()
@@ -227,10 +227,10 @@ async fn set(arguments: &Arguments) -> Result<Stage> {
         status.cluster,
         seconds(began.elapsed())
     ));
-    Ok(Stage { dir, programs, front, fleet: Arc::new(Mutex::new(fleet)) })
+    Ok(Demo { dir, programs, front, fleet: Arc::new(Mutex::new(fleet)) })
 }
 
-async fn quietly(mut command: tokio::process::Command) -> Result<()> {
+async fn run_quietly(mut command: tokio::process::Command) -> Result<()> {
     let output = command.stdin(Stdio::null()).output().await.context("run deployinator")?;
     let (out, err) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success(), "it failed with {}:\n{out}{err}", output.status);
@@ -240,7 +240,7 @@ async fn quietly(mut command: tokio::process::Command) -> Result<()> {
 fn say(text: &str) {
     let mark = if std::io::stdout().is_terminal() { "\x1b[1;36m▶\x1b[0m" } else { "▶" };
     println!("{mark} {text}");
-    // Lines of children follow, which write past our buffer.
+    // Flush before child processes write to the same output.
     let _ = std::io::stdout().flush();
 }
 
@@ -251,7 +251,7 @@ fn listed(addresses: &[String]) -> String {
     }
 }
 
-impl Stage {
+impl Demo {
     fn runs_of(&self, release: &str) -> PathBuf {
         self.dir.path().join(format!("{release}.migrations"))
     }
@@ -287,7 +287,7 @@ impl Stage {
         command
     }
 
-    /// The rollout as everybody sees it: by the command line, on this terminal.
+    /// Pushes a release, showing the CLI's output on this terminal. Returns the exit code.
     async fn push_live(&self, release: &Path) -> Result<u8> {
         let status =
             self.push(release).await.stdin(Stdio::null()).status().await.context("run deployinator push")?;
@@ -295,7 +295,7 @@ impl Stage {
         u8::try_from(code).context("the exit code of deployinator push")
     }
 
-    async fn sum_up(&self, totals: &Totals, took: Duration, code: u8) -> Result<()> {
+    async fn print_summary(&self, totals: &Totals, took: Duration, code: u8) -> Result<()> {
         let address = self.fleet.lock().await.status().await?.answered_by;
         let fleet = self.fleet.lock().await;
         let number = fleet.number(&address).context("find the host that answered")?;
@@ -348,7 +348,7 @@ impl Stage {
 }
 
 /// Kills an agent once a host is in the middle of its change, and starts it again a second later.
-async fn kill(fleet: Arc<Mutex<Fleet>>, victim: Victim, struck: Arc<AtomicBool>) -> Result<()> {
+async fn kill(fleet: Arc<Mutex<Fleet>>, victim: Victim, has_killed: Arc<AtomicBool>) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(60);
     let number = loop {
         ensure!(Instant::now() < deadline, "no host began its change within 60 s");
@@ -362,7 +362,7 @@ async fn kill(fleet: Arc<Mutex<Fleet>>, victim: Victim, struck: Arc<AtomicBool>)
         sleep(Duration::from_millis(20)).await;
     };
     let mut held = fleet.lock().await;
-    struck.store(true, Ordering::Release);
+    has_killed.store(true, Ordering::Release);
     held.kill(number)?;
     drop(held);
     sleep(Duration::from_secs(1)).await;

@@ -1,4 +1,4 @@
-//! What a rollout took, from its own events: time per host and step.
+//! Computes the time per host and step from a rollout's events.
 
 use std::{collections::BTreeMap, fmt::Write as _, net::SocketAddr, time::Duration};
 
@@ -26,7 +26,7 @@ pub struct Times {
 /// Reads the events since `rollout` began, from the agent at `address`.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails.
 pub async fn times(address: SocketAddr, service: &str, rollout: u64) -> anyhow::Result<Times> {
     let mut client = DeployinatorClient::new(trust::connect(address).await?);
     let after = v1::Cursor { revision: rollout.saturating_sub(1), index: u32::MAX };
@@ -71,7 +71,7 @@ pub fn fold(events: &[v1::Event]) -> Times {
 }
 
 impl Times {
-    /// As a table, with a column for each step that any host went through.
+    /// Renders a table with a column for each step that any host went through.
     #[must_use]
     pub fn table(&self) -> String {
         let shown: Vec<_> = STEPS
@@ -97,7 +97,7 @@ impl Times {
     }
 }
 
-/// "1.20 s".
+/// Formats a duration, such as "1.20 s".
 #[must_use]
 pub fn seconds(duration: Duration) -> String {
     format!("{:.2} s", duration.as_secs_f64())

@@ -1,6 +1,6 @@
-//! What the service itself says of when it did what: one line a moment, in a file that all its processes share.
+//! Lifecycle events of the demo service, one per line, in a file that all its processes share.
 //!
-//! Promise: no account but the service's own. Whoever measures a rollout from outside subtracts these times.
+//! Only the service writes them. Benchmarks subtract these times from a rollout's duration to get the overhead.
 
 use std::{
     fs::{self, File},
@@ -10,16 +10,16 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// Something that the service did.
+/// A lifecycle event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Moment {
-    /// Its program began.
+    /// The process has started.
     Began,
-    /// It answers its health checks.
+    /// The service is listening.
     Listens,
-    /// It was told to stop.
+    /// The service has received a stop signal.
     Told,
-    /// It has stopped: nothing but the end of the process is left.
+    /// Shutdown is complete, and the process is about to exit.
     Stopped,
 }
 
@@ -30,19 +30,16 @@ const WORDS: [(Moment, &str); 4] = [
     (Moment::Stopped, "stopped"),
 ];
 
-/// One moment of one process.
+/// A timestamped event of one process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mark {
-    /// When.
     pub at: SystemTime,
-    /// The host it runs on.
     pub host: String,
-    /// What happened.
     pub moment: Moment,
 }
 
 impl Mark {
-    /// Adds `moment` of the process on `host` to `file`, with the time of now.
+    /// Appends an event with the current time to `file`.
     ///
     /// # Errors
     /// The file cannot be written.
@@ -54,10 +51,10 @@ impl Mark {
         File::options().create(true).append(true).open(file)?.write_all(line.as_bytes())
     }
 
-    /// All that was written to `file`, in the order of writing; nothing when there is none.
+    /// Reads all events in the order in which they were written. A missing file has no events.
     ///
     /// # Errors
-    /// It cannot be read, or holds something else.
+    /// The file is unreadable or malformed.
     pub fn read(file: &Path) -> io::Result<Vec<Self>> {
         match fs::read_to_string(file) {
             Ok(text) => text.lines().map(str::parse).collect(),

@@ -1,4 +1,4 @@
-//! Who belongs to the fleets of this process: one CA for all of them, and one person who may do everything.
+//! Test certificates. All fleets of this process share one CA and one admin.
 
 use std::{net::SocketAddr, path::Path, sync::OnceLock, time::Duration};
 
@@ -7,18 +7,15 @@ use api::Signing;
 use tls::{Authority, Connector, Credentials, Kind};
 use tonic::transport::{Channel, Endpoint};
 
-/// The person.
+/// The admin's name.
 pub const PERSON: &str = "engineer";
-/// How long certificates are good for.
-const DAYS: u32 = 90;
+const VALIDITY_DAYS: u32 = 90;
 
-/// Longest wait for a connection.
-const CONNECT: Duration = Duration::from_secs(3);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Longest wait for an answer.
-const ANSWER: Duration = Duration::from_secs(15);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// What one process needs once.
+/// The CA and the admin's credentials, created once per process.
 struct Trust {
     authority: Authority,
     person: Credentials,
@@ -38,42 +35,43 @@ fn trust() -> Result<&'static Trust> {
 
 fn issue(authority: &Authority, kind: Kind, name: &str, folder: &Path) -> Result<()> {
     let name = name.parse().context("a name for a certificate")?;
-    authority.issue(kind, &name, DAYS, folder).context("create a certificate")?;
+    authority.issue(kind, &name, VALIDITY_DAYS, folder).context("create a certificate")?;
     Ok(())
 }
 
-/// Puts a host's certificate into a folder.
+/// Issues a host certificate into `folder`.
 ///
 /// # Errors
-/// It cannot be written.
+/// The name is invalid, or the files cannot be written.
 pub fn host(name: &str, folder: &Path) -> Result<()> {
     issue(&trust()?.authority, Kind::Host, name, folder)
 }
 
-/// Puts a certificate of this person into a folder.
+/// Issues a personal certificate into `folder`.
 ///
 /// # Errors
-/// It cannot be written.
+/// The name is invalid, or the files cannot be written.
 pub fn person(name: &str, folder: &Path) -> Result<()> {
     issue(&trust()?.authority, Kind::Person, name, folder)
 }
 
-/// Connects to an agent of such a fleet as [`PERSON`], in plaintext where it has no TLS.
+/// Connects to an agent as [`PERSON`]. Falls back to plaintext if the agent has no TLS.
 ///
 /// # Errors
-/// It takes no connection.
+/// The connection fails.
 pub async fn connect(address: SocketAddr) -> Result<Signing> {
     let person = &trust()?.person;
     Ok(Signing::new(connect_as(person.clone(), address).await?, Some(person.clone())))
 }
 
-/// The same as somebody else, who signs nothing.
+/// Like [`connect`], but with the given credentials and without signing requests.
 ///
 /// # Errors
-/// It takes no connection.
+/// The connection fails.
 pub async fn connect_as(who: Credentials, address: SocketAddr) -> Result<Channel> {
-    let endpoint =
-        Endpoint::from_shared(format!("http://{address}"))?.connect_timeout(CONNECT).timeout(ANSWER);
+    let endpoint = Endpoint::from_shared(format!("http://{address}"))?
+        .connect_timeout(CONNECT_TIMEOUT)
+        .timeout(REQUEST_TIMEOUT);
     let connected = endpoint.connect_with_connector(Connector::new(who).or_plaintext(true)).await;
     connected.with_context(|| format!("connect to {address}"))
 }

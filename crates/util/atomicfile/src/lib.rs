@@ -1,8 +1,8 @@
 //! Replaces files atomically and durably.
 //!
-//! Promise: readers, and the disk after a crash, have either the old content or the new one.
+//! Guarantees: readers, and the disk after a crash, have either the old content or the new one.
 //!
-//! Absent on purpose: locks. Threads that replace the same file must take turns; processes need not.
+//! Out of scope: locking. Threads that replace the same file must synchronise; separate processes need not.
 
 use std::{
     ffi::OsString,

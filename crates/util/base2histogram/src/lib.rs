@@ -1,58 +1,45 @@
-//! Stands in for the crate of the same name, with which openraft measures itself.
+//! A no-op replacement for the crate of the same name, which openraft uses for its statistics.
 //!
-//! The original makes tables for sixteen scales at its first use, of which openraft takes one: every agent would hold
-//! 27 MB for statistics that Deployinator does not read. This crate has the same interface, as far as openraft uses it,
-//! and counts nothing.
+//! On first use, the original builds tables for sixteen scales, of which openraft needs one. That would cost each
+//! agent 27 MB for statistics that Deployinator never reads. This crate has only the API that openraft uses.
 //!
 //! To get openraft's statistics, remove the patch in the workspace's `Cargo.toml`. A newer openraft that needs more of
 //! the interface fails to compile.
 
 use std::{fmt, marker::PhantomData};
 
-/// Would be a distribution of numbers, sliced by `T`.
+/// A histogram that discards all samples.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Histogram<T = ()>(PhantomData<fn() -> T>);
 
 impl<T> Histogram<T> {
-    /// An empty one, as it stays.
     #[must_use]
     pub fn new() -> Self {
         Self(PhantomData)
     }
 
-    /// Counts nothing.
     pub fn record(&mut self, _value: u64) {}
 
-    /// Counts nothing, so many times.
     pub fn record_n(&mut self, _value: u64, _times: u64) {}
 
-    /// What was counted: nothing.
+    /// Always returns zeros.
     #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
     }
 }
 
-/// What is said of a distribution.
+/// The sample count and percentiles of a histogram. An underscore is a decimal point: `p99_9` is the 99.9th percentile.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct PercentileStats {
-    /// Numbers counted.
     pub samples: u64,
-    /// The one that a thousandth is below.
     pub p0_1: u64,
-    /// The one that a hundredth is below.
     pub p1: u64,
-    /// The one that a twentieth is below.
     pub p5: u64,
-    /// The one that a tenth is below.
     pub p10: u64,
-    /// The one in the middle.
     pub p50: u64,
-    /// The one that a tenth is above.
     pub p90: u64,
-    /// The one that a hundredth is above.
     pub p99: u64,
-    /// The one that a thousandth is above.
     pub p99_9: u64,
 }
 
@@ -62,25 +49,23 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// Would be a drawing of several distributions.
+/// A chart that discards all histograms.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty one, as it stays.
     #[must_use]
     pub fn new() -> Self {
         Self
     }
 
-    /// Adds nothing.
     #[must_use]
     #[allow(clippy::should_implement_trait, reason = "the interface that it stands in for")]
     pub fn add<T>(self, _name: &str, _histogram: Histogram<T>) -> Self {
         self
     }
 
-    /// The drawing.
+    /// Returns a placeholder that displays as "not counted".
     #[must_use]
     pub fn detailed(&self) -> PercentileStats {
         PercentileStats::default()

@@ -43,7 +43,6 @@ pub enum Error {
     Timeout {
         /// "connection", "answer" or "data".
         awaited: &'static str,
-        /// The limit.
         limit: Duration,
     },
     /// The response body exceeds this many bytes.
@@ -57,7 +56,6 @@ pub enum Error {
     RedirectPolicy {
         /// The scheme, host and port of the target.
         origin: String,
-        /// The policy's reason.
         reason: String,
     },
 }

@@ -8,7 +8,7 @@
 //! - **Redirects** are returned to the caller, unless it asks for [`Client::follow_redirects`].
 //! - **Errors** name a server by host and port. They never show a URL's user, path or query, a header or a body.
 //!
-//! Absent on purpose: retries, which belong to the caller; connection reuse, HTTP/2, compression, cookies and SOCKS.
+//! Out of scope: retries, which belong to the caller; connection reuse, HTTP/2, compression, cookies and SOCKS.
 
 mod client;
 mod error;

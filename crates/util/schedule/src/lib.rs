@@ -1,9 +1,9 @@
 //! Parses the time window of a gate, and computes when it opens and closes.
 //!
-//! Promise: a window is open exactly while a clock in its zone shows one of its times. So a time that a change of the
-//! clocks skips does not open it, and a time that repeats opens it twice.
+//! Guarantees: a window is open exactly while the local time in its zone is within one of its periods. A time that
+//! daylight saving skips does not open the window, and a repeated time opens it twice.
 //!
-//! Absent on purpose: cron syntax, and a clock: the time is an argument. Zones come from the system's database, which
+//! Out of scope: cron syntax, and a clock: the time is an argument. Zones come from the system's database, which
 //! gets updates, and otherwise from a built-in copy.
 
 mod parse;
@@ -47,9 +47,9 @@ struct Schedule {
 
 /// One entry of `open`.
 struct Period {
-    /// The days on which it begins, Monday first.
+    /// The weekdays on which the period begins, Monday first.
     days: [bool; 7],
-    /// Counted on the clock's face from midnight.
+    /// Local wall-clock time, in minutes after midnight.
     start_minute: i64,
     /// Exclusive. Above [`DAY_MINUTES`] if it ends on the next day.
     end_minute: i64,
@@ -108,8 +108,8 @@ impl Schedule {
             .take_while(move |at| now.duration_until(*at) <= SignedDuration::from_hours(24 * days))
     }
 
-    /// The next start or end of a period, midnight, or change of the clocks. Until then the clock runs evenly, so a
-    /// difference on its face is a duration.
+    /// The next start or end of a period, midnight, or zone transition. The UTC offset is constant until then, so a
+    /// difference in local time equals the elapsed time.
     fn next_boundary(&self, after: Timestamp) -> Option<Timestamp> {
         let (_, second) = self.clock(after);
         let edges = self.open.iter().flat_map(|it| [it.start_minute, it.end_minute % DAY_MINUTES]);
@@ -118,7 +118,7 @@ impl Schedule {
         Some(self.zone.following(after).next().map_or(edge, |change| change.timestamp().min(edge)))
     }
 
-    /// The local date, and the time that the clock shows, in seconds.
+    /// The local date, and the wall-clock time in seconds after midnight.
     fn clock(&self, at: Timestamp) -> (Date, i64) {
         let local = self.zone.to_datetime(at);
         let [hour, minute, second] = [local.hour(), local.minute(), local.second()].map(i64::from);

@@ -13,7 +13,7 @@ use crate::{DAY_MINUTES, Period, Schedule};
 /// The valid values of `every_weeks`.
 pub const EVERY_WEEKS: RangeInclusive<u32> = 1..=52;
 
-/// The most entries in `open` and in `closed`. They bound the search for the next opening.
+/// Limits on the entries in `open` and `closed`, which bound the search for the next opening.
 const OPEN_LIMIT: usize = 32;
 const CLOSED_LIMIT: usize = 200;
 

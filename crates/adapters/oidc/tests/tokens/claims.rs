@@ -1,4 +1,4 @@
-//! What a token must be and say.
+//! Validation of a token's format and claims.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -1,4 +1,4 @@
-//! What depends on environment variables. A test cannot set its own, so it runs itself again as a child.
+//! Behaviour that depends on environment variables. Each test reruns itself as a child process to set them.
 
 use std::{cell::RefCell, env, sync::Arc, time::Duration};
 

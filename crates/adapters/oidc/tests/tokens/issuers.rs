@@ -1,4 +1,4 @@
-//! When an issuer is asked for its keys, and which answers count.
+//! Key caching, and validation of an issuer's responses.
 
 use std::{sync::Arc, time::Duration};
 

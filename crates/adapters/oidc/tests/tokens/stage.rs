@@ -1,4 +1,4 @@
-//! An issuer that answers and signs whatever a test tells it to.
+//! A test issuer with configurable responses, which signs arbitrary claims.
 
 use std::{
     collections::BTreeMap,
@@ -32,7 +32,7 @@ pub(crate) fn encode(bytes: impl AsRef<[u8]>) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// `base` with these members; null removes one.
+/// Merges `changes` into `base`. A null value removes the member.
 pub(crate) fn changed(mut base: Value, changes: &Value) -> Value {
     let members = base.as_object_mut().unwrap();
     members.extend(changes.as_object().unwrap().clone());
@@ -56,7 +56,7 @@ impl Signer {
 
     pub(crate) fn jwk(self) -> Value {
         let numbers = match self {
-            // The place of the modulus, with its sign byte, in the DER of a key of this size.
+            // The byte range of the modulus, including its sign byte, in the DER encoding of a 2048-bit key.
             Self::Rsa => {
                 json!({ "kty": "RSA", "n": encode(&RSA.public_key().as_ref()[8..265]), "e": "AQAB" })
             }
@@ -152,7 +152,7 @@ impl Stage {
         self.verifier.verify(token, &[AUDIENCE.to_owned()], UNIX_EPOCH + Duration::from_secs(now)).await
     }
 
-    /// The verdict on a good token that is made and shown so many seconds after [`NOW`].
+    /// Issues and verifies a valid token at `seconds` after [`NOW`].
     pub(crate) async fn after(&self, seconds: u64, signer: Signer) -> Result<Verified, Error> {
         self.verify(&signer.token(&self.claims(NOW + seconds)), NOW + seconds).await
     }
@@ -177,6 +177,6 @@ async fn reply(mut stream: impl AsyncRead + AsyncWrite + Unpin, site: Arc<Mutex<
 pub(crate) fn refused<T: std::fmt::Debug>(verdict: Result<T, Error>, words: &str) {
     let message = verdict.expect_err(words).to_string();
     assert!(message.contains(words), "{message:?} lacks {words:?}");
-    // Every JSON object begins so in base64.
+    // `eyJ` is the base64 prefix of a token's header and claims.
     assert!(!message.contains("eyJ") && !message.contains('\n') && message.len() < 400, "{message}");
 }

@@ -1,4 +1,4 @@
-//! Probes with programs. Scripts write down the processes that they start.
+//! Command probes. The test scripts record the pids of the processes that they start.
 
 use std::{
     fs,
@@ -10,7 +10,7 @@ use std::{
 use tempfile::TempDir;
 
 use super::*;
-use crate::words::shown;
+use crate::errors::format_timeout;
 
 /// A directory with a script in it.
 struct Script {
@@ -45,8 +45,9 @@ impl Script {
     }
 
     async fn probe(&self, timeout: Duration) -> Result<(), String> {
-        let probed =
-            time::timeout(PATIENCE, async { self.prober().probe(&self.spec(&[], timeout), address()).await });
+        let probed = time::timeout(TEST_TIMEOUT, async {
+            self.prober().probe(&self.spec(&[], timeout), address()).await
+        });
         let said = probed
             .await
             .expect("a probe ends within its own time-out")
@@ -58,7 +59,7 @@ impl Script {
         self.dir.path().join(name)
     }
 
-    /// Waits for the processes that the script wrote down, one a line.
+    /// Waits until the script has recorded `count` pids, one per line.
     async fn pids(&self, count: usize) -> Vec<u32> {
         until("the script has written its processes down", || {
             let text = fs::read_to_string(self.file("pids")).unwrap_or_default();
@@ -74,23 +75,26 @@ fn address() -> SocketAddr {
 }
 
 async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = time::Instant::now() + PATIENCE;
+    let deadline = time::Instant::now() + TEST_TIMEOUT;
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(time::Instant::now() < deadline, "deadline has elapsed: waited {PATIENCE:?} until {what}");
+        assert!(
+            time::Instant::now() < deadline,
+            "deadline has elapsed: waited {TEST_TIMEOUT:?} until {what}"
+        );
         time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-/// What the system says of a process: none once it is gone, reaped.
+/// The process state from `/proc`, or `None` once the process has been reaped.
 fn state(pid: u32) -> Option<char> {
     let text = fs::read_to_string(Path::new("/proc").join(pid.to_string()).join("stat")).ok()?;
     text.rsplit_once(") ")?.1.chars().next()
 }
 
-/// Waits until none of them runs. One that lost its parent may stay a zombie where nobody reaps; no child of ours does.
+/// Waits until the processes have exited. Orphans may remain zombies, but our own children must be reaped.
 async fn gone(pids: &[u32]) {
     until(&format!("processes {pids:?} are gone"), || {
         pids.iter().all(|pid| matches!(state(*pid), None | Some('Z'))).then_some(())
@@ -112,7 +116,7 @@ fn children_of_ours() -> Vec<u32> {
 #[tokio::test]
 async fn code_0_passes_with_the_environment_and_the_arguments_as_told() {
     let script = Script::new(r#"[ "$PORT/$1/$#/$HOME" = '8080/a b; exit 9/2/' ] || exit 7"#);
-    let spec = script.spec(&["a b; exit 9", "second"], PATIENCE);
+    let spec = script.spec(&["a b; exit 9", "second"], TEST_TIMEOUT);
     assert_eq!(script.prober().probe(&spec, address()).await, Ok(()));
 }
 
@@ -127,7 +131,7 @@ async fn the_last_line_is_the_reason_whichever_output_it_is_on() {
         ("echo dying; kill -9 $$", "check was killed by signal 9: dying"),
         ("yes x | head -c 300000; echo last; exit 1", "check exited with code 1: last"),
     ] {
-        assert_eq!(Script::new(body).probe(PATIENCE).await, Err(words.into()), "{body}");
+        assert_eq!(Script::new(body).probe(TEST_TIMEOUT).await, Err(words.into()), "{body}");
     }
 }
 
@@ -135,15 +139,15 @@ async fn the_last_line_is_the_reason_whichever_output_it_is_on() {
 async fn what_cannot_be_run_says_why() {
     let prober = bare();
     let run = async |program: &str| {
-        let spec = ProbeSpec::Command { argv: vec![program.to_owned()], timeout: PATIENCE };
+        let spec = ProbeSpec::Command { argv: vec![program.to_owned()], timeout: TEST_TIMEOUT };
         prober.probe(&spec, address()).await
     };
-    // None of it is a word on the service.
-    let unasked = |words: &str| Err(ProbeFailure::NotRun(words.into()));
-    assert_eq!(run("/nowhere/check").await, unasked("run /nowhere/check: there is no such program"));
-    assert_eq!(run("/dev/null").await, unasked("run /dev/null: permission denied"));
-    let none = prober.probe(&ProbeSpec::Command { argv: vec![], timeout: PATIENCE }, address()).await;
-    assert_eq!(none, unasked("the command is empty"));
+    // These errors must not count as failures of the service.
+    let not_run = |words: &str| Err(ProbeFailure::NotRun(words.into()));
+    assert_eq!(run("/nowhere/check").await, not_run("run /nowhere/check: there is no such program"));
+    assert_eq!(run("/dev/null").await, not_run("run /dev/null: permission denied"));
+    let none = prober.probe(&ProbeSpec::Command { argv: vec![], timeout: TEST_TIMEOUT }, address()).await;
+    assert_eq!(none, not_run("the command is empty"));
 }
 
 const HANGS: &str = "sleep 1000 & echo $! >> $DIR/pids; sh -c 'sleep 1000' & echo $! >> $DIR/pids; \
@@ -153,13 +157,16 @@ const HANGS: &str = "sleep 1000 & echo $! >> $DIR/pids; sh -c 'sleep 1000' & ech
 async fn one_that_hangs_is_killed_with_all_that_it_started() {
     let script = Script::new(HANGS);
     let mut timeout = Duration::from_millis(250);
-    // On a busy machine it takes longer to get where it hangs.
+    // On a busy machine, the script needs longer to reach the point where it hangs.
     while fs::read_to_string(script.file("pids")).unwrap_or_default().lines().count() < 3 {
         timeout *= 2;
-        assert!(timeout < PATIENCE, "the script never hangs");
+        assert!(timeout < TEST_TIMEOUT, "the script never hangs");
         let _ = fs::remove_file(script.file("pids"));
         let failed = script.probe(timeout).await.expect_err("it hangs");
-        assert!(failed.starts_with(&format!("check did not exit within {}", shown(timeout))), "{failed}");
+        assert!(
+            failed.starts_with(&format!("check did not exit within {}", format_timeout(timeout))),
+            "{failed}"
+        );
     }
     let pids = script.pids(3).await;
     gone(&pids).await;
@@ -169,16 +176,16 @@ async fn one_that_hangs_is_killed_with_all_that_it_started() {
 
 #[tokio::test]
 async fn what_it_leaves_behind_in_its_group_is_killed_and_not_waited_for() {
-    // The pipe stays open in what is left: its end must not be waited for.
+    // The background process keeps the pipe open, so the probe must not wait for EOF.
     let script = Script::new("sleep 1000 & echo $! >> $DIR/pids; echo fine; exit 0");
-    assert_eq!(script.probe(PATIENCE).await, Ok(()));
+    assert_eq!(script.probe(TEST_TIMEOUT).await, Ok(()));
     gone(&script.pids(1).await).await;
 }
 
 #[tokio::test]
 async fn one_that_fled_its_group_does_not_hold_the_answer_back() {
     let script = Script::new("setsid sleep 1000 & echo $! >> $DIR/pids; echo fled; exit 4");
-    assert_eq!(script.probe(PATIENCE).await, Err("check exited with code 4: fled".into()));
+    assert_eq!(script.probe(TEST_TIMEOUT).await, Err("check exited with code 4: fled".into()));
     let fled = script.pids(1).await;
     let fled = rustix::process::Pid::from_raw(fled[0].cast_signed()).expect("a process");
     let _ = rustix::process::kill_process(fled, rustix::process::Signal::KILL);
@@ -187,7 +194,7 @@ async fn one_that_fled_its_group_does_not_hold_the_answer_back() {
 #[tokio::test]
 async fn there_is_never_more_than_one_at_a_time() {
     let script = Script::new("mkdir $DIR/one || exit 9; echo x >> $DIR/runs; sleep 0.05; rmdir $DIR/one");
-    let (prober, spec) = (Arc::new(script.prober()), script.spec(&[], PATIENCE));
+    let (prober, spec) = (Arc::new(script.prober()), script.spec(&[], TEST_TIMEOUT));
     let mut probes = tokio::task::JoinSet::new();
     for _ in 0..8 {
         let (prober, spec) = (prober.clone(), spec.clone());
@@ -202,7 +209,7 @@ async fn there_is_never_more_than_one_at_a_time() {
 #[tokio::test]
 async fn one_that_is_given_up_leaves_nothing_behind_and_the_next_one_runs() {
     let script = Script::new(&format!("[ -e $DIR/pids ] && exit 0; {HANGS}"));
-    let (prober, spec) = (Arc::new(script.prober()), script.spec(&[], PATIENCE));
+    let (prober, spec) = (Arc::new(script.prober()), script.spec(&[], TEST_TIMEOUT));
     let asked = tokio::spawn({
         let (prober, spec) = (prober.clone(), spec.clone());
         async move { prober.probe(&spec, address()).await }
@@ -216,7 +223,7 @@ async fn one_that_is_given_up_leaves_nothing_behind_and_the_next_one_runs() {
 
 #[tokio::test]
 async fn it_runs_where_and_as_whom_it_is_told() {
-    // Becoming who one is needs no rights.
+    // Switching to the current user needs no privileges.
     let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
     let script = Script::new(&format!("[ \"$(id -u):$(id -g):$PWD\" = {uid}:{gid}:/tmp ]"));
     let found = Surroundings {
@@ -225,13 +232,13 @@ async fn it_runs_where_and_as_whom_it_is_told() {
         working_directory: Some("/tmp".into()),
     };
     let prober = ServiceProber::new(move || Ok(found.clone()));
-    assert_eq!(prober.probe(&script.spec(&[], PATIENCE), address()).await, Ok(()));
+    assert_eq!(prober.probe(&script.spec(&[], TEST_TIMEOUT), address()).await, Ok(()));
 }
 
 #[tokio::test]
 async fn what_is_not_there_to_be_given_is_the_reason() {
     let prober = ServiceProber::new(|| Err("there is no user www on this host".to_owned()));
-    let spec = ProbeSpec::Command { argv: vec!["/bin/true".into()], timeout: PATIENCE };
+    let spec = ProbeSpec::Command { argv: vec!["/bin/true".into()], timeout: TEST_TIMEOUT };
     let failed = prober.probe(&spec, address()).await.map_err(|failure| failure.to_string());
     assert_eq!(failed, Err("run /bin/true: there is no user www on this host".into()));
 }

@@ -9,7 +9,7 @@ use ports::{
 use super::*;
 use crate::script::Script;
 
-/// A balancer whose state is files.
+/// A balancer script that keeps its state in files.
 const FILES: &str = r#"
 port=$DEPLOYINATOR_TARGET_PORT
 if [ -e fail ]; then code=$(cat fail); rm fail; echo refused >&2; exit "$code"; fi
@@ -144,8 +144,8 @@ async fn only_an_idle_host_reuses_an_answer_and_only_a_good_one() {
     files.1.join(&one).await.unwrap();
     assert_eq!(asks(idle).await, (TargetHealth::InService, true));
     assert_eq!(asks(idle).await, (TargetHealth::InService, false));
-    assert_eq!(asks(CHANGE_AGE).await, (TargetHealth::InService, true));
-    files.1.queue.0.lock().await.in_service.values_mut().for_each(|at| *at -= REUSE_FOR);
+    assert_eq!(asks(MAX_AGE_DURING_CHANGE).await, (TargetHealth::InService, true));
+    files.1.queue.0.lock().await.in_service.values_mut().for_each(|at| *at -= HEALTH_CACHE_TTL);
     assert_eq!(asks(idle).await, (TargetHealth::InService, true));
     files.1.leave(&one).await.unwrap();
     assert_eq!(asks(idle).await, (TargetHealth::Absent, true));

@@ -93,7 +93,7 @@ async fn a_failed_or_empty_droplet_list_terminates_nothing() {
     let script = Script::new("");
     script.write("list", &json!([droplet(1, 1, "active"), droplet(2, 2, "active")]).to_string());
     run(&script, DOCTL, "droplets web").await.unwrap();
-    // As with the token of another team.
+    // Simulates an API token that belongs to another team.
     script.write("get-1", &api_error("droplets/1", 404));
     script.write("get-2", &api_error("droplets/2", 404));
     for (list, expected) in [

@@ -87,6 +87,6 @@ fn parse_line(text: &str, options: &InventoryOptions) -> Result<Listed, String> 
         None | Some(State::Present) => ListedState::Present,
         Some(State::Terminated) => ListedState::Terminated,
     };
-    // The order of the lines is no substitute for `launched`: DNS, for one, varies it.
+    // Line order cannot replace `launched`, because sources such as DNS vary the order.
     Ok(Listed { host, address, zone, launched: launched.unwrap_or(0), state })
 }

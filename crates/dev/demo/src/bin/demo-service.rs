@@ -1,4 +1,4 @@
-//! `demo-service`: what the demo and the tests roll.
+//! `demo-service`: the service that the demo and the tests deploy.
 
 use std::process::ExitCode;
 

@@ -2,38 +2,36 @@
 
 use std::{net::SocketAddr, path::PathBuf, process::Child};
 
-/// One agent.
+/// The launch settings, files and process of one agent.
 #[derive(Debug)]
 pub struct Agent {
-    /// Its host.
     pub host: String,
-    /// Where it listens.
+    /// The listen address.
     pub address: SocketAddr,
-    /// Where the others reach it: its own address, or a proxy in front of it.
+    /// The address that peers connect to: the listen address, or that of a proxy.
     pub advertised: SocketAddr,
-    /// What its program is run under, such as `unshare` with its arguments; nothing as a rule.
+    /// A wrapper command, such as `unshare` with its arguments. Usually empty.
     pub under: Vec<String>,
-    /// Its program, where that is another build than the other agents'.
+    /// Overrides the fleet's agent executable, for example with an earlier release.
     pub program: Option<PathBuf>,
-    /// What is added to its environment.
+    /// Additional environment variables.
     pub environment: Vec<(String, String)>,
-    /// Its configuration file.
+    /// The configuration file.
     pub config: PathBuf,
-    /// What it logged, in all its runs.
+    /// The log file, which is kept across restarts.
     pub log: PathBuf,
-    /// Its state directory.
+    /// The state directory.
     pub state: PathBuf,
     pub(super) child: Option<Child>,
 }
 
 impl Agent {
-    /// Whether it was started, and not stopped by us since.
+    /// Whether the agent has been started and not stopped. Does not detect a crash.
     #[must_use]
     pub fn runs(&self) -> bool {
         self.child.is_some()
     }
 
-    /// Its process, while it runs.
     #[must_use]
     pub fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)

@@ -11,7 +11,7 @@ use crate::{
     trust::PERSON,
 };
 
-/// What the file of `host` says.
+/// Renders the configuration file of `host`.
 pub(super) fn text(
     state: &Path,
     tls: &Path,
@@ -49,7 +49,7 @@ pub(super) fn text(
     )
 }
 
-/// How agents speak to each other, and who may do what.
+/// The sections for TLS and roles.
 fn transport(tls: &Path, shape: &Shape) -> String {
     if shape.plaintext {
         return String::new();
@@ -57,7 +57,7 @@ fn transport(tls: &Path, shape: &Shape) -> String {
     format!("[transport]\ntls = \"{}\"\n\n[people.{PERSON}]\nrole = \"admin\"\n\n", tls.display())
 }
 
-/// What the file of an instance says: not who it is, but what it is one of.
+/// Renders the configuration of an EC2 instance. The host name is omitted, because it comes from the metadata service.
 fn in_cloud(
     state: &Path,
     tls: &Path,

@@ -1,4 +1,4 @@
-//! One client with one kept connection.
+//! An HTTP client with a single keep-alive connection.
 
 use std::{
     convert::Infallible,
@@ -18,36 +18,35 @@ use ports::fault::Chain;
 use tokio::net::TcpStream;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::{pieces::Pieces, service::RELEASE_HEADER};
+use crate::{service::RELEASE_HEADER, slow_body::SlowBody};
 
-/// Most bytes of a bad answer's text that its reason repeats.
+/// Maximum length of an error response's body to quote in a failure reason.
 const TEXT_LIMIT_BYTES: usize = 80;
 
 pub(super) struct Caller {
     target: SocketAddr,
-    keep: Option<Duration>,
-    kept: Option<Connection>,
+    max_age: Option<Duration>,
+    idle: Option<Connection>,
     connections: u64,
 }
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
 struct Connection {
-    made: Instant,
+    opened_at: Instant,
     sender: SendRequest<Body>,
     _running: AbortOnDropHandle<()>,
 }
 
-/// What is asked of the service.
-pub(super) enum Asked {
+pub(super) enum RequestSpec {
     /// A path, with its query.
     Get(String),
-    /// An upload that takes so long to send.
+    /// An upload that is spread over this duration.
     Upload(Duration),
 }
 
-impl Asked {
-    /// As a reason names it: what differs only in its query is the same.
+impl RequestSpec {
+    /// The label for failure reasons. It omits the query, so that similar failures are grouped.
     fn name(&self) -> String {
         match self {
             Self::Get(path) => format!("GET {}", path.split('?').next().unwrap_or(path)),
@@ -59,52 +58,52 @@ impl Asked {
         let (builder, body) = match self {
             Self::Get(path) => (Request::get(path), Empty::new().boxed_unsync()),
             Self::Upload(takes) => {
-                (Request::post("/upload"), Pieces::new(*takes, Bytes::from_static(b"!")).boxed_unsync())
+                (Request::post("/upload"), SlowBody::new(*takes, Bytes::from_static(b"!")).boxed_unsync())
             }
         };
         builder.header("host", "demo").body(body)
     }
 }
 
-/// How a request ended.
-pub(super) struct Ended {
-    /// The release that answered, or why there is no good answer.
+pub(super) struct CallResult {
+    /// The release that responded, or the failure reason.
     pub(super) outcome: Result<String, String>,
-    /// Connections that were made for it.
+    /// Connection attempts for this request.
     pub(super) connections: u64,
 }
 
 impl Caller {
-    pub(super) fn new(target: SocketAddr, keep: Option<Duration>) -> Self {
-        Self { target, keep, kept: None, connections: 0 }
+    pub(super) fn new(target: SocketAddr, max_age: Option<Duration>) -> Self {
+        Self { target, max_age, idle: None, connections: 0 }
     }
 
-    /// Sends one request, and reads its answer to the end.
-    pub(super) async fn call(&mut self, asked: &Asked, patience: Duration) -> Ended {
+    /// Sends one request and reads the whole response.
+    pub(super) async fn call(&mut self, spec: &RequestSpec, timeout: Duration) -> CallResult {
         self.connections = 0;
-        let outcome = match tokio::time::timeout(patience, self.exchange(asked)).await {
+        let outcome = match tokio::time::timeout(timeout, self.exchange(spec)).await {
             Ok(outcome) => outcome,
             Err(_) => Err("no complete answer in time".to_owned()),
         };
-        let outcome = outcome.map_err(|why| format!("{}: {why}", asked.name()));
-        Ended { outcome, connections: self.connections }
+        let outcome = outcome.map_err(|why| format!("{}: {why}", spec.name()));
+        CallResult { outcome, connections: self.connections }
     }
 
-    async fn exchange(&mut self, asked: &Asked) -> Result<String, String> {
-        // Taken out, so that a connection whose exchange did not end well is never used again.
-        let is_young = |kept: &Connection| self.keep.is_none_or(|keep| kept.made.elapsed() < keep);
-        let (connection, response) = match self.kept.take().filter(is_young) {
-            Some(kept) => match send(kept, asked).await {
+    async fn exchange(&mut self, spec: &RequestSpec) -> Result<String, String> {
+        // The connection is put back only after a complete response, so a broken one is never reused.
+        let is_young =
+            |idle: &Connection| self.max_age.is_none_or(|max_age| idle.opened_at.elapsed() < max_age);
+        let (connection, response) = match self.idle.take().filter(is_young) {
+            Some(idle) => match send(idle, spec).await {
                 Sent::Answered(connection, response) => (connection, response),
                 Sent::Failed(why) => return Err(why),
-                Sent::Unsent(_) => self.send_anew(asked).await?,
+                Sent::Unsent(_) => self.send_on_new_connection(spec).await?,
             },
-            None => self.send_anew(asked).await?,
+            None => self.send_on_new_connection(spec).await?,
         };
         let (head, body) = response.into_parts();
         let body =
             body.collect().await.map_err(|error| format!("read the answer: {}", Chain(&error)))?.to_bytes();
-        self.kept = Some(connection);
+        self.idle = Some(connection);
         if !head.status.is_success() {
             let text = String::from_utf8_lossy(&body[..body.len().min(TEXT_LIMIT_BYTES)]).trim().to_owned();
             return Err(format!("answered {}: {text}", head.status.as_u16()));
@@ -113,10 +112,13 @@ impl Caller {
         Ok(release.unwrap_or("unknown").to_owned())
     }
 
-    async fn send_anew(&mut self, asked: &Asked) -> Result<(Connection, Response<Incoming>), String> {
+    async fn send_on_new_connection(
+        &mut self,
+        spec: &RequestSpec,
+    ) -> Result<(Connection, Response<Incoming>), String> {
         self.connections += 1;
         let connection = connect(self.target).await?;
-        match send(connection, asked).await {
+        match send(connection, spec).await {
             Sent::Answered(connection, response) => Ok((connection, response)),
             Sent::Failed(why) | Sent::Unsent(why) => Err(why),
         }
@@ -125,17 +127,17 @@ impl Caller {
 
 enum Sent {
     Answered(Connection, Response<Incoming>),
-    /// It was sent, at least in part, and not answered.
+    /// The request was at least partly sent, and got no response.
     Failed(String),
-    /// The connection had ended before anything of the request was written to it.
+    /// The connection closed before any of the request was written.
     Unsent(String),
 }
 
-async fn send(mut connection: Connection, asked: &Asked) -> Sent {
+async fn send(mut connection: Connection, spec: &RequestSpec) -> Sent {
     if let Err(error) = connection.sender.ready().await {
         return Sent::Unsent(format!("send: {}", Chain(&error)));
     }
-    let request = match asked.request() {
+    let request = match spec.request() {
         Ok(request) => request,
         Err(error) => return Sent::Failed(format!("make the request: {}", Chain(&error))),
     };
@@ -155,7 +157,7 @@ async fn connect(target: SocketAddr) -> Result<Connection, String> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| format!("connect: {}", Chain(&error)))?;
-    // Its errors reach the caller through the answer and its body.
+    // Connection errors reach the caller through the response and its body.
     let running = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
-    Ok(Connection { made: Instant::now(), sender, _running: running })
+    Ok(Connection { opened_at: Instant::now(), sender, _running: running })
 }

@@ -6,20 +6,20 @@ use std::{
     path::Path,
 };
 
-/// Appends one line to `file`, in one write, and makes it last. The number of lines is the number of runs.
+/// Records a run by appending one line to `file` in a single write, and syncs the file.
 ///
 /// # Errors
-/// When the file cannot be written.
+/// The file cannot be written.
 pub fn record(file: &Path, line: &str) -> io::Result<()> {
     let mut file = OpenOptions::new().create(true).append(true).open(file)?;
     file.write_all(format!("{}\n", line.replace('\n', " ")).as_bytes())?;
     file.sync_all()
 }
 
-/// How many runs `file` tells of; none when there is no file.
+/// The number of runs recorded in `file`; 0 if it does not exist.
 ///
 /// # Errors
-/// When the file is there and cannot be read.
+/// The file exists but cannot be read.
 pub fn runs(file: &Path) -> io::Result<usize> {
     match std::fs::read_to_string(file) {
         Ok(text) => Ok(text.lines().count()),

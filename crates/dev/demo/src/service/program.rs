@@ -14,14 +14,14 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::{
     Options, STOP_GRACE, Service, migrate,
-    odd::{self, Odd},
+    quirks::{self, Quirks},
 };
 use crate::timeline::{Mark, Moment};
 
-/// Its name.
+/// The executable's file name.
 pub const NAME: &str = "demo-service";
 
-/// Serves, or migrates.
+/// Run the demo's HTTP service or its migration.
 #[derive(Debug, Parser)]
 #[command(name = NAME)]
 struct Arguments {
@@ -31,40 +31,40 @@ struct Arguments {
     /// Address to listen on.
     #[arg(long, env = "DEMO_BIND", default_value_t = IpAddr::V4(Ipv4Addr::LOCALHOST))]
     bind: IpAddr,
-    /// Release to name in answers.
+    /// Release to report in responses.
     #[arg(long, env = "DEPLOYINATOR_RELEASE", default_value = "unknown")]
     release: String,
-    /// Host to name in answers.
+    /// Host to report in responses.
     #[arg(long, env = "DEPLOYINATOR_HOST", default_value = "unknown")]
     host: String,
-    /// Time before it listens.
+    /// Delay before listening.
     #[arg(long, env = "DEMO_START_MS", default_value_t = 0, value_name = "MS")]
     start_ms: u64,
-    /// Time from its last request to its end, once it was told to stop.
+    /// Delay between finishing the last request and exiting, during shutdown.
     #[arg(long, env = "DEMO_STOP_MS", default_value_t = 0, value_name = "MS")]
     stop_ms: u64,
-    /// File to which it adds a line for each moment of its life.
+    /// File to append lifecycle events to.
     #[arg(long, env = "DEMO_TIMELINE", value_name = "FILE")]
     timeline: Option<PathBuf>,
-    /// How this release is bad.
+    /// Failure to simulate.
     #[arg(long, env = "DEMO_BAD")]
     bad: Option<Bad>,
     /// Short for `--bad health`, from the environment.
     #[arg(long, env = "DEMO_UNHEALTHY", hide = true, value_parser = FalseyValueParser::new())]
     unhealthy: bool,
     #[command(flatten)]
-    odd: Odd,
+    quirks: Quirks,
     #[command(subcommand)]
     command: Option<Command>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Bad {
-    /// It runs, and answers its health checks with 503.
+    /// Respond to health checks with 503.
     Health,
-    /// It exits with 1 instead of listening.
+    /// Exit with 1 instead of listening.
     Exit,
-    /// It answers requests with 500, and its health checks with 200.
+    /// Respond to requests with 500, but to health checks with 200.
     Requests,
 }
 
@@ -72,19 +72,19 @@ enum Bad {
 enum Command {
     /// Appends one line to a file instead of serving.
     Migrate {
-        /// The file.
+        /// File to append to.
         #[arg(long, value_name = "FILE")]
         count_file: PathBuf,
-        /// Fails after that.
+        /// Fail after appending the line.
         #[arg(long, env = "DEMO_MIGRATE_FAIL", value_parser = FalseyValueParser::new())]
         fail: bool,
-        /// Time that it takes.
+        /// Duration of the migration.
         #[arg(long, env = "DEMO_MIGRATE_MS", default_value_t = 0, value_name = "MS")]
         take_ms: u64,
     },
 }
 
-/// Does what the command line says.
+/// Parses the arguments, and runs the service or the migration.
 #[must_use]
 pub fn main() -> ExitCode {
     let arguments = Arguments::parse();
@@ -92,7 +92,9 @@ pub fn main() -> ExitCode {
         Some(Command::Migrate { count_file, fail, take_ms }) => {
             migrate(&arguments, count_file, *fail, Duration::from_millis(*take_ms))
         }
-        None if arguments.odd.fork => arguments.odd.fork_away().context("start again in the background"),
+        None if arguments.quirks.fork => {
+            arguments.quirks.daemonize().context("start again in the background")
+        }
         None => serve(&arguments),
     };
     match done {
@@ -114,22 +116,23 @@ fn migrate(arguments: &Arguments, file: &std::path::Path, fail: bool, take: Dura
     Ok(())
 }
 
-/// Says in the timeline, where one was asked for, what happens now.
+/// Appends an event to the timeline, if one is configured.
 fn mark(arguments: &Arguments, moment: Moment) -> anyhow::Result<()> {
     let Some(file) = &arguments.timeline else { return Ok(()) };
     let written = Mark::write(file, &arguments.host, moment);
     written.map_err(|error| anyhow::Error::new(error).context(format!("write {}", file.display())))
 }
 
-/// Runs until it is told to stop. What still listens then is returned.
-async fn run(odd: &Odd, service: Service, told: impl Future<Output = ()>) -> Option<Service> {
+/// Runs until `shutdown` resolves. Returns the service unless it has already closed its port.
+async fn run(quirks: &Quirks, service: Service, shutdown: impl Future<Output = ()>) -> Option<Service> {
     let mut service = Some(service);
-    let (mut told, mut speaks, mut closing) = (pin!(told), pin!(odd.speak()), pin!(odd.closing()));
-    let mut spoke = false;
+    let (mut shutdown, mut ready, mut closing) =
+        (pin!(shutdown), pin!(quirks.report_ready()), pin!(quirks.closing()));
+    let mut is_ready = false;
     loop {
         tokio::select! {
-            () = &mut told => return service,
-            () = &mut speaks, if !spoke => spoke = true,
+            () = &mut shutdown => return service,
+            () = &mut ready, if !is_ready => is_ready = true,
             () = &mut closing, if service.is_some() => {
                 println!("closes its port");
                 if let Some(service) = service.take() {
@@ -143,21 +146,21 @@ async fn run(odd: &Odd, service: Service, told: impl Future<Output = ()>) -> Opt
 #[tokio::main]
 async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
     mark(arguments, Moment::Began)?;
-    // Before anything else, so that no signal finds the service without a handler.
-    let term = (!arguments.odd.die_on_term).then(|| signal(SignalKind::terminate())).transpose()?;
+    // Install the handlers first, so that an early signal is handled too.
+    let term = (!arguments.quirks.die_on_term).then(|| signal(SignalKind::terminate())).transpose()?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let heeds_term = !arguments.odd.ignore_term;
-    let told = async move {
+    let handles_term = !arguments.quirks.ignore_term;
+    let shutdown = async move {
         tokio::select! {
-            Some(()) = async { term?.recv().await }, if heeds_term => (),
+            Some(()) = async { term?.recv().await }, if handles_term => (),
             _ = interrupt.recv() => (),
         }
     };
-    tokio::pin!(told);
-    arguments.odd.begin().context("begin what it was told to do")?;
+    tokio::pin!(shutdown);
+    arguments.quirks.begin().context("begin what it was told to do")?;
     tokio::select! {
         () = tokio::time::sleep(Duration::from_millis(arguments.start_ms)) => (),
-        () = &mut told => return Ok(()),
+        () = &mut shutdown => return Ok(()),
     }
     anyhow::ensure!(arguments.bad != Some(Bad::Exit), "{} was built to exit", arguments.release);
     let listen = SocketAddr::new(arguments.bind, arguments.port);
@@ -169,10 +172,10 @@ async fn serve(arguments: &Arguments) -> anyhow::Result<()> {
         .map_err(|error| anyhow::Error::new(error).context(format!("listen on {listen}")))?;
     mark(arguments, Moment::Listens)?;
     println!("{} listens on {}", arguments.release, service.address());
-    let service = run(&arguments.odd, service, told).await;
+    let service = run(&arguments.quirks, service, shutdown).await;
     mark(arguments, Moment::Told)?;
     println!("{} stops", arguments.release);
-    odd::say("STOPPING=1");
+    quirks::notify("STOPPING=1");
     if let Some(service) = service {
         service.stop(STOP_GRACE).await;
     }

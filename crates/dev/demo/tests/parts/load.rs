@@ -1,4 +1,4 @@
-//! The load sees nothing of a fleet that is rolled well, and sees it when one is not.
+//! The load generator reports no failures during a graceful rollout, and detects them otherwise.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -57,7 +57,7 @@ impl Fleet {
         self.until(index, TargetHealth::InService).await;
     }
 
-    /// Takes a host from the balancer and gives it another release, the way an agent does.
+    /// Drains a host and replaces its release, as an agent does.
     async fn change(&mut self, index: usize, release: &str) {
         let address = self.services[index].address();
         self.client.leave(&self.target(index)).await.unwrap();
@@ -67,7 +67,7 @@ impl Fleet {
         self.admit(index).await;
     }
 
-    /// A load on the fleet that has this many long requests, and short ones, in flight.
+    /// Starts a load with `long_workers` concurrent long requests, plus short ones.
     async fn load(&self, long_workers: usize) -> Load {
         let target = self.server.data_address();
         let options = LoadOptions { long_workers, long_ms: 200..=400, ..LoadOptions::new(target) };
@@ -82,7 +82,7 @@ async fn serve(listen: SocketAddr, release: &str, host: &str) -> Service {
     Service::start(Options { listen, release, host, healthy: true, fails_requests: false }).await.unwrap()
 }
 
-/// Waits until so many more long requests, and at least as many short ones, have ended.
+/// Waits until `by` more long requests, and at least as many short ones, have finished.
 async fn grow(load: &Load, by: u64) {
     let before = load.snapshot();
     wait_for("the load to go on", || async {
@@ -117,7 +117,7 @@ async fn a_fleet_that_is_rolled_well_fails_no_request() {
 async fn the_control_bites_without_a_drain() {
     let mut fleet = Fleet::start("r1").await;
     fleet.server.set_faults(Faults { drain_off: true, ..Faults::default() });
-    // So many that no host is ever without one.
+    // Enough workers that every host always has a long request in flight.
     let load = fleet.load(24).await;
     for index in 0..HOSTS.len() {
         grow(&load, 2).await;
@@ -144,8 +144,7 @@ async fn a_host_that_is_killed_shows() {
     fleet.server.shutdown().await;
 }
 
-/// A server of one connection at a time. It answers the first request of each well and closes the connection; the
-/// answer to the `bad`th request breaks off.
+/// Serves one connection at a time, and closes each after one response. Response number `bad` is truncated.
 async fn closing_server(bad: u32) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

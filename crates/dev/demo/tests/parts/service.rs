@@ -30,7 +30,7 @@ fn command() -> Command {
     command
 }
 
-/// Starts the program, and reads from its output where it listens.
+/// Starts the program, and reads the listen address from its output.
 async fn serve(command: &mut Command) -> (Child, SocketAddr) {
     let mut child = command.spawn().unwrap();
     let mut line = String::new();
@@ -40,7 +40,7 @@ async fn serve(command: &mut Command) -> (Child, SocketAddr) {
     (child, address)
 }
 
-/// One GET over a connection of its own; its answer has begun.
+/// Sends a GET over a new connection, and returns once the response headers arrive.
 async fn begin(address: SocketAddr, path: &str) -> Response<Incoming> {
     let stream = TcpStream::connect(address).await.unwrap();
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
@@ -161,7 +161,7 @@ async fn it_heeds_no_sigterm_if_it_is_told_so() {
     assert_eq!(child.try_wait().unwrap(), None);
 }
 
-/// Ends every process that carries this in its environment.
+/// On drop, kills every process that has this marker in its environment.
 struct Marked(String);
 
 impl Marked {

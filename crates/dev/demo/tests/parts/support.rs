@@ -1,10 +1,10 @@
-//! Waits with a deadline that say what they waited for.
+//! Polling helpers with descriptive timeouts.
 
 use std::{future::Future, time::Duration};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// Polls until there is something, and panics with what it waited for.
+/// Polls until `look` returns a value. Panics with `what` on timeout.
 pub(crate) async fn wait_for<T, F: Future<Output = Option<T>>>(what: &str, look: impl Fn() -> F) -> T {
     let poll = async {
         loop {

@@ -1,4 +1,4 @@
-//! How a fleet on loopback is asked.
+//! Client access to a fleet on loopback.
 
 use std::{process::Command, time::Duration};
 
@@ -10,20 +10,19 @@ use tokio::time::timeout;
 use super::Fleet;
 use crate::trust;
 
-/// Longest wait for the answer of one agent.
-const ANSWER: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Fleet {
     /// The certificate of one host.
     ///
     /// # Errors
-    /// The fleet speaks plaintext.
+    /// The fleet does not use TLS.
     pub fn credentials_of(&self, number: usize) -> Result<Credentials> {
         let folder = self.dir.join(format!("{}.tls", self.agents[number].host));
         Credentials::open(&folder).context("use a host's certificate")
     }
 
-    /// The command line, pointed at this fleet.
+    /// A CLI command with this fleet's addresses and credentials.
     #[must_use]
     pub fn cli(&self) -> Command {
         let mut command = Command::new(&self.programs.cli);
@@ -34,23 +33,23 @@ impl Fleet {
         command
     }
 
-    /// The status as one agent answers it.
+    /// Requests the status from one agent.
     ///
     /// # Errors
-    /// It does not answer.
+    /// The request fails or times out.
     pub async fn status_of(&self, number: usize) -> Result<StatusResponse> {
         let address = self.agents[number].address;
-        let asked = async {
+        let request = async {
             let mut client = DeployinatorClient::new(trust::connect(address).await?);
             anyhow::Ok(client.status(StatusRequest { service: None }).await?.into_inner())
         };
-        timeout(ANSWER, asked).await.with_context(|| format!("{address} did not answer"))?
+        timeout(REQUEST_TIMEOUT, request).await.with_context(|| format!("{address} did not answer"))?
     }
 
-    /// The status, from whichever agent answers with a fresh one.
+    /// Tries the running agents in order, and returns the first status that is not stale.
     ///
     /// # Errors
-    /// None does.
+    /// No agent returns a fresh status.
     pub async fn status(&self) -> Result<StatusResponse> {
         for number in 0..self.agents.len() {
             if self.agents[number].child.is_some()

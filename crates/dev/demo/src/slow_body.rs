@@ -1,4 +1,4 @@
-//! A body that comes in pieces, of an answer or of an upload: a dot now and then, and a line at its end.
+//! A slowly streamed request or response body: dots at regular intervals, then a final line.
 
 use std::{
     convert::Infallible,
@@ -11,17 +11,17 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame};
 use tokio::time::{Sleep, sleep};
 
-/// Pieces before the last line.
+/// Number of chunks before the final line.
 const DOTS: u32 = 4;
 
-pub(crate) struct Pieces {
+pub(crate) struct SlowBody {
     dots: u32,
     gap: Duration,
     pause: Pin<Box<Sleep>>,
     line: Option<Bytes>,
 }
 
-impl Pieces {
+impl SlowBody {
     /// A body that is complete after `time`, with `line` at its end.
     pub(crate) fn new(time: Duration, line: Bytes) -> Self {
         let gap = time / DOTS;
@@ -29,7 +29,7 @@ impl Pieces {
     }
 }
 
-impl Body for Pieces {
+impl Body for SlowBody {
     type Data = Bytes;
     type Error = Infallible;
 

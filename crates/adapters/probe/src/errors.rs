@@ -1,10 +1,10 @@
-//! Words that all kinds of probe share.
+//! Error formatting and classification for all kinds of probe.
 
 use std::io;
 
-pub(crate) use subprocess::process::shown;
+pub(crate) use subprocess::process::format_timeout;
 
-/// The kind of error where there is a word for it: the system's own words add only a number.
+/// Describes an error by its kind if possible, because the OS message only adds the error number.
 pub(crate) fn reason(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::Other => error.to_string(),
@@ -15,8 +15,8 @@ pub(crate) fn reason(error: &io::Error) -> String {
     }
 }
 
-/// Whether the host had no means to ask: files, memory or ports of its own.
-pub(crate) fn lacks_means(error: &io::Error) -> bool {
+/// Whether the probing host has run out of file descriptors, memory or local ports.
+pub(crate) fn is_resource_exhaustion(error: &io::Error) -> bool {
     use rustix::io::Errno;
     let short = [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::ADDRNOTAVAIL];
     error.raw_os_error().is_some_and(|error| short.contains(&Errno::from_raw_os_error(error)))
@@ -30,10 +30,10 @@ mod tests {
     fn what_the_host_lacks_is_no_word_on_the_service() {
         use rustix::io::Errno;
         for errno in [Errno::MFILE, Errno::NFILE, Errno::NOMEM, Errno::NOBUFS, Errno::ADDRNOTAVAIL] {
-            assert!(lacks_means(&errno.into()), "{errno}");
+            assert!(is_resource_exhaustion(&errno.into()), "{errno}");
         }
         for errno in [Errno::CONNREFUSED, Errno::CONNRESET, Errno::TIMEDOUT, Errno::HOSTUNREACH] {
-            assert!(!lacks_means(&errno.into()), "{errno}");
+            assert!(!is_resource_exhaustion(&errno.into()), "{errno}");
         }
     }
 }

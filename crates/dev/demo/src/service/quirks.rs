@@ -1,4 +1,4 @@
-//! What a service may do that a good one does not, one switch each; and the word that a good one gives when it is asked.
+//! Flags that make the service misbehave, and its `sd_notify` support.
 
 use std::{
     env,
@@ -16,51 +16,51 @@ use std::{
 
 use clap::{Args, builder::FalseyValueParser};
 
-/// Names the socket that takes a service's word.
+/// The variable with the address of the `sd_notify` socket.
 const SOCKET: &str = "NOTIFY_SOCKET";
-/// What asks for [`Odd::fork`].
+/// The flag and the variable that enable [`Quirks::fork`].
 const FORK: (&str, &str) = ("--fork", "DEMO_FORK");
 
-/// How a service is odd.
+/// Optional misbehaviour, for tests.
 #[derive(Debug, Clone, Default, Args)]
-pub struct Odd {
-    /// Starts itself anew in the background, and exits with 0.
+pub struct Quirks {
+    /// Restart in the background, and exit with 0.
     #[arg(long, env = "DEMO_FORK", value_parser = FalseyValueParser::new())]
     pub fork: bool,
-    /// Takes no notice of SIGTERM.
+    /// Ignore SIGTERM.
     #[arg(long, env = "DEMO_IGNORE_TERM", value_parser = FalseyValueParser::new())]
     pub ignore_term: bool,
-    /// Has no handler for SIGTERM, so that it dies at once, with its requests.
+    /// Install no SIGTERM handler, so that the signal aborts in-flight requests.
     #[arg(long, env = "DEMO_DIE_ON_TERM", value_parser = FalseyValueParser::new())]
     pub die_on_term: bool,
-    /// Starts so many processes that stay, every second one in a session of its own, and all orphans.
+    /// Number of long-running orphan processes to start. Every second one gets its own session.
     #[arg(long, env = "DEMO_GRANDCHILDREN", default_value_t = 0, value_name = "COUNT")]
     pub grandchildren: u32,
-    /// Writes so much to its output, as fast as it can.
+    /// Number of bytes to write to standard output as fast as possible.
     #[arg(long, env = "DEMO_SPEW_BYTES", default_value_t = 0, value_name = "BYTES")]
     pub spew_bytes: u64,
-    /// Closes its port so long after it opened it, and runs on.
+    /// Close the port after this delay, but keep running.
     #[arg(long, env = "DEMO_CLOSE_MS", value_name = "MS")]
     pub close_ms: Option<u64>,
-    /// Says that it is ready so long after it listens, if it is asked to say so.
+    /// Delay between listening and sending READY=1, if NOTIFY_SOCKET is set.
     #[arg(long, env = "DEMO_READY_MS", default_value_t = 0, value_name = "MS")]
     pub ready_ms: u64,
 }
 
-impl Odd {
-    /// Starts this very program again without the switch for that; the caller exits.
+impl Quirks {
+    /// Spawns this program again without `--fork`. The caller must then exit.
     ///
     /// # Errors
-    /// It cannot be started.
-    pub fn fork_away(&self) -> io::Result<()> {
+    /// The process cannot be spawned.
+    pub fn daemonize(&self) -> io::Result<()> {
         let arguments = env::args_os().skip(1).filter(|argument| argument != FORK.0);
         Command::new(env::current_exe()?).args(arguments).env_remove(FORK.1).spawn().map(drop)
     }
 
-    /// Starts what is to stay, and begins to write.
+    /// Starts the orphan processes and the output flood, if requested.
     ///
     /// # Errors
-    /// Something cannot be started.
+    /// A process cannot be spawned.
     pub fn begin(&self) -> io::Result<()> {
         for number in 0..self.grandchildren {
             let session = if number % 2 == 0 { "" } else { "setsid " };
@@ -74,7 +74,7 @@ impl Odd {
         Ok(())
     }
 
-    /// Waits until the port is to be closed; for ever, if it is to stay open.
+    /// Resolves after `close_ms`, or never if that is unset.
     pub async fn closing(&self) {
         match self.close_ms {
             Some(ms) => tokio::time::sleep(Duration::from_millis(ms)).await,
@@ -82,32 +82,32 @@ impl Odd {
         }
     }
 
-    /// Says that it is ready, when that is due.
-    pub async fn speak(&self) {
-        say("STATUS=warming up");
+    /// Reports readiness after `ready_ms`.
+    pub async fn report_ready(&self) {
+        notify("STATUS=warming up");
         tokio::time::sleep(Duration::from_millis(self.ready_ms)).await;
-        say("READY=1\nSTATUS=");
+        notify("READY=1\nSTATUS=");
     }
 }
 
-/// Tells whoever asked for the service's word. Nobody: nothing.
-pub fn say(word: &str) {
+/// Sends an `sd_notify` message. Does nothing if `NOTIFY_SOCKET` is unset.
+pub fn notify(message: &str) {
     let Ok(address) = env::var(SOCKET) else { return };
-    let told = || {
+    let send = || {
         let address = match address.strip_prefix('@') {
             Some(name) => SocketAddr::from_abstract_name(name)?,
             None => SocketAddr::from_pathname(&address)?,
         };
-        UnixDatagram::unbound()?.send_to_addr(word.as_bytes(), &address)
+        UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &address)
     };
-    if let Err(error) = told() {
-        eprintln!("say {word:?}: {error}");
+    if let Err(error) = send() {
+        eprintln!("say {message:?}: {error}");
     }
 }
 
-/// Writes numbered lines, which tell whether any is missing.
+/// Writes numbered lines, so that a reader can detect gaps.
 fn spew(bytes: u64) {
-    // Of its own, so that nobody else who has something to say waits for it.
+    // Use a duplicate descriptor, so that other threads do not wait for the stdout lock.
     let Ok(output) = io::stdout().as_fd().try_clone_to_owned() else { return };
     let mut output = io::BufWriter::with_capacity(1 << 16, File::from(output));
     let (mut written, mut number) = (0, 0_u64);
@@ -118,6 +118,6 @@ fn spew(bytes: u64) {
         }
         (written, number) = (written + line.len() as u64, number + 1);
     }
-    // Nobody reads it if that fails.
+    // A failure means that the reader is gone.
     let _ = output.flush();
 }
