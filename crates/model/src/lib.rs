@@ -22,6 +22,8 @@ mod role;
 pub mod signature;
 pub mod spread;
 pub mod system;
+#[cfg(test)]
+mod test_log;
 pub mod text;
 pub mod time;
 

@@ -7,7 +7,7 @@
 //!
 //! `scenario` draws what happens, `world` lets it happen, `shrink` makes the list of faults of a failure small. `forming` draws nothing: it looks
 //! at every order of what can happen to a few hosts that form a cluster. `system` has a world of its own, for system releases.
-//! `gates` adds gates and alarms to either world.
+//! `gates` adds gates and alarms to either world. `logs` records and replays the logs of released fleet levels.
 
 mod chance;
 mod clock;
@@ -15,6 +15,7 @@ mod coverage;
 mod forming;
 mod gates;
 mod invariants;
+mod logs;
 mod scenario;
 mod shrink;
 mod system;
@@ -83,6 +84,8 @@ struct Arguments {
     rate: Option<usize>,
     #[command(flatten)]
     forming: forming::Options,
+    #[command(flatten)]
+    logs: logs::Options,
 }
 
 impl Arguments {
@@ -96,6 +99,11 @@ fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.forming.is_wanted {
         return forming::check(&arguments.forming);
+    }
+    if let Some(result) = logs::run(&arguments.logs, arguments.seeds) {
+        let Err(error) = result else { return ExitCode::SUCCESS };
+        println!("sim: {error:#}");
+        return ExitCode::FAILURE;
     }
     if let Some(seed) = arguments.replay {
         return narrate(if arguments.systems {
@@ -276,6 +284,7 @@ fn guarded(seed: u64, arguments: &Arguments) -> Ended {
             events: 0,
             lasted: 0,
             story: Vec::new(),
+            log: Vec::new(),
         }
     })
 }

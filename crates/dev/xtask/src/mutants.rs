@@ -71,6 +71,9 @@ struct Mutant {
     /// It is looked for with `--gates`.
     #[serde(default)]
     gates: bool,
+    /// The replay of the recorded logs must notice it too.
+    #[serde(default)]
+    replay: bool,
     edit: Vec<plant::Edit>,
 }
 
@@ -104,6 +107,7 @@ pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let wanted: Vec<&Mutant> = catalogue.mutant.iter().filter(|mutant| asked(&mutant.name)).collect();
     ensure!(!wanted.is_empty(), "no bug has {} in its name", options.only.join(" or "));
     let Some(binary) = built(shell, &catalogue)? else { return Ok(ExitCode::FAILURE) };
+    check_replay(shell, &binary, &wanted)?;
     let found = search(&binary, &wanted, options.seeds)?;
     let table = table(&wanted, &found, options.seeds);
     println!("{table}");
@@ -138,6 +142,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     if !formed.succeeded {
         return Ok(StepResult::Failed { report: formed.unseen });
     }
+    check_replay(shell, &binary, &wanted)?;
     let missed = missed(&wanted, &search(&binary, &wanted, SEEDS)?);
     if missed.is_empty() {
         let mut notes: Vec<String> = sim::summary(&formed.output).into_iter().collect();
@@ -145,6 +150,19 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         return Ok(StepResult::Passed { notes });
     }
     Ok(StepResult::Failed { report: format!("not caught within {SEEDS} seeds: {}", missed.join(", ")) })
+}
+
+/// The replay must pass without a bug, and fail with each one that is marked `replay`.
+fn check_replay(shell: &Shell, binary: &Path, wanted: &[&Mutant]) -> Result<()> {
+    let passes = |bug: &str| {
+        let output = sim::replay_command(shell, binary).env(SWITCH, bug).output();
+        output.map(|output| output.status.success()).context("start the replay")
+    };
+    ensure!(passes("")?, "the replay fails without a planted bug: run `cargo verify --only replay`");
+    for mutant in wanted.iter().filter(|mutant| mutant.replay) {
+        ensure!(!passes(&mutant.name)?, "the replay does not notice {}", mutant.name);
+    }
+    Ok(())
 }
 
 fn read(root: &Path) -> Result<Catalogue> {

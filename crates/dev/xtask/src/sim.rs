@@ -3,7 +3,7 @@
 use std::{
     ffi::OsString,
     os::unix::process::CommandExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, ExitCode},
 };
 
@@ -13,6 +13,8 @@ use crate::{build, shell::Shell, verify::StepResult};
 
 /// The simulator's binary.
 pub(crate) const SIM: &str = "deployinator-sim";
+/// The recorded logs of the released fleet levels.
+const LOGS: &str = "crates/dev/sim/logs";
 /// How many seeds `cargo verify` plays, and with which options. A seed with gates takes longer, and reaches its coverage sooner.
 const RUNS: [(&str, &[&str]); 4] =
     [("2000", &[]), ("2000", &["--systems"]), ("500", &["--gates"]), ("500", &["--systems", "--gates"])];
@@ -40,6 +42,20 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         notes.extend(summary(&ran.output));
     }
     Ok(StepResult::Passed { notes })
+}
+
+/// Replays the recorded logs.
+pub(crate) fn replay(shell: &Shell) -> Result<StepResult> {
+    let Some(binary) = build::executable_of_workspace(shell, SIM)? else {
+        return Ok(StepResult::Failed { report: "the simulator was not built".to_owned() });
+    };
+    Ok(shell.run(replay_command(shell, &binary))?.into())
+}
+
+pub(crate) fn replay_command(shell: &Shell, binary: &Path) -> Command {
+    let mut command = Command::new(binary);
+    command.args(["--logs", LOGS]).current_dir(shell.root());
+    command
 }
 
 /// The line in which the simulator sums up.

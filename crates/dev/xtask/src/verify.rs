@@ -183,7 +183,10 @@ mod tests {
     #[test]
     fn every_landing_has_the_default_steps_and_the_shares_together_have_all() {
         let default = names(&[], &Tier::Default);
-        assert_eq!(default, ["fmt", "layers", "house", "dependencies", "features", "build", "sim", "test"]);
+        assert_eq!(
+            default,
+            ["fmt", "layers", "house", "dependencies", "features", "build", "replay", "sim", "test"]
+        );
         let landings: Vec<_> = Share::all().map(|share| names(&[], &Tier::Landing(share))).collect();
         assert!(landings.iter().all(|steps| default.iter().all(|step| steps.contains(step))), "{landings:?}");
         let together: BTreeSet<_> = landings.into_iter().flatten().collect();
@@ -193,6 +196,6 @@ mod tests {
     #[test]
     fn an_unknown_step_is_refused_with_the_known_ones() {
         let error = select(&["tests".to_owned()], &Tier::Default).err().expect("it was found").to_string();
-        assert!(error.contains("\"tests\"") && error.contains("build, sim, test"), "{error}");
+        assert!(error.contains("\"tests\"") && error.contains("replay, sim, test"), "{error}");
     }
 }

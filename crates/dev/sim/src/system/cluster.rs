@@ -120,6 +120,7 @@ impl World {
         let command = Command { proposer: String::new(), sequence: revision.0, at: WallTime(0), act };
         let before = self.gates.is_some().then(|| self.fleet.clone());
         let reply = self.fleet.apply(revision, &command);
+        self.committed.push(command.clone());
         self.tell(|| {
             format!("#{revision} {} -> {reply:?}", serde_json::to_string(&command.act).unwrap_or_default())
         });

@@ -14,7 +14,10 @@ mod service;
 
 use std::collections::BTreeMap;
 
-use model::{ServiceName, fleet::Fleet};
+use model::{
+    ServiceName,
+    fleet::{Command, Fleet},
+};
 
 pub(crate) use self::checks::NAMES;
 use self::{
@@ -56,6 +59,7 @@ struct World {
     coverage: Coverage,
     broken: Option<Broken>,
     story: Option<Vec<String>>,
+    committed: Vec<Command>,
 }
 
 /// Plays one seed. With `narrates`, the result has a line for each step.
@@ -80,6 +84,7 @@ pub(crate) fn run(seed: u64, has_gates: bool, narrates: bool) -> Ended {
         is_done: false,
         gates: has_gates.then(Gates::default),
         history: History::default(),
+        committed: Vec::new(),
         coverage: Coverage::default(),
         broken: None,
     };
@@ -99,6 +104,7 @@ pub(crate) fn run(seed: u64, has_gates: bool, narrates: bool) -> Ended {
         events: world.events,
         lasted: world.at,
         story: world.story.unwrap_or_default(),
+        log: world.committed,
     }
 }
 

@@ -89,6 +89,7 @@ impl World {
         let before = self.fleet.clone();
         let revision = model::Revision(before.revision.0 + 1);
         let reply = Arc::make_mut(&mut self.fleet).apply(revision, command);
+        self.committed.push(command.clone());
         self.told(|| format!("#{revision} {} -> {}", in_words(&command.act), reply_in_words(&reply)));
         let after = self.fleet.clone();
         self.coverage.entry(&before, &after, &command.act, &reply);

@@ -80,6 +80,8 @@ pub(crate) struct Ended {
     pub(crate) lasted: At,
     /// Each step in words, where that was asked for.
     pub(crate) story: Vec<String>,
+    /// The committed commands.
+    pub(crate) log: Vec<Command>,
 }
 
 /// Everything.
@@ -119,6 +121,7 @@ pub(crate) struct World {
     pub(crate) coverage: Coverage,
     pub(crate) rollouts: u64,
     pub(crate) story: Option<Vec<String>>,
+    committed: Vec<Command>,
 }
 
 type Slot = usize;
@@ -135,6 +138,7 @@ pub(crate) fn run(scenario: &Scenario, tell: bool) -> Ended {
         events,
         lasted: world.at,
         story: world.story.unwrap_or_default(),
+        log: world.committed,
     }
 }
 
@@ -176,6 +180,7 @@ impl World {
             coverage: Coverage::default(),
             rollouts: 0,
             story: tell.then(Vec::new),
+            committed: Vec::new(),
             scenario,
         };
         for _ in 0..world.scenario.hosts {

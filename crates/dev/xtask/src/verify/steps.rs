@@ -30,7 +30,7 @@ pub(super) enum When {
 }
 
 /// All checks, in the order in which they are run.
-pub(super) const STEPS: [Step; 21] = [
+pub(super) const STEPS: [Step; 22] = [
     Step { name: "fmt", about: "the formatting is rustfmt's", when: When::Quick, run: fmt },
     Step {
         name: "layers",
@@ -67,6 +67,12 @@ pub(super) const STEPS: [Step; 21] = [
         about: "everything compiles without a warning of rustc, clippy or rustdoc",
         when: When::Quick,
         run: build,
+    },
+    Step {
+        name: "replay",
+        about: "the logs of released fleet levels give the recorded results",
+        when: When::Default,
+        run: |shell, _| sim::replay(shell),
     },
     Step {
         name: "sim",

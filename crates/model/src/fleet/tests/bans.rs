@@ -15,7 +15,9 @@ pub(super) fn every_act() -> Vec<Act> {
 
 fn apply(fleet: &mut Fleet, act: Act) -> Reply {
     let revision = Revision(fleet.revision.0 + 1);
-    fleet.apply(revision, &Command { proposer: "h1/run".into(), sequence: revision.0, at: WallTime(5), act })
+    let command = Command { proposer: "h1/run".into(), sequence: revision.0, at: WallTime(5), act };
+    crate::test_log::save(revision, &command);
+    fleet.apply(revision, &command)
 }
 
 #[test]

@@ -142,6 +142,7 @@ impl Lab {
             let known = Assignment { revision, ..before.assignment(host) };
             assert_eq!(self.fleet.assignment(host), known, "{host} is not told of {command:?}");
         }
+        crate::test_log::save(revision, command);
         history::record(command, &reply);
         self.check();
         reply

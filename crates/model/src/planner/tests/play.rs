@@ -72,6 +72,7 @@ impl Play {
         let command = Command { proposer: "play".into(), sequence: self.sequence, at: WallTime(0), act };
         let revision = Revision(self.fleet.revision.0 + 1);
         let reply = self.fleet.apply(revision, &command);
+        crate::test_log::save(revision, &command);
         let news = self.fleet.events.iter().rev().take_while(|event| event.revision == revision);
         let mut news: Vec<Event> = news.map(|event| Event::clone(event)).collect();
         news.reverse();
