@@ -387,3 +387,11 @@ fn a_command_is_in_the_release_and_a_hook_is_outside() {
         assert!(error.contains(problem), "{line}: {error}");
     }
 }
+
+#[test]
+fn a_deeply_nested_file_is_refused() {
+    let key = ["a"; 78].join(".");
+    let text = format!("{key}={}1{}", format!("{{{key}=").repeat(78), "}".repeat(78));
+    check(&text, "20.toml:1: keys and values are nested more than 128 levels deep");
+    assert!(policy(&text, "policy.toml").is_err());
+}

@@ -70,6 +70,15 @@ pub(crate) fn merge(origin: &str, sources: &[(String, String)], sink: &Sink) -> 
 }
 
 fn read(file: &str, text: &str, sink: &Sink) -> Option<Table> {
+    if let Err(error) = tomldepth::check(text) {
+        sink.add(Problem {
+            file: file.to_owned(),
+            line: Some(error.line),
+            key: String::new(),
+            text: error.to_string(),
+        });
+        return None;
+    }
     // The recovering parser finds multiple errors, but its output is unreliable, so only the errors are used. One
     // mistake can cause several of them, so report at most one per line.
     let (_, mut errors) = DeTable::parse_recoverable(text);

@@ -75,7 +75,10 @@ pub(super) enum Action {
     /// Removes a drained target.
     Forget(u16),
     /// Records the result of a probe that only the agent can run.
-    Probed { port: u16, failure: Option<String> },
+    Probed {
+        port: u16,
+        failure: Option<String>,
+    },
     /// Execs this program, passing on the socket and the counts.
     Replace(PathBuf),
     Exit,

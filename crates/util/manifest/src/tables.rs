@@ -22,6 +22,8 @@ pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
         model::text::decode(bytes).map_err(|error| Error::new(error.to_string(), "then push again"))?;
     // A multi-line value must not depend on how git checked the file out.
     let text = text.replace("\r\n", "\n");
+    tomldepth::check(&text)
+        .map_err(|error| Error::new(format!("line {}: {error}", error.line), CORRECT_IT))?;
     let document: Table = text.parse().map_err(|error: toml::de::Error| {
         let before = text.bytes().take(error.span().map_or(0, |span| span.start));
         let line = 1 + before.filter(|byte| *byte == b'\n').count();

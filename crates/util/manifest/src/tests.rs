@@ -18,6 +18,17 @@ fn a_file_without_our_tables_is_ignored() {
     }
 }
 
+fn nested(parts: usize, tables: usize) -> String {
+    let key = vec!["a"; parts].join(".");
+    format!("{key}={}1{}", format!("{{{key}=").repeat(tables), "}".repeat(tables))
+}
+
+#[test]
+fn the_deepest_accepted_file_fits_on_the_stack() {
+    let headers: String = (1..=64).map(|parts| format!("[[{}]]\n", vec!["b"; parts].join("."))).collect();
+    assert_eq!(parse((headers + &nested(64, 1)).as_bytes()), Ok(Manifest::default()));
+}
+
 #[test]
 fn errors_name_the_cause_and_quote_no_value() {
     for (text, cause) in [
@@ -35,7 +46,8 @@ fn errors_name_the_cause_and_quote_no_value() {
         ("[environment]\nA = \"\\u0000\"", "NUL"),
         ("[environment.a.b]", "is a table"),
         (&"#".repeat(MAX_BYTES + 1), "larger than"),
-        (&format!("a = {}", "[".repeat(60_000)), "not valid TOML"),
+        (&format!("a = {}", "[".repeat(60_000)), "128 levels deep"),
+        (&nested(78, 78), "line 1: keys and values are nested more than 128 levels deep"),
     ] {
         let error = parse(text.as_bytes()).unwrap_err().to_string();
         assert!(error.contains(cause) && !error.contains("hunter2"), "{cause}: {error}");

@@ -28,6 +28,7 @@ impl ConfigFiles {
     /// The value of a key in the last file that sets it. Works on an incomplete configuration too.
     pub(super) fn value(&self, path: &[&str]) -> Option<Value> {
         self.0.values().rev().find_map(|text| {
+            tomldepth::check(text).ok()?;
             let root = Value::Table(text.parse::<Table>().ok()?);
             path.iter().try_fold(&root, |value, key| value.get(key)).cloned()
         })
