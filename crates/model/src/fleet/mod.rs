@@ -21,6 +21,7 @@ mod slots;
 mod system;
 #[cfg(test)]
 mod tests;
+mod view;
 
 // TEMP
 pub mod host {
@@ -94,7 +95,7 @@ use self::{
     command::deduplication::Proposals,
     context::{EventWriter, ServiceContext},
 };
-pub(crate) use self::{database::View, gates::Advance, slots::grants::HANDS_OFF};
+pub(crate) use self::{gates::Advance, slots::grants::HANDS_OFF, view::View};
 use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
 
 /// The replicated state of the fleet.

@@ -10,9 +10,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        Contract, Database, EventKind, Halt, Halting, Heard, MigrationLock, MigrationState, Migrations,
-        Operator, Quarantine, Refusal, Reply, Rollout, RolloutKind, RolloutPhase, Submitted,
-        context::ServiceContext,
+        Contract, Database, EventKind, Heard, MigrationLock, MigrationState, Migrations, Operator,
+        Quarantine, Refusal, Reply, Rollout, RolloutKind, RolloutPhase, Submitted, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -129,30 +128,6 @@ impl Service {
             RolloutKind::Push | RolloutKind::Rollback | RolloutKind::Restart => None,
         };
         Some(cause.filter(|cause| self.rollouts.contains_key(cause)).unwrap_or(id))
-    }
-
-    /// Whether a newer push may replace the active rollout once it is staged. False for a rollback, and while a
-    /// migration is running or its result is unknown.
-    #[must_use]
-    pub fn may_be_superseded(&self) -> bool {
-        let Some(active) = self.active() else { return true };
-        // Superseding one rollout of a joint push rolls the others back.
-        self.is_replaceable(active)
-            && (active.joint.is_empty() || matches!(active.phase, RolloutPhase::Halted { .. }))
-    }
-
-    pub(super) fn is_replaceable(&self, active: &Rollout) -> bool {
-        let kind = matches!(active.kind, RolloutKind::Push | RolloutKind::Restart);
-        let phase = match &active.phase {
-            RolloutPhase::Queued | RolloutPhase::Staging | RolloutPhase::Rolling => true,
-            RolloutPhase::Halted { during: Halting::Migrating, why: Halt::MigrationUnknown { .. } } => false,
-            RolloutPhase::Halted { .. } => true,
-            // The rollout may wait a day for the contract, which must not block a hotfix.
-            RolloutPhase::Migrating => (self.contract.as_ref().zip(active.target.as_ref()))
-                .is_some_and(|(contract, target)| contract.release.generation() < target.generation()),
-            RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. } => false,
-        };
-        kind && phase && self.migration_lock.is_none()
     }
 }
 

@@ -203,7 +203,7 @@ impl<'a> ServicePlanner<'a> {
 
     fn advance_next(&mut self, next: &Rollout) {
         let behind = self.service.active.unwrap_or(next.id);
-        let may_supersede = self.service.may_be_superseded();
+        let may_supersede = self.view.may_stage_next();
         let paused = self.service.active().and_then(|active| active.paused.as_ref());
         match paused {
             _ if !may_supersede => self.hold(Some(next), Why::Queued { behind }),

@@ -117,7 +117,7 @@ pub(super) fn preview_with_limit(
         Reply::Refused(refusal) => return Err(refusal),
         Reply::Done | Reply::Planned(_) => return Err(Refusal::NotNow("a push was not answered".into())),
     };
-    let start = start(&fleet.services[service], &sandbox.fleet.services[service], rollout, accepted);
+    let start = start(&fleet.services[service], &sandbox.fleet, service, rollout, accepted);
     let replaces = fleet.services[service].next.filter(|next| accepted && *next != rollout);
     let ahead = sandbox.initial_forecast(release, rollout, start, replaces);
     let gates = sandbox
@@ -131,11 +131,17 @@ pub(super) fn preview_with_limit(
     Ok(simulation.finish(accepted))
 }
 
-fn start(before: &Service, after: &Service, rollout: RolloutId, accepted: bool) -> Start {
+fn start(
+    before: &Service,
+    after: &Fleet,
+    service: &ServiceName,
+    rollout: RolloutId,
+    accepted: bool,
+) -> Start {
     match before.active {
         _ if !accepted => Start::Joins { rollout },
         None => Start::Now,
-        Some(active) if after.may_be_superseded() || after.active == Some(rollout) => {
+        Some(active) if after.may_stage_next(service) || after.services[service].active == Some(rollout) => {
             Start::Supersedes { rollout: active }
         }
         Some(active) => Start::Waits { rollout: active },

@@ -172,7 +172,7 @@ impl ServicePlanner<'_> {
         if self.may_advance(rollout, advance) {
             self.steps.push(Step::StartWave { rollout: rollout.id, hosts: wave });
             self.grant_each(rollout, &hosts);
-        } else if advance == Advance::Wave && rollout.next_advance() == Advance::Start {
+        } else if advance == Advance::Wave && self.view.progress(rollout).next == Advance::Start {
             self.steps.push(Step::PassStart { rollout: rollout.id });
         }
     }

@@ -198,7 +198,7 @@ impl ServiceContext<'_> {
             Request::Exclude { host } => self.exclude(host, by),
             Request::Include { host } => self.include(host, by),
             Request::Drain { host } => self.drain(host, by),
-            Request::Admit { host } => self.admit(host, by),
+            Request::Admit { host } => self.admit_host(host, by),
             Request::Contract => self.request_contract(by),
             Request::SetSchema { generation, undo, keep_migrations } => {
                 self.set_schema(*generation, undo, *keep_migrations, by)

@@ -217,43 +217,4 @@ impl ServiceContext<'_> {
             *downtime = Downtime { stopped, irreversible, ..*downtime };
         }
     }
-
-    /// A rollout cannot end while its downtime migration runs, because hosts would then start.
-    pub(in crate::fleet) fn check_may_end(&self, id: RolloutId) -> Result<(), Refusal> {
-        if self.view().is_down_for_migration(self.rollout(id)?) {
-            return Err(Refusal::Busy {
-                rollout: id,
-                phase: "migrating, and the old release must not start meanwhile".into(),
-            });
-        }
-        Ok(())
-    }
-
-    /// Whether `abort --leave` may end this rollout. Without a floor, only the open rollout keeps old code from returning.
-    pub(in crate::fleet) fn check_may_leave(&self, id: RolloutId) -> Result<(), Refusal> {
-        let rollout = self.rollout(id)?;
-        if rollout.downtime.irreversible && rollout.before.is_some() && self.check_may_roll_back(id).is_ok() {
-            return Err(Refusal::NotNow(
-                "new hosts would start the old release on the migrated database; push a fix, or roll back"
-                    .into(),
-            ));
-        }
-        self.check_may_end(id)
-    }
-
-    /// Whether an operator may roll this rollout back.
-    pub(in crate::fleet) fn check_may_roll_back(&self, id: RolloutId) -> Result<(), Refusal> {
-        self.check_may_end(id)?;
-        let Some(before) = self.rollout(id)?.before.as_ref().filter(|_| self.has_touched(id)) else {
-            return Ok(());
-        };
-        self.check_floor(before)?;
-        if self.service.is_forgotten(before) {
-            return Err(Refusal::NotNow(format!(
-                "the restored database lacks the migration of {}; use `deployinator abort --leave --service {}`, then push a release",
-                before.id, self.name
-            )));
-        }
-        Ok(())
-    }
 }

@@ -12,7 +12,6 @@ mod tasks;
 
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::obstacles::View;
 pub(super) use self::sharing::per_host_refusal;
 pub use self::{contract::Contract, downtime::Downtime, obstacles::Obstacle, tasks::Task};
 use crate::{ReleaseId, ServiceName};

@@ -1,7 +1,7 @@
 //! The conditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner shows the same
 //! one as a hold.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -9,8 +9,9 @@ use super::Task;
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Availability, Fleet, Freeze, Host, HostService, MigrationState, Migrations, PhaseKind, Purpose,
-        Refusal, Rollout, RolloutPhase, Service, context::ServiceContext,
+        Availability, HostService, MigrationState, Migrations, PhaseKind, Purpose, Refusal, Rollout,
+        RolloutPhase, Service,
+        view::{Named, View},
     },
 };
 
@@ -64,38 +65,6 @@ impl From<Obstacle> for Refusal {
     }
 }
 
-type Named<'a> = (&'a ServiceName, &'a Service);
-
-/// A read-only view of the fleet from one service.
-pub(crate) struct View<'a> {
-    name: &'a ServiceName,
-    service: &'a Service,
-    all: Vec<Named<'a>>,
-    hosts: &'a BTreeMap<HostId, Arc<Host>>,
-    pub(in crate::fleet) freeze: Option<&'a Freeze>,
-}
-
-impl Fleet {
-    pub(crate) fn view<'a>(&'a self, name: &'a ServiceName, service: &'a Service) -> View<'a> {
-        View {
-            name,
-            service,
-            all: self.services.iter().collect(),
-            hosts: &self.hosts,
-            freeze: self.freeze.as_ref(),
-        }
-    }
-}
-
-impl ServiceContext<'_> {
-    pub(in crate::fleet) fn view(&self) -> View<'_> {
-        let others = self.others.iter().map(|(name, service)| (*name, &**service));
-        let mut all: Vec<Named<'_>> = others.chain([(self.name, &*self.service)]).collect();
-        all.sort_by_key(|(name, _)| *name);
-        View { name: self.name, service: self.service, all, hosts: self.hosts, freeze: self.freeze }
-    }
-}
-
 impl HostService {
     /// Whether the service is drained and stopped on this host. It stays stopped across a reboot.
     pub(crate) fn is_parked(&self) -> bool {
@@ -115,26 +84,6 @@ impl HostService {
 }
 
 impl<'a> View<'a> {
-    pub(crate) fn named(&self, name: &ServiceName) -> Option<Named<'a>> {
-        self.all.iter().copied().find(|(other, _)| *other == name)
-    }
-
-    /// This service and its partners.
-    pub(crate) fn sharing(&self) -> impl Iterator<Item = Named<'a>> {
-        self.all
-            .iter()
-            .copied()
-            .filter(|(name, _)| *name == self.name || self.service.database.partners.contains(name))
-    }
-
-    pub(in crate::fleet) fn members(
-        &self,
-        name: &ServiceName,
-    ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
-        let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
-        present.filter_map(move |(id, host)| Some((id, &**host.services.get(name)?)))
-    }
-
     /// Fails if any host of `service` may run a generation that matches `is_old`.
     pub(super) fn check_hosts(
         &self,
@@ -211,7 +160,7 @@ impl<'a> View<'a> {
     pub(crate) fn companions(&self, rollout: &Rollout) -> Vec<&'a Rollout> {
         let id_of = |rollout: &Rollout| rollout.target.as_ref().map(|target| target.id.clone());
         // The gates of a partner's rollout are checked through this view too.
-        let partners = &self.named(&rollout.service).map_or(self.service, |(_, it)| it).database.partners;
+        let partners = &self.service_of(rollout).database.partners;
         let goes_together = |other: &&Rollout| {
             let is_same_push = other.id == rollout.id
                 && (other.service == rollout.service || rollout.joint.contains(&other.service));
@@ -277,12 +226,6 @@ impl<'a> View<'a> {
             self.check_hosts(named, |_, _| true)?;
         }
         self.check_service(named, release.tolerates())
-    }
-
-    /// Whether the rollout's hosts are stopped while this service or a partner migrates.
-    pub(in crate::fleet) fn is_down_for_migration(&self, rollout: &Rollout) -> bool {
-        let mut locks = self.sharing().filter_map(|(_, service)| service.migration_lock.as_ref());
-        rollout.downtime.stopped && locks.any(|lock| lock.task == Task::Migrate)
     }
 
     /// Fails until every host of this service has stopped.

@@ -128,7 +128,7 @@ impl ServiceContext<'_> {
             return gate.map(|gate| vec![gate]).ok_or_else(unknown);
         }
         let view = self.view();
-        let mut due = view.conditions(rollout, rollout.next_advance()).unapproved;
+        let mut due = view.conditions(rollout, view.progress(rollout).next).unapproved;
         if due.is_empty() && rollout.phase == RolloutPhase::Rolling && rollout.wave_soaked {
             // A first wave can be held as a later one, depending on its hosts.
             due = view.conditions(rollout, Advance::Wave).unapproved;

@@ -5,7 +5,6 @@
 mod approvals;
 mod freeze;
 mod rights;
-mod rollbacks;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,9 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::{approvals::Approval, freeze::Freeze, rights::Rights};
-use super::{
-    Availability, Change, HostService, Operator, PartState, Rollout, RolloutKind, RolloutPhase, Service, View,
-};
+use super::{Availability, Change, HostService, Operator, PartState, Rollout, RolloutKind, Service, View};
 use crate::{
     HostId, Release,
     policy::{FREEZE, Gate, GatePoint},
@@ -65,19 +62,6 @@ pub(crate) struct Conditions<'a> {
 }
 
 impl Rollout {
-    pub(crate) fn next_advance(&self) -> Advance {
-        let is_finished = self.phase == RolloutPhase::Rolling
-            && self.is_proven()
-            && self.parts.values().all(|part| part.state != PartState::Pending);
-        match self.waves {
-            _ if !self.wave_soaked => Advance::Turn,
-            _ if is_finished => Advance::Done,
-            0 if !self.gating.started => Advance::Start,
-            0 if !self.is_proven() => Advance::Turn,
-            _ => Advance::Wave,
-        }
-    }
-
     /// Whether the host would be left without a release while a gate holds this rollout. A reboot installs no release.
     pub(crate) fn leaves_empty(&self, host: &HostId, here: &HostService) -> bool {
         here.current.is_none()
@@ -201,7 +185,7 @@ impl<'a> View<'a> {
             Advance::Turn | Advance::Wave => Vec::new(),
         };
         others.retain(|it| {
-            it.service != rollout.service && (advance == Advance::Done || it.next_advance() == advance)
+            it.service != rollout.service && (advance == Advance::Done || self.progress(it).next == advance)
         });
         others
     }

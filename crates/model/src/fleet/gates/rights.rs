@@ -126,8 +126,7 @@ impl ServiceContext<'_> {
             }
             Request::Abort { leave: true } if let Some(active) = self.service.active() => {
                 if view
-                    .joint_members(active)
-                    .chain([active])
+                    .whole_push(active)
                     .any(|it| 0 < it.waves && is_gated(&it.service) && view.is_gated(it))
                 {
                     rights.check_operator(

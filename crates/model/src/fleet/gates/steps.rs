@@ -14,7 +14,7 @@ impl ServiceContext<'_> {
     /// Refuses a step that a freeze or a missing approval holds.
     pub(in crate::fleet) fn check_gates(&self, id: RolloutId, advance: Advance) -> Result<(), Refusal> {
         let (view, rollout) = (self.view(), self.rollout(id)?);
-        if advance == Advance::Start && rollout.next_advance() != Advance::Start {
+        if advance == Advance::Start && view.progress(rollout).next != Advance::Start {
             return Ok(());
         }
         for rollout in view.advancing_with(rollout, advance).into_iter().chain([rollout]) {
@@ -56,7 +56,7 @@ impl ServiceContext<'_> {
         let is_due = LEVEL_3 <= self.level
             && rollout.phase == RolloutPhase::Rolling
             && rollout.paused.is_none()
-            && rollout.next_advance() == Advance::Start;
+            && self.view().progress(rollout).next == Advance::Start;
         if !is_due {
             return Err(Refusal::NotNow(format!("{id} is not at its start gates")));
         }
@@ -120,28 +120,5 @@ impl ServiceContext<'_> {
             _ => self.halt(id, Halting::Rolling, Halt::Alarm { alarm: name.to_owned() }),
         }
         Ok(())
-    }
-
-    /// Ends the rollouts that have yet to pass their start gates, so that a gate does not hold `stop`.
-    pub(in crate::fleet) fn abort_before_gates(&mut self) {
-        if self.service.active().is_some_and(|it| self.is_before_gates(it) && !self.has_touched(it.id)) {
-            for id in [self.service.next, self.service.active].into_iter().flatten() {
-                self.finish(id, &Outcome::Aborted);
-            }
-        }
-    }
-
-    /// Whether the rollout has yet to pass start gates. A newer push replaces it at once, or both would run when they open.
-    pub(in crate::fleet) fn is_before_gates(&self, rollout: &Rollout) -> bool {
-        let view = self.view();
-        let members = || view.joint_members(rollout).chain([rollout]);
-        members().any(|it| view.is_gated(it))
-            && members().all(|it| {
-                matches!(it.phase, RolloutPhase::Staging | RolloutPhase::Migrating)
-                    && !it.gating.started
-                    && it.paused.is_none()
-            })
-            && self.service.migration_lock.is_none()
-            && !view.is_down_for_migration(rollout)
     }
 }

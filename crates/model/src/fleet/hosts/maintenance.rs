@@ -85,7 +85,7 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    pub(in crate::fleet) fn admit(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
+    pub(in crate::fleet) fn admit_host(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
         self.host_mut(host)?.parked = None;
         if self.service.stopped.is_none() {
             self.return_to_service(host)?;
@@ -119,8 +119,7 @@ impl ServiceContext<'_> {
 
     /// Marks the service as stopped. The planner then stops every host regardless of the budget, as an exception to P1.
     pub(in crate::fleet) fn stop(&mut self, by: &Operator) -> Result<Reply, Refusal> {
-        self.abort_before_gates();
-        self.check_idle()?;
+        self.abort_for_stop()?;
         if self.service.stopped.is_none() {
             self.service.stopped = Some(by.clone());
             self.emit(None, None, EventKind::Asked { what: "stop".into(), by: by.clone() });

@@ -64,7 +64,7 @@ impl ServiceContext<'_> {
             if phase != RolloutPhase::Rolling {
                 self.set_phase(id, RolloutPhase::Rolling);
             }
-        } else if self.has_touched(id) {
+        } else if self.needs_rollback(id) {
             self.apply_failure_policy(id, host);
         } else {
             self.finish(id, &Outcome::FailedInMigration);

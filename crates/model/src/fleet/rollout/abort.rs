@@ -1,5 +1,6 @@
 //! Aborts the active rollout, with or without a rollback.
 
+use super::admission::Claim;
 use crate::{
     RolloutId,
     fleet::{EventKind, Operator, Outcome, Refusal, Reply, RolloutKind, context::ServiceContext},
@@ -8,19 +9,53 @@ use crate::{
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn abort(&mut self, leave: bool, by: &Operator) -> Result<Reply, Refusal> {
         let id = self.active_id()?;
-        let rollout = self.rollout(id)?;
-        if rollout.is_rollback() {
-            return Err(Refusal::Busy { rollout: id, phase: "a roll back, which cannot be aborted".into() });
-        }
         self.for_joint(id, |context| {
             if leave { context.check_may_leave(id) } else { context.check_may_roll_back(id) }
         })?;
         self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
     }
 
+    /// Whether `abort --leave` may end this rollout. Without a floor, only the open rollout keeps old code from returning.
+    fn check_may_leave(&self, id: RolloutId) -> Result<(), Refusal> {
+        let rollout = self.rollout(id)?;
+        if rollout.downtime.irreversible && rollout.before.is_some() && self.check_may_roll_back(id).is_ok() {
+            return Err(Refusal::NotNow(
+                "new hosts would start the old release on the migrated database; push a fix, or roll back"
+                    .into(),
+            ));
+        }
+        self.check_claim(rollout, Claim::Abort)
+    }
+
+    /// Whether an operator may roll this rollout back.
+    pub(super) fn check_may_roll_back(&self, id: RolloutId) -> Result<(), Refusal> {
+        self.check_claim(self.rollout(id)?, Claim::Abort)?;
+        let Some(before) = self.rollout(id)?.before.as_ref().filter(|_| self.needs_rollback(id)) else {
+            return Ok(());
+        };
+        self.check_floor(before)?;
+        if self.service.is_forgotten(before) {
+            return Err(Refusal::NotNow(format!(
+                "the restored database lacks the migration of {}; use `deployinator abort --leave --service {}`, then push a release",
+                before.id, self.name
+            )));
+        }
+        Ok(())
+    }
+
+    /// Ends the open rollouts so that the service can stop, or refuses.
+    pub(in crate::fleet) fn abort_for_stop(&mut self) -> Result<(), Refusal> {
+        let Some(active) = self.service.active() else { return Ok(()) };
+        self.check_claim(active, Claim::Stop)?;
+        for id in [self.service.next, self.service.active].into_iter().flatten() {
+            self.finish(id, &Outcome::Aborted);
+        }
+        Ok(())
+    }
+
     fn abort_one(&mut self, id: RolloutId, leave: bool, by: &Operator) -> Result<(), Refusal> {
         let restarts = self.rollout(id)?.kind == RolloutKind::Restart;
-        let touched = self.has_touched(id) && self.rollout(id)?.reboot.is_none();
+        let touched = self.needs_rollback(id) && self.rollout(id)?.reboot.is_none();
         self.emit(Some(id), None, EventKind::Asked { what: "abort".into(), by: by.clone() });
         if touched && !leave {
             self.roll_back(id, true, by);

@@ -54,7 +54,7 @@ impl ServiceContext<'_> {
                 why: Halt::Failed { .. } | Halt::NoWayBack { .. },
             } => (),
             RolloutPhase::Rolling => self.apply_failure_policy(id, host),
-            _ if self.has_touched(id) => self.apply_failure_policy(id, host),
+            _ if self.needs_rollback(id) => self.apply_failure_policy(id, host),
             _ => self.finish(id, &Outcome::Failed),
         }
     }

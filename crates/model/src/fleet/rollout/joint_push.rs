@@ -24,6 +24,11 @@ impl<'a> View<'a> {
         rollout.joint.iter().filter_map(|name| Some(&**self.named(name)?.1.rollouts.get(&rollout.id)?))
     }
 
+    /// The rollout itself, and the other rollouts of its joint push.
+    pub(in crate::fleet) fn whole_push(&self, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
+        self.joint_members(rollout).filter(|other| other.service != rollout.service).chain([rollout])
+    }
+
     /// Whether it is this rollout's turn to change hosts.
     pub(crate) fn check_turn(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let mut earlier = self.joint_members(rollout).take_while(|it| it.service != rollout.service);
@@ -76,7 +81,7 @@ impl ServiceContext<'_> {
     }
 
     fn fail_joint_member(&mut self, id: RolloutId, cause: String) {
-        if !self.has_touched(id) {
+        if !self.needs_rollback(id) {
             self.finish(id, &Outcome::Failed);
         } else if self.rollout(id).is_ok_and(|it| self.service.may_undo(it)) {
             self.roll_back(id, false, &Operator::default());

@@ -1,6 +1,7 @@
 //! Rollouts: their state, and the commands that drive them.
 
 mod abort;
+mod admission;
 pub(super) mod channel;
 mod failure;
 pub(super) mod halt;
@@ -9,6 +10,7 @@ mod lifecycle;
 mod lookup;
 mod participants;
 mod pause_resume;
+mod progress;
 pub(super) mod provenance;
 pub(super) mod push;
 pub(super) mod quarantine;

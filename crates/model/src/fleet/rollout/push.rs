@@ -2,11 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::admission::{Admission, Claim};
 use crate::{
     Policy, Release, RolloutId, ServiceName,
     fleet::{
-        Downtime, Operator, Outcome, Provenance, Refusal, Reply, RolloutKind, RolloutPhase,
-        context::ServiceContext, database::per_host_refusal,
+        Downtime, Operator, Provenance, Refusal, Reply, RolloutKind, context::ServiceContext,
+        database::per_host_refusal,
     },
     policy::MigratePer,
 };
@@ -128,47 +129,36 @@ impl ServiceContext<'_> {
         if will_migrate || !release.migrates {
             self.check_tolerated(release, if downtime.requested { names } else { &[] })?;
         }
-        let joint = if names.len() == 1 { &[] } else { names };
-        joint
-            .iter()
-            .try_for_each(|name| self.switch_to(name, |context| context.check_free_for_joint())?)?;
-        let begin = |context: &mut Self| {
+        let (joint, claim) =
+            if names.len() == 1 { (&[][..], Claim::Push) } else { (names, Claim::JointPush) };
+        // Decide for all services first: replacing one rollout of a joint push changes the answer for the others.
+        let displaced =
+            names.iter().map(|name| self.switch_to(name, |context| context.displaced_by(claim))?);
+        let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;
+        let begin = |context: &mut Self, displaced| {
             let id = context.enqueue(release.clone(), RolloutKind::Push, push.by);
             let rollout = context.rollout_mut(id)?;
             (rollout.provenance, rollout.downtime, rollout.joint) =
                 (push.provenance.clone(), downtime, joint.to_vec());
-            if let Some(older) = context.replaced_at_once(id) {
-                context.inherit_downtime(older, id);
-                context.finish(older, &Outcome::Superseded { by: id });
+            if let Some(older) = displaced {
+                context.supersede(older, id);
             }
             Ok::<_, Refusal>(id)
         };
-        let id = begin(self)?;
-        push.options.also.iter().try_for_each(|name| self.switch_to(name, begin)?.map(drop))?;
+        let id = begin(self, displaced[0])?;
+        for (name, displaced) in names.iter().zip(displaced).skip(1) {
+            self.switch_to(name, |context| begin(context, displaced))??;
+        }
         Ok(id)
     }
 
-    /// The active rollout, if the push `id` takes its place without staging first.
-    fn replaced_at_once(&self, id: RolloutId) -> Option<RolloutId> {
-        let (active, new) = (self.service.active().filter(|active| active.id != id)?, self.rollout(id).ok()?);
-        (!new.joint.is_empty() || active.joint.is_empty() && self.is_before_gates(active))
-            .then_some(active.id)
-    }
-
-    /// A joint push does not queue, because its rollouts would get their turns at different times. It replaces a
-    /// push that is halted, or that has not passed its start gates.
-    fn check_free_for_joint(&self) -> Result<(), Refusal> {
-        let Some(active) = self.service.active() else { return Ok(()) };
-        let view = self.view();
-        let is_halted = view
-            .joint_members(active)
-            .chain([active])
-            .any(|it| matches!(it.phase, RolloutPhase::Halted { .. }));
-        if is_halted && active.paused.is_none() && self.service.is_replaceable(active)
-            || self.is_before_gates(active)
-        {
-            return Ok(());
+    /// The active rollout, if a new push replaces it without staging first.
+    fn displaced_by(&self, claim: Claim) -> Result<Option<RolloutId>, Refusal> {
+        let Some(active) = self.service.active() else { return Ok(None) };
+        match self.view().admit(active, claim) {
+            Admission::Now => Ok(Some(active.id)),
+            Admission::AfterStaging | Admission::Queue => Ok(None),
+            Admission::Refuse(refusal) => Err(refusal),
         }
-        Err(Refusal::Busy { rollout: active.id, phase: format!("{} in {}", active.phase, self.name) })
     }
 }

@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::progress::Impact;
 use crate::{
     HostId, ReleaseId, RolloutId,
     fleet::{
-        EventKind, MigrationState, Operator, Outcome, Refusal, Reply, Rollout, RolloutKind,
-        context::ServiceContext,
+        EventKind, MigrationState, Operator, Outcome, Refusal, Reply, RolloutKind, context::ServiceContext,
     },
 };
 
@@ -113,7 +113,13 @@ impl ServiceContext<'_> {
             .and_then(|id| self.service.rollouts.get(&id))
             .cloned();
         let is_returning = self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);
-        let is_waiting = in_progress.as_ref().is_some_and(|it| self.is_gated_and_untried(it));
+        // A gated push can wait for days without reaching a host, so the caller may mean the serving release instead.
+        let is_waiting = in_progress.as_ref().is_some_and(|rollout| {
+            let view = self.view();
+            view.whole_push(rollout).any(|member| view.is_gated(member))
+                && view.whole_push(rollout).all(|member| view.progress(member).impact != Impact::HostsChanged)
+                && self.members().all(|(_, here)| here.current != rollout.target)
+        });
         let reply = self.request_rollback(by)?;
         if let Some(rollout) = in_progress.filter(|_| !is_returning) {
             let Some(target) = rollout
@@ -138,15 +144,6 @@ impl ServiceContext<'_> {
             self.touch();
         }
         Ok(reply)
-    }
-
-    /// Whether a gated push has reached no host. It can wait for days, so the caller may mean the serving release instead.
-    fn is_gated_and_untried(&self, rollout: &Rollout) -> bool {
-        let view = self.view();
-        let members = || view.joint_members(rollout).chain([rollout]);
-        members().any(|it| view.is_gated(it))
-            && members().all(|it| it.waves == 0 && !it.downtime.stopped)
-            && self.members().all(|(_, here)| here.current != rollout.target)
     }
 
     /// Called when a rollout has completed, so that its predecessor is no longer needed.

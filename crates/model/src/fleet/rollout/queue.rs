@@ -1,10 +1,11 @@
 //! The queue behind the active rollout. It holds one rollout, which waits for the active one or supersedes it.
 
+use super::admission::{Admission, Claim};
 use crate::{
     Release, RolloutId,
     fleet::{
-        EventKind, LEVEL_3, Operator, Outcome, PartState, Refusal, RolloutKind, RolloutPhase,
-        context::ServiceContext,
+        EventKind, Fleet, LEVEL_3, Operator, Outcome, PartState, Refusal, RolloutKind, RolloutPhase,
+        context::{EventWriter, ServiceContext},
     },
 };
 
@@ -32,7 +33,7 @@ impl ServiceContext<'_> {
     /// Creates a rollout, which becomes active or is queued. A queued rollout replaces any older one in the queue, and
     /// starts staging if it may supersede the active one.
     pub(super) fn enqueue(&mut self, release: Release, kind: RolloutKind, by: &Operator) -> RolloutId {
-        let stages = self.service.may_be_superseded();
+        let stages = self.view().may_stage_next();
         let phase = if stages { RolloutPhase::Staging } else { RolloutPhase::Queued };
         let id = self.begin(Some(release), kind, by, phase);
         if self.service.active.is_none() {
@@ -47,7 +48,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn start_staging_next(&mut self) {
         let queued =
             self.service.next().filter(|next| next.phase == RolloutPhase::Queued).map(|next| next.id);
-        if let Some(next) = queued.filter(|_| self.service.may_be_superseded())
+        if let Some(next) = queued.filter(|_| self.view().may_stage_next())
             && let Ok(rollout) = self.rollout_mut(next)
         {
             rollout.phase = RolloutPhase::Staging;
@@ -79,23 +80,25 @@ impl ServiceContext<'_> {
         self.touch();
     }
 
+    /// Ends the rollout `old`, and passes its stopped hosts on to `new`.
+    pub(super) fn supersede(&mut self, old: RolloutId, new: RolloutId) {
+        self.inherit_downtime(old, new);
+        self.finish(old, &Outcome::Superseded { by: new });
+    }
+
     /// Replaces the active rollout with a newer, fully staged push. Changes in progress finish, and no others start.
     pub(super) fn take_over(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let active = self.service.active.ok_or(Refusal::NoRollout)?;
-        if self.service.next != Some(id) || !self.service.may_be_superseded() {
-            let phase = self.rollout(active)?.phase.to_string();
-            return Err(Refusal::Busy { rollout: active, phase });
+        let current = self.rollout(active)?;
+        if self.service.next != Some(id) {
+            return Err(Refusal::Busy { rollout: active, phase: current.phase.to_string() });
         }
-        // A push must not override an operator's pause.
-        if self.rollout(active)?.paused.is_some() {
-            return Err(Refusal::Busy { rollout: active, phase: "paused".into() });
-        }
+        self.check_claim(current, Claim::Staged)?;
         // Add no hosts, because staging was checked only for the current ones. Recompute their states, since the old
         // rollout may have changed them after the push.
         self.service.next = None;
         self.service.active = Some(id);
-        self.inherit_downtime(active, id);
-        self.finish(active, &Outcome::Superseded { by: id });
+        self.supersede(active, id);
         self.reset_setbacks();
         let rollout = self.rollout(id)?;
         let mut now = self.initial_parts(rollout.target.as_ref(), rollout.kind);
@@ -109,5 +112,23 @@ impl ServiceContext<'_> {
             }
         }
         Ok(())
+    }
+}
+
+impl Fleet {
+    /// Keeps `rollback --to` from waiting behind a gated push. Runs after each command, because a freeze, a policy or a
+    /// `resume` can come later than the rollback.
+    pub(in crate::fleet) fn unblock_queued_rollbacks(&mut self, writer: &mut EventWriter) {
+        let blocked = self.services.iter().filter_map(|(name, service)| {
+            let (active, rollback) =
+                (service.active()?, service.next().filter(|next| service.is_exempt(next))?);
+            let admission = self.view(name, service).admit(active, Claim::QueuedRollback);
+            (admission == Admission::Now).then(|| (name.clone(), active.id, rollback.id))
+        });
+        for (name, active, rollback) in blocked.collect::<Vec<_>>() {
+            if let Ok(mut context) = self.context(&name, writer) {
+                context.supersede(active, rollback);
+            }
+        }
     }
 }

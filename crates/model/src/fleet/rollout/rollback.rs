@@ -5,8 +5,8 @@ use std::sync::Arc;
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Host, HostService, LEVEL_3, Operator, Outcome, PartState, PhaseKind, Refusal, Reply, RolloutKind,
-        RolloutPhase, context::ServiceContext,
+        Host, LEVEL_3, Operator, Outcome, PartState, PhaseKind, Refusal, Reply, RolloutKind, RolloutPhase,
+        context::ServiceContext,
     },
 };
 
@@ -34,20 +34,6 @@ impl ServiceContext<'_> {
         let release = earlier.find(fits).cloned().ok_or(Refusal::NothingBefore)?;
         self.check_floor(&release)?;
         Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Rollback, by)))
-    }
-
-    /// Whether there is anything to roll back. Hosts left behind by an older rollout normally converge to the last
-    /// completed release. If there is none, only a rollback stops them.
-    pub(in crate::fleet) fn has_touched(&self, id: RolloutId) -> bool {
-        let Ok(rollout) = self.rollout(id) else { return false };
-        let left_over = |here: &HostService| {
-            let changing = here.change.as_ref().is_some_and(|change| change.purpose.rollout().is_some());
-            here.current.is_some() || changing
-        };
-        let first = rollout.before.is_none() && !self.service.mixed;
-        0 < rollout.waves
-            || rollout.downtime.stopped
-            || (first && self.members().any(|(_, here)| left_over(here)))
     }
 
     /// Starts the rollback of a failed or aborted rollout. It skips staging, because the previous release is pinned.

@@ -2,9 +2,9 @@
 
 mod break_lock;
 mod capacity;
+mod change_reports;
 pub(super) mod grants;
 pub(super) mod overlap;
-mod progress;
 mod revocation;
 
 use std::fmt;

@@ -44,7 +44,7 @@ impl<'a> GateCheck<'a> {
         }
     }
 
-    fn view(&self) -> View<'a> {
+    pub(super) fn view(&self) -> View<'a> {
         self.fleet.view(&self.rollout.service, self.service)
     }
 
@@ -72,7 +72,7 @@ impl<'a> GateCheck<'a> {
             self.view().companions(self.rollout).into_iter().filter(|it| it.service != self.rollout.service);
         let waits = others.chain([self.rollout]).flat_map(|rollout| {
             Self { service: &self.fleet.services[&rollout.service], rollout, ..*self }
-                .waits(rollout.next_advance())
+                .waits(self.view().progress(rollout).next)
         });
         waits.map(|(wait, _)| wait).collect()
     }

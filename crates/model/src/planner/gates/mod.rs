@@ -43,7 +43,7 @@ impl ServicePlanner<'_> {
     /// Checks the start gates. They apply until the rollout's first disruptive step, so that a paused rollout cannot
     /// start after its window has closed.
     pub(super) fn may_start(&mut self, rollout: &Rollout) -> bool {
-        rollout.next_advance() != Advance::Start || self.may_advance(rollout, Advance::Start)
+        self.view.progress(rollout).next != Advance::Start || self.may_advance(rollout, Advance::Start)
     }
 
     /// Whether a gate, an alarm or a freeze holds the rollout. Call it after the rollout has been planned.

@@ -86,7 +86,8 @@ pub fn gate_statuses(
 
 impl GateCheck<'_> {
     fn gate_state(&self, gate: &Gate) -> (GateState, String) {
-        let (advance, lacks_approvals) = (self.rollout.next_advance(), self.rollout.lacks_approvals(gate));
+        let (advance, lacks_approvals) =
+            (self.view().progress(self.rollout).next, self.rollout.lacks_approvals(gate));
         let approval = lacks_approvals.then(|| self.approval_wait(gate));
         let waits = approval.into_iter().chain(self.window_wait(gate).map(|(wait, _)| wait));
         let waits: Vec<String> = waits.map(|wait| wait.to_string()).collect();
@@ -104,7 +105,7 @@ impl GateCheck<'_> {
     fn alarm_state(&self, alarm: &Alarm) -> (GateState, String) {
         let (state, text) = match AlarmQuery::of(self.fleet, self.rollout, alarm) {
             _ if self.readings.is_preview => (GateState::NotAsked, "is read only during a rollout"),
-            None => match self.comparison_wait(alarm, self.rollout.next_advance()) {
+            None => match self.comparison_wait(alarm, self.view().progress(self.rollout).next) {
                 Some(wait) => return (GateState::Unknown, wait.to_string()),
                 None => (GateState::NotAsked, "is not read while its query lacks changed or unchanged hosts"),
             },

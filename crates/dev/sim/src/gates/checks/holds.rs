@@ -37,7 +37,7 @@ impl Gates {
                 self.check_not_stranded(fleet, active, wait)?;
                 self.check_new_hosts(fleet, planning, plan, &hold.service)?;
                 let is_queued = service.next().is_some_and(|it| is_rollback(service, it))
-                    && !service.may_be_superseded()
+                    && !fleet.may_stage_next(&hold.service)
                     && service.migration_lock.is_none()
                     && plan.acts.is_empty();
                 require(!is_queued, "P19", || format!("a rollback is queued behind {}: {wait}", active.id))?;

@@ -1,0 +1,61 @@
+//! Read-only access to all services, for the rules that `apply` and the planner share.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use super::{Fleet, Freeze, Host, HostService, Rollout, Service, context::ServiceContext};
+use crate::{HostId, ServiceName};
+
+pub(super) type Named<'a> = (&'a ServiceName, &'a Service);
+
+/// A read-only view of the fleet from one service.
+pub(crate) struct View<'a> {
+    pub(super) name: &'a ServiceName,
+    pub(super) service: &'a Service,
+    pub(super) all: Vec<Named<'a>>,
+    pub(super) hosts: &'a BTreeMap<HostId, Arc<Host>>,
+    pub(super) freeze: Option<&'a Freeze>,
+}
+
+impl Fleet {
+    pub(crate) fn view<'a>(&'a self, name: &'a ServiceName, service: &'a Service) -> View<'a> {
+        View {
+            name,
+            service,
+            all: self.services.iter().collect(),
+            hosts: &self.hosts,
+            freeze: self.freeze.as_ref(),
+        }
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(super) fn view(&self) -> View<'_> {
+        let others = self.others.iter().map(|(name, service)| (*name, &**service));
+        let mut all: Vec<Named<'_>> = others.chain([(self.name, &*self.service)]).collect();
+        all.sort_by_key(|(name, _)| *name);
+        View { name: self.name, service: self.service, all, hosts: self.hosts, freeze: self.freeze }
+    }
+}
+
+impl<'a> View<'a> {
+    pub(crate) fn named(&self, name: &ServiceName) -> Option<Named<'a>> {
+        self.all.iter().copied().find(|(other, _)| *other == name)
+    }
+
+    /// This service and its partners.
+    pub(crate) fn sharing(&self) -> impl Iterator<Item = Named<'a>> {
+        self.all
+            .iter()
+            .copied()
+            .filter(|(name, _)| *name == self.name || self.service.database.partners.contains(name))
+    }
+
+    pub(super) fn members(&self, name: &ServiceName) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
+        let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
+        present.filter_map(move |(id, host)| Some((id, &**host.services.get(name)?)))
+    }
+
+    pub(super) fn service_of(&self, rollout: &Rollout) -> &'a Service {
+        self.named(&rollout.service).map_or(self.service, |(_, service)| service)
+    }
+}
