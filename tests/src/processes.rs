@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 /// # Errors
 /// There is none.
 pub fn keeper_of(agent: &Agent) -> Result<Pid> {
-    let keeper = |pid: &Pid| is_keeper(*pid) && reaper::is_of(*pid, &agent.state);
+    let keeper = |pid: &Pid| is_keeper(*pid) && reaper::uses_dir(*pid, &agent.state);
     reaper::descendants().into_iter().find(keeper).with_context(|| format!("a keeper on {}", agent.host))
 }
 
@@ -31,7 +31,7 @@ pub fn service_pid(agent: &Agent) -> Result<u32> {
 /// All processes of the service on an agent's host, as the system has them.
 #[must_use]
 pub fn service_pids(agent: &Agent) -> Vec<u32> {
-    let service = |pid: &Pid| !is_keeper(*pid) && reaper::is_of(*pid, &agent.state);
+    let service = |pid: &Pid| !is_keeper(*pid) && reaper::uses_dir(*pid, &agent.state);
     let found = reaper::descendants().into_iter().filter(service);
     let mut pids: Vec<u32> = found.map(|pid| pid.as_raw_nonzero().get().unsigned_abs()).collect();
     pids.sort_unstable();

@@ -59,7 +59,7 @@ async fn the_lock_of_a_dead_host_in_a_migration_is_broken_as_the_status_says() -
     let number = stage.number(&holder)?;
     let witness = stage.other_than(&[number])?;
     stage.fleet.kill(number)?;
-    demo::reaper::kill_of(&stage.fleet.agents[number].state);
+    demo::reaper::kill_using_dir(&stage.fleet.agents[number].state);
     let silent = |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
     stage.wait_at(witness, "a hold names the silent host", silent).await?;
 

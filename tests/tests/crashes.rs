@@ -34,7 +34,7 @@ async fn dies_in_time(phase: HostPhase) -> Result<bool> {
     // drain on is so large that it takes longer than that.
     let recipe = Recipe {
         start_ms: if phase == HostPhase::Probing { 1000 } else { 100 },
-        ballast_bytes: if phase == HostPhase::Starting { 64 << 20 } else { 0 },
+        padding_bytes: if phase == HostPhase::Starting { 64 << 20 } else { 0 },
         ..Recipe::good("release-2")
     };
     let source = stage.release(&recipe)?;

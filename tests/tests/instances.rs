@@ -92,7 +92,7 @@ async fn two_instances_roll_under_load_and_their_agent_dies_while_they_are_probe
 async fn two_instances_roll_under_load_and_their_agent_dies_while_they_are_started() -> Result<()> {
     the_holder_dies_while(
         HostPhase::Starting,
-        Recipe { ballast_bytes: 64 << 20, ..Recipe::good("release-2") },
+        Recipe { padding_bytes: 64 << 20, ..Recipe::good("release-2") },
     )
     .await
 }

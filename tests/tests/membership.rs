@@ -87,7 +87,7 @@ async fn a_voter_that_was_removed_while_it_was_away_comes_back_as_any_other_host
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_that_knows_only_a_follower_joins_through_it() -> Result<()> {
     let (mut stage, follower) = five_of_six().await?;
-    let joiner = stage.fleet.add_knowing(&[follower])?;
+    let joiner = stage.fleet.add_with_inventory(&[follower])?;
     stage.fleet.start(joiner)?;
     let name = stage.fleet.agents[joiner].host.clone();
     let there = |status: &v1::StatusResponse| {

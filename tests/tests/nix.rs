@@ -30,7 +30,7 @@ impl Deref for Home {
 
 impl Drop for Home {
     fn drop(&mut self) {
-        reaper::kill_of(&self.0.path(""));
+        reaper::kill_using_dir(&self.0.path(""));
     }
 }
 
@@ -153,7 +153,7 @@ async fn what_cannot_be_fetched_is_rejected_at_the_push() -> Result<()> {
 async fn how_far_staging_is_can_be_watched() -> Result<()> {
     let nixery = Home(Nixery::new());
     let folder = nixery.path("cache");
-    let cache = caches::start(caches::Manner::Slow { folder, step: 100_000 });
+    let cache = caches::start(caches::Behaviour::Slow { folder, step: 100_000 });
     let mut stage = formed_with(&nixery, 1, &cache).await?;
     let path = nixery.offer(&Recipe { pad: 16, ..recipe(&nixery.path("runs"))? });
     let push = stage.push(&path, policy()).await?;
@@ -203,7 +203,7 @@ async fn a_disk_that_fills_up_in_the_middle_holds_the_rollout_in_staging_until_t
         ensure!(mounted.success(), "mount ended with {mounted}");
         fs::create_dir_all(nixery.store_dir())?;
         let folder = nixery.path("cache");
-        let cache = caches::start(caches::Manner::Slow { folder, step: 100_000 });
+        let cache = caches::start(caches::Behaviour::Slow { folder, step: 100_000 });
         let mut stage = formed_with(&nixery, 1, &cache).await?;
         let path = nixery.offer(&Recipe { pad: 16, ..recipe(&nixery.path("runs"))? });
         let push = stage.push(&path, policy()).await?;

@@ -43,7 +43,7 @@ async fn a_holder_that_is_gone_keeps_its_slot_until_an_operator_removes_the_host
     let number = stage.number(&holder)?;
     let witness = stage.other_than(&[number])?;
     stage.fleet.kill(number)?;
-    demo::reaper::kill_of(&stage.fleet.agents[number].state);
+    demo::reaper::kill_using_dir(&stage.fleet.agents[number].state);
     let silent = |status: &v1::StatusResponse| {
         !status.stale
             && hold(status, "host_silent").is_some_and(|hold| hold.host.as_deref() == Some(&*holder))

@@ -182,7 +182,7 @@ async fn a_hook_is_stopped_at_its_deadline_and_gets_no_variables_of_the_release(
     script(&hook, "while :; do sleep 1; done")?;
     set_policy(&stage, "web", "deadlines.migrate = '1s'").await?;
     ends_with(&stage, &[], 0, &format!("push {source} --wait"), (3, "before_migrate failed on h1")).await?;
-    assert!(!demo::reaper::descendants().into_iter().any(|pid| demo::reaper::is_of(pid, hook.as_ref())));
+    assert!(!demo::reaper::descendants().into_iter().any(|pid| demo::reaper::uses_dir(pid, hook.as_ref())));
     assert_eq!((service_pid(&stage.fleet.agents[0])?, stage.migrations_of("g2")), (pid, 0));
 
     // A quarantine would refuse the resume.

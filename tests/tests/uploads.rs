@@ -110,7 +110,7 @@ async fn a_rollback_works_after_the_source_is_deleted_and_every_host_is_replaced
         ids.push(last_pushed(&stage, 0).await?.id);
     }
     for old in 0..3 {
-        let new = stage.fleet.add_knowing(&[old, old + 1, old + 2])?;
+        let new = stage.fleet.add_with_inventory(&[old, old + 1, old + 2])?;
         stage.fleet.start(new)?;
         within("the new host has both releases", async || {
             ids.iter().all(|id| has(&stage, new, id)).then_some(())

@@ -114,7 +114,7 @@ async fn a_silent_holder_loses_its_slot_to_whoever_breaks_it_and_a_gone_host_is_
     let number = stage.number(&holder)?;
     let witness = stage.other_than(&[number])?;
     stage.fleet.kill(number)?;
-    demo::reaper::kill_of(&stage.fleet.agents[number].state);
+    demo::reaper::kill_using_dir(&stage.fleet.agents[number].state);
     let silent = |status: &v1::StatusResponse| !status.stale && hold(status, "host_silent").is_some();
     stage.wait_at(witness, "a hold names the silent host", silent).await?;
     let said = done(&stage, "locks list").await?;

@@ -42,7 +42,7 @@ pub struct Rules {
     pub served_by: ServedBy,
     pub retry: Retry,
     /// Whether `by.reason` is required, as it is for manual overrides.
-    pub owes_reason: bool,
+    pub requires_reason: bool,
     /// The timeout for the response, or for the start of a stream.
     pub timeout: Duration,
 }
@@ -67,7 +67,7 @@ macro_rules! table {
                         role: Role::$role,
                         served_by: ServedBy::$served_by,
                         retry: Retry::$retry,
-                        owes_reason: $reason,
+                        requires_reason: $reason,
                         timeout: Duration::from_secs($seconds),
                     } },)+
                 }
@@ -263,7 +263,7 @@ mod tests {
                 Retry::ReadOnly | Retry::Idempotent => "repeat",
                 Retry::Never => "look first",
             };
-            let reason = if rules.owes_reason { "required" } else { "" };
+            let reason = if rules.requires_reason { "required" } else { "" };
             let (name, role, seconds) = (rules.name, rules.role, rules.timeout.as_secs());
             writeln!(page, "| `{name}` | {role} | {served_by} | {retry} | {reason} | {seconds} |").unwrap();
         }

@@ -18,17 +18,17 @@ use crate::{
 
 /// One step of a scripted stream.
 #[derive(Debug, Clone)]
-pub enum Play<T> {
+pub enum StreamStep<T> {
     /// Sends a message.
-    Say(T),
+    Send(T),
     /// Sends a message of a kind that only newer agents know.
     Newer,
     /// Fails the stream with this status, or as if the agent had crashed.
-    Cut(Option<Status>),
+    Fail(Option<Status>),
     /// Sends nothing for this long.
     Silence(Duration),
     /// Keeps the stream open without sending anything.
-    Stay,
+    KeepOpen,
 }
 
 /// The responses to send, and the requests received. A call whose response is `None` fails with `UNAVAILABLE`.
@@ -52,13 +52,13 @@ pub struct Script {
     /// If set, all operations fail with this status.
     pub refusal: Option<Status>,
     /// The steps of successive `Watch` calls.
-    pub watches: VecDeque<Vec<Play<watch_response::Item>>>,
+    pub watches: VecDeque<Vec<StreamStep<watch_response::Item>>>,
     /// The error for `Watch` calls once `watches` is empty. Defaults to `UNAVAILABLE`.
     pub no_watch: Option<Status>,
     /// The steps of successive `Events` calls.
-    pub events: VecDeque<Vec<Play<events_response::Item>>>,
+    pub events: VecDeque<Vec<StreamStep<events_response::Item>>>,
     /// The steps of successive `Logs` calls.
-    pub logs: VecDeque<Vec<Play<logs_response::Item>>>,
+    pub logs: VecDeque<Vec<StreamStep<logs_response::Item>>>,
     /// The received `Push` requests.
     pub pushed: Vec<v1::PushRequest>,
     /// The received `Rollback` requests.
@@ -72,13 +72,13 @@ pub struct Script {
     /// The received `Logs` requests.
     pub read: Vec<v1::LogsRequest>,
     /// The other received operator requests, in order.
-    pub operated: Vec<Operated>,
+    pub operated: Vec<OperatorRequest>,
 }
 
 /// A recorded operator request.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(clippy::large_enum_variant, reason = "a test records only a few")]
-pub enum Operated {
+pub enum OperatorRequest {
     Restart(v1::RestartRequest),
     Reboot(v1::RebootRequest),
     Witness(v1::WitnessRequest, Option<std::net::SocketAddr>),
@@ -148,10 +148,10 @@ impl ScriptedService {
     }
 
     async fn serve(&self, request: Request<Operation>) -> Result<Response<v1::OperateResponse>, Status> {
-        self.operated(Operated::Operation(request.into_inner()))
+        self.operated(OperatorRequest::Operation(request.into_inner()))
     }
 
-    fn operated(&self, received: Operated) -> Result<Response<v1::OperateResponse>, Status> {
+    fn operated(&self, received: OperatorRequest) -> Result<Response<v1::OperateResponse>, Status> {
         let mut script = self.script();
         script.operated.push(received);
         match &script.refusal {
@@ -162,7 +162,7 @@ impl ScriptedService {
 }
 
 fn play<T, M>(
-    plays: Option<Vec<Play<T>>>,
+    plays: Option<Vec<StreamStep<T>>>,
     message_of: impl Fn(Option<T>) -> M + Copy + Send + 'static,
 ) -> Result<Response<Messages<M>>, Status>
 where
@@ -170,19 +170,19 @@ where
     M: Send + 'static,
 {
     let plays = plays.ok_or_else(unscripted)?;
-    let stays = matches!(plays.last(), Some(Play::Stay));
+    let stays = matches!(plays.last(), Some(StreamStep::KeepOpen));
     let message = move |play| async move {
         match play {
-            Play::Say(item) => Some(Ok(message_of(Some(item)))),
-            Play::Newer => Some(Ok(message_of(None))),
-            Play::Cut(status) => {
+            StreamStep::Send(item) => Some(Ok(message_of(Some(item)))),
+            StreamStep::Newer => Some(Ok(message_of(None))),
+            StreamStep::Fail(status) => {
                 Some(Err(status.unwrap_or_else(|| Status::unavailable("the agent is gone"))))
             }
-            Play::Silence(time) => {
+            StreamStep::Silence(time) => {
                 tokio::time::sleep(time).await;
                 None
             }
-            Play::Stay => None,
+            StreamStep::KeepOpen => None,
         }
     };
     let messages = tokio_stream::iter(plays).then(message).filter_map(|message| message);
@@ -305,17 +305,17 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
     }
 
     async fn restart(&self, request: Request<v1::RestartRequest>) -> RpcResult<v1::PushResponse> {
-        self.script().operated.push(Operated::Restart(request.into_inner()));
+        self.script().operated.push(OperatorRequest::Restart(request.into_inner()));
         self.pushed()
     }
 
     async fn reboot(&self, request: Request<v1::RebootRequest>) -> RpcResult<v1::PushResponse> {
-        self.script().operated.push(Operated::Reboot(request.into_inner()));
+        self.script().operated.push(OperatorRequest::Reboot(request.into_inner()));
         self.pushed()
     }
 
     async fn witness(&self, request: Request<v1::WitnessRequest>) -> RpcResult<v1::WitnessResponse> {
-        self.operated(Operated::Witness(request.get_ref().clone(), request.remote_addr()))?;
+        self.operated(OperatorRequest::Witness(request.get_ref().clone(), request.remote_addr()))?;
         Ok(Response::new(v1::WitnessResponse { nonce: "nonce".into() }))
     }
 
@@ -323,7 +323,7 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         &self,
         request: Request<v1::ClusterBootstrapRequest>,
     ) -> RpcResult<v1::ClusterBootstrapResponse> {
-        self.operated(Operated::Bootstrap(request.into_inner()))?;
+        self.operated(OperatorRequest::Bootstrap(request.into_inner()))?;
         Ok(Response::new(v1::ClusterBootstrapResponse {}))
     }
 
@@ -349,7 +349,7 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         }
         let dry_run = received.first().is_some_and(|first| first.dry_run);
         let mut script = self.script();
-        script.operated.push(Operated::Recover(received));
+        script.operated.push(OperatorRequest::Recover(received));
         let mut response = script.recovery.clone().unwrap_or_else(|| Err(unscripted()))?;
         if dry_run {
             response.cluster.clear();

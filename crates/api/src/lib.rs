@@ -31,19 +31,19 @@ pub mod warrant;
 pub use calls::Call;
 pub use client::{
     AUTHENTICATION_HINT, Address, Attempt, Client, ClientError, DEFAULT_PORT, Events, InvalidAddress, Logs,
-    RunOutput, Step, Timeouts, Waits, Watch,
+    RunOutput, Step, Timeouts, WaitNotice, Watch,
 };
 pub use condition::{Capacity, Condition};
 pub use convert::{
-    Invalid, Push, advised, failed, millis, outcome_to_wire, parse_operator, reasons,
-    rollback_and_quarantine, service, write_provenance,
+    Invalid, Push, advised, failed, millis, outcome_to_wire, parse_operator, provenance_to_wire, reasons,
+    rollback_and_quarantine, service,
 };
 pub use cursor::InvalidCursor;
 pub use enum_names::{code, word};
 pub use exit::Exit;
-pub use logs::{LogPositions, LogSpot};
+pub use logs::{LogKey, LogPositions};
 pub use operation::Operation;
-pub use responses::{Dated, Stale};
+pub use responses::{MaybeStale, Stale};
 pub use texts::{Edit, Texts};
 pub use warrant::Signing;
 

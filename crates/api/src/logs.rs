@@ -16,7 +16,7 @@ const PLACES_LIMIT: usize = 32_768;
 
 /// Identifies the log of one program of one instance on one host.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LogSpot {
+pub struct LogKey {
     pub host: String,
     /// 0 if the service has a single instance.
     pub instance: u32,
@@ -24,7 +24,7 @@ pub struct LogSpot {
     pub stream: i32,
 }
 
-impl LogSpot {
+impl LogKey {
     /// The number of the first instance on a service's second port. Older clients show these as additional instances.
     pub const BESIDE: u32 = 100;
 }
@@ -32,40 +32,40 @@ impl LogSpot {
 impl LogPlace {
     /// The position `offset` bytes into the output of `attempt`.
     #[must_use]
-    pub fn at(spot: &LogSpot, attempt: u64, offset: u64) -> Self {
-        let LogSpot { host, instance, stream } = spot.clone();
+    pub fn at(log_key: &LogKey, attempt: u64, offset: u64) -> Self {
+        let LogKey { host, instance, stream } = log_key.clone();
         Self { host, instance, stream, attempt, offset }
     }
 
     /// The log that this position refers to.
     #[must_use]
-    pub fn spot(&self) -> LogSpot {
-        LogSpot { host: self.host.clone(), instance: self.instance, stream: self.stream }
+    pub fn log_key(&self) -> LogKey {
+        LogKey { host: self.host.clone(), instance: self.instance, stream: self.stream }
     }
 }
 
 impl v1::LogLines {
     /// The log that these lines belong to.
     #[must_use]
-    pub fn spot(&self) -> LogSpot {
-        LogSpot { host: self.host.clone(), instance: self.instance, stream: self.stream }
+    pub fn log_key(&self) -> LogKey {
+        LogKey { host: self.host.clone(), instance: self.instance, stream: self.stream }
     }
 }
 
 /// A reader's position in each log. Its size depends only on the number of logs.
 #[derive(Debug, Clone, Default)]
-pub struct LogPositions(BTreeMap<LogSpot, (u64, u64)>);
+pub struct LogPositions(BTreeMap<LogKey, (u64, u64)>);
 
 impl LogPositions {
     /// Sets the position in one log.
     pub fn seek(&mut self, place: &LogPlace) {
-        self.0.insert(place.spot(), (place.attempt, place.offset));
+        self.0.insert(place.log_key(), (place.attempt, place.offset));
     }
 
     /// The attempt and offset in a log, if known.
     #[must_use]
-    pub fn at(&self, spot: &LogSpot) -> Option<(u64, u64)> {
-        self.0.get(spot).copied()
+    pub fn at(&self, log_key: &LogKey) -> Option<(u64, u64)> {
+        self.0.get(log_key).copied()
     }
 
     /// Advances the position past the lines or the gap in `item`.
@@ -74,7 +74,7 @@ impl LogPositions {
             Item::Host(_) => (),
             Item::Lines(lines) => {
                 if let Some(last) = lines.lines.last() {
-                    self.0.insert(lines.spot(), (lines.attempt, last.next));
+                    self.0.insert(lines.log_key(), (lines.attempt, last.next));
                 }
             }
             Item::Gap(gap) => gap.to.iter().for_each(|to| self.seek(to)),
@@ -84,7 +84,7 @@ impl LogPositions {
     /// All positions, for the `after` field of a request.
     #[must_use]
     pub fn all(&self) -> Vec<LogPlace> {
-        self.0.iter().map(|(spot, (attempt, offset))| LogPlace::at(spot, *attempt, *offset)).collect()
+        self.0.iter().map(|(log_key, (attempt, offset))| LogPlace::at(log_key, *attempt, *offset)).collect()
     }
 }
 

@@ -90,7 +90,7 @@ pub fn is_result_unknown(status: &Status) -> bool {
 
 /// The caller is not authenticated: `UNAUTHENTICATED`. Another agent may accept it while the fleet is migrating to TLS.
 #[must_use]
-pub fn unknown(text: impl Into<String>, next: &str) -> Status {
+pub fn unauthenticated(text: impl Into<String>, next: &str) -> Status {
     status(Code::Unauthenticated, Exit::Rejected, text, Some(next))
 }
 
@@ -123,7 +123,7 @@ pub fn refused(refusal: &Refusal) -> Status {
 
 /// Like [`refused`], but names `service` in the suggested next step.
 #[must_use]
-pub fn refused_of(service: &ServiceName, refusal: &Refusal) -> Status {
+pub fn refused_for_service(service: &ServiceName, refusal: &Refusal) -> Status {
     to_status(refusal, Some(service))
 }
 

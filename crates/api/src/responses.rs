@@ -32,7 +32,7 @@ impl Stale {
 }
 
 /// A response that an agent can also serve without a quorum.
-pub trait Dated {
+pub trait MaybeStale {
     /// Returns `None` if the response is current.
     fn why_stale(&self) -> Option<Stale>;
     /// The host that built the response.
@@ -43,7 +43,7 @@ pub trait Dated {
 
 macro_rules! impl_maybe_stale {
     ($($response:ident $by:ident,)+) => {$(
-        impl Dated for v1::$response {
+        impl MaybeStale for v1::$response {
             fn why_stale(&self) -> Option<Stale> {
                 let stale = || Stale { reason: self.stale_reason.clone(), missing: self.missing.clone() };
                 self.stale.then(stale)
@@ -95,7 +95,7 @@ impl v1::ServiceStatus {
 
     /// The service's policy, with defaults for any keys that an older agent omits.
     #[must_use]
-    pub fn whole_policy(&self) -> v1::Policy {
+    pub fn effective_policy(&self) -> v1::Policy {
         let sent = self.policy.clone().unwrap_or_default();
         Policy::try_from(sent.clone()).map_or(sent, Into::into)
     }

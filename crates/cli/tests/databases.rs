@@ -3,7 +3,7 @@
 use std::fs;
 
 use api::{
-    fake::{FakeAgent, Play},
+    fake::{FakeAgent, StreamStep},
     v1::{self, MigrationWord, Outcome, StatusResponse, watch_response::Item},
 };
 
@@ -165,7 +165,8 @@ async fn until_canary_waits_for_the_first_wave_of_every_service() {
         let picture =
             StatusResponse { services: vec![service("web", 2), service("worker", worker_waves)], ..status() };
         let agent =
-            support::agent(vec![Play::Say(Item::Picture(picture)), play_end(Outcome::RolledBack)]).await;
+            support::agent(vec![StreamStep::Send(Item::Picture(picture)), play_end(Outcome::RolledBack)])
+                .await;
         check(&agent, "watch web --until canary", code, "").await;
     }
 }

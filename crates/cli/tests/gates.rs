@@ -2,7 +2,7 @@
 
 use api::{
     Operation,
-    fake::{FakeAgent, Play, Script},
+    fake::{FakeAgent, Script, StreamStep},
     v1::{
         GatePoint, GateState, GateStatus, Hold, Outcome, PushResponse, Rollout, StatusResponse,
         watch_response::Item,
@@ -69,7 +69,7 @@ pub(crate) fn status(holds: &[&str]) -> StatusResponse {
 
 /// An agent whose watch shows this status twice, and then this outcome.
 async fn agent(status: StatusResponse, outcome: Outcome) -> FakeAgent {
-    let picture = Play::Say(Item::Picture(status.clone()));
+    let picture = StreamStep::Send(Item::Picture(status.clone()));
     FakeAgent::start(Script {
         status: Some(Ok(status)),
         history: fleet::history(),
@@ -186,7 +186,7 @@ async fn a_rollback_after_a_failed_push_does_not_quarantine_the_good_release() {
 async fn a_rollback_whose_quarantine_is_refused_does_not_exit_with_zero() {
     let agent = agent(status(&[]), Outcome::Completed).await;
     let refusal = model::fleet::Refusal::NotAllowed("the role operator is required".into());
-    agent.script().refusal = Some(api::refusal::refused_of(&"web".parse().unwrap(), &refusal));
+    agent.script().refusal = Some(api::refusal::refused_for_service(&"web".parse().unwrap(), &refusal));
     let output = exits(&agent, "rollback --to dir-1111 --quarantine --reason x", 1).await;
     assert!(output.err.contains("deployinator quarantine add dir-2222"), "{}", output.err);
 }

@@ -4,7 +4,7 @@
 use std::{fs, path::PathBuf};
 
 use api::{
-    fake::{FakeAgent, Play, Script},
+    fake::{FakeAgent, Script, StreamStep},
     refusal,
     v1::{self, ClusterShowResponse, Ended, Outcome, PushResponse, events_response, watch_response},
 };
@@ -94,20 +94,20 @@ fn script() -> Script {
         backup: Some(fleet::backup()),
         recovery: Some(Ok(fleet::recovery())),
         watches: [vec![
-            Play::Say(watch_response::Item::Event(began.clone())),
-            Play::Say(watch_response::Item::Ended(end())),
+            StreamStep::Send(watch_response::Item::Event(began.clone())),
+            StreamStep::Send(watch_response::Item::Ended(end())),
         ]]
         .into(),
-        events: [vec![Play::Say(events_response::Item::Event(began))]].into(),
-        logs: [vec![Play::Say(fleet::reached()), Play::Say(fleet::lines())]].into(),
+        events: [vec![StreamStep::Send(events_response::Item::Event(began))]].into(),
+        logs: [vec![StreamStep::Send(fleet::reached()), StreamStep::Send(fleet::lines())]].into(),
         ..Script::default()
     }
 }
 
 fn examples() -> Vec<Example> {
     let soaked = vec![
-        Play::Say(watch_response::Item::Event(event(46, EventKind::WaveSoaked { wave: 0 }))),
-        Play::Say(watch_response::Item::Picture(fleet::status())),
+        StreamStep::Send(watch_response::Item::Event(event(46, EventKind::WaveSoaked { wave: 0 }))),
+        StreamStep::Send(watch_response::Item::Picture(fleet::status())),
     ];
     let drained = |heading, arguments| {
         let mut waits = fleet::status();
@@ -116,7 +116,7 @@ fn examples() -> Vec<Example> {
     };
     let no =
         Refusal::Quarantined { release: "dir-0bad".parse().unwrap(), reason: "exited with code 3".into() };
-    let refusal = refusal::refused_of(&"web".parse().unwrap(), &no);
+    let refusal = refusal::refused_for_service(&"web".parse().unwrap(), &no);
     let rebuilt = ClusterShowResponse { cluster: fleet::NEW_CLUSTER.into(), ..fleet::cluster() };
     let examples = vec![
         example("push", "push . --service web", script()),
@@ -192,7 +192,7 @@ fn examples() -> Vec<Example> {
 
 fn gate_examples() -> [Example; 7] {
     let status = crate::gates::status(&["gate_approval!"]);
-    let picture = Play::Say(watch_response::Item::Picture(status.clone()));
+    let picture = StreamStep::Send(watch_response::Item::Picture(status.clone()));
     let gated = |arguments| {
         let watches = [vec![picture.clone(); 2]].into();
         example(arguments, arguments, Script { status: Some(Ok(status.clone())), watches, ..script() })

@@ -3,7 +3,7 @@
 use std::time::UNIX_EPOCH;
 
 use api::{
-    fake::{FakeAgent, Play, Script},
+    fake::{FakeAgent, Script, StreamStep},
     v1::{LogLine, LogsRequest, logs_response::Item},
 };
 
@@ -15,7 +15,7 @@ async fn logs(arguments: &[&str]) -> (Output, Option<LogsRequest>) {
     let line = batch.lines[0].clone();
     batch.lines.push(LogLine { next: 20, estimated: true, ..line.clone() });
     batch.lines.push(LogLine { next: 30, at_ms: None, ..line });
-    let script = Script { logs: [vec![Play::Say(Item::Lines(batch))]].into(), ..Script::default() };
+    let script = Script { logs: [vec![StreamStep::Send(Item::Lines(batch))]].into(), ..Script::default() };
     let agent = FakeAgent::start(script).await;
     let output = run(&[&agent], &[&["logs", "web"], arguments].concat()).await;
     (output, agent.script().read.first().cloned())

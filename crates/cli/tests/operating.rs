@@ -264,7 +264,7 @@ async fn a_refusal_ends_with_five_and_a_lost_answer_with_69_and_where_to_look() 
     let service = "web".parse().unwrap();
     let script = Script {
         status: Some(Ok(fleet::status())),
-        refusal: Some(refusal::refused_of(&service, &Refusal::NoRollout)),
+        refusal: Some(refusal::refused_for_service(&service, &Refusal::NoRollout)),
         ..Script::default()
     };
     let output = run(&[&FakeAgent::start(script).await], &["pause", "--service", "web"]).await;

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use api::{
-    fake::{Operated, Play},
+    fake::{OperatorRequest, StreamStep},
     v1::{
         self, Change, HostPhase, HostStatus, Outcome, PartState, Rollout, ServiceStatus, StatusResponse,
         SystemStatus,
@@ -101,30 +101,30 @@ async fn a_damaged_or_lost_host_fails_the_check() {
 
 #[tokio::test]
 async fn a_wait_outlasts_a_system_that_locks_the_caller_out_and_shows_its_failure() {
-    let agent = agent(vec![Play::Cut(None)]).await;
+    let agent = agent(vec![StreamStep::Fail(None)]).await;
     agent.script().status = Some(Ok(status()));
-    agent.script().no_watch = Some(api::refusal::unknown("unknown caller".to_owned(), "log in"));
+    agent.script().no_watch = Some(api::refusal::unauthenticated("unknown caller".to_owned(), "log in"));
     let child = start(&[&agent], &["system", "reboot", "--if-needed", "--wait"]);
     until(|| 3 <= agent.script().watched.len()).await;
     agent.script().watches.push_back(vec![play_end(Outcome::RolledBack)]);
     let output = crate::support::ended(child).await;
     assert_contains(&output, &["h1 failed while confirming", "line 40"]);
     assert_eq!(output.code, Some(1));
-    assert!(matches!(&agent.script().operated[..], [Operated::Reboot(it)] if it.if_needed));
+    assert!(matches!(&agent.script().operated[..], [OperatorRequest::Reboot(it)] if it.if_needed));
 }
 
 #[tokio::test]
 async fn a_witness_returns_the_nonce_over_a_new_connection() {
-    let agent = agent(vec![Play::Stay]).await;
+    let agent = agent(vec![StreamStep::KeepOpen]).await;
     agent.script().status = Some(Ok(status()));
     let _child = start(&[&agent], &["system", "reboot", "--witness"]);
     until(|| 4 <= agent.script().operated.len()).await;
     let calls = agent.script().operated.clone();
     let [
-        Operated::Witness(_, first),
-        Operated::Reboot(_),
-        Operated::Witness(poll, second),
-        Operated::Witness(answer, third),
+        OperatorRequest::Witness(_, first),
+        OperatorRequest::Reboot(_),
+        OperatorRequest::Witness(poll, second),
+        OperatorRequest::Witness(answer, third),
         ..,
     ] = &calls[..]
     else {
@@ -159,7 +159,10 @@ async fn a_lagging_level_is_explained_and_can_be_raised() {
         Some(Ok(v1::ClusterShowResponse { level_held: Some("WHY".into()), ..fleet::cluster() }));
     assert_contains(&run(&[&agent], &["cluster", "show"]).await, &["notice: WHY"]);
     assert_eq!(run(&[&agent], &raise).await.code, Some(0));
-    assert!(matches!(&agent.script().operated[..], [Operated::Operation(api::Operation::RaiseLevel(_))]));
+    assert!(matches!(
+        &agent.script().operated[..],
+        [OperatorRequest::Operation(api::Operation::RaiseLevel(_))]
+    ));
 }
 
 #[tokio::test]

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use api::{
-    fake::{FakeAgent, Play, Script},
+    fake::{FakeAgent, Script, StreamStep},
     refusal,
     v1::{Cursor, Gap, Outcome, Rollout, RolloutKind, RolloutWord, events_response, watch_response::Item},
 };
@@ -40,7 +40,7 @@ async fn a_waited_push_that_completes_ends_with_zero() {
 
 #[tokio::test]
 async fn what_only_newer_agents_say_ends_no_watch() {
-    let agent = agent(vec![wave(8), Play::Newer, wave(9), play_end(Outcome::Completed)]).await;
+    let agent = agent(vec![wave(8), StreamStep::Newer, wave(9), play_end(Outcome::Completed)]).await;
     let output = run(&[&agent], &WATCH).await;
     assert_eq!((output.code, waves(&output.out)), (Some(0), vec![8, 9]), "{}{}", output.out, output.err);
 }
@@ -68,7 +68,7 @@ async fn a_roll_back_is_followed_and_the_last_lines_of_the_failure_are_shown() {
     let mut last = end(Outcome::RolledBack);
     (last.rollback, last.rollback_outcome) = (Some(9), Some(Outcome::Completed.into()));
     let failed = EventKind::HostFailed { release: None, failure: failure() };
-    let agent = agent(vec![event(8, failed), wave(9), Play::Say(Item::Ended(last))]).await;
+    let agent = agent(vec![event(8, failed), wave(9), StreamStep::Send(Item::Ended(last))]).await;
     let output = run(&[&agent], &WATCH).await;
     assert_eq!(output.code, Some(1), "{}{}", output.out, output.err);
     assert!(output.out.contains("rollback r9: completed"), "{}", output.out);
@@ -99,7 +99,7 @@ async fn every_end_has_its_own_exit_code() {
 async fn a_halt_says_what_an_operator_can_do_and_a_superseded_rollout_by_whom() {
     let mut halted = end(Outcome::Halted);
     (halted.reason, halted.next) = ("failed on h1".into(), "`resume` or `abort`".into());
-    let halted = agent(vec![Play::Say(Item::Ended(halted))]).await;
+    let halted = agent(vec![StreamStep::Send(Item::Ended(halted))]).await;
     let output = run(&[&halted], &WATCH).await;
     assert!(output.out.contains("halted: failed on h1"), "{}", output.out);
     assert!(output.out.contains("`resume` or `abort`"), "{}", output.out);
@@ -111,7 +111,7 @@ async fn a_halt_says_what_an_operator_can_do_and_a_superseded_rollout_by_whom() 
 
 #[tokio::test]
 async fn the_timeout_gives_up_and_says_that_the_rollout_goes_on() {
-    let agent = agent(vec![wave(8), Play::Stay]).await;
+    let agent = agent(vec![wave(8), StreamStep::KeepOpen]).await;
     let output = run(&[&agent], &[&WATCH[..], &["--timeout", "300ms"]].concat()).await;
     assert_eq!(output.code, Some(75), "{}{}", output.out, output.err);
     assert!(output.err.contains("the rollout continues"), "{}", output.err);
@@ -119,7 +119,7 @@ async fn the_timeout_gives_up_and_says_that_the_rollout_goes_on() {
 
 #[tokio::test]
 async fn ctrl_c_leaves_the_rollout_going_and_says_so() {
-    let agent = agent(vec![wave(8), Play::Stay]).await;
+    let agent = agent(vec![wave(8), StreamStep::KeepOpen]).await;
     let mut child = start(&[&agent], &WATCH);
     let mut out = BufReader::new(child.stdout.take().unwrap());
     let mut line = String::new();
@@ -134,7 +134,7 @@ async fn ctrl_c_leaves_the_rollout_going_and_says_so() {
 
 #[tokio::test]
 async fn a_lost_agent_is_replaced_and_no_event_is_missed_or_repeated() {
-    let first = agent(vec![wave(8), wave(9), Play::Cut(None)]).await;
+    let first = agent(vec![wave(8), wave(9), StreamStep::Fail(None)]).await;
     let second = agent(vec![wave(9), wave(10), play_end(Outcome::Completed)]).await;
     let output = run(&[&first, &second], &WATCH).await;
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
@@ -145,7 +145,7 @@ async fn a_lost_agent_is_replaced_and_no_event_is_missed_or_repeated() {
 #[tokio::test]
 async fn a_gap_is_said() {
     let gap = Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
-    let play = vec![Play::Say(Item::Gap(gap)), wave(20), play_end(Outcome::Completed)];
+    let play = vec![StreamStep::Send(Item::Gap(gap)), wave(20), play_end(Outcome::Completed)];
     let output = run(&[&agent(play).await], &WATCH).await;
     assert!(output.out.contains("20.0"), "{}", output.out);
     assert_eq!(waves(&output.out), [20]);
@@ -229,10 +229,10 @@ async fn wrong_usage_ends_with_64_and_asks_nobody() {
 #[tokio::test]
 async fn events_are_followed_through_the_loss_of_an_agent() {
     let item = |play| match play {
-        Play::Say(Item::Event(event)) => Play::Say(events_response::Item::Event(event)),
+        StreamStep::Send(Item::Event(event)) => StreamStep::Send(events_response::Item::Event(event)),
         _ => panic!("no event"),
     };
-    let first = vec![item(wave(8)), Play::Cut(None)];
+    let first = vec![item(wave(8)), StreamStep::Fail(None)];
     let first = FakeAgent::start(Script { events: [first].into(), ..Script::default() }).await;
     let second = vec![item(wave(9))];
     let second = FakeAgent::start(Script { events: [second].into(), ..Script::default() }).await;
@@ -243,13 +243,13 @@ async fn events_are_followed_through_the_loss_of_an_agent() {
 }
 
 /// A status in which r7 is in the given phase, after its canary wave has soaked.
-fn past_canary(word: RolloutWord) -> Play<Item> {
+fn past_canary(word: RolloutWord) -> StreamStep<Item> {
     let mut picture = fleet::status();
     picture.services[0].active = Some(Rollout { id: 7, phase: fleet::in_phase(word), ..fleet::rollout() });
-    Play::Say(Item::Picture(picture))
+    StreamStep::Send(Item::Picture(picture))
 }
 
-fn canary_soaked() -> Play<Item> {
+fn canary_soaked() -> StreamStep<Item> {
     event(8, EventKind::WaveSoaked { wave: 0 })
 }
 
@@ -257,7 +257,7 @@ fn canary_soaked() -> Play<Item> {
 async fn until_canary_ends_with_zero_while_the_rollout_goes_on() {
     let dir = tempfile::tempdir().unwrap();
     let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--until", "canary"];
-    let agent = agent(vec![canary_soaked(), past_canary(RolloutWord::Rolling), Play::Stay]).await;
+    let agent = agent(vec![canary_soaked(), past_canary(RolloutWord::Rolling), StreamStep::KeepOpen]).await;
     let output = run(&[&agent], &push).await;
     assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
     assert!(
@@ -296,8 +296,8 @@ async fn a_watch_without_a_number_goes_on_with_what_a_roll_back_takes_back() {
     let (kind, rollback_of) = (RolloutKind::RollbackOf.into(), Some(7));
     let mut picture = fleet::status();
     picture.services[0].active = Some(Rollout { id: 9, kind, rollback_of, ..fleet::rollout() });
-    let picture = Play::Say(Item::Picture(picture));
-    let first = agent(vec![picture, Play::Cut(None)]).await;
+    let picture = StreamStep::Send(Item::Picture(picture));
+    let first = agent(vec![picture, StreamStep::Fail(None)]).await;
     let second = agent(vec![play_end(Outcome::RolledBack)]).await;
     let output = run(&[&first, &second], &["watch", "--service", "web"]).await;
     assert_eq!(output.code, Some(1), "{}{}", output.out, output.err);
@@ -308,7 +308,7 @@ async fn a_watch_without_a_number_goes_on_with_what_a_roll_back_takes_back() {
 #[tokio::test]
 async fn a_time_out_without_a_quorum_names_who_is_missing_and_is_no_time_out() {
     let picture = fleet::stale(fleet::status(), fleet::without_h2("no answer from h2"));
-    let agent = agent(vec![Play::Say(Item::Picture(picture)), Play::Stay]).await;
+    let agent = agent(vec![StreamStep::Send(Item::Picture(picture)), StreamStep::KeepOpen]).await;
     let output = run(&[&agent], &["watch", "r42", "--service", "web", "--timeout", "1s"]).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
     assert!(output.out.contains("no answer from h2"), "{}", output.out);

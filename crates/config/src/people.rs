@@ -8,7 +8,7 @@ use std::{
 
 use model::{
     Role, ServiceName,
-    key::{Owner, PERSON_MS},
+    key::{Owner, USER_KEY_TTL_MS},
 };
 use toml::Value;
 
@@ -103,7 +103,7 @@ fn person(mut section: Section<'_>, before: &People) -> Option<Person> {
     });
     let oidc = section.optional_section("oidc").map(|section| oidc(section, before)).optional();
     let lifetime =
-        section.read("lifetime", duration(Duration::from_secs(1)..=Duration::from_millis(PERSON_MS)));
+        section.read("lifetime", duration(Duration::from_secs(1)..=Duration::from_millis(USER_KEY_TTL_MS)));
     if let (Some((_, location)), Field::Absent(_), Some(None)) = (lifetime.present(), &aws, &oidc) {
         section
             .sink()

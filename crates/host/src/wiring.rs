@@ -15,7 +15,7 @@ use model::{
 use ports::{Balancer, ProbeSpec, Prober, SecretSource, Target, parcels::PeerSource, supervisor::Readiness};
 use supervisor::{
     KeeperClient,
-    cgroup::{Delegation, NoCgroups},
+    cgroup::{CgroupError, Delegation},
     responder::ResponderClient,
 };
 use tokio::sync::watch;
@@ -42,7 +42,7 @@ pub struct HostContext<'a> {
     /// Present if any service has secrets.
     pub secrets: Option<Arc<dyn SecretSource>>,
     /// Where cgroups are created, or why they are unavailable.
-    pub cgroups: &'a Result<Delegation, NoCgroups>,
+    pub cgroups: &'a Result<Delegation, CgroupError>,
     /// The limit of open files for keepers, if the agent has raised its own.
     pub open_files: Option<u64>,
     /// The secret values to mask in output.
@@ -103,7 +103,7 @@ pub fn build(
     let setup = Setup {
         headful: worlds.first.balancer.is_some(),
         probe: worlds.first.is_probed(),
-        asks_ready: worlds.first.readiness == Readiness::Notify,
+        notifies_ready: worlds.first.readiness == Readiness::Notify,
         instances: u32::from(configured.instances),
         instances_at_once: configured.instances_at_once.map(u32::from),
         beside: configured.beside.and(port),

@@ -136,7 +136,7 @@ const NONCE_BITS: u32 = 32;
 impl Incarnation {
     /// The counter, which is 1 for a cluster that was never rebuilt.
     #[must_use]
-    pub fn lives(self) -> u64 {
+    pub fn counter(self) -> u64 {
         let counted = self.0 >> NONCE_BITS;
         if counted == 0 { self.0 } else { counted }
     }
@@ -144,13 +144,13 @@ impl Incarnation {
     /// The next incarnation. The random `nonce` distinguishes it from other successors of this one.
     #[must_use]
     pub fn next(self, nonce: u32) -> Self {
-        let lives = self.lives().saturating_add(1).min(u64::MAX >> NONCE_BITS);
-        Self(lives << NONCE_BITS | u64::from(nonce))
+        let counter = self.counter().saturating_add(1).min(u64::MAX >> NONCE_BITS);
+        Self(counter << NONCE_BITS | u64::from(nonce))
     }
 
     /// The random part, which distinguishes incarnations with the same counter.
     #[must_use]
-    pub fn drawn(self) -> u32 {
+    pub fn nonce(self) -> u32 {
         u32::try_from(self.0 & u64::from(u32::MAX)).unwrap_or(u32::MAX)
     }
 }
@@ -226,11 +226,11 @@ mod tests {
     fn every_next_life_is_newer_than_all_that_it_follows_whatever_is_drawn() {
         let first = Incarnation::default();
         let [a, b] = [first.next(7), first.next(u32::MAX)];
-        assert!(first < a && a != b && a.lives() == 2 && b.drawn() == u32::MAX);
-        assert!(b < a.next(0) && a.next(0).lives() == 3);
+        assert!(first < a && a != b && a.counter() == 2 && b.nonce() == u32::MAX);
+        assert!(b < a.next(0) && a.next(0).counter() == 3);
         // Legacy incarnations have no random part.
-        assert!(Incarnation(9) < Incarnation(9).next(0) && Incarnation(9).next(0).lives() == 10);
+        assert!(Incarnation(9) < Incarnation(9).next(0) && Incarnation(9).next(0).counter() == 10);
         let last = Incarnation(u64::MAX);
-        assert_eq!(last.next(3).lives(), last.lives(), "it ends without starting again");
+        assert_eq!(last.next(3).counter(), last.counter(), "it ends without starting again");
     }
 }

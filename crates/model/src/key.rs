@@ -8,7 +8,7 @@ use crate::{HostId, ids::InvalidId, time::WallTime};
 
 /// How long a user's key stays valid. This outlasts an STS outage of several hours, while a lost laptop's key expires
 /// by the next day.
-pub const PERSON_MS: u64 = 12 * 60 * 60 * 1000;
+pub const USER_KEY_TTL_MS: u64 = 12 * 60 * 60 * 1000;
 
 /// The SHA-256 of a public key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -132,11 +132,11 @@ pub struct Verified {
 impl Verified {
     /// Whether the verification is still valid. Host keys never expire.
     #[must_use]
-    pub fn counts(&self, now: WallTime) -> bool {
+    pub fn is_valid(&self, now: WallTime) -> bool {
         self.owner.host().is_some() || self.is_recent(now)
     }
 
     pub(crate) fn is_recent(&self, now: WallTime) -> bool {
-        now.0 < self.at.0.saturating_add(PERSON_MS)
+        now.0 < self.at.0.saturating_add(USER_KEY_TTL_MS)
     }
 }

@@ -28,12 +28,10 @@ pub mod text;
 pub mod time;
 
 pub use backoff::Backoff;
-pub use distribution_tree as spread;
 pub use ids::{ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, SYSTEM, ServiceName};
 pub use policy::Policy;
 pub use release::{Release, ReleaseId, Schema, StageProgress};
 pub use role::Role;
-pub use termination as notice;
 pub use time::Timestamp;
 
 /// For serde: a field that older agents do not know is written only when it is used.

@@ -18,14 +18,14 @@ const CANCELLED_REASON: &str = "the instance stays after all";
 
 /// The initiator of a termination.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Taker {
+pub enum Initiator {
     /// The Auto Scaling group that the host belongs to.
     Group,
     /// EC2, when it reclaims a spot instance.
     Spot,
 }
 
-impl Taker {
+impl Initiator {
     /// The operator name used for its requests, as shown in `status` and events.
     #[must_use]
     pub fn name(self) -> &'static str {
@@ -55,22 +55,22 @@ impl Taker {
 /// The cloud's notice that it is about to terminate the host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    pub taker: Taker,
+    pub taker: Initiator,
     /// A description for display.
     pub reason: String,
 }
 
 /// The requests to send to the fleet, in order. With a notice they drain the host; without one they undo such a drain.
 #[must_use]
-pub fn asks(
+pub fn requests(
     notice: Option<&Notice>,
     host: &HostId,
     known: &Assignment,
 ) -> Vec<(ServiceName, Operator, Request)> {
-    let mut asks = Vec::new();
-    let cloud = |by: &Option<Operator>| by.as_ref().and_then(Taker::of);
+    let mut requests = Vec::new();
+    let cloud = |by: &Option<Operator>| by.as_ref().and_then(Initiator::of);
     for (service, here) in &known.services {
-        let mut ask = |by: Operator, request| asks.push((service.clone(), by, request));
+        let mut ask = |by: Operator, request| requests.push((service.clone(), by, request));
         let host = host.clone();
         if let Some(Notice { taker, reason }) = notice {
             // An assignment with `parked` but no `parked_by` comes from an older agent, which does not report
@@ -91,12 +91,12 @@ pub fn asks(
             ask(taker.operator(CANCELLED_REASON), Request::Admit { host });
         }
     }
-    asks
+    requests
 }
 
 /// The state of one service on a terminating host.
 #[derive(Debug, Clone, Copy)]
-pub struct Leaving<'a> {
+pub struct TerminatingService<'a> {
     pub phase: PhaseKind,
     /// The fleet has accepted the drain request, but has not had time to act on it.
     pub is_asked: bool,
@@ -108,7 +108,7 @@ pub struct Leaving<'a> {
 
 /// The remaining work before the host may terminate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Left {
+pub enum Remaining {
     /// Terminating now would not cut off any request.
     Nothing,
     /// Wait for work that is already in progress.
@@ -119,24 +119,24 @@ pub enum Left {
     Deregister,
 }
 
-impl Leaving<'_> {
+impl TerminatingService<'_> {
     /// The remaining work for this service.
     #[must_use]
-    pub fn left(self) -> Left {
+    pub fn remaining(self) -> Remaining {
         match (self.phase, self.standing) {
-            (PhaseKind::Parked, _) => Left::Nothing,
-            (PhaseKind::Draining | PhaseKind::Stopping, _) => Left::Wait,
-            (PhaseKind::Steady | PhaseKind::Granted, _) if self.is_asked => Left::Wait,
-            (PhaseKind::Steady | PhaseKind::Granted, _) if !self.headful => Left::Nothing,
+            (PhaseKind::Parked, _) => Remaining::Nothing,
+            (PhaseKind::Draining | PhaseKind::Stopping, _) => Remaining::Wait,
+            (PhaseKind::Steady | PhaseKind::Granted, _) if self.is_asked => Remaining::Wait,
+            (PhaseKind::Steady | PhaseKind::Granted, _) if !self.headful => Remaining::Nothing,
             // The service is drained after its current change.
-            _ if !self.headful => Left::Wait,
-            (_, None) => Left::AskBalancer,
+            _ if !self.headful => Remaining::Wait,
+            (_, None) => Remaining::AskBalancer,
             // This also applies during a change, which may never finish. The host will not be registered again.
-            (_, Some(TargetHealth::Absent)) => Left::Nothing,
-            (_, Some(TargetHealth::Draining)) => Left::Wait,
+            (_, Some(TargetHealth::Absent)) => Remaining::Nothing,
+            (_, Some(TargetHealth::Draining)) => Remaining::Wait,
             // A granted change cannot start while the fleet is unreachable.
-            (PhaseKind::Steady | PhaseKind::Granted, Some(_)) => Left::Deregister,
-            (_, Some(_)) => Left::Wait,
+            (PhaseKind::Steady | PhaseKind::Granted, Some(_)) => Remaining::Deregister,
+            (_, Some(_)) => Remaining::Wait,
         }
     }
 }
@@ -151,7 +151,7 @@ mod tests {
     }
 
     fn terminated() -> Notice {
-        Notice { taker: Taker::Group, reason: "it ends".into() }
+        Notice { taker: Initiator::Group, reason: "it ends".into() }
     }
 
     fn by(name: &str) -> Option<Operator> {
@@ -181,12 +181,12 @@ mod tests {
 
     /// The resulting requests, each with its operator's name.
     fn asked(notice: Option<&Notice>, known: &Assignment) -> Vec<(Request, String)> {
-        asks(notice, &host(), known).into_iter().map(|(_, by, request)| (request, by.name)).collect()
+        requests(notice, &host(), known).into_iter().map(|(_, by, request)| (request, by.name)).collect()
     }
 
     #[test]
     fn a_host_that_is_taken_away_leaves_without_a_slot_and_is_asked_for_once() {
-        let (host, group) = (host(), Taker::Group.name());
+        let (host, group) = (host(), Initiator::Group.name());
         let notice = terminated();
         let exclude = (Request::Exclude { host: host.clone() }, group.to_owned());
         let drain = (Request::Drain { host }, group.to_owned());
@@ -208,7 +208,7 @@ mod tests {
 
     #[test]
     fn a_host_that_stays_after_all_comes_back_unless_an_operator_wants_it_out() {
-        let (host, spot) = (host(), Taker::Spot.name());
+        let (host, spot) = (host(), Initiator::Spot.name());
         let include = (Request::Include { host: host.clone() }, spot.to_owned());
         let admit = (Request::Admit { host }, spot.to_owned());
         assert_eq!(asked(None, &known(by(spot), by(spot))), [include.clone(), admit]);
@@ -222,36 +222,37 @@ mod tests {
         use PhaseKind::{Draining, Granted, Joining, Parked, Soaking, Steady, Stopping};
         let absent = TargetHealth::Absent;
         let (draining, serves) = (TargetHealth::Draining, TargetHealth::InService);
-        let leaving = |phase, is_asked, standing| Leaving { phase, is_asked, headful: true, standing };
+        let leaving =
+            |phase, is_asked, standing| TerminatingService { phase, is_asked, headful: true, standing };
         for (phase, is_asked, standing, left) in [
-            (Parked, true, None, Left::Nothing),
-            (Draining, true, Some(&absent), Left::Wait),
+            (Parked, true, None, Remaining::Nothing),
+            (Draining, true, Some(&absent), Remaining::Wait),
             // The process is shutting down, and may still have work to finish.
-            (Stopping, true, Some(&absent), Left::Wait),
-            (Steady, true, Some(&serves), Left::Wait),
+            (Stopping, true, Some(&absent), Remaining::Wait),
+            (Steady, true, Some(&serves), Remaining::Wait),
             // The fleet was unreachable.
-            (Steady, false, None, Left::AskBalancer),
-            (Steady, false, Some(&serves), Left::Deregister),
-            (Granted, true, Some(&serves), Left::Wait),
-            (Granted, false, Some(&serves), Left::Deregister),
-            (Steady, false, Some(&draining), Left::Wait),
-            (Steady, false, Some(&absent), Left::Nothing),
+            (Steady, false, None, Remaining::AskBalancer),
+            (Steady, false, Some(&serves), Remaining::Deregister),
+            (Granted, true, Some(&serves), Remaining::Wait),
+            (Granted, false, Some(&serves), Remaining::Deregister),
+            (Steady, false, Some(&draining), Remaining::Wait),
+            (Steady, false, Some(&absent), Remaining::Nothing),
             // In the middle of a rollout.
-            (Joining, true, Some(&absent), Left::Nothing),
-            (Soaking, true, Some(&serves), Left::Wait),
-            (Soaking, false, Some(&serves), Left::Wait),
+            (Joining, true, Some(&absent), Remaining::Nothing),
+            (Soaking, true, Some(&serves), Remaining::Wait),
+            (Soaking, false, Some(&serves), Remaining::Wait),
         ] {
-            let found = leaving(phase, is_asked, standing).left();
+            let found = leaving(phase, is_asked, standing).remaining();
             assert_eq!(found, left, "{phase}, asked: {is_asked}, {standing:?}");
         }
         for (phase, is_asked, left) in [
-            (Steady, true, Left::Wait),
-            (Steady, false, Left::Nothing),
-            (Soaking, true, Left::Wait),
-            (Parked, true, Left::Nothing),
+            (Steady, true, Remaining::Wait),
+            (Steady, false, Remaining::Nothing),
+            (Soaking, true, Remaining::Wait),
+            (Parked, true, Remaining::Nothing),
         ] {
-            let headless = Leaving { headful: false, ..leaving(phase, is_asked, None) };
-            assert_eq!(headless.left(), left, "{phase}, asked: {is_asked}, headless");
+            let headless = TerminatingService { headful: false, ..leaving(phase, is_asked, None) };
+            assert_eq!(headless.remaining(), left, "{phase}, asked: {is_asked}, headless");
         }
     }
 }

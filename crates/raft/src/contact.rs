@@ -38,7 +38,7 @@ impl Contact {
 impl<M: Machine> Node<M> {
     /// The time of the last accepted message from a leader, if there was one since startup.
     #[must_use]
-    pub fn leader_heard(&self) -> Option<Instant> {
+    pub fn last_leader_contact(&self) -> Option<Instant> {
         self.inner.contact.last()
     }
 

@@ -36,7 +36,7 @@ pub enum ProposeError {
 impl ProposeError {
     /// Whether the command may still commit.
     #[must_use]
-    pub fn leaves_open(&self) -> bool {
+    pub fn may_still_commit(&self) -> bool {
         match self {
             Self::Unknown { .. } | Self::StoppedMeanwhile { .. } => true,
             Self::NotLeader { .. } | Self::NoQuorum | Self::Stopped { .. } => false,

@@ -16,6 +16,6 @@ impl Machine for Fleet {
     }
 
     fn outgrown(&self) -> Option<String> {
-        self.is_known().err().map(|outgrown| outgrown.to_string())
+        self.check_supported().err().map(|outgrown| outgrown.to_string())
     }
 }

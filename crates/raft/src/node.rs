@@ -148,7 +148,7 @@ impl<M: Machine> Node<M> {
     /// reflects the command.
     ///
     /// # Errors
-    /// See [`ProposeError`]. [`ProposeError::leaves_open`] tells whether the command may still take effect.
+    /// See [`ProposeError`]. [`ProposeError::may_still_commit`] tells whether the command may still take effect.
     pub async fn propose(
         &self,
         command: M::Command,
@@ -337,14 +337,14 @@ mod tests {
             matches!(&refused, ProposeError::StoppedMeanwhile { reason } if reason.contains("closed")),
             "{refused}"
         );
-        assert!(refused.leaves_open());
+        assert!(refused.may_still_commit());
         let mut status = node.status();
         let stopped = tokio::time::timeout(within, status.wait_for(|now| now.role == Role::Stopped)).await;
         let failure = stopped.expect("it did not stop").unwrap().failure.clone();
         assert!(failure.is_some_and(|failure| failure.contains("the store is closed")));
         let refused = node.propose(Order::Add(1), within).await.unwrap_err();
         assert!(matches!(refused, ProposeError::Stopped { .. }), "{refused}");
-        assert!(!refused.leaves_open(), "nothing was sent anywhere this time");
+        assert!(!refused.may_still_commit(), "nothing was sent anywhere this time");
         assert!(!node.confirm_leader(within).await);
         node.shutdown().await;
     }

@@ -165,10 +165,10 @@ async fn a_leader_that_stops_while_it_is_asked_leaves_open_what_becomes_of_it() 
     group.status(&old, "has written it down", |now| now.last_log > Some(newest)).await;
     group.hosts[&old].node.halt().await;
     let open = asked.await.unwrap().unwrap_err();
-    assert!(matches!(open, ProposeError::StoppedMeanwhile { .. }) && open.leaves_open(), "{open}");
+    assert!(matches!(open, ProposeError::StoppedMeanwhile { .. }) && open.may_still_commit(), "{open}");
     // The followers may still commit the first proposal, but a new one is definitely rejected.
     let late = group.hosts[&old].node.propose(Order::Add(100), WAIT_TIMEOUT).await.unwrap_err();
-    assert!(matches!(late, ProposeError::Stopped { .. }) && !late.leaves_open(), "{late}");
+    assert!(matches!(late, ProposeError::Stopped { .. }) && !late.may_still_commit(), "{late}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

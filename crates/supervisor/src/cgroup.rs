@@ -56,7 +56,7 @@ pub struct Delegation {
 
 /// The reason why cgroups are unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoCgroups {
+pub enum CgroupError {
     #[error("this system does not have cgroup v2")]
     Missing,
     /// All controllers are bound to cgroup v1.
@@ -71,12 +71,12 @@ pub enum NoCgroups {
     Io { attempted: &'static str, path: PathBuf, problem: String },
 }
 
-fn io_error(attempted: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NoCgroups {
+fn io_error(attempted: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CgroupError {
     let path = path.to_owned();
-    move |error| NoCgroups::Io { attempted, path, problem: error.to_string() }
+    move |error| CgroupError::Io { attempted, path, problem: error.to_string() }
 }
 
-fn read(path: &str) -> Result<String, NoCgroups> {
+fn read(path: &str) -> Result<String, CgroupError> {
     fs::read_to_string(path).map_err(io_error("read", Path::new(path)))
 }
 
@@ -85,10 +85,10 @@ impl Delegation {
     ///
     /// # Errors
     /// No usable cgroup is delegated.
-    pub fn find() -> Result<Self, NoCgroups> {
+    pub fn find() -> Result<Self, CgroupError> {
         let (mounts, own) = (read(MOUNTS)?, read("/proc/self/cgroup")?);
-        let mount = mount(&mounts).ok_or(NoCgroups::Missing)?;
-        let path = own.lines().find_map(|line| line.strip_prefix("0::")).ok_or(NoCgroups::Missing)?;
+        let mount = mount(&mounts).ok_or(CgroupError::Missing)?;
+        let path = own.lines().find_map(|line| line.strip_prefix("0::")).ok_or(CgroupError::Missing)?;
         Self::at(&mount, Path::new(path))
     }
 
@@ -97,7 +97,7 @@ impl Delegation {
     ///
     /// # Errors
     /// As [`Self::find`].
-    pub fn find_for_agent() -> Result<Self, NoCgroups> {
+    pub fn find_for_agent() -> Result<Self, CgroupError> {
         let of_unit = mount(&read(MOUNTS)?).and_then(|mount| Self::of_services_unit(&mount));
         of_unit.map_or_else(Self::find, Ok)
     }
@@ -109,12 +109,12 @@ impl Delegation {
         base.join(SUBGROUP).is_dir().then_some(Self { base, controllers })
     }
 
-    fn at(mount: &Path, own: &Path) -> Result<Self, NoCgroups> {
+    fn at(mount: &Path, own: &Path) -> Result<Self, CgroupError> {
         if controllers(mount)?.is_empty() {
-            return Err(NoCgroups::Bare { mount: mount.to_owned() });
+            return Err(CgroupError::Bare { mount: mount.to_owned() });
         }
         let inside = own.strip_prefix("/").unwrap_or(own);
-        let not_delegated = || NoCgroups::NotDelegated { path: own.to_owned() };
+        let not_delegated = || CgroupError::NotDelegated { path: own.to_owned() };
         let base = mount.join(inside.parent().ok_or_else(not_delegated)?);
         let may_write = |file: &str| {
             let access = rustix::fs::Access::WRITE_OK;
@@ -144,7 +144,7 @@ impl Delegation {
     ///
     /// # Errors
     /// `cgroup.subtree_control` cannot be written.
-    pub fn enable(&self) -> Result<(), NoCgroups> {
+    pub fn enable(&self) -> Result<(), CgroupError> {
         let file = self.base.join("cgroup.subtree_control");
         let words: Vec<String> = self.controllers.iter().map(|controller| format!("+{controller}")).collect();
         fs::write(&file, words.join(" ")).map_err(io_error("write", &file))
@@ -153,7 +153,7 @@ impl Delegation {
 
 /// Returns the limits that can be enforced, and a warning about the others.
 #[must_use]
-pub fn enforceable(limits: &Limits, found: Result<&Delegation, &NoCgroups>) -> (Limits, Option<String>) {
+pub fn enforceable(limits: &Limits, found: Result<&Delegation, &CgroupError>) -> (Limits, Option<String>) {
     let (mut kept, mut lost, mut why) = (*limits, Vec::new(), BTreeSet::new());
     let mut drop_without = |name: &'static str, controller, value: &mut Option<u64>| {
         let missing = match found {
@@ -193,7 +193,7 @@ fn is_delegated(cgroup: &Path) -> bool {
     })
 }
 
-fn controllers(cgroup: &Path) -> Result<BTreeSet<Controller>, NoCgroups> {
+fn controllers(cgroup: &Path) -> Result<BTreeSet<Controller>, CgroupError> {
     let file = cgroup.join("cgroup.controllers");
     let text = fs::read_to_string(&file).map_err(io_error("read", &file))?;
     let named = |controller: &Controller| text.split_whitespace().any(|word| word == controller.to_string());

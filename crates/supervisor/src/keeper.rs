@@ -25,7 +25,7 @@ use tokio::{
 
 use crate::{
     record::RecordError,
-    socket::{self, Reach},
+    socket::{self, SocketPath},
 };
 
 pub mod command;
@@ -113,7 +113,7 @@ fn lock_dir(dir: &Path) -> Result<File, KeeperError> {
 }
 
 fn is_listening(dir: &Path) -> bool {
-    Reach::new(dir).and_then(|reach| UnixStream::connect(reach.path())).is_ok()
+    SocketPath::new(dir).and_then(|reach| UnixStream::connect(reach.path())).is_ok()
 }
 
 /// The event loop. Handles one event at a time.

@@ -21,7 +21,7 @@ mod times;
 mod trim;
 
 pub use self::{
-    position::{Place, Tail, Wanted, last_lines},
+    position::{Filter, Position, Tail, last_lines},
     reader::{Gap, LINE_LIMIT_BYTES, Line, Read, Reader},
     times::TimeRange,
 };

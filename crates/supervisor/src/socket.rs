@@ -18,12 +18,12 @@ pub(crate) const LOCK: &str = "lock";
 pub(crate) const PATH_LIMIT_BYTES: usize = 107;
 
 /// A socket path within the length limit. It may refer to an open directory, so it is valid only while this value lives.
-pub(crate) struct Reach {
+pub(crate) struct SocketPath {
     path: PathBuf,
     _dir: Option<File>,
 }
 
-impl Reach {
+impl SocketPath {
     /// The path of the keeper's socket in `dir`.
     pub(crate) fn new(dir: &Path) -> io::Result<Self> {
         Self::named(dir, NAME)

@@ -104,7 +104,7 @@ async fn read_events(client: &Client, snapshot: &mut Snapshot) -> Result<(), Str
             // A timeline across a gap would show steps as longer than they were.
             Step::Item(Item::Gap(_)) => kept.clear(),
             Step::Lost(_) => (),
-            Step::Waits(waits) => return Err(waits.reason),
+            Step::Waiting(waits) => return Err(waits.reason),
         }
         if EVENTS_KEPT < kept.len() {
             kept.pop_front();

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use api::{
     Client, Texts as _,
-    fake::{FakeAgent, Play, Script},
+    fake::{FakeAgent, Script, StreamStep},
     v1,
 };
 use tokio::{
@@ -296,9 +296,9 @@ async fn the_timeline_says_when_events_are_gone() {
                 detail: Some(v1::event::Detail::RolloutBegan(Default::default())),
                 ..Default::default()
             };
-            site.agent.script().events.push_front(vec![Play::Say(Item::Event(began))]);
+            site.agent.script().events.push_front(vec![StreamStep::Send(Item::Event(began))]);
             assert!(!site.wait_for("services/web", "id=\"phases\"").await.contains("are gone"));
-            site.agent.script().events.push_front(vec![Play::Say(Item::Gap(Default::default()))]);
+            site.agent.script().events.push_front(vec![StreamStep::Send(Item::Gap(Default::default()))]);
             site.wait_for("services/web", "are gone").await;
         },
     )

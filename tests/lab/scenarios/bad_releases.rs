@@ -78,7 +78,7 @@ async fn s02_what_one_host_cannot_take_or_the_cache_breaks_off_disturbs_nobody()
         in_service(lab, small).await?;
         let traffic = Traffic::start(lab).await?;
         let began = Instant::now();
-        let large = lab.release(&Recipe { ballast_bytes: 100 << 20, ..Recipe::good("large") })?;
+        let large = lab.release(&Recipe { padding_bytes: 100 << 20, ..Recipe::good("large") })?;
         let said = expect(lab, &large, SHORT_STAGING, 3).await?;
         for word in [name.as_str(), "of free space"] {
             ensure!(said.contains(word), "nothing about {word:?} in: {said}");

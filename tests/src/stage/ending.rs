@@ -19,7 +19,7 @@ impl Drop for Stage {
                 let _ = self.fleet.kill(number);
             }
         }
-        reaper::kill_of(self.dir.path());
+        reaper::kill_using_dir(self.dir.path());
 
         for file in fs::read_dir(self.dir.path()).into_iter().flatten().flatten().map(|entry| entry.path()) {
             if file.extension().is_some_and(|extension| extension == RUNS) && 1 < releases::runs(&file) {

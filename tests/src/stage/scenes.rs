@@ -69,7 +69,7 @@ impl Stage {
     pub fn power_off(&mut self, number: usize) -> Result<()> {
         // First the agent, and then again what it may have started while it was being ended.
         self.fleet.kill(number)?;
-        reaper::kill_of(&self.fleet.agents[number].state);
+        reaper::kill_using_dir(&self.fleet.agents[number].state);
         let boots = self.fleet.agents[number].environment.len();
         let boot = ("DEPLOYINATOR_BOOT_ID".to_owned(), format!("boot {boots} of a test"));
         self.fleet.agents[number].environment.push(boot);

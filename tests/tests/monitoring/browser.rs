@@ -150,6 +150,6 @@ impl Drop for Browser {
         if let Some(group) = self.driver.id().and_then(|id| Pid::from_raw(id.cast_signed())) {
             let _ = kill_process_group(group, Signal::KILL);
         }
-        demo::reaper::kill_of(self.home.path());
+        demo::reaper::kill_using_dir(self.home.path());
     }
 }

@@ -111,5 +111,5 @@ fn responder_of(agent: &Agent) -> Option<Pid> {
         let arguments = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).unwrap_or_default();
         arguments.split(|byte| *byte == 0).nth(1) == Some(b"responder")
     };
-    reaper::descendants().into_iter().filter(is_responder).find(|pid| reaper::is_of(*pid, &agent.state))
+    reaper::descendants().into_iter().filter(is_responder).find(|pid| reaper::uses_dir(*pid, &agent.state))
 }

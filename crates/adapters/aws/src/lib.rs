@@ -46,8 +46,8 @@ mod sdk;
 
 #[cfg(feature = "sdk")]
 pub use sdk::{
-    Alarms, Ec2Inventory, Identity, IdentityError, Object, ScalingGroup, Secrets, Session, Standings, Swept,
-    TargetGroups, identity, proof,
+    Alarms, Ec2Inventory, HealthCache, Identity, IdentityError, Object, ScalingGroup, Secrets, Session,
+    Swept, TargetGroups, identity, proof,
 };
 
 use std::{collections::BTreeMap, time::Duration};
@@ -80,7 +80,7 @@ pub enum AddressKind {
 impl AddressKind {
     /// The display name.
     #[must_use]
-    pub fn words(self) -> &'static str {
+    pub fn display_name(self) -> &'static str {
         match self {
             Self::PrivateIpv4 => "private IPv4 address",
             Self::PublicIpv4 => "public IPv4 address",
@@ -98,15 +98,15 @@ pub fn is_instance_id(host: &str) -> bool {
 
 /// Target state that must survive an agent restart, because target groups discard it on deregistration.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Before {
+pub struct SavedState {
     /// Time since the targets were deregistered. `None` if they have been registered since.
     pub left: Option<Duration>,
-    pub targets: Vec<Registered>,
+    pub targets: Vec<Registration>,
 }
 
 /// A target's registration parameters. Agents persist them in a file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Registered {
+pub struct Registration {
     /// The group's ARN.
     pub group: String,
     /// An instance id or an IP address.

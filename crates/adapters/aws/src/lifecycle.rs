@@ -3,7 +3,7 @@
 //! The values are documented in "Retrieve the target lifecycle state through instance metadata" (EC2 Auto Scaling user
 //! guide) and "Spot Instance interruption notices" (EC2 user guide).
 
-use model::notice::{Notice, Taker};
+use model::termination::{Initiator, Notice};
 use serde_json::Value;
 
 /// Returns why an instance in this target lifecycle state must not be registered. Unknown states allow registration,
@@ -24,7 +24,7 @@ pub fn registration_blocker(state: &str) -> Option<&'static str> {
 pub fn notice(state: Option<&str>, spot: Option<&str>) -> Option<Notice> {
     if let Some("Terminated" | "Warmed:Terminated") = state {
         let reason = "it is about to terminate the instance".to_owned();
-        return Some(Notice { taker: Taker::Group, reason });
+        return Some(Notice { taker: Initiator::Group, reason });
     }
     let json: Value = serde_json::from_str(spot?).unwrap_or_default();
     let reason = match (json["action"].as_str(), json["time"].as_str()) {
@@ -32,7 +32,7 @@ pub fn notice(state: Option<&str>, spot: Option<&str>) -> Option<Notice> {
         // The metadata path exists only during an interruption, so an unparsable value still counts.
         _ => "EC2 is to take the instance back".to_owned(),
     };
-    Some(Notice { taker: Taker::Spot, reason })
+    Some(Notice { taker: Initiator::Spot, reason })
 }
 
 #[cfg(test)]
@@ -47,10 +47,10 @@ mod tests {
         let spot = r#"{"action": "stop", "time": "2026-09-18T08:22:00Z"}"#;
         let found = notice(Some("InService"), Some(spot)).expect("a notice");
         let reason = "EC2 is to stop the instance at 2026-09-18T08:22:00Z";
-        assert_eq!((found.taker, found.reason.as_str()), (Taker::Spot, reason));
-        assert_eq!(notice(None, Some("soon")).expect("a notice").taker, Taker::Spot);
+        assert_eq!((found.taker, found.reason.as_str()), (Initiator::Spot, reason));
+        assert_eq!(notice(None, Some("soon")).expect("a notice").taker, Initiator::Spot);
         for state in ["Terminated", "Warmed:Terminated"] {
-            assert_eq!(notice(Some(state), Some(spot)).expect("a notice").taker, Taker::Group, "{state}");
+            assert_eq!(notice(Some(state), Some(spot)).expect("a notice").taker, Initiator::Group, "{state}");
         }
     }
 

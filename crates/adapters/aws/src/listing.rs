@@ -131,7 +131,7 @@ impl Listing {
                         if !self.unreachable.contains(&host) {
                             news.warnings.push(format!(
                                 "{host} has no {}, so it is not listed: give it one, or set inventory.address",
-                                self.address.words()
+                                self.address.display_name()
                             ));
                         }
                         unreachable.insert(host);

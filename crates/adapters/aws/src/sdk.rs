@@ -19,7 +19,7 @@ mod targets;
 mod user;
 
 pub use alarms::Alarms;
-pub use health_cache::Standings;
+pub use health_cache::HealthCache;
 pub use identity::{Identity, IdentityError, identity};
 pub use inventory::Ec2Inventory;
 pub use object::Object;
@@ -39,7 +39,7 @@ use aws_config::{BehaviorVersion, Region, SdkConfig, retry::RetryConfig, timeout
 use aws_credential_types::{Credentials, provider::error::CredentialsError};
 use aws_smithy_runtime_api::client::{orchestrator::HttpResponse, result::SdkError};
 use aws_smithy_types::error::metadata::ProvideErrorMetadata;
-use model::notice::Notice;
+use model::termination::Notice;
 use ports::channel::Address;
 use tokio::time::timeout;
 

@@ -102,7 +102,7 @@ impl Store {
     ///
     /// # Errors
     /// The ACLs cannot be set.
-    pub async fn lend(
+    pub async fn grant_access(
         &self,
         release: &ReleaseId,
         service: &ServiceName,
@@ -110,7 +110,7 @@ impl Store {
     ) -> Result<(), Fault> {
         let (release_dir, id, service) = (Arc::clone(&self.release_dir), release.clone(), service.clone());
         let attempted = format!("let the service read the staged {release}");
-        blocking(&attempted, move || release_dir.lend(&id, &service, user)).await
+        blocking(&attempted, move || release_dir.grant_access(&id, &service, user)).await
     }
 
     /// Prepares a verified release for `service`: restores modified files, grants `user` access, and updates modification

@@ -161,7 +161,7 @@ impl ReleaseDir {
     }
 
     /// Gives `user` read access to the release's private files. `None` means the agent's own user.
-    pub(crate) fn lend(
+    pub(crate) fn grant_access(
         &self,
         id: &ReleaseId,
         service: &ServiceName,
@@ -175,7 +175,7 @@ impl ReleaseDir {
         let path = self.originals.uses();
         let before = Uses::read(&path)?;
         let mut uses = before.clone();
-        let readers = uses.lend(id, service, user);
+        let readers = uses.grant_access(id, service, user);
         if uses != before {
             uses.write(&path)?;
         }
@@ -193,7 +193,7 @@ impl ReleaseDir {
             self.repair(id)?;
             self.modified().remove(id);
         }
-        self.lend(id, service, user)?;
+        self.grant_access(id, service, user)?;
         if let Err(trouble) = self.set_mtimes(id, service) {
             // HTTP caches may serve stale pages for longer, but that should not block the start.
             tracing::warn!(release = %id, "failed to update the release's modification times: {trouble}");

@@ -65,7 +65,7 @@ impl Uses {
     }
 
     /// Records that `service` runs the release as `user` (`None` for the agent's user). Returns all uids that may read it.
-    pub(crate) fn lend(
+    pub(crate) fn grant_access(
         &mut self,
         release: &ReleaseId,
         service: &ServiceName,

@@ -11,7 +11,7 @@ use ports::Target;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    proxy::{End, Way},
+    proxy::{End, Route},
     wire::{Change, Counters, GroupOptions, TargetState, TargetView},
 };
 
@@ -63,7 +63,7 @@ enum Phase {
 #[derive(Debug)]
 pub(crate) struct Pick {
     pub(crate) member: MemberId,
-    pub(crate) way: Way,
+    pub(crate) route: Route,
 }
 
 impl Group {
@@ -180,7 +180,10 @@ impl Group {
         self.cursor = (self.cursor + 1) % in_service;
         let member = self.members.iter_mut().filter(|m| m.phase == Phase::InService).nth(self.cursor)?;
         member.in_flight += 1;
-        Some(Pick { member: member.id, way: Way { address: member.target.address, cut: member.cut.clone() } })
+        Some(Pick {
+            member: member.id,
+            route: Route { address: member.target.address, cut: member.cut.clone() },
+        })
     }
 
     /// Records the outcome of a request from [`Group::pick`].

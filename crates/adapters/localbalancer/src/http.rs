@@ -17,7 +17,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A request that got no response.
 #[derive(Debug, thiserror::Error)]
-pub enum Unanswered {
+pub enum SendError {
     #[error("connect")]
     Connect(#[source] io::Error),
     /// The connection closed before the response headers arrived.
@@ -37,7 +37,7 @@ pub struct TargetResponse {
 ///
 /// # Errors
 /// No response was received.
-pub async fn send<B>(address: impl ToSocketAddrs, request: Request<B>) -> Result<TargetResponse, Unanswered>
+pub async fn send<B>(address: impl ToSocketAddrs, request: Request<B>) -> Result<TargetResponse, SendError>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<Box<dyn std::error::Error + Send + Sync>>,
@@ -46,12 +46,12 @@ where
         .await
         .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
         .and_then(prepare)
-        .map_err(Unanswered::Connect)?;
+        .map_err(SendError::Connect)?;
     let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(Unanswered::Exchange)?;
+        hyper::client::conn::http1::handshake(TokioIo::new(stream)).await.map_err(SendError::Exchange)?;
     // Connection errors reach the caller through the response and its body.
     let connection = AbortOnDropHandle::new(tokio::spawn(async move { drop(connection.await) }));
-    let response = sender.send_request(request).await.map_err(Unanswered::Exchange)?;
+    let response = sender.send_request(request).await.map_err(SendError::Exchange)?;
     Ok(TargetResponse { response, connection })
 }
 

@@ -23,12 +23,12 @@ use tokio_util::{
     task::AbortOnDropHandle,
 };
 
-use crate::http::{self, TargetResponse, Unanswered};
+use crate::http::{self, SendError, TargetResponse};
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
 /// The body of a response to the caller.
-pub type AnswerBody = UnsyncBoxBody<Bytes, BoxError>;
+pub type ResponseBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// Headers that apply to a single connection and are not forwarded.
 const HOP_BY_HOP: [HeaderName; 7] =
@@ -36,7 +36,7 @@ const HOP_BY_HOP: [HeaderName; 7] =
 
 /// The destination of one request.
 #[derive(Debug, Clone)]
-pub struct Way {
+pub struct Route {
     pub address: SocketAddr,
     /// Cancelled when the target is removed while the request is in flight.
     pub cut: CancellationToken,
@@ -60,9 +60,9 @@ pub enum End {
 }
 
 /// Tracks an in-flight request. Dropping it early reports that the caller disconnected.
-pub struct Flight(Option<Box<dyn FnOnce(End) + Send>>);
+pub struct InFlight(Option<Box<dyn FnOnce(End) + Send>>);
 
-impl Flight {
+impl InFlight {
     /// `ended` is called exactly once, with the outcome.
     pub fn new(ended: impl FnOnce(End) + Send + 'static) -> Self {
         Self(Some(Box::new(ended)))
@@ -76,13 +76,13 @@ impl Flight {
     }
 }
 
-impl Drop for Flight {
+impl Drop for InFlight {
     fn drop(&mut self) {
         self.end(End::CallerGone);
     }
 }
 
-impl fmt::Debug for Flight {
+impl fmt::Debug for InFlight {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Flight").field("is_over", &self.0.is_none()).finish()
     }
@@ -94,21 +94,21 @@ pub struct Answered;
 
 /// Forwards a request and returns the target's response, or 502 if there is none.
 pub async fn pass<B>(
-    way: Way,
-    mut flight: Flight,
+    route: Route,
+    mut flight: InFlight,
     request: Request<B>,
     caller: SocketAddr,
-) -> Response<AnswerBody>
+) -> Response<ResponseBody>
 where
     B: Body<Data = Bytes> + Send + 'static,
     B::Error: Into<BoxError>,
 {
     let result = tokio::select! {
-        () = way.cut.cancelled() => Err((End::Cut, "the target was removed")),
-        result = send_to_target(way.address, request, caller) => result,
+        () = route.cut.cancelled() => Err((End::Cut, "the target was removed")),
+        result = send_to_target(route.address, request, caller) => result,
     };
     match result {
-        Ok(answer) => forward_response(answer, flight, way.cut),
+        Ok(answer) => forward_response(answer, flight, route.cut),
         Err((end, why)) => {
             flight.end(end);
             refuse(StatusCode::BAD_GATEWAY, why)
@@ -136,17 +136,17 @@ where
     http::send(address, Request::from_parts(head, body)).await.map_err(|error| {
         tracing::debug!(target = %address, error = %ports::fault::Chain(&error), "no answer");
         match error {
-            Unanswered::Connect(_) => (End::Unreachable, "the target cannot be reached"),
-            Unanswered::Exchange(_) => (End::NoAnswer, "the target closed the connection before it answered"),
+            SendError::Connect(_) => (End::Unreachable, "the target cannot be reached"),
+            SendError::Exchange(_) => (End::NoAnswer, "the target closed the connection before it answered"),
         }
     })
 }
 
 fn forward_response(
     answer: TargetResponse,
-    mut flight: Flight,
+    mut flight: InFlight,
     cut: CancellationToken,
-) -> Response<AnswerBody> {
+) -> Response<ResponseBody> {
     let TargetResponse { response, connection } = answer;
     let (mut head, inner) = response.into_parts();
     head.version = Version::HTTP_11;
@@ -176,7 +176,7 @@ fn strip_hop_by_hop(headers: &mut HeaderMap) {
 
 /// Builds a plain-text error response.
 #[must_use]
-pub fn refuse(status: StatusCode, why: &'static str) -> Response<AnswerBody> {
+pub fn refuse(status: StatusCode, why: &'static str) -> Response<ResponseBody> {
     let body = Full::new(Bytes::from(format!("{why}\n"))).map_err(|never| match never {});
     let mut response = Response::new(body.boxed_unsync());
     *response.status_mut() = status;
@@ -186,7 +186,7 @@ pub fn refuse(status: StatusCode, why: &'static str) -> Response<AnswerBody> {
 /// A response body that is being forwarded. The request is in flight until the body ends.
 struct ForwardedBody {
     inner: Incoming,
-    flight: Flight,
+    flight: InFlight,
     cut: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Keeps the connection open until the body is dropped.
     _connection: AbortOnDropHandle<()>,

@@ -15,7 +15,7 @@ use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
     admin,
-    proxy::{self, AnswerBody},
+    proxy::{self, ResponseBody},
     shared::Shared,
     wire::{Change, Counters, Faults, GroupOptions, TargetView},
 };
@@ -141,12 +141,12 @@ async fn forward(
     shared: Arc<Shared>,
     request: Request<Incoming>,
     caller: SocketAddr,
-) -> Result<Response<AnswerBody>, Infallible> {
+) -> Result<Response<ResponseBody>, Infallible> {
     let group = request.headers().get(GROUP_HEADER).and_then(|value| value.to_str().ok());
-    let Some((way, flight)) = shared.pick(group) else {
+    let Some((route, flight)) = shared.pick(group) else {
         return Ok(proxy::refuse(StatusCode::SERVICE_UNAVAILABLE, "no target in service"));
     };
-    Ok(proxy::pass(way, flight, request, caller).await)
+    Ok(proxy::pass(route, flight, request, caller).await)
 }
 
 /// Tracks a server's tasks for graceful shutdown.

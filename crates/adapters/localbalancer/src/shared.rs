@@ -11,7 +11,7 @@ use ports::Target;
 use crate::{
     group::{self, Epoch, Group, Pick},
     health,
-    proxy::{Flight, Way},
+    proxy::{InFlight, Route},
     server::Tasks,
     wire::{Change, Counters, Faults, GroupOptions, TargetView},
 };
@@ -148,17 +148,17 @@ impl Shared {
     }
 
     /// Picks a target from `group`, which defaults to the first group created.
-    pub(crate) fn pick(self: &Arc<Self>, group: Option<&str>) -> Option<(Way, Flight)> {
+    pub(crate) fn pick(self: &Arc<Self>, group: Option<&str>) -> Option<(Route, InFlight)> {
         let mut state = self.lock();
         let group = group.or(state.first.as_deref())?.to_owned();
-        let Pick { member, way } = state.groups.get_mut(&group)?.pick()?;
+        let Pick { member, route } = state.groups.get_mut(&group)?.pick()?;
         let shared = self.clone();
-        let flight = Flight::new(move |end| {
+        let flight = InFlight::new(move |end| {
             if let Some(members) = shared.lock().groups.get_mut(&group) {
                 members.update(|members| members.finish_request(member, end));
             }
         });
-        Some((way, flight))
+        Some((route, flight))
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

@@ -257,7 +257,7 @@ pub fn obstacle(nix_bin: Option<&Path>) -> Option<String> {
 
 /// The parent directory of a non-default store.
 fn custom_prefix(store_dir: &Path) -> Option<&Path> {
-    (store_dir != Path::new(crate::USUAL_STORE)).then(|| store_dir.parent()).flatten()
+    (store_dir != Path::new(crate::DEFAULT_STORE_DIR)).then(|| store_dir.parent()).flatten()
 }
 
 fn describe(invocation: &Invocation) -> String {

@@ -71,7 +71,7 @@ use crate::{
 };
 
 /// The default store directory.
-pub const USUAL_STORE: &str = "/nix/store";
+pub const DEFAULT_STORE_DIR: &str = "/nix/store";
 /// Timeout for resolving a pushed path, while the client waits.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(90);
 /// Timeout for a query to the local store.
@@ -108,7 +108,7 @@ impl Options {
     #[must_use]
     pub fn of(folder: &std::path::Path) -> Self {
         Self {
-            store_dir: USUAL_STORE.into(),
+            store_dir: DEFAULT_STORE_DIR.into(),
             roots_dir: folder.join("roots"),
             cache_dir: folder.join("cache"),
             keep_releases: 5,

@@ -9,7 +9,7 @@ use ports::prober::ProbeFailure;
 use subprocess::process::{self, Stdout};
 use tokio::{sync::Mutex, task};
 
-use crate::{ResolveContext, Surroundings};
+use crate::{CommandContext, ResolveContext};
 
 /// Maximum number of characters of the program's last output line to include in a failure.
 const REASON_LIMIT: usize = 300;
@@ -47,7 +47,7 @@ impl Runner {
     }
 }
 
-fn command(program: &str, arguments: &[String], context: &Surroundings) -> Command {
+fn command(program: &str, arguments: &[String], context: &CommandContext) -> Command {
     let mut command = Command::new(program);
     if let Some(account) = &context.account {
         // This also drops all supplementary groups.

@@ -18,7 +18,7 @@ pub use network::{http, tcp};
 
 /// The execution context of a command probe.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Surroundings {
+pub struct CommandContext {
     /// The complete environment. No other variables are inherited.
     pub environment: BTreeMap<String, String>,
     /// The account to run as. Defaults to that of this process.
@@ -28,7 +28,7 @@ pub struct Surroundings {
 }
 
 /// Resolves a command probe's context, or returns an error message. May block.
-type ResolveContext = dyn Fn() -> Result<Surroundings, String> + Send + Sync;
+type ResolveContext = dyn Fn() -> Result<CommandContext, String> + Send + Sync;
 
 /// Probes one service, or one instance of it.
 pub struct ServiceProber {
@@ -37,7 +37,7 @@ pub struct ServiceProber {
 
 impl ServiceProber {
     /// Creates a prober that calls `context` on a blocking thread before each command probe.
-    pub fn new(context: impl Fn() -> Result<Surroundings, String> + Send + Sync + 'static) -> Self {
+    pub fn new(context: impl Fn() -> Result<CommandContext, String> + Send + Sync + 'static) -> Self {
         Self { command: command::Runner::new(Arc::new(context)) }
     }
 }

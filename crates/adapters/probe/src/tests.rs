@@ -76,7 +76,7 @@ fn http(path: &str, timeout: Duration) -> ProbeSpec {
 
 /// A prober with an empty command context, for network probes.
 fn bare() -> ServiceProber {
-    ServiceProber::new(|| Ok(Surroundings::default()))
+    ServiceProber::new(|| Ok(CommandContext::default()))
 }
 
 async fn probe(spec: &ProbeSpec, address: SocketAddr) -> Result<(), String> {

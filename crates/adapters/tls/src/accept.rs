@@ -22,7 +22,7 @@ use crate::{
     introduction::{Introduction, Side},
     key::key_of,
     name::Name,
-    trust::Distrust,
+    trust::TrustError,
     wire::Wire,
 };
 
@@ -57,7 +57,7 @@ impl Identity {
 }
 
 /// The certificate chain that a TLS client presented.
-pub struct Shown {
+pub struct ClientCertificate {
     chain: Vec<CertificateDer<'static>>,
     key: Option<KeyId>,
     at: IpAddr,
@@ -68,10 +68,10 @@ pub struct Shown {
 struct CachedVerification {
     at: Instant,
     by: Arc<Loaded>,
-    found: Result<Name, Distrust>,
+    found: Result<Name, TrustError>,
 }
 
-impl Shown {
+impl ClientCertificate {
     /// The DER certificates, leaf first.
     #[must_use]
     pub fn chain(&self) -> Vec<Vec<u8>> {
@@ -88,7 +88,7 @@ impl Shown {
     ///
     /// # Errors
     /// The certificate is invalid and the key is unknown, or the key or host is banned.
-    pub fn identity(&self) -> Result<Identity, Distrust> {
+    pub fn identity(&self) -> Result<Identity, TrustError> {
         let identity = self.certified().map(Identity::Certified).or_else(|distrust| {
             let notary = self.credentials.sources.notary.as_ref();
             let known = notary.and_then(|notary| notary.book().get(self.key?, self.at));
@@ -106,7 +106,7 @@ impl Shown {
     /// The certificate's host and expiry, if it has expired but is otherwise valid.
     #[must_use]
     pub fn expired_host(&self) -> Option<(HostId, Expiry)> {
-        let Err(Distrust::Expired(last_valid)) = self.certified() else { return None };
+        let Err(TrustError::Expired(last_valid)) = self.certified() else { return None };
         let name = self
             .credentials
             .snapshot()
@@ -118,7 +118,7 @@ impl Shown {
         Some((name.host()?, self.chain.iter().filter_map(Expiry::of).min()?))
     }
 
-    fn certified(&self) -> Result<Name, Distrust> {
+    fn certified(&self) -> Result<Name, TrustError> {
         let loaded = self.credentials.snapshot();
         let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(cached) = &*cached
@@ -137,7 +137,10 @@ impl Shown {
 ///
 /// # Errors
 /// The connection failed or timed out, or the handshake or introduction failed.
-pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<(Wire, Option<Shown>)> {
+pub async fn accept(
+    stream: TcpStream,
+    credentials: &Credentials,
+) -> io::Result<(Wire, Option<ClientCertificate>)> {
     let mut first = [0];
     let peeked = timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await;
     if peeked.map_err(|_| io::Error::from(io::ErrorKind::TimedOut))?? == 0 {
@@ -168,6 +171,7 @@ pub async fn accept(stream: TcpStream, credentials: &Credentials) -> io::Result<
         };
         introduction.introduce(&mut stream).await.map_err(io::Error::other)?;
     }
-    let shown = Shown { chain, key, at, credentials: credentials.clone(), cached: Mutex::default() };
+    let shown =
+        ClientCertificate { chain, key, at, credentials: credentials.clone(), cached: Mutex::default() };
     Ok((Wire::Tls(Box::new(TlsStream::from(stream))), Some(shown)))
 }

@@ -88,7 +88,7 @@ impl Book {
     pub fn get(&self, key: KeyId, at: IpAddr) -> Option<Entry> {
         let entry = self.lock().entries.get(&key).cloned()?;
         let is_wrong_address = matches!(entry.verified.owner, Owner::Host { address, .. } if address != at);
-        (entry.verified.counts(now()) && !is_wrong_address).then_some(entry)
+        (entry.verified.is_valid(now()) && !is_wrong_address).then_some(entry)
     }
 
     /// The entries that match `wanted`.
@@ -134,7 +134,7 @@ impl Book {
             state.tokens.check("token", token)?;
             state.tokens.take(token.clone());
         }
-        state.entries.retain(|_, entry| entry.verified.counts(at));
+        state.entries.retain(|_, entry| entry.verified.is_valid(at));
         let is_unconfirmed_sibling =
             |entry: &Entry| entry.confirmed.is_none() && entry.verified.owner.origin() == owner.origin();
         let siblings = state.entries.iter().filter(|(_, entry)| is_unconfirmed_sibling(entry));
@@ -196,7 +196,7 @@ impl BookState {
         // An excerpt from a lagging member must not revoke a key that a later revision confirmed.
         let is_revoked = |entry: &Entry| match entry.confirmed {
             Some(at) => at <= excerpt.revision,
-            None if entry.verified.owner.host().is_none() => !entry.verified.counts(now),
+            None if entry.verified.owner.host().is_none() => !entry.verified.is_valid(now),
             None => !excerpt.keys.is_empty() && CONFIRMATION_GRACE_MS < now.0.abs_diff(entry.verified.at.0),
         };
         self.entries.retain(|key, entry| excerpt.keys.contains_key(key) || !asked(key) || !is_revoked(entry));
@@ -207,7 +207,7 @@ impl BookState {
             self.former_bans.retain(|ban| !excerpt.bans.contains(ban));
         }
         has_changed |= before != (self.entries.len(), self.tls_only);
-        for (key, verified) in excerpt.keys.iter().filter(|(_, verified)| verified.counts(now)) {
+        for (key, verified) in excerpt.keys.iter().filter(|(_, verified)| verified.is_valid(now)) {
             let is_outdated = |entry: &Entry| {
                 entry.confirmed.is_none_or(|at| at < excerpt.revision && entry.verified != *verified)
             };
@@ -236,7 +236,7 @@ fn now() -> WallTime {
 mod tests {
     use std::net::Ipv4Addr;
 
-    use model::key::PERSON_MS;
+    use model::key::USER_KEY_TTL_MS;
 
     use super::*;
 
@@ -274,7 +274,7 @@ mod tests {
         assert!(book.get(ONE, HERE).is_some() && book.get(ONE, THERE).is_none());
         assert!(book.get(TWO, THERE).is_some());
         assert!(book.note(KeyId([3; 32]), job(), token()).is_err());
-        book.lock().entries.values_mut().for_each(|entry| entry.verified.at.0 -= PERSON_MS);
+        book.lock().entries.values_mut().for_each(|entry| entry.verified.at.0 -= USER_KEY_TTL_MS);
         assert!(book.get(ONE, HERE).is_some() && book.get(TWO, HERE).is_none());
         assert!(Book::open(&file, "staging").get(ONE, HERE).is_none());
     }

@@ -30,7 +30,7 @@ use crate::{
     introduction::{Introduction, IntroductionError, Side},
     key::{Key, key_of},
     name::{Kind, Name},
-    trust::{self, Distrust, TrustStore},
+    trust::{self, TrustError, TrustStore},
     wire::{Peer, Wire},
 };
 
@@ -47,7 +47,7 @@ pub enum ConnectError {
     Unproven(String),
     /// The peer's identity was rejected.
     #[error("{0}")]
-    Distrust(Distrust),
+    TrustError(TrustError),
 }
 
 /// Makes connections to agents.
@@ -109,7 +109,7 @@ impl Connector {
         let host =
             proven().or_else(|| trust::name(&[], chain(&stream), None, "", UnixTime::now()).ok()?.host());
         let peer = Peer { credentials: self.credentials.clone(), key, host };
-        peer.check().map_err(ConnectError::Distrust)?;
+        peer.check().map_err(ConnectError::TrustError)?;
         Ok(Wire::Dialed(Box::new(stream), Box::new(peer)))
     }
 
@@ -119,15 +119,15 @@ impl Connector {
         if let Some((key, trust_store)) = &loaded.certified {
             let stream = self.tls_connect(uri, key, HTTP2).await?;
             match self.check_certificate(trust_store, chain(&stream)) {
-                Err(Distrust::OnlyKey(_)) if loaded.own.is_some() => (),
-                checked => return checked.map(|()| stream).map_err(ConnectError::Distrust),
+                Err(TrustError::OnlyKey(_)) if loaded.own.is_some() => (),
+                checked => return checked.map(|()| stream).map_err(ConnectError::TrustError),
             }
         }
         self.authenticate_by_key(uri, &loaded).await
     }
 
     async fn authenticate_by_key(&self, uri: &Uri, loaded: &Loaded) -> Result<Stream, ConnectError> {
-        let unproven = || ConnectError::Distrust(Distrust::Unproven);
+        let unproven = || ConnectError::TrustError(TrustError::Unproven);
         let (own, notary) =
             loaded.own.as_ref().zip(self.credentials.sources.notary.clone()).ok_or_else(unproven)?;
         let side = if loaded.name.kind == Kind::Host { Side::HostClient } else { Side::PersonClient };
@@ -135,7 +135,7 @@ impl Connector {
         let mut stream = self.tls_connect(uri, own, if ca.is_some() { BY_CA } else { BY_KEY }).await?;
         let theirs = match ca {
             Some(ca) => {
-                self.check_certificate(ca, chain(&stream)).map(|()| None).map_err(ConnectError::Distrust)?
+                self.check_certificate(ca, chain(&stream)).map(|()| None).map_err(ConnectError::TrustError)?
             }
             None => Some(chain(&stream).first().and_then(key_of).ok_or_else(unproven)?)
                 .filter(|key| !self.credentials.pinned.contains(key)),
@@ -160,7 +160,7 @@ impl Connector {
                 ConnectError::Unproven(format!("its key is that of {owner}, not of a host"))
             })?;
             let name = Name { fleet: loaded.name.fleet.clone(), kind: Kind::Host, own: host.to_string() };
-            self.check_wanted(name).map_err(ConnectError::Distrust)?;
+            self.check_wanted(name).map_err(ConnectError::TrustError)?;
         }
         Ok(stream)
     }
@@ -170,19 +170,19 @@ impl Connector {
         &self,
         trust_store: &TrustStore,
         chain: &[CertificateDer<'_>],
-    ) -> Result<(), Distrust> {
-        let (key, now) = (chain.first().and_then(key_of).ok_or(Distrust::Missing)?, UnixTime::now());
+    ) -> Result<(), TrustError> {
+        let (key, now) = (chain.first().and_then(key_of).ok_or(TrustError::Missing)?, UnixTime::now());
         match trust::name(&[], chain, None, "", now) {
             _ if self.credentials.pinned.contains(&key) => Ok(()),
-            Err(Distrust::NoUniqueName(names)) if names.is_empty() => Err(Distrust::OnlyKey(key)),
+            Err(TrustError::NoUniqueName(names)) if names.is_empty() => Err(TrustError::OnlyKey(key)),
             _ => self.check_wanted(trust_store.verify_server(chain, now)?),
         }
     }
 
-    fn check_wanted(&self, theirs: Name) -> Result<(), Distrust> {
+    fn check_wanted(&self, theirs: Name) -> Result<(), TrustError> {
         match &self.wanted {
             Some(wanted) if !theirs.own.eq_ignore_ascii_case(wanted.as_str()) => {
-                Err(Distrust::WrongIdentity { theirs, wanted: wanted.to_string() })
+                Err(TrustError::WrongIdentity { theirs, wanted: wanted.to_string() })
             }
             _ => Ok(()),
         }

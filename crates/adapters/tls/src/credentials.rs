@@ -21,7 +21,7 @@ use crate::{
     introduction::Notary,
     key::{Key, Purpose},
     name::{Kind, Name, without_scheme},
-    trust::{Distrust, TrustStore},
+    trust::{TrustError, TrustStore},
 };
 
 /// The extension of the file, next to the key, that holds the last renewal.
@@ -179,10 +179,10 @@ impl Credentials {
     }
 
     /// Refuses a banned key or host.
-    pub(crate) fn check_bans(&self, key: Option<KeyId>, host: Option<HostId>) -> Result<(), Distrust> {
+    pub(crate) fn check_bans(&self, key: Option<KeyId>, host: Option<HostId>) -> Result<(), TrustError> {
         let Some(notary) = &self.sources.notary else { return Ok(()) };
         let mut subjects = key.map(Ban::Key).into_iter().chain(host.map(Ban::Host));
-        subjects.find(|ban| notary.book().has_ban(ban)).map_or(Ok(()), |ban| Err(Distrust::Banned(ban)))
+        subjects.find(|ban| notary.book().has_ban(ban)).map_or(Ok(()), |ban| Err(TrustError::Banned(ban)))
     }
 
     /// Signs a call with the CA-signed key, or else with the self-signed key.
@@ -205,8 +205,8 @@ impl Credentials {
     /// Verifies a client's chain against the trusted CAs, and returns its name.
     ///
     /// # Errors
-    /// See [`Distrust`].
-    pub fn certified(&self, chain: &[Vec<u8>]) -> Result<Name, Distrust> {
+    /// See [`TrustError`].
+    pub fn certified(&self, chain: &[Vec<u8>]) -> Result<Name, TrustError> {
         self.snapshot()
             .verify_client(&chain.iter().map(|der| CertificateDer::from(&der[..])).collect::<Vec<_>>())
     }
@@ -322,14 +322,14 @@ impl Loaded {
     }
 
     /// Verifies a client's chain against the trusted CAs, and returns its name.
-    pub(crate) fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<Name, Distrust> {
+    pub(crate) fn verify_client(&self, chain: &[CertificateDer<'_>]) -> Result<Name, TrustError> {
         let now = UnixTime::now();
         let found = self.certified.as_ref().map(|(_, signed)| signed.verify_client(chain, now));
         match (found, &self.peer_ca) {
-            (None | Some(Err(Distrust::UnknownCa)), Some(people)) => {
+            (None | Some(Err(TrustError::UnknownCa)), Some(people)) => {
                 people.verify_client(chain, now)?.of_kind(Kind::Person)
             }
-            (found, _) => found.unwrap_or(Err(Distrust::Unproven)),
+            (found, _) => found.unwrap_or(Err(TrustError::Unproven)),
         }
     }
 }

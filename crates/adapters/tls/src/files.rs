@@ -11,7 +11,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime, p
 use crate::{
     key::Key,
     name::Name,
-    trust::{self, Distrust, TrustStore},
+    trust::{self, TrustError, TrustStore},
 };
 
 /// A failure to load or save credential files.
@@ -112,7 +112,7 @@ pub(crate) fn folder(folder: &Path) -> Result<(Name, Key, TrustStore), FilesErro
     let name = trust::name(&anchors, &chain, None, "", now).map_err(unusable)?;
     let trust_store = TrustStore { anchors, fleet: name.fleet.clone() };
     match trust_store.verify_client(&chain, now) {
-        Ok(_) | Err(Distrust::Expired(_) | Distrust::NotYetValid { .. }) => (),
+        Ok(_) | Err(TrustError::Expired(_) | TrustError::NotYetValid { .. }) => (),
         Err(distrust) => return Err(unusable(distrust)),
     }
     let text = read(&key)?;

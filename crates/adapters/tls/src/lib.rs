@@ -8,7 +8,7 @@
 //! Servers use [`accept`], and clients use a [`Connector`].
 //!
 //! Guarantees: no request is sent to a server with an untrusted certificate. A client with an untrusted certificate can
-//! still receive an error response, with the reason from [`Shown::identity`].
+//! still receive an error response, with the reason from [`ClientCertificate::identity`].
 //!
 //! Out of scope: authorization, which the agent handles.
 
@@ -28,7 +28,7 @@ mod tests;
 mod trust;
 mod wire;
 
-pub use accept::{Identity, Shown, accept};
+pub use accept::{ClientCertificate, Identity, accept};
 pub use authority::{Address, Authority, AuthorityError, Issued};
 pub use book::{Book, Entry, Excerpt, wall_time};
 pub use connect::{ConnectError, Connector, key_at};
@@ -38,5 +38,5 @@ pub use files::{FilesError, ca_warning, check_ca};
 pub use introduction::{Answer, Binding, Notary, Proof, audience};
 pub use key::Purpose;
 pub use name::{InvalidName, Kind, Name};
-pub use trust::{CertificateTime, Distrust};
+pub use trust::{CertificateTime, TrustError};
 pub use wire::{Peer, Wire};

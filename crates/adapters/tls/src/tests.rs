@@ -13,7 +13,7 @@ use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject a
 use tower_service::Service as _;
 
 use crate::{
-    Authority, Connector, Credentials, Distrust, Identity, Kind, Wire, accept,
+    Authority, Connector, Credentials, Identity, Kind, TrustError, Wire, accept,
     trust::{TrustStore, anchors},
 };
 
@@ -30,7 +30,7 @@ fn issue(ca: &Authority, kind: Kind, name: &str, dir: &Path) -> Credentials {
 }
 
 /// Accepts one connection and writes "hello". The task returns the caller's identity.
-async fn serve(credentials: Credentials) -> (SocketAddr, JoinHandle<Option<Result<Identity, Distrust>>>) {
+async fn serve(credentials: Credentials) -> (SocketAddr, JoinHandle<Option<Result<Identity, TrustError>>>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let served = tokio::spawn(async move {

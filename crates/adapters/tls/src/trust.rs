@@ -19,7 +19,7 @@ pub(crate) const CA_EXPIRED: &str = "contains a CA that has expired";
 
 /// The reason why a peer is not trusted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum Distrust {
+pub enum TrustError {
     #[error("it shows no certificate")]
     Missing,
     #[error("its certificate expired at {0}")]
@@ -90,11 +90,11 @@ impl fmt::Debug for CertificateTime {
 }
 
 impl Name {
-    pub(crate) fn of_kind(self, kind: Kind) -> Result<Self, Distrust> {
+    pub(crate) fn of_kind(self, kind: Kind) -> Result<Self, TrustError> {
         if self.kind == kind {
             return Ok(self);
         }
-        Err(Distrust::WrongIdentity { theirs: self, wanted: format!("a {}", kind.as_str()) })
+        Err(TrustError::WrongIdentity { theirs: self, wanted: format!("a {}", kind.as_str()) })
     }
 }
 
@@ -111,7 +111,7 @@ impl TrustStore {
         &self,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<Name, Distrust> {
+    ) -> Result<Name, TrustError> {
         let name = name(&self.anchors, chain, Some(KeyUsage::client_auth()), "clients", now)?;
         self.check_fleet(&name)?;
         // A client-only certificate cannot identify a host, regardless of its name.
@@ -126,18 +126,18 @@ impl TrustStore {
         &self,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<Name, Distrust> {
+    ) -> Result<Name, TrustError> {
         let name = name(&self.anchors, chain, Some(KeyUsage::server_auth()), "servers", now)?;
         self.check_fleet(&name)?;
         name.of_kind(Kind::Host)
     }
 
-    fn check_fleet(&self, name: &Name) -> Result<(), Distrust> {
+    fn check_fleet(&self, name: &Name) -> Result<(), TrustError> {
         // DNS names are case-insensitive.
         if without_scheme(&name.fleet).eq_ignore_ascii_case(without_scheme(&self.fleet)) {
             return Ok(());
         }
-        Err(Distrust::WrongFleet { theirs: name.clone(), ours: self.fleet.clone() })
+        Err(TrustError::WrongFleet { theirs: name.clone(), ours: self.fleet.clone() })
     }
 }
 
@@ -148,8 +148,8 @@ pub(crate) fn name(
     usage: Option<KeyUsage>,
     purpose: &'static str,
     now: UnixTime,
-) -> Result<Name, Distrust> {
-    let Some(leaf) = chain.first() else { return Err(Distrust::Missing) };
+) -> Result<Name, TrustError> {
+    let Some(leaf) = chain.first() else { return Err(TrustError::Missing) };
     if let Some(usage) = usage {
         verify(anchors, chain, usage, purpose, now)?;
     }
@@ -159,7 +159,7 @@ pub(crate) fn name(
     let mut known = names.iter().filter_map(|(_, name)| name.clone());
     match (known.next(), known.next()) {
         (Some(name), None) => Ok(name),
-        _ => Err(Distrust::NoUniqueName(names.iter().map(|(text, _)| (*text).to_owned()).collect())),
+        _ => Err(TrustError::NoUniqueName(names.iter().map(|(text, _)| (*text).to_owned()).collect())),
     }
 }
 
@@ -169,23 +169,23 @@ fn verify(
     usage: impl ExtendedKeyUsageValidator,
     purpose: &'static str,
     now: UnixTime,
-) -> Result<(), Distrust> {
-    let Some((leaf, intermediates)) = chain.split_first() else { return Err(Distrust::Missing) };
+) -> Result<(), TrustError> {
+    let Some((leaf, intermediates)) = chain.split_first() else { return Err(TrustError::Missing) };
     let leaf = EndEntityCert::try_from(leaf).map_err(|error| malformed(&error))?;
     match leaf.verify_for_usage(ALL_VERIFICATION_ALGS, anchors, intermediates, now, usage, None, None) {
         Ok(_) => Ok(()),
-        Err(Error::CertExpired { not_after, .. }) => Err(Distrust::Expired(CertificateTime(not_after))),
+        Err(Error::CertExpired { not_after, .. }) => Err(TrustError::Expired(CertificateTime(not_after))),
         Err(Error::CertNotValidYet { not_before, .. }) => {
-            Err(Distrust::NotYetValid { begins: CertificateTime(not_before), now: CertificateTime(now) })
+            Err(TrustError::NotYetValid { begins: CertificateTime(not_before), now: CertificateTime(now) })
         }
-        Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => Err(Distrust::UnknownCa),
-        Err(Error::RequiredEkuNotFoundContext(_)) => Err(Distrust::Purpose(purpose)),
+        Err(Error::UnknownIssuer | Error::InvalidSignatureForPublicKey) => Err(TrustError::UnknownCa),
+        Err(Error::RequiredEkuNotFoundContext(_)) => Err(TrustError::Purpose(purpose)),
         Err(error) => Err(malformed(&error)),
     }
 }
 
-fn malformed(error: &Error) -> Distrust {
-    Distrust::Malformed(match error {
+fn malformed(error: &Error) -> TrustError {
+    TrustError::Malformed(match error {
         Error::UnsupportedCertVersion => {
             "it is of X.509 version 1, which has no names; issue it with a subjectAltName".into()
         }

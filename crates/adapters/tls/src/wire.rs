@@ -13,7 +13,7 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-use crate::{Credentials, Distrust};
+use crate::{Credentials, TrustError};
 
 /// A connection, with or without TLS.
 #[derive(Debug)]
@@ -34,7 +34,7 @@ pub struct Peer {
 }
 
 impl Peer {
-    pub(crate) fn check(&self) -> Result<(), Distrust> {
+    pub(crate) fn check(&self) -> Result<(), TrustError> {
         self.credentials.check_bans(self.key, self.host.clone())
     }
 }

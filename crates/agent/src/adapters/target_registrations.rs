@@ -6,7 +6,7 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use aws::{Before, Registered};
+use aws::{Registration, SavedState};
 use model::Timestamp;
 use ports::{Fault, FaultKind, fault::Chain};
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ pub(super) struct Registrations {
 struct Record {
     /// When the targets were deregistered, unless they have been registered since.
     left: Option<Timestamp>,
-    targets: Vec<Registered>,
+    targets: Vec<Registration>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -49,15 +49,15 @@ impl Registrations {
     }
 
     /// The record in the form that [`aws::TargetGroups`] takes.
-    pub(super) fn before(&self, now: Timestamp) -> Before {
+    pub(super) fn before(&self, now: Timestamp) -> SavedState {
         let Record { left, targets } = self.lock().clone();
-        Before { left: left.map(|left| now.since(left)), targets }
+        SavedState { left: left.map(|left| now.since(left)), targets }
     }
 
     /// Durably records targets that are about to be deregistered. If this fails, they must stay registered.
-    pub(super) fn leave(&self, targets: Vec<Registered>) -> Result<(), Fault> {
+    pub(super) fn leave(&self, targets: Vec<Registration>) -> Result<(), Fault> {
         self.change(|record| {
-            let key = |target: &Registered| (target.group.clone(), target.id.clone(), target.port);
+            let key = |target: &Registration| (target.group.clone(), target.id.clone(), target.port);
             record.targets.retain(|old| targets.iter().all(|new| key(old) != key(new)));
             record.targets.extend(targets);
         })
@@ -98,9 +98,9 @@ mod tests {
 
     use super::*;
 
-    fn target(port: i32, zone: &str) -> Registered {
+    fn target(port: i32, zone: &str) -> Registration {
         let (group, id) = ("arn:web".to_owned(), "10.0.0.1".to_owned());
-        Registered { group, id, port, zone: Some(zone.to_owned()), quic_server_id: None }
+        Registration { group, id, port, zone: Some(zone.to_owned()), quic_server_id: None }
     }
 
     #[test]
@@ -118,7 +118,7 @@ mod tests {
         first.left(Timestamp(1_000)).unwrap();
         let second = Registrations::open(dir.path());
         second.left(Timestamp(9_000)).unwrap();
-        let Before { left, targets } = second.before(Timestamp(61_000));
+        let SavedState { left, targets } = second.before(Timestamp(61_000));
         assert_eq!(left, Some(Duration::from_secs(60)), "the first deregistration counts");
         assert_eq!(targets, [target(81, "all"), target(80, "all")]);
         second.join().unwrap();
@@ -135,7 +135,7 @@ mod tests {
         registrations.join().unwrap();
         assert!(!dir.path().join(FILE).exists());
         std::fs::write(dir.path().join(FILE), r#"{"version":"v1","le"#).unwrap();
-        assert_eq!(Registrations::open(dir.path()).before(Timestamp(1)), Before::default());
+        assert_eq!(Registrations::open(dir.path()).before(Timestamp(1)), SavedState::default());
     }
 
     #[test]
@@ -144,6 +144,6 @@ mod tests {
         let text = r#"{"version":"v1","left":5,"targets":[{"group":"arn:web","id":"10.0.0.1","port":80,"zone":"all","quic_server_id":null}]}"#;
         std::fs::write(dir.path().join(FILE), text).unwrap();
         let record = Registrations::open(dir.path()).before(Timestamp(5));
-        assert_eq!(record, Before { left: Some(Duration::ZERO), targets: vec![target(80, "all")] });
+        assert_eq!(record, SavedState { left: Some(Duration::ZERO), targets: vec![target(80, "all")] });
     }
 }

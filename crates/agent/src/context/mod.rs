@@ -8,7 +8,7 @@ use std::sync::Arc;
 use config::Settings;
 use model::{ClusterId, host::Sighting};
 use ports::Inventory;
-use supervisor::cgroup::{Delegation, NoCgroups};
+use supervisor::cgroup::{CgroupError, Delegation};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -44,7 +44,7 @@ pub(crate) struct Context {
     /// This host's release store.
     pub(crate) store: Arc<HostStore>,
     /// The parent cgroup for services, or the reason cgroups are unavailable.
-    pub(crate) cgroups: Result<Delegation, NoCgroups>,
+    pub(crate) cgroups: Result<Delegation, CgroupError>,
     pub(crate) stream_limits: StreamLimits,
     /// Connects the system machine to the services' machines.
     pub(crate) suspensions: Suspensions,

@@ -12,7 +12,7 @@ use std::{
 
 use api::v1::{Chunk, PiecesRequest, transfer_client::TransferClient};
 use futures_util::{StreamExt as _, TryStreamExt as _};
-use model::{HostId, StageProgress, spread::TREES};
+use model::{HostId, StageProgress, distribution_tree::TREES};
 use ports::store::Progress;
 use tonic::{Status, transport::Channel};
 

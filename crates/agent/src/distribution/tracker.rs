@@ -9,8 +9,8 @@ use std::{
 
 use model::{
     HostId, Release, ReleaseId, ServiceName,
+    distribution_tree::{self, TREES},
     fleet::{Fleet, LEVEL_3},
-    spread::{self, TREES},
 };
 use rand::seq::SliceRandom as _;
 use serde::{Deserialize, Serialize};
@@ -212,8 +212,9 @@ impl Offer {
             service.hosts().filter(|peer| *peer != self.seed && !service.has_staged(peer, release)).collect()
         });
         let position = receivers.iter().position(|peer| peer.host == *caller);
-        let ancestors =
-            position.map(|position| spread::ancestors(position, receivers.len())).unwrap_or_default();
+        let ancestors = position
+            .map(|position| distribution_tree::ancestors(position, receivers.len()))
+            .unwrap_or_default();
         let sources = ancestors
             .map(|chain| chain.into_iter().map(|at| &receivers[at]).chain([&self.seed]).cloned().collect());
         OfferRoute { parcel: self.parcel, sources }

@@ -146,7 +146,7 @@ fn decide(link: &Link, leadership: &Leadership, fleet: &Fleet) -> Plan {
         sightings.set_voters(link.host().clone(), link.voter_hosts());
         sightings.observe(fleet, now);
         for (window, reading) in windows {
-            sightings.see_window(window, reading, now);
+            sightings.record_window(window, reading, now);
         }
         let mut plan = planner::plan(fleet, sightings, now);
         sightings.time(&plan.holds, now);

@@ -10,7 +10,7 @@ use std::{
 use model::{
     HostId,
     fleet::{Act, Evidence, Fleet, Host},
-    forming::{Candidate, relieve_voters},
+    forming::{Candidate, replace_leaving_voters},
 };
 use ports::{Inventory, ListedState, fault::Chain};
 use raft::{ChangeError, NodeId, RaftStatus};
@@ -147,7 +147,7 @@ async fn adjust(
         .collect();
     let leaving: BTreeSet<HostId> =
         fleet.present().filter(|(_, record)| is_drained(record)).map(|(host, _)| host.clone()).collect();
-    let chosen = relieve_voters(&candidates, &current, &leaving);
+    let chosen = replace_leaving_voters(&candidates, &current, &leaving);
     let chosen = protect_majority(chosen, &leaving, |host| host == link.host() || responsive.contains(host));
     let mut wanted: BTreeSet<NodeId> =
         chosen.iter().filter_map(|host| by_host.get(host).map(|node| (*node).clone())).collect();
@@ -231,7 +231,7 @@ mod tests {
         let current = voting_hosts(&Fleet::default(), founders.iter());
         let candidates =
             ["h1", "h2", "h4"].map(|host| Candidate { host: host.parse().unwrap(), zone: None, launched: 0 });
-        let chosen = relieve_voters(&candidates, &current, &BTreeSet::new());
+        let chosen = replace_leaving_voters(&candidates, &current, &BTreeSet::new());
         assert_eq!(chosen.iter().map(HostId::as_str).collect::<Vec<_>>(), ["h1", "h2", "h3.example"]);
     }
 

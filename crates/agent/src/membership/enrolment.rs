@@ -4,7 +4,9 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use model::{
     ServiceName,
-    fleet::{Act, Assignment, Declaration, Enrolment, LEVEL_3, Outgrown, Refusal, Reply, supported_level},
+    fleet::{
+        Act, Assignment, Declaration, Enrolment, LEVEL_3, Refusal, Reply, UnsupportedLevel, supported_level,
+    },
     host::Ledger,
 };
 use ports::fault::Chain;
@@ -95,7 +97,7 @@ pub(crate) async fn enrol(
         task.record(answer.as_ref().err());
         match answer {
             Ok((_, Reply::Refused(Refusal::AgentTooOld { knows, at, .. }))) => {
-                failed.send_replace(Some(Outgrown { knows, at }.to_string()));
+                failed.send_replace(Some(UnsupportedLevel { knows, at }.to_string()));
                 return;
             }
             Ok((_, Reply::Refused(refusal))) => {
@@ -112,7 +114,7 @@ pub(crate) async fn enrol(
                     let lacks_system =
                         LEVEL_3 <= now.level && now.system.is_none() && context.settings.system.is_some();
                     (revision <= now.revision && (lacks_backup || lacks_system))
-                        || now.asks_who(link.proposer(), revision)
+                        || now.needs_enrolment(link.proposer(), revision)
                 };
                 address_changes::note_enrolled(&context);
                 let is_running = tokio::select! {

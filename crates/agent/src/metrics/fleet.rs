@@ -9,7 +9,7 @@ use api::{
     view::State,
 };
 use host::clock;
-use model::fleet::{RolloutKind, Service, outbox::Outbox};
+use model::fleet::{Outbox, RolloutKind, Service};
 
 use super::{catalog, samples::Scope};
 use crate::{cluster::link::Link, context::Context, host_of};

@@ -5,7 +5,7 @@ use std::fs;
 use api::v1;
 use model::{
     fleet::{Availability, PhaseKind},
-    host::{Sighting, health::Health},
+    host::{Health, Sighting},
 };
 
 use super::{catalog, samples::Scope};

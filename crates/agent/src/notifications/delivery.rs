@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use config::Settings;
-use model::fleet::outbox::{Outbox, OutboxChange, Stamp};
+use model::fleet::{Outbox, OutboxChange, Stamp};
 use tokio::time::sleep;
 use tracing::{error, info, warn};
 

@@ -4,7 +4,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use aws_lc_rs::hmac;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use model::{fleet::outbox::Message, time::WallTime};
+use model::{fleet::Message, time::WallTime};
 use serde_json::{Value, json};
 
 /// Slack rejects a section of more than 3,000 characters.

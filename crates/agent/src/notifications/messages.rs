@@ -6,10 +6,7 @@ use api::{Condition, v1, view::hold_groups};
 use config::NotifyEvent;
 use model::{
     HostId, RolloutId, ServiceName,
-    fleet::{
-        EXIT_HALTED, Fleet, Rollout, RolloutKind,
-        outbox::{Ending, Message, OutboxChange},
-    },
+    fleet::{EXIT_HALTED, Ending, Fleet, Message, OutboxChange, Rollout, RolloutKind},
     output::{neutral, redact},
 };
 

@@ -14,7 +14,7 @@ use std::{sync::Arc, time::Duration};
 use config::{Notify, Settings};
 use futures_util::future::{join, join_all};
 use host::clock;
-use model::fleet::{Act, Assignment, LEVEL_3, Reply, outbox::OutboxChange};
+use model::fleet::{Act, Assignment, LEVEL_3, OutboxChange, Reply};
 use tokio::{sync::watch, time::sleep};
 use tracing::warn;
 

@@ -8,7 +8,7 @@ use std::{
 use api::{Condition, v1};
 use model::{
     RolloutId, ServiceName, Timestamp,
-    fleet::outbox::{Outbox, OutboxChange, Problem},
+    fleet::{Outbox, OutboxChange, Problem},
 };
 
 use super::messages;
@@ -140,7 +140,7 @@ fn problem_of(hold: &v1::Hold) -> Problem {
 mod tests {
     use model::{
         Revision,
-        fleet::{Act, Command, Fleet, LEVEL_3, outbox::Subscription},
+        fleet::{Act, Command, Fleet, LEVEL_3, Subscription},
         time::WallTime,
     };
 

@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use config::{Notify, NotifyEvent};
 use host::clock;
-use model::fleet::{
-    Fleet,
-    outbox::{OutboxChange, Subscription},
-};
+use model::fleet::{Fleet, OutboxChange, Subscription};
 use tokio::time::sleep;
 
 use super::{commit, messages, problems::Tracker};

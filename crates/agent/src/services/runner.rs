@@ -10,7 +10,7 @@ use std::{
 use host::ledger;
 use model::{
     ServiceName,
-    host::{Host, Ledger, Sighting, ledger::MigrationProgress},
+    host::{Host, Ledger, MigrationProgress, Sighting},
 };
 use ports::fault::Chain;
 use supervisor::responder::ResponderClient;

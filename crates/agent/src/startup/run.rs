@@ -9,7 +9,7 @@ use std::{
 
 use futures_util::{FutureExt as _, future::BoxFuture};
 use model::forming::Record;
-use supervisor::cgroup::{Delegation, NoCgroups};
+use supervisor::cgroup::{CgroupError, Delegation};
 use tokio::{
     sync::{mpsc, watch},
     time::timeout,
@@ -135,7 +135,7 @@ fn open_store(
     store.map(Arc::new).map_err(RunError::Store)
 }
 
-fn cgroups() -> Result<Delegation, NoCgroups> {
+fn cgroups() -> Result<Delegation, CgroupError> {
     Delegation::find().and_then(|found| found.enable().map(|()| found))
 }
 

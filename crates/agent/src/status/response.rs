@@ -6,10 +6,7 @@ use api::{Stale, failed, millis, v1};
 use model::{
     Fence, HostId, ServiceName,
     fleet::{Availability, Change, Fleet, HostService, MigrationState, PhaseKind, Purpose, Rollout, Service},
-    host::{
-        Sighting,
-        health::{Health, Probe},
-    },
+    host::{Health, Probe, Sighting},
     planner::{TimedHold, gate_statuses},
 };
 use tonic::Status;

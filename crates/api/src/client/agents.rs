@@ -153,7 +153,7 @@ fn is_auth_failure(error: &(dyn Error + 'static)) -> bool {
     let mut cause = Some(error);
     while let Some(error) = cause {
         if let Some(error) = error.downcast_ref::<ConnectError>() {
-            return matches!(error, ConnectError::Unproven(_) | ConnectError::Distrust(_));
+            return matches!(error, ConnectError::Unproven(_) | ConnectError::TrustError(_));
         }
         cause = error.source();
     }

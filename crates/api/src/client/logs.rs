@@ -82,13 +82,13 @@ impl Source for LogsSource {
             // Use the agent's starting position only for logs that the client is not tracking yet.
             Item::Host(host) => {
                 for place in &host.places {
-                    if self.places.at(&place.spot()).is_none() {
+                    if self.places.at(&place.log_key()).is_none() {
                         self.places.seek(place);
                     }
                 }
             }
             Item::Lines(lines) => {
-                let (known, attempt) = (self.places.at(&lines.spot()), lines.attempt);
+                let (known, attempt) = (self.places.at(&lines.log_key()), lines.attempt);
                 lines.lines.retain(|line| known.is_none_or(|known| known < (attempt, line.next)));
                 if lines.lines.is_empty() {
                     return None;

@@ -26,7 +26,7 @@ pub use self::{
     error::{AUTHENTICATION_HINT, Attempt, ClientError},
     logs::Logs,
     runs::RunOutput,
-    stream::{Events, Step, Waits, Watch},
+    stream::{Events, Step, WaitNotice, Watch},
 };
 use crate::Texts;
 

@@ -8,7 +8,7 @@ use tonic::{Response, Status};
 use super::{Client, ClientError};
 use crate::{
     Signing, refusal,
-    responses::Dated,
+    responses::MaybeStale,
     v1::{self, deployinator_client::DeployinatorClient as Stub},
 };
 
@@ -46,7 +46,7 @@ impl Client {
         self.read("show the cluster".into(), call).await
     }
 
-    async fn read<R: Dated + crate::Texts>(
+    async fn read<R: MaybeStale + crate::Texts>(
         &self,
         attempted: String,
         call: impl AsyncFn(Stub<Signing>) -> Result<Response<R>, Status>,
@@ -67,7 +67,7 @@ impl Client {
 }
 
 /// Keeps the stale response with the highest revision.
-fn keep_newest<R: Dated>(kept: &Mutex<Option<R>>, response: R) {
+fn keep_newest<R: MaybeStale>(kept: &Mutex<Option<R>>, response: R) {
     let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
     if kept.as_ref().is_none_or(|kept| kept.revision() < response.revision()) {
         *kept = Some(response);

@@ -5,7 +5,7 @@ use tonic::{Status, Streaming};
 
 use crate::{
     Signing,
-    responses::{Dated as _, Stale},
+    responses::{MaybeStale as _, Stale},
     v1::{
         self, Cursor, Event, deployinator_client::DeployinatorClient as Stub, events_response, watch_response,
     },

@@ -40,12 +40,12 @@ pub enum Step<T> {
     /// The connection to an agent was lost. The stream tries to resume at another one.
     Lost(Attempt),
     /// No agent with a quorum is reachable. The stream keeps retrying.
-    Waits(Waits),
+    Waiting(WaitNotice),
 }
 
 /// A notice that a stream is waiting for an agent or a quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Waits {
+pub struct WaitNotice {
     /// Names the unreachable agents or voters.
     pub reason: String,
     /// The time spent waiting so far.
@@ -77,7 +77,7 @@ impl Client {
 impl Watch {
     /// Retries indefinitely once any agent has responded. The caller applies its own timeout.
     #[must_use]
-    pub fn patient(mut self) -> Self {
+    pub fn without_timeout(mut self) -> Self {
         self.0.gives_up = false;
         self
     }
@@ -170,7 +170,7 @@ impl<S: Source> Resuming<S> {
                 return Ok(None);
             }
             if let Some(waits) = self.due_notice()? {
-                return Ok(Some(Step::Waits(waits)));
+                return Ok(Some(Step::Waiting(waits)));
             }
             let Some((agent, stream)) = &mut self.open else {
                 self.reopen().await?;
@@ -233,7 +233,7 @@ impl<S: Source> Resuming<S> {
     }
 
     /// Returns a notice about the outage if one is due. Fails once the outage has timed out.
-    fn due_notice(&mut self) -> Result<Option<Waits>, ClientError> {
+    fn due_notice(&mut self) -> Result<Option<WaitNotice>, ClientError> {
         let limit = self.outage_timeout();
         let Some(outage) = &mut self.outage else { return Ok(None) };
         let lasted = outage.since.elapsed();
@@ -254,7 +254,7 @@ impl<S: Source> Resuming<S> {
             return Ok(None);
         }
         outage.last_notice = Some((Instant::now(), reason.clone()));
-        Ok(Some(Waits { reason, lasted, left: limit.map(|limit| limit.saturating_sub(lasted)) }))
+        Ok(Some(WaitNotice { reason, lasted, left: limit.map(|limit| limit.saturating_sub(lasted)) }))
     }
 
     fn outage_timeout(&self) -> Option<Duration> {

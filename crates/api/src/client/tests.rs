@@ -9,7 +9,7 @@ use tokio::net::TcpListener;
 
 use super::{Address, Client, ClientError, Timeouts};
 use crate::{
-    Dated as _, Operation, Stale,
+    MaybeStale as _, Operation, Stale,
     exit::Exit,
     fake::{FakeAgent, Script},
     refusal, v1,

@@ -1,6 +1,6 @@
 //! Converts a service's health report.
 
-use model::host::health::{Health, Instance, Probe};
+use model::host::{Health, Instance, Probe};
 
 use super::millis;
 use crate::v1;

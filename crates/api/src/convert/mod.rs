@@ -26,7 +26,7 @@ pub use previews::reasons;
 pub use remedies::advised;
 pub(crate) use remedies::set_schema;
 pub(crate) use requests::parse_policy_operator;
-pub use requests::{Push, parse_operator, rollback_and_quarantine, service, write_provenance};
+pub use requests::{Push, parse_operator, provenance_to_wire, rollback_and_quarantine, service};
 pub use rollouts::outcome_to_wire;
 pub use types::failed;
 

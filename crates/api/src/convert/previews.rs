@@ -3,7 +3,7 @@
 use model::{
     HostId,
     fleet::EXIT_HALTED,
-    planner::preview::{End, Forecast, Going, MigrationAhead, Start, Turn, Wave},
+    planner::preview::{End, Forecast, MigrationAhead, Start, Turn, TurnHost, Wave},
 };
 
 use super::{convert_all, enums::ToWire, millis, rollouts::outcome_to_wire};
@@ -85,8 +85,11 @@ impl From<Wave> for v1::WaveAhead {
 
 impl From<Turn> for v1::TurnAhead {
     fn from(turn: Turn) -> Self {
-        let going =
-            |going: Going| v1::GoingAhead { host: going.host.into(), sick: going.sick, beside: going.beside };
+        let going = |going: TurnHost| v1::GoingAhead {
+            host: going.host.into(),
+            sick: going.sick,
+            beside: going.beside,
+        };
         Self { hosts: turn.hosts.into_iter().map(going).collect(), out: turn.out }
     }
 }

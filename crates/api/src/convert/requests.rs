@@ -105,7 +105,7 @@ impl TryFrom<v1::PreviewPushRequest> for Push {
 
 /// Converts to the wire type. Returns `None` if all fields are empty.
 #[must_use]
-pub fn write_provenance(provenance: Provenance) -> Option<v1::Provenance> {
+pub fn provenance_to_wire(provenance: Provenance) -> Option<v1::Provenance> {
     let is_set = !provenance.is_empty();
     let Provenance { git_rev, ci_run, author } = provenance;
     is_set.then_some(v1::Provenance { git_rev, ci_run, author })

@@ -5,7 +5,7 @@ use model::{
     system::Reboot,
 };
 
-use super::{enums::ToWire, requests::write_provenance, types::failed};
+use super::{enums::ToWire, requests::provenance_to_wire, types::failed};
 use crate::v1;
 
 impl From<Rollout> for v1::Rollout {
@@ -38,7 +38,7 @@ impl From<Rollout> for v1::Rollout {
             wave_soaked: rollout.wave_soaked,
             began_ms: rollout.began.0,
             ended_ms: rollout.ended.map(|ended| ended.0),
-            provenance: write_provenance(rollout.provenance),
+            provenance: provenance_to_wire(rollout.provenance),
             reboot: rollout.reboot.map(|reboot| v1::Reboot { if_needed: reboot == Reboot::IfNeeded }),
             joint: super::convert_all(rollout.joint),
             downtime: (requested || stopped).then_some(v1::Downtime { stopped, irreversible }),

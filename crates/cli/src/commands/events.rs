@@ -12,7 +12,7 @@ pub(super) async fn run(context: &mut Context, args: Events) -> Result<u8, Failu
             Step::Item(Item::Event(event)) => context.printer.event(&event),
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
             Step::Lost(attempt) => context.printer.connection_lost(&attempt),
-            Step::Waits(waits) => context.printer.status_unavailable(&waits),
+            Step::Waiting(waits) => context.printer.status_unavailable(&waits),
         }
         if context.printer.is_closed() {
             break;

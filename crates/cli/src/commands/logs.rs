@@ -130,7 +130,7 @@ impl Session {
                     }
                 }
                 Step::Lost(attempt) => printer.log_lost(&attempt),
-                Step::Waits(waits) => printer.log_unavailable(&waits),
+                Step::Waiting(waits) => printer.log_unavailable(&waits),
             }
             if follow {
                 printer.log_unfiltered(service, &std::mem::take(&mut to_report));

@@ -35,7 +35,7 @@ async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
     let policy = policy.into();
     let service = context.service(args.service_arg.name()).await?;
     let before = context.try_status(&service).await;
-    let changes = before.map(|before| render::changes(&before.whole_policy(), &policy));
+    let changes = before.map(|before| render::changes(&before.effective_policy(), &policy));
     let (by, policy) = (Some(operator(args.by).into()), Some(policy));
     let set = Operation::SetPolicy(SetPolicyRequest { service: service.to_string(), by, policy });
     let revision = context.client.operate(set).await?;

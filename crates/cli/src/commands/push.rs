@@ -9,9 +9,8 @@ use std::{
 };
 
 use api::{
-    Exit,
+    Exit, provenance_to_wire,
     v1::{Policy, PushRequest},
-    write_provenance,
 };
 use dirstore::Archive;
 use model::{RolloutId, ServiceName, StageProgress};
@@ -50,7 +49,7 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
         policy: policy.map(Into::into),
         downtime: args.downtime,
         by: Some(operator(args.by).into()),
-        provenance: write_provenance(provenance::resolve(args.from, |name| std::env::var(name).ok())),
+        provenance: provenance_to_wire(provenance::resolve(args.from, |name| std::env::var(name).ok())),
         basis: None,
     };
     if args.dry_run {
@@ -115,7 +114,7 @@ async fn policy_changes(context: &Context, services: &[ServiceName], policy: Opt
         if let Some(policy) = policy
             && let Some(now) = context.try_status(service).await
         {
-            let changes = render::changes(&now.whole_policy(), policy);
+            let changes = render::changes(&now.effective_policy(), policy);
             lines.extend(changes.iter().map(|change| format!("policy of {service}: {change}")));
         }
     }

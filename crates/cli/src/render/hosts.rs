@@ -9,7 +9,7 @@ use api::{
     },
     word,
 };
-use model::notice::Taker;
+use model::termination::Initiator;
 
 use super::{
     health,
@@ -178,7 +178,7 @@ fn is_parked(host: &HostStatus) -> bool {
 fn activity(host: &HostStatus, active: Option<&Rollout>, paint: Paint) -> Option<String> {
     let target = active.and_then(|active| active.target.as_ref()).map(|target| &*target.id);
     let is_reboot = active.is_some_and(|active| active.reboot.is_some());
-    if let Some(by) = host.excluded.as_ref().filter(|by| Taker::named(&by.attribution()).is_some()) {
+    if let Some(by) = host.excluded.as_ref().filter(|by| Initiator::named(&by.attribution()).is_some()) {
         return Some(paint.busy(&attributed("taken out of service", by)));
     }
     if let Some(by) = &host.excluded {

@@ -7,7 +7,7 @@ mod events;
 use std::collections::BTreeMap;
 
 use api::{
-    Dated, code,
+    MaybeStale, code,
     v1::{
         self, ClusterShowResponse, Event, HistoryResponse, HostStatus, LogGap, LogLine, LogLines, LogPlace,
         PreviewPushResponse, ServiceStatus, StatusResponse,
@@ -52,7 +52,7 @@ fn rollout_name(rollout: Option<u64>) -> Option<Value> {
 }
 
 /// Serializes a response, merging its staleness fields into `stale`.
-fn with_staleness(answer: &(impl Dated + Serialize)) -> Object {
+fn with_staleness(answer: &(impl MaybeStale + Serialize)) -> Object {
     let mut fields = to_object(answer);
     fields.retain(|name, _| name != "stale_reason" && name != "missing");
     fields.insert("stale".into(), json!(answer.why_stale()));
@@ -210,9 +210,9 @@ pub(super) fn quarantine(status: &StatusResponse) -> Value {
 }
 
 pub(super) fn policies(status: &StatusResponse) -> Value {
-    let of = |service: &ServiceStatus| (service.service.clone(), policy(&service.whole_policy()));
+    let of = |service: &ServiceStatus| (service.service.clone(), policy(&service.effective_policy()));
     let policies: BTreeMap<String, Value> = status.services.iter().map(of).collect();
-    let system = status.system.as_ref().map(|system| policy(&system.whole_policy()));
+    let system = status.system.as_ref().map(|system| policy(&system.effective_policy()));
     json!({ "policies": policies, "system": system, "stale": status.why_stale() })
 }
 

@@ -1,7 +1,7 @@
 //! The output of `locks list`: each lock's holder, state and release condition.
 
 use api::{
-    Dated as _,
+    MaybeStale as _,
     v1::{Fence, Hold, HostPhase, MigrationWord, ServiceStatus, StatusResponse},
 };
 use serde_json::{Value, json};

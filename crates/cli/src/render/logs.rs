@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use api::{
-    Attempt, LogSpot, Waits,
+    Attempt, LogKey, WaitNotice,
     v1::{LogGap, LogHost, LogLine, LogLines, LogStream},
     word,
 };
@@ -62,16 +62,16 @@ impl Printer {
         let text = if self.json {
             log_gap(service.as_str(), gap).to_string()
         } else {
-            let spot = gap.from.clone().unwrap_or_default().spot();
+            let log_key = gap.from.clone().unwrap_or_default().log_key();
             let time = self.columns.time(None, false, self.paint);
-            format!("{time}{service} {} {}", self.columns.host(&spot), self.paint.bad(&gap_text(gap)))
+            format!("{time}{service} {} {}", self.columns.host(&log_key), self.paint.bad(&gap_text(gap)))
         };
         self.write(&text);
     }
 
     /// Records whether the host runs several instances.
     pub(crate) fn log_places(&mut self, host: &LogHost) {
-        if host.places.iter().any(|place| 0 < place.instance % LogSpot::BESIDE) {
+        if host.places.iter().any(|place| 0 < place.instance % LogKey::BESIDE) {
             self.columns.multi_instance.insert(host.host.clone());
         }
     }
@@ -106,7 +106,7 @@ impl Printer {
     }
 
     /// Reports that no agent is responding. Text goes to stderr.
-    pub(crate) fn log_unavailable(&mut self, waits: &Waits) {
+    pub(crate) fn log_unavailable(&mut self, waits: &WaitNotice) {
         if self.json {
             return self.status_unavailable(waits);
         }
@@ -172,7 +172,7 @@ impl Columns {
         format!(
             "{} {} {} {painted} {}",
             paint.faint(service.as_str()),
-            self.host(&batch.spot()),
+            self.host(&batch.log_key()),
             paint.faint(&format!(
                 "{} {}",
                 pad(&release, RELEASE_WIDTH),
@@ -182,13 +182,13 @@ impl Columns {
         )
     }
 
-    fn host(&mut self, spot: &LogSpot) -> String {
-        let multi_instance = self.multi_instance.contains(&spot.host);
-        let name = match (spot.instance.checked_sub(LogSpot::BESIDE), multi_instance) {
-            (None, false) => spot.host.clone(),
-            (None, true) => format!("{}/{}", spot.host, spot.instance),
-            (Some(_), false) => format!("{}/b", spot.host),
-            (Some(instance), true) => format!("{}/b{instance}", spot.host),
+    fn host(&mut self, log_key: &LogKey) -> String {
+        let multi_instance = self.multi_instance.contains(&log_key.host);
+        let name = match (log_key.instance.checked_sub(LogKey::BESIDE), multi_instance) {
+            (None, false) => log_key.host.clone(),
+            (None, true) => format!("{}/{}", log_key.host, log_key.instance),
+            (Some(_), false) => format!("{}/b", log_key.host),
+            (Some(instance), true) => format!("{}/b{instance}", log_key.host),
         };
         self.host = self.host.max(name.len());
         pad(&name, self.host)
@@ -277,7 +277,7 @@ mod tests {
 
     #[test]
     fn a_gap_says_what_is_missing() {
-        let place = |attempt, offset| LogPlace::at(&source(false).spot(), attempt, offset);
+        let place = |attempt, offset| LogPlace::at(&source(false).log_key(), attempt, offset);
         let gap = |from, to, lost_bytes| LogGap { from: Some(from), to: Some(to), lost_bytes };
         let known = gap(place(3, 10), place(3, 90), Some(80));
         assert_eq!(gap_text(&known), "(gap: 80 bytes of serve #3 are no longer kept)");

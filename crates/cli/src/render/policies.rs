@@ -5,7 +5,7 @@ mod tables;
 use std::{fmt::Write as _, time::Duration};
 
 use api::{
-    Dated as _, Texts as _,
+    MaybeStale as _, Texts as _,
     v1::{HostOrder, MigratePer, OnFailure, Policy, StatusResponse},
     word,
 };
@@ -38,7 +38,7 @@ fn files(status: &StatusResponse) -> String {
     }
     // With the system's policy added, the output of a one-service fleet would no longer be a policy file.
     for service in status.with_system().filter(|it| !it.is_system() || status.services.is_empty()) {
-        let _ = writeln!(text, "# the policy of {}\n{}", service.service, file(&service.whole_policy()));
+        let _ = writeln!(text, "# the policy of {}\n{}", service.service, file(&service.effective_policy()));
     }
     text
 }

@@ -2,12 +2,12 @@
 
 use std::fmt::Write as _;
 
-use api::Dated;
+use api::MaybeStale;
 
 use super::paint::Paint;
 
 /// The banner and advice that precede a stale response. Empty if the response is current.
-pub(super) fn banner(answer: &impl Dated, paint: Paint) -> String {
+pub(super) fn banner(answer: &impl MaybeStale, paint: Paint) -> String {
     let mut text = banner_without_advice(answer, paint);
     if let Some(stale) = answer.why_stale() {
         let _ =
@@ -17,7 +17,7 @@ pub(super) fn banner(answer: &impl Dated, paint: Paint) -> String {
 }
 
 /// The banner for a stale response, without advice.
-pub(super) fn banner_without_advice(answer: &impl Dated, paint: Paint) -> String {
+pub(super) fn banner_without_advice(answer: &impl MaybeStale, paint: Paint) -> String {
     let Some(stale) = answer.why_stale() else { return String::new() };
     let who = answer.answered_by();
     let who = if who.is_empty() { String::new() } else { format!(" (last known state of {who})") };

@@ -45,8 +45,8 @@ impl Printer {
     }
 
     /// Reports that the status is temporarily unavailable.
-    pub(crate) fn status_unavailable(&mut self, waits: &api::Waits) {
-        let api::Waits { reason, lasted, left } = waits;
+    pub(crate) fn status_unavailable(&mut self, waits: &api::WaitNotice) {
+        let api::WaitNotice { reason, lasted, left } = waits;
         if self.json {
             let left = left.map(|left| left.as_millis());
             let line =

@@ -6,7 +6,7 @@ pub(crate) mod operators;
 use std::{process::Stdio, time::Duration};
 
 use api::{
-    fake::{FakeAgent, Play, Script},
+    fake::{FakeAgent, Script, StreamStep},
     v1::{self, Cursor, Ended, Outcome, PushResponse, watch_response::Item},
 };
 use model::{
@@ -50,9 +50,9 @@ pub(crate) async fn run(agents: &[&FakeAgent], arguments: &[&str]) -> Output {
     ended(start(agents, arguments)).await
 }
 
-pub(crate) fn event(revision: u64, kind: EventKind) -> Play<Item> {
+pub(crate) fn event(revision: u64, kind: EventKind) -> StreamStep<Item> {
     let host = matches!(kind, EventKind::HostFailed { .. }).then(|| "h1".parse().unwrap());
-    Play::Say(Item::Event(v1::Event::from(&Event {
+    StreamStep::Send(Item::Event(v1::Event::from(&Event {
         revision: Revision(revision),
         index: 0,
         at: WallTime(3_723_004),
@@ -64,7 +64,7 @@ pub(crate) fn event(revision: u64, kind: EventKind) -> Play<Item> {
 }
 
 /// An event that is easy to find in the output.
-pub(crate) fn wave(revision: u64) -> Play<Item> {
+pub(crate) fn wave(revision: u64) -> StreamStep<Item> {
     event(revision, EventKind::WaveSoaked { wave: u32::try_from(revision).unwrap() })
 }
 
@@ -105,12 +105,12 @@ pub(crate) fn end(outcome: Outcome) -> Ended {
     }
 }
 
-pub(crate) fn play_end(outcome: Outcome) -> Play<Item> {
-    Play::Say(Item::Ended(end(outcome)))
+pub(crate) fn play_end(outcome: Outcome) -> StreamStep<Item> {
+    StreamStep::Send(Item::Ended(end(outcome)))
 }
 
 /// An agent that accepts a push as r7, and streams `watch` to the first watcher.
-pub(crate) async fn agent(watch: Vec<Play<Item>>) -> FakeAgent {
+pub(crate) async fn agent(watch: Vec<StreamStep<Item>>) -> FakeAgent {
     let after = Some(Cursor::end_of(Revision(6)));
     let pushed = PushResponse { rollout: 7, after, ..PushResponse::default() };
     FakeAgent::start(Script { push: Some(Ok(pushed)), watches: [watch].into(), ..Script::default() }).await

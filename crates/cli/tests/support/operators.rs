@@ -2,7 +2,7 @@
 
 use api::{
     Operation,
-    fake::{FakeAgent, Operated, Script},
+    fake::{FakeAgent, OperatorRequest, Script},
     v1::StatusResponse,
 };
 
@@ -28,7 +28,9 @@ pub(crate) async fn agent_with_statuses(statuses: Vec<StatusResponse>) -> FakeAg
 
 /// The `Operation`s that the agent received. Excludes calls that have their own response type.
 pub(crate) fn operations(agent: &FakeAgent) -> Vec<Operation> {
-    let plain = |asked: &Operated| if let Operated::Operation(it) = asked { Some(it.clone()) } else { None };
+    let plain = |asked: &OperatorRequest| {
+        if let OperatorRequest::Operation(it) = asked { Some(it.clone()) } else { None }
+    };
     agent.script().operated.iter().filter_map(plain).collect()
 }
 

@@ -230,7 +230,7 @@ pub(crate) fn helpers(stage: &Stage, mode: &str) -> BTreeSet<u32> {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
         line.split(|byte| *byte == 0).nth(1) == Some(mode.as_bytes())
     };
-    let of_stage = reaper::descendants().into_iter().filter(|pid| reaper::is_of(*pid, stage.dir()));
+    let of_stage = reaper::descendants().into_iter().filter(|pid| reaper::uses_dir(*pid, stage.dir()));
     of_stage.map(|pid| pid.as_raw_nonzero().get().unsigned_abs()).filter(has_mode).collect()
 }
 

@@ -205,7 +205,7 @@ fn main() -> ExitCode {
     match &arguments.role {
         Some(Role::Node(options)) => floor::node::run(options),
         Some(Role::Origin(options)) => origin::run(options),
-        None => run::to_the_end("bench", EXIT_FAILED, async { bench(arguments).await.map(|()| 0) }),
+        None => run::with_cleanup("bench", EXIT_FAILED, async { bench(arguments).await.map(|()| 0) }),
     }
 }
 

@@ -33,7 +33,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
     }
     stage.form().await?;
     for count in FIRST + 1..=hosts {
-        let number = stage.fleet.add_knowing(&Vec::from_iter(0..FIRST))?;
+        let number = stage.fleet.add_with_inventory(&Vec::from_iter(0..FIRST))?;
         if !run.quick {
             stage.fleet.agents[number].under = ["chrt", "--idle", "0"].map(String::from).into();
         }

@@ -257,7 +257,7 @@ impl Drop for Stage {
                 let _ = self.fleet.kill(number);
             }
         }
-        reaper::kill_of(self.dir.path());
+        reaper::kill_using_dir(self.dir.path());
         let panics: Vec<_> =
             self.fleet.agents.iter().flat_map(|it| demo::failure::panics(&it.log, &it.state)).collect();
         assert!(panics.is_empty() || std::thread::panicking(), "{}", panics.join("\n"));

@@ -109,14 +109,14 @@ impl Fleet {
     /// # Errors
     /// Its configuration cannot be written.
     pub fn add(&mut self) -> Result<usize> {
-        self.add_knowing(&(0..self.agents.len()).collect::<Vec<_>>())
+        self.add_with_inventory(&(0..self.agents.len()).collect::<Vec<_>>())
     }
 
     /// Adds a stopped host whose inventory lists only itself and `others`.
     ///
     /// # Errors
     /// Its configuration cannot be written.
-    pub fn add_knowing(&mut self, others: &[usize]) -> Result<usize> {
+    pub fn add_with_inventory(&mut self, others: &[usize]) -> Result<usize> {
         let number = self.agents.len() + 1;
         let listed: Vec<usize> = others.iter().map(|other| other + 1).chain([number]).collect();
         let agent = self.configure(number, &listed)?;
@@ -214,7 +214,7 @@ impl Fleet {
     pub fn lose(&mut self, number: usize) -> Result<()> {
         self.kill(number)?;
         let Agent { state, log, .. } = &self.agents[number];
-        crate::reaper::kill_of(state);
+        crate::reaper::kill_using_dir(state);
         let panics = failure::panics(log, state);
         ensure!(panics.is_empty(), "{}", panics.join("\n"));
         fs::remove_dir_all(state).with_context(|| format!("remove {}", state.display()))

@@ -52,7 +52,7 @@ fn parent(pid: i32) -> Option<i32> {
 
 /// Whether a process's working directory or one of its arguments is inside `dir`.
 #[must_use]
-pub fn is_of(pid: Pid, dir: &Path) -> bool {
+pub fn uses_dir(pid: Pid, dir: &Path) -> bool {
     let proc = PathBuf::from(format!("/proc/{}", pid.as_raw_nonzero()));
     let works_there = fs::read_link(proc.join("cwd")).is_ok_and(|cwd| cwd.starts_with(dir));
     let arguments = || fs::read(proc.join("cmdline")).unwrap_or_default();
@@ -63,9 +63,9 @@ pub fn is_of(pid: Pid, dir: &Path) -> bool {
 }
 
 /// Kills the descendants that use `dir`, and waits until they have exited.
-pub fn kill_of(dir: &Path) {
+pub fn kill_using_dir(dir: &Path) {
     loop {
-        let left: Vec<Pid> = descendants().into_iter().filter(|pid| is_of(*pid, dir)).collect();
+        let left: Vec<Pid> = descendants().into_iter().filter(|pid| uses_dir(*pid, dir)).collect();
         if left.is_empty() {
             return;
         }

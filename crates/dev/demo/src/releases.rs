@@ -31,7 +31,7 @@ pub struct Recipe {
     /// Duration of the migration.
     pub migrate_ms: u64,
     /// Size of a padding file that slows down staging and verification.
-    pub ballast_bytes: u64,
+    pub padding_bytes: u64,
     /// Shell commands that `bin/serve` begins with.
     pub first: String,
 }
@@ -46,7 +46,7 @@ impl Recipe {
             start_ms: 100,
             migrates: true,
             migrate_ms: 0,
-            ballast_bytes: 0,
+            padding_bytes: 0,
             first: String::new(),
         }
     }
@@ -80,8 +80,8 @@ pub fn write(dir: &Path, recipe: &Recipe, service: &Path, runs: &Path) -> io::Re
             ),
         )?;
     }
-    if 0 < recipe.ballast_bytes {
-        File::create(root.join("ballast"))?.set_len(recipe.ballast_bytes)?;
+    if 0 < recipe.padding_bytes {
+        File::create(root.join("ballast"))?.set_len(recipe.padding_bytes)?;
     }
     fs::write(root.join("NAME"), format!("{}\n", recipe.name))?;
     Ok(root)

@@ -11,7 +11,11 @@ const EXIT_INTERRUPTED: u8 = 130;
 
 /// Runs `work` until it finishes or is interrupted, then terminates all descendants. Returns the exit code from `work`,
 /// or `failed` on an error. Error messages are prefixed with `name`.
-pub fn to_the_end<E: Display>(name: &str, failed: u8, work: impl Future<Output = Result<u8, E>>) -> ExitCode {
+pub fn with_cleanup<E: Display>(
+    name: &str,
+    failed: u8,
+    work: impl Future<Output = Result<u8, E>>,
+) -> ExitCode {
     if let Err(error) = reaper::adopt() {
         eprintln!("{name}: become the reaper of orphaned processes: {error}");
         return ExitCode::from(failed);

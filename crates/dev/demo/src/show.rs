@@ -87,7 +87,7 @@ pub fn main() -> ExitCode {
         return service::program::main();
     }
     let arguments = Arguments::parse();
-    run::to_the_end("demo", EXIT_DEMO_FAILED, show(arguments))
+    run::with_cleanup("demo", EXIT_DEMO_FAILED, show(arguments))
 }
 
 /// The demo's fleet, load balancer and files.

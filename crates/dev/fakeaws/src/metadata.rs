@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use hyper::{Method, Request, Response, StatusCode, body::Incoming};
-use localbalancer::proxy::AnswerBody;
+use localbalancer::proxy::ResponseBody;
 use serde_json::json;
 
 use crate::{
@@ -54,7 +54,7 @@ pub(crate) async fn answer(
     own: Option<Arc<str>>,
     request: Request<Incoming>,
     from: SocketAddr,
-) -> Result<Response<AnswerBody>, Silent> {
+) -> Result<Response<ResponseBody>, Silent> {
     let path = request.uri().path().trim_start_matches('/').to_owned();
     let (prefix, path) = match path.split_once('/') {
         Some((prefix, rest)) if prefix.starts_with("i-") => (Some(prefix.to_owned()), rest.to_owned()),

@@ -7,7 +7,7 @@ use model::ServiceName;
 use ports::ProbeSpec;
 use supervisor::{
     account,
-    cgroup::{self, Delegation, NoCgroups},
+    cgroup::{self, CgroupError, Delegation},
 };
 
 use super::{Directories, Findings};
@@ -21,7 +21,7 @@ pub fn directory_warnings(settings: &Settings) -> Vec<String> {
 
 /// Warnings about each service.
 #[must_use]
-pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &NoCgroups>) -> Vec<String> {
+pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &CgroupError>) -> Vec<String> {
     let of_service = |(name, service)| {
         let found = check_service(settings, name, service).all().chain(signatures::warnings(settings, name));
         let found = found.chain(beside_warnings(service, super::outgoing_ports()));
@@ -129,7 +129,7 @@ fn beside_warnings(service: &Service, outgoing: Option<RangeInclusive<u16>>) -> 
 fn limit_warnings(
     name: &ServiceName,
     programs: &Programs,
-    cgroups: Result<&Delegation, &NoCgroups>,
+    cgroups: Result<&Delegation, &CgroupError>,
 ) -> Vec<String> {
     let (kept, lost) = cgroup::enforceable(&programs.limits, cgroups);
     let uncounted = kept.processes.is_some() && !cgroups.is_ok_and(Delegation::counts_processes);
@@ -184,7 +184,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(dir.path(), "limits = { memory_bytes = 1073741824, processes = 9 }\n");
         let (name, service) = settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
-        let found = limit_warnings(name, &service.programs, Err(&NoCgroups::Missing));
+        let found = limit_warnings(name, &service.programs, Err(&CgroupError::Missing));
         let [memory, processes] = &found[..] else { panic!("{found:?}") };
         let message = "service web: limits.memory_bytes is not enforced: this system does not have cgroup v2";
         assert_eq!(memory, message);
@@ -202,7 +202,7 @@ mod tests {
             let settings =
                 settings(dir.path(), &format!("limits = {{ processes = 9 }}\nuser = \"{user}\"\n"));
             let (name, service) = settings.services.iter().find(|(name, _)| name.as_str() == "web").unwrap();
-            limit_warnings(name, &service.programs, Err(&NoCgroups::Missing))
+            limit_warnings(name, &service.programs, Err(&CgroupError::Missing))
         };
         let message = of("root");
         assert!(

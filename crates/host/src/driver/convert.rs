@@ -1,17 +1,17 @@
 //! Converts the results of the ports to the host machine's types.
 
-use model::host::{Denied, FaultKind, FaultSeen, Miss, Process};
+use model::host::{Denied, FaultKind, ObservedFault, ProbeError, Process};
 use ports::{Fault, fault::Chain, prober::ProbeFailure, supervisor::SupervisorError};
 
-pub(super) fn fault(fault: &Fault) -> FaultSeen {
-    FaultSeen { kind: fault.kind, text: Chain(fault).to_string() }
+pub(super) fn fault(fault: &Fault) -> ObservedFault {
+    ObservedFault { kind: fault.kind, text: Chain(fault).to_string() }
 }
 
 /// Whether the process has reported that it is ready. If the notification may have been lost, the result is unknown
 /// rather than a failure.
-pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> Result<(), Miss> {
+pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> Result<(), ProbeError> {
     let Process::Running { ready, status, unheard, .. } = process else {
-        return Err(Miss::Service("the service is not running".to_owned()));
+        return Err(ProbeError::Service("the service is not running".to_owned()));
     };
     if *ready {
         return Ok(());
@@ -19,15 +19,15 @@ pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> R
     let suffix = status.as_ref().map_or(String::new(), |status| format!(" (STATUS: {})", masked(status)));
     if *unheard {
         let text = "the service has not sent READY=1 since its keeper was replaced, and an earlier notification may have been lost";
-        return Err(Miss::Unasked(format!("{text}{suffix}")));
+        return Err(ProbeError::NotRun(format!("{text}{suffix}")));
     }
-    Err(Miss::Service(format!("the service has not sent READY=1 yet{suffix}")))
+    Err(ProbeError::Service(format!("the service has not sent READY=1 yet{suffix}")))
 }
 
-pub(super) fn miss(failure: ProbeFailure, mask: &crate::masking::Mask) -> Miss {
+pub(super) fn miss(failure: ProbeFailure, mask: &crate::masking::Mask) -> ProbeError {
     match failure {
-        ProbeFailure::Failed(message) => Miss::Service(mask.excerpt(&message)),
-        ProbeFailure::NotRun(message) => Miss::Unasked(message),
+        ProbeFailure::Failed(message) => ProbeError::Service(mask.excerpt(&message)),
+        ProbeFailure::NotRun(message) => ProbeError::NotRun(message),
     }
 }
 
@@ -40,9 +40,9 @@ pub(super) fn denied(error: &SupervisorError) -> Denied {
     }
 }
 
-pub(super) fn supervisor_fault(error: &SupervisorError) -> FaultSeen {
+pub(super) fn supervisor_fault(error: &SupervisorError) -> ObservedFault {
     match error {
         SupervisorError::Fault(inner) => fault(inner),
-        other => FaultSeen { kind: FaultKind::Transient, text: Chain(other).to_string() },
+        other => ObservedFault { kind: FaultKind::Transient, text: Chain(other).to_string() },
     }
 }

@@ -16,7 +16,7 @@ use ports::{
     fault::Chain,
     supervisor::{ExecOptions, KillMode, Launch, Readiness, StopSignal},
 };
-use probe::Surroundings;
+use probe::CommandContext;
 use supervisor::{
     account::{self, Login},
     cgroup,
@@ -174,7 +174,7 @@ fn add_login_defaults(Login { account, home, shell }: &Login, environment: &mut 
 pub(crate) fn probe_context(
     environment: &BTreeMap<String, String>,
     programs: &Programs,
-) -> Result<Surroundings, String> {
+) -> Result<CommandContext, String> {
     let message = |error: &dyn std::error::Error| Chain(error).to_string();
     let login = account::resolve(programs.user.as_deref(), programs.group.as_deref());
     let login = login.map_err(|error| message(&error))?;
@@ -184,7 +184,7 @@ pub(crate) fn probe_context(
     }
     let files = supervisor::environment::read(&programs.environment_files);
     environment.extend(files.map_err(|error| message(&error))?);
-    Ok(Surroundings {
+    Ok(CommandContext {
         environment,
         account: login.map(|login| login.account).filter(|account| !account::is_own(account)),
         working_directory: programs.working_directory.clone(),

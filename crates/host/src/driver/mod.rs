@@ -92,7 +92,7 @@ pub trait Reconfigure: Send {
 fn moment_of(effect: &Effect) -> Option<Moment> {
     match effect {
         Effect::VerifyAndStart { .. } => Some(Moment::Start),
-        Effect::LookAhead { .. } | Effect::Migrate { .. } => Some(Moment::Preparation),
+        Effect::PrestartCheck { .. } | Effect::Migrate { .. } => Some(Moment::Preparation),
         Effect::Beside(effect) | Effect::Only(_, effect) => moment_of(effect),
         _ => None,
     }

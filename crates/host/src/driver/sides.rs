@@ -64,9 +64,9 @@ impl Worlds {
             }
             (None, effect) => effect.by_side(),
         };
-        let beside = if let Effect::LookAhead { beside, .. } = &effect { *beside } else { None };
+        let beside = if let Effect::PrestartCheck { beside, .. } = &effect { *beside } else { None };
         let mut event = self.of(side).perform(effect).await?;
-        if let (Event::LookedAhead { outlook, .. }, Some(age)) = (&mut event, beside) {
+        if let (Event::PrestartChecked { outlook, .. }, Some(age)) = (&mut event, beside) {
             let (capacity, balancer) = tokio::join!(
                 timeout(CHECK_TIMEOUT, self.capacity_obstacle(side)),
                 self.balancer_obstacle(age)
@@ -75,7 +75,8 @@ impl Worlds {
                 capacity.ok().flatten().or(balancer).or(self.collides.then(|| PORT_COLLISION.to_owned()));
             outlook.beside = found.map(|why| format!("{why}, or use a policy with beside = false"));
         }
-        if let (Event::LookedAhead { outlook, .. }, Side::B, true) = (&mut event, side, self.returns_to_a) {
+        if let (Event::PrestartChecked { outlook, .. }, Side::B, true) = (&mut event, side, self.returns_to_a)
+        {
             outlook.host = outlook
                 .host
                 .take()

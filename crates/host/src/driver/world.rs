@@ -10,7 +10,7 @@ use std::{
 use config::Programs;
 use model::{fleet::Assignment, host::Side};
 use ports::{Balancer, ProbeSpec, Prober, ReleaseStore, Supervisor, Target, supervisor::Readiness};
-use supervisor::cgroup::{Delegation, NoCgroups};
+use supervisor::cgroup::{CgroupError, Delegation};
 use supervisor::responder::ResponderClient;
 use tokio::sync::watch;
 
@@ -58,7 +58,7 @@ pub struct World {
     /// The instances that the balancer, supervisor and prober apply to.
     pub selected: Selection,
     /// Where cgroups are created, or why they are unavailable.
-    pub cgroups: Result<Delegation, NoCgroups>,
+    pub cgroups: Result<Delegation, CgroupError>,
 }
 
 impl World {

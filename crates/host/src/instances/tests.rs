@@ -42,7 +42,7 @@ async fn all_join_and_all_leave_whatever_the_configuration_says_by_then() {
     all.join(&first()).await.unwrap();
     assert_eq!(count_registered(&balancer).await, 3);
     assert_eq!(all.leave(&first()).await.unwrap(), None);
-    balancer.say_drains_take(Some(Duration::from_secs(4)));
+    balancer.set_drain_time(Some(Duration::from_secs(4)));
     assert_eq!(all.leave(&first()).await.unwrap(), Some(Duration::from_secs(4)));
     assert_eq!(count_registered(&balancer).await, 0);
     assert_eq!(all.health(&first()).await.unwrap(), TargetHealth::Absent);

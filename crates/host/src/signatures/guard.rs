@@ -12,7 +12,7 @@ use std::{
 use config::{Settings, Signatures};
 use model::{
     ClusterId, ReleaseId, ServiceName,
-    fleet::{Assignment, signatures::SIGNATURES_KEPT},
+    fleet::{Assignment, SIGNATURES_KEPT},
     host::Ledger,
     signature::{Signature, Statement, UNSIGNED},
 };

@@ -13,7 +13,7 @@ use config::Service;
 use futures_util::future::select_all;
 use model::{
     ServiceName,
-    fleet::host::{Availability, PhaseKind},
+    fleet::{Availability, PhaseKind},
     host::{Ledger, Side, Sighting},
 };
 use ports::Supervisor;

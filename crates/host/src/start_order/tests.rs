@@ -2,10 +2,7 @@ use std::sync::Arc;
 
 use model::{
     Fence, Incarnation, Release, Revision,
-    host::{
-        Health,
-        health::{Instance, Probe},
-    },
+    host::{Health, Instance, Probe},
 };
 use ports::supervisor::{FakeSupervisor, fake::launch};
 use tokio::sync::Notify;

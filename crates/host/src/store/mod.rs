@@ -251,7 +251,7 @@ impl ReleaseStore for HostStore {
         store.directories().check_migrates(release)?;
         let Some(user) = &self.user else { return Ok(()) };
         match user.uid().await {
-            Ok(uid) => store.directories().lend(&release.id, &user.service, uid).await,
+            Ok(uid) => store.directories().grant_access(&release.id, &user.service, uid).await,
             // The start looks up the account again, and reports the error.
             Err(_) => Ok(()),
         }

@@ -27,7 +27,7 @@ pub(super) struct Manifest {
 #[must_use]
 pub fn precheck(settings: &Settings, release: &ReleaseId) -> Option<String> {
     // Do not use the release's source, which is not a path after an upload.
-    let root = &Path::new(nixstore::USUAL_STORE).join(release.to_string());
+    let root = &Path::new(nixstore::DEFAULT_STORE_DIR).join(release.to_string());
     let system = settings
         .system
         .as_ref()

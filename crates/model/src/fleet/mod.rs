@@ -6,9 +6,9 @@
 //! an ordinary reply.
 
 mod access;
-pub mod assignment; // TEMP: pub
+mod assignment;
 mod cluster;
-pub mod command; // TEMP: pub
+mod command;
 mod context;
 mod database;
 mod event;
@@ -22,19 +22,6 @@ mod system;
 #[cfg(test)]
 mod tests;
 mod view;
-
-// TEMP
-pub mod host {
-    pub use super::{Availability, PhaseKind};
-}
-// TEMP
-pub mod outbox {
-    pub use super::event::outbox::*;
-}
-// TEMP
-pub mod signatures {
-    pub use super::SIGNATURES_KEPT;
-}
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -52,9 +39,9 @@ pub use self::{
     },
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
     cluster::{
-        levels::{LEVEL_3, Outgrown, SUPPORTED_LEVEL},
+        levels::{LEVEL_3, SUPPORTED_LEVEL, UnsupportedLevel},
         mock_upgrade::{support_next_level, supported_level},
-        recovery::{Predecessor, Rebuilding},
+        recovery::{Predecessor, RebuildParams},
     },
     command::{
         Act, Command, Evidence,
@@ -79,7 +66,7 @@ pub use self::{
     migration::{MigrationLock, MigrationState, Migrations, Verdict},
     rollout::{
         EXIT_HALTED, Outcome, Part, PartState, Rollout, RolloutKind, RolloutPhase, Timer,
-        channel::{CHANNELS_KEPT, ChannelWord, Found, Heard},
+        channel::{CHANNELS_KEPT, ChannelReading, ChannelState, Found},
         halt::{Halt, Halting},
         provenance::Provenance,
         push::PushOptions,
@@ -95,7 +82,7 @@ use self::{
     command::deduplication::Proposals,
     context::{EventWriter, ServiceContext},
 };
-pub(crate) use self::{gates::Advance, slots::grants::HANDS_OFF, view::View};
+pub(crate) use self::{gates::Advance, slots::grants::HANDOFF_LEVEL, view::View};
 use crate::{ClusterId, HostId, Incarnation, Revision, ServiceName};
 
 /// The replicated state of the fleet.
@@ -158,7 +145,7 @@ impl Fleet {
     /// Consumes a signed call's ticket first, so that the forwarding agent cannot replay the call even if it is refused.
     fn dispatch_once(&mut self, command: &Command, writer: &mut EventWriter) -> Result<Reply, Refusal> {
         let ticket = command.act.by().and_then(|by| by.caller.as_ref()?.ticket.as_ref());
-        if let Some(ticket) = ticket.filter(|_| self.knows_keys()) {
+        if let Some(ticket) = ticket.filter(|_| self.supports_keyring()) {
             self.calls.check("signed call", ticket)?;
             Arc::make_mut(&mut self.calls).take(ticket.clone());
         }

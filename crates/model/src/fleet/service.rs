@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        Contract, Database, EventKind, Heard, MigrationLock, MigrationState, Migrations, Operator,
+        ChannelState, Contract, Database, EventKind, MigrationLock, MigrationState, Migrations, Operator,
         Quarantine, Refusal, Reply, Rollout, RolloutKind, RolloutPhase, Submitted, context::ServiceContext,
     },
     policy::MigratePer,
@@ -43,7 +43,7 @@ pub struct Service {
     pub mixed: bool,
     /// The state of each channel, by address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub channels: BTreeMap<String, Heard>,
+    pub channels: BTreeMap<String, ChannelState>,
     /// Signatures of the releases that are in use or have completed, oldest first.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub signatures: BTreeMap<ReleaseId, Arc<Vec<Submitted>>>,
@@ -121,7 +121,7 @@ impl Service {
     /// The rollout to use when a caller names none: the active one, or else the latest. If that undoes another rollout,
     /// returns the original, whose outcome covers both (P12).
     #[must_use]
-    pub fn meant(&self) -> Option<RolloutId> {
+    pub fn default_rollout(&self) -> Option<RolloutId> {
         let id = self.active.or_else(|| self.rollouts.keys().next_back().copied())?;
         let cause = match self.rollouts.get(&id)?.kind {
             RolloutKind::RollbackOf { rollout, .. } => Some(rollout),

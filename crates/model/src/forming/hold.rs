@@ -161,7 +161,7 @@ const MAX_NAMES: usize = 10;
 
 /// Formats the holds, and pairs each line with its hold. A long list of unresponsive hosts is merged into one line.
 #[must_use]
-pub fn told(holds: &[FormingHold]) -> Vec<(String, &FormingHold)> {
+pub fn format_holds(holds: &[FormingHold]) -> Vec<(String, &FormingHold)> {
     let silent: Vec<(&FormingHold, &str)> = holds
         .iter()
         .filter_map(|hold| match hold {
@@ -173,10 +173,10 @@ pub fn told(holds: &[FormingHold]) -> Vec<(String, &FormingHold)> {
         return holds.iter().map(|hold| (hold.to_string(), hold)).collect();
     }
     let others = holds.iter().filter(|hold| !matches!(hold, FormingHold::NoAnswer { .. }));
-    let mut told: Vec<(String, &FormingHold)> = others.map(|hold| (hold.to_string(), hold)).collect();
+    let mut lines: Vec<(String, &FormingHold)> = others.map(|hold| (hold.to_string(), hold)).collect();
     let names = some_of(silent.iter().map(|(_, host)| *host));
-    told.push((format!("{} hosts have not answered: {names}", silent.len()), silent[0].0));
-    told
+    lines.push((format!("{} hosts have not answered: {names}", silent.len()), silent[0].0));
+    lines
 }
 
 /// Joins the first few names, followed by a count of the rest.

@@ -29,10 +29,10 @@ mod voters;
 
 use peers::PeerState;
 
-pub use hold::{FormingHold, some_of, told};
+pub use hold::{FormingHold, format_holds, some_of};
 pub use machine::{Effect, Event, Former, Options, Refused};
 pub use message::{Answer, Ask, Listing, Question, Refusal, Said};
 pub use record::{FormingState, Gone, Record};
 pub use roster::{Identity, InvalidStateUuid, Malformed, Roster, Seat, StateUuid};
 pub use succession::{Lineage, Succession};
-pub use voters::{Candidate, choose_voters, relieve_voters, voters_wanted};
+pub use voters::{Candidate, choose_voters, replace_leaving_voters, voters_wanted};

@@ -62,7 +62,7 @@ pub fn choose_voters(
 /// Like [`choose_voters`], but replaces voters that are about to leave. A voter without a replacement stays, because
 /// fewer voters would tolerate fewer failures.
 #[must_use]
-pub fn relieve_voters(
+pub fn replace_leaving_voters(
     hosts: &[Candidate],
     current: &BTreeSet<HostId>,
     leaving: &BTreeSet<HostId>,
@@ -110,9 +110,9 @@ mod tests {
             ("h1 h2 h3",                    "h2 h3",            "h1",     "h1 h2 h3"),
         ];
         for (listed, current, leaving, expected) in table {
-            let chosen = relieve_voters(&hosts(listed), &set(current), &set(leaving));
+            let chosen = replace_leaving_voters(&hosts(listed), &set(current), &set(leaving));
             assert_eq!(chosen, set(expected), "hosts {listed}, current {current}, leaving {leaving}");
-            let again = relieve_voters(&hosts(listed), &chosen, &set(leaving));
+            let again = replace_leaving_voters(&hosts(listed), &chosen, &set(leaving));
             assert_eq!(again, chosen, "choosing twice changed the voters of {listed}");
         }
     }

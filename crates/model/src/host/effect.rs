@@ -33,8 +33,8 @@ pub enum Effect {
     },
     /// Remove old releases, except those in `keep`. Answered by `Collected`.
     Collect { ticket: Ticket, keep: BTreeSet<ReleaseId> },
-    /// Run the read-only checks for conditions that are certain to fail a start. Answered by `LookedAhead`.
-    LookAhead {
+    /// Run the read-only checks for conditions that are certain to fail a start. Answered by `PrestartChecked`.
+    PrestartCheck {
         ticket: Ticket,
         /// The releases that may be started; each is staged.
         releases: Vec<Release>,

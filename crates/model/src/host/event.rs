@@ -43,38 +43,38 @@ pub enum Event {
     /// A change notification from the supervisor's `changed`. The caller must forward these.
     ProcessChanged(Observation),
     /// Answers `Observe`.
-    Observed { ticket: Ticket, result: Result<Observation, FaultSeen> },
+    Observed { ticket: Ticket, result: Result<Observation, ObservedFault> },
     /// Answers `QueryStanding`.
     StandingRead {
         ticket: Ticket,
         /// The age of the response, if it came from a cache.
         age: Duration,
-        result: Result<TargetHealth, FaultSeen>,
+        result: Result<TargetHealth, ObservedFault>,
     },
     /// Answers `QueryStaged`.
-    StagedRead { ticket: Ticket, result: Result<BTreeSet<ReleaseId>, FaultSeen> },
+    StagedRead { ticket: Ticket, result: Result<BTreeSet<ReleaseId>, ObservedFault> },
     /// Answers `Stage`.
-    StageEnded { ticket: Ticket, result: Result<(), FaultSeen> },
+    StageEnded { ticket: Ticket, result: Result<(), ObservedFault> },
     /// Answers `Collect`.
     Collected {
         ticket: Ticket,
         /// The removed releases.
-        result: Result<Vec<ReleaseId>, FaultSeen>,
+        result: Result<Vec<ReleaseId>, ObservedFault>,
     },
-    /// Answers `LookAhead`.
-    LookedAhead {
+    /// Answers `PrestartCheck`.
+    PrestartChecked {
         ticket: Ticket,
         /// Empty if the checks could not run.
-        outlook: Outlook,
+        outlook: PrestartResult,
     },
     /// Answers `Leave`.
     Left {
         ticket: Ticket,
         /// The maximum duration of the drain, if the balancer reports one.
-        result: Result<Option<Duration>, FaultSeen>,
+        result: Result<Option<Duration>, ObservedFault>,
     },
     /// Answers `Join`.
-    Joined { ticket: Ticket, result: Result<(), FaultSeen> },
+    Joined { ticket: Ticket, result: Result<(), ObservedFault> },
     /// Answers `Stop`.
     Stopped { ticket: Ticket, result: Result<Observation, Denied> },
     /// Answers `VerifyAndStart`.
@@ -82,7 +82,7 @@ pub enum Event {
     /// Answers `KeepRunning`.
     Kept { ticket: Ticket, result: Result<(), Denied> },
     /// Answers `Probe`.
-    Probed { ticket: Ticket, result: Result<(), Miss> },
+    Probed { ticket: Ticket, result: Result<(), ProbeError> },
     /// Answers `Migrate`.
     MigrateCalled { ticket: Ticket, result: Result<Observation, Denied> },
     /// Answers `StopMigration`.
@@ -91,13 +91,13 @@ pub enum Event {
     TailRead {
         ticket: Ticket,
         /// The end of the output, at most [`super::TAIL_LIMIT_BYTES`].
-        result: Result<String, FaultSeen>,
+        result: Result<String, ObservedFault>,
     },
 }
 
 /// Conditions that are certain to fail a start. Each message includes a remedy.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Outlook {
+pub struct PrestartResult {
     /// An obstacle to starting any release.
     pub host: Option<String>,
     /// An obstacle to starting any release beside the running one.
@@ -108,11 +108,11 @@ pub struct Outlook {
 
 /// The reason why a probe did not pass.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Miss {
+pub enum ProbeError {
     /// The probe ran, and the service is unhealthy.
     Service(String),
     /// The probe could not run, for example because the keeper is unreachable or the probe program is missing.
-    Unasked(String),
+    NotRun(String),
 }
 
 /// The fleet's response to a report.
@@ -125,7 +125,7 @@ pub enum Answer {
 
 /// The error of a call to an external system.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FaultSeen {
+pub struct ObservedFault {
     pub kind: FaultKind,
     /// The failed operation and its chain of causes, on one line.
     pub text: String,
@@ -141,5 +141,5 @@ pub enum Denied {
     /// The program could not be executed at all.
     Exec { text: String },
     /// The release could not be verified, or the keeper could not be reached.
-    Fault(FaultSeen),
+    Fault(ObservedFault),
 }

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use super::{
     Denied, Effect, Exit, FaultKind, Freezes, Host, MigrationEntry, MigrationProgress, MigrationRun,
-    Observation, Ticket,
+    Observation, Ticket, format_duration,
     retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
-    words,
 };
 use crate::{
     Fence, Timestamp,
@@ -199,7 +198,7 @@ impl Host {
                 .as_deref()
                 .or(self.calls.migrate.fault())
                 .unwrap_or("no answer from the supervisor");
-            let reason = format!("not started within {}: {why}", words(limit));
+            let reason = format!("not started within {}: {why}", format_duration(limit));
             return self.end_migration(MigrationEnd::NotStarted { reason }, now);
         }
         self.migration.blocked_by = waits_for;
@@ -248,7 +247,7 @@ impl Host {
 
     /// The result after a timeout is unknown, because a database may still commit a statement whose client is gone.
     fn overdue(&self, frozen: Freezes) -> MigrationEnd {
-        let deadline = words(self.policy().deadlines.migrate);
+        let deadline = format_duration(self.policy().deadlines.migrate);
         let is_backup = self.migration_grant().is_some_and(|grant| grant.step.task.is_backup());
         let risk = if is_backup { "" } else { ", but may still commit" };
         let reason = format!("deadline of {deadline} passed{}; it was stopped{risk}", frozen.suffix());

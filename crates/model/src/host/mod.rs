@@ -13,7 +13,7 @@ mod change;
 mod effect;
 mod event;
 mod instances;
-pub mod ledger; // TEMP: make private
+mod ledger;
 mod migration;
 mod observation;
 mod reporting;
@@ -29,7 +29,7 @@ pub use self::{
     beside::{Other, Retirement, Side, Sides},
     change::{Phase, Presence, RevertReason, ServiceStatus, Step},
     effect::Effect,
-    event::{Answer, Denied, Event, FaultSeen, Miss, Outlook, ReportId, Ticket},
+    event::{Answer, Denied, Event, ObservedFault, PrestartResult, ProbeError, ReportId, Ticket},
     instances::{Batches, Instances, merge_observations},
     ledger::{Change, Freezes, Ledger, MigrationEntry, MigrationProgress, PendingReport, Stored},
     observation::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth},
@@ -50,7 +50,7 @@ use crate::{Policy, Release, Revision, Timestamp, fleet::ServiceAssignment};
 pub const TAIL_LIMIT_BYTES: usize = 16 * 1024;
 
 /// Maximum time for the fleet to confirm a grant. After a slower response, the host requests confirmation again.
-pub const GRANT_FRESH: Duration = Duration::from_secs(3);
+pub const MAX_GRANT_AGE: Duration = Duration::from_secs(3);
 
 /// The service's settings from the host's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -60,7 +60,7 @@ pub struct Setup {
     /// The service has a health probe.
     pub probe: bool,
     /// The service must send a readiness notification.
-    pub asks_ready: bool,
+    pub notifies_ready: bool,
     /// The number of instances from the next start on. At least 1.
     pub instances: u32,
     /// How many instances a change may take out of service at a time. `None` means all.
@@ -189,7 +189,7 @@ impl Host {
             Event::StagedRead { ticket, result } => self.on_staged_read(ticket, result, now),
             Event::StageEnded { ticket, result } => self.on_stage_ended(ticket, result, now),
             Event::Collected { ticket, result } => self.on_collected(ticket, result, now),
-            Event::LookedAhead { ticket, outlook } => self.on_prestart_checked(ticket, outlook, now),
+            Event::PrestartChecked { ticket, outlook } => self.on_prestart_checked(ticket, outlook, now),
             Event::Left { ticket, result } => self.on_left(ticket, result, now),
             Event::Joined { ticket, result } => self.on_joined(ticket, result, now),
             Event::Stopped { ticket, result } => self.on_stopped(ticket, result, now),
@@ -351,7 +351,7 @@ impl Host {
 }
 
 /// Formats a duration with its two largest units.
-pub(crate) fn words(duration: Duration) -> String {
+pub(crate) fn format_duration(duration: Duration) -> String {
     let ms = duration.as_millis();
     let (seconds, minutes, hours) = (ms / 1000, ms / 60_000, ms / 3_600_000);
     let two = |large: u128, unit: &str, small: u128, part: &str| {
@@ -363,17 +363,4 @@ pub(crate) fn words(duration: Duration) -> String {
         () if 0 < seconds => two(seconds, "s", ms % 1000, "ms"),
         () => format!("{ms}ms"),
     }
-}
-
-// TEMP: old paths
-pub mod batches {
-    pub use super::Batches;
-}
-// TEMP
-pub mod combine {
-    pub use super::merge_observations as observation;
-}
-// TEMP
-pub mod health {
-    pub use super::{Health, Instance, Probe};
 }

@@ -179,7 +179,7 @@ impl Call {
         let last_error = self.last_error.as_ref()?;
         Some(match self.state {
             State::Due(at) if now < at => {
-                format!("{last_error}; retrying in {}", super::words(at.since(now)))
+                format!("{last_error}; retrying in {}", super::format_duration(at.since(now)))
             }
             _ => format!("{last_error}; retrying now"),
         })

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Effect, FaultSeen, Host, Ticket,
+    Effect, Host, ObservedFault, Ticket,
     retries::{STAGE_BACKOFF, jittered},
 };
 use crate::{Release, ReleaseId, Timestamp, fleet::ServiceAssignment};
@@ -37,7 +37,7 @@ impl Host {
     pub(super) fn on_staged_read(
         &mut self,
         ticket: Ticket,
-        result: Result<BTreeSet<ReleaseId>, FaultSeen>,
+        result: Result<BTreeSet<ReleaseId>, ObservedFault>,
         now: Timestamp,
     ) {
         if !self.calls.query_staged.answered(ticket) {
@@ -55,7 +55,12 @@ impl Host {
         }
     }
 
-    pub(super) fn on_stage_ended(&mut self, ticket: Ticket, result: Result<(), FaultSeen>, now: Timestamp) {
+    pub(super) fn on_stage_ended(
+        &mut self,
+        ticket: Ticket,
+        result: Result<(), ObservedFault>,
+        now: Timestamp,
+    ) {
         if !self.calls.stage.answered(ticket) {
             return;
         }
@@ -166,7 +171,7 @@ impl Host {
     pub(super) fn on_collected(
         &mut self,
         ticket: Ticket,
-        result: Result<Vec<ReleaseId>, FaultSeen>,
+        result: Result<Vec<ReleaseId>, ObservedFault>,
         now: Timestamp,
     ) {
         if !self.calls.collect.answered(ticket) {

@@ -24,13 +24,13 @@ impl ServicePlanner<'_> {
             self.service.is_down() || self.steps.iter().any(|step| matches!(step, Step::StopHost { .. }));
         // A joiner would migrate the restored database again while the other hosts roll back.
         let is_restored = self.service.active.is_some()
-            && self.service.last_completed().is_some_and(|it| self.service.is_forgotten(it));
+            && self.service.last_completed().is_some_and(|it| self.service.is_migration_undone(it));
         let is_held = self.service.active().is_some_and(|active| self.is_held(active));
         let is_progressing = !(stalled || is_held);
         let lacks_fallback = is_down || self.service.last_completed().is_none();
         // A rollout without hosts adopts even while held. Otherwise it would never reach its gate and report the hold.
         let adopting_rollout =
-            active.filter(|rollout| is_progressing || rollout.is_deserted() || lacks_fallback);
+            active.filter(|rollout| is_progressing || rollout.has_no_hosts() || lacks_fallback);
         for (host, here) in self.fleet.declaring(self.name) {
             let free = here.change.is_none() && here.excluded.is_none() && here.parked.is_none();
             let cannot_wait = is_held && !is_down && self.waits_without_release(host, here);

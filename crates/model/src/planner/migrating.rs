@@ -25,7 +25,7 @@ impl ServicePlanner<'_> {
             }
             return;
         }
-        let done = hosts.iter().all(|host| self.service.migration(target, host).lets_start());
+        let done = hosts.iter().all(|host| self.service.migration(target, host).allows_start());
         if done {
             self.steps.push(Step::EndMigrating { rollout: rollout.id });
             return;

@@ -39,8 +39,8 @@ pub use self::{
 use crate::{
     HostId, Release, ServiceName, Timestamp,
     fleet::{
-        Act, Availability, Fleet, HANDS_OFF, HostService, PhaseKind, Rollout, RolloutPhase, Service, Step,
-        Timer, View, supported_level,
+        Act, Availability, Fleet, HANDOFF_LEVEL, HostService, PhaseKind, Rollout, RolloutPhase, Service,
+        Step, Timer, View, supported_level,
     },
 };
 
@@ -88,7 +88,7 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         plan.wake = earliest(plan.wake, planner.wake);
         plan.holds.extend(planner.take_holds());
         if let Some(active) =
-            service.active.filter(|_| HANDS_OFF <= fleet.level && !planner.next.hosts.is_empty())
+            service.active.filter(|_| HANDOFF_LEVEL <= fleet.level && !planner.next.hosts.is_empty())
         {
             plan.successors.0.insert(name.clone(), (active, planner.next));
         }

@@ -12,7 +12,7 @@ mod skipped_hosts;
 
 use std::{collections::BTreeSet, time::Duration};
 
-pub use self::forecast::{End, Forecast, Going, MigrationAhead, Start, Turn, Wave};
+pub use self::forecast::{End, Forecast, MigrationAhead, Start, Turn, TurnHost, Wave};
 use self::simulation::Simulation;
 use super::{GateStatus, Hold, Sightings, gate_statuses};
 use crate::{

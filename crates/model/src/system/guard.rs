@@ -7,7 +7,7 @@
 //! action is idempotent.
 
 use super::trial::{Blame, Fault, Method, Outcome, Signal, Stage, Trial};
-use crate::{Timestamp, host::words};
+use crate::{Timestamp, host::format_duration};
 
 /// The guard's observations.
 #[derive(Debug, Clone, Copy)]
@@ -143,7 +143,7 @@ impl Guard {
         let overdue = match stage {
             Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => Fault::new(
                 Blame::Unknown,
-                format!("the services did not drain within {}", words(plan.limits.drain)),
+                format!("the services did not drain within {}", format_duration(plan.limits.drain)),
             ),
             Stage::Confirming => Fault::new(Blame::Release, "the host was not confirmed in time"),
             Stage::Soaking => Fault::new(Blame::Release, "the agent did not confirm the soak in time"),

@@ -73,7 +73,7 @@ impl FakeBalancer {
     }
 
     /// Sets the drain time that the balancer reports, if any. Regardless of it, a drain ends when nothing is in flight.
-    pub fn say_drains_take(&self, drain: Option<Duration>) {
+    pub fn set_drain_time(&self, drain: Option<Duration>) {
         self.lock().drain = drain;
     }
 

@@ -43,7 +43,7 @@ pub(super) async fn append(world: &World, up: &RunningNode) -> bool {
             Outcome::Appended { number, place }
         }
         None => Outcome::Unknown { number },
-        Some(Err(error)) if error.leaves_open() => {
+        Some(Err(error)) if error.may_still_commit() => {
             world.count_event("left open");
             Outcome::Unknown { number }
         }

@@ -33,7 +33,7 @@ impl Group {
     }
 
     /// Recreates the cgroup, which resets its counters. The process limit is raised to make room for the keeper's threads.
-    pub(crate) fn create(&self, limits: &Limits) -> Result<(), NoCgroups> {
+    pub(crate) fn create(&self, limits: &Limits) -> Result<(), CgroupError> {
         self.remove();
         match fs::create_dir(&self.dir) {
             // Leftover processes prevented the removal. The limits apply to them too.
@@ -45,7 +45,7 @@ impl Group {
     }
 
     /// Applies the given limits, and resets the others to their defaults.
-    pub(crate) fn limit(&self, limits: &Limits) -> Result<(), NoCgroups> {
+    pub(crate) fn limit(&self, limits: &Limits) -> Result<(), CgroupError> {
         // Disable swap under a memory limit, or the program would swap and slow down the whole host.
         let _ = write(&self.dir.join("memory.swap.max"), limits.memory_bytes.map_or("max", |_| "0"));
         let set = [
@@ -74,13 +74,13 @@ impl Group {
     }
 
     /// Moves this process into the cgroup until the guard is dropped, so that new children start inside it.
-    pub(crate) fn enter(&self) -> Result<EnterGuard, NoCgroups> {
+    pub(crate) fn enter(&self) -> Result<EnterGuard, CgroupError> {
         let own = fs::read_to_string("/proc/self/cgroup")
             .map_err(io_error("read", Path::new("/proc/self/cgroup")))?;
         let mounts = fs::read_to_string("/proc/self/mountinfo");
         let mounts = mounts.map_err(io_error("read", Path::new("/proc/self/mountinfo")))?;
-        let mount = mount(&mounts).ok_or(NoCgroups::Missing)?;
-        let path = own.lines().find_map(|line| line.strip_prefix("0::/")).ok_or(NoCgroups::Missing)?;
+        let mount = mount(&mounts).ok_or(CgroupError::Missing)?;
+        let path = own.lines().find_map(|line| line.strip_prefix("0::/")).ok_or(CgroupError::Missing)?;
         let home = mount.join(path);
         join(&self.dir).map_err(io_error("enter", &self.dir))?;
         Ok(EnterGuard { home })

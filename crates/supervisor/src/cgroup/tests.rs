@@ -16,7 +16,7 @@ impl Tree {
         tree
     }
 
-    fn find(&self, own: &str) -> Result<Delegation, NoCgroups> {
+    fn find(&self, own: &str) -> Result<Delegation, CgroupError> {
         Delegation::at(self.0.path(), Path::new(own))
     }
 }
@@ -60,7 +60,7 @@ fn what_was_not_handed_over_is_left_alone() {
     let tree = Tree::new(&[("", "cpu memory pids"), ("system.slice/deployinatord.service", "cpu")]);
     for own in ["/system.slice/deployinatord.service", "/"] {
         let error = tree.find(own).unwrap_err();
-        assert_eq!(error, NoCgroups::NotDelegated { path: own.into() });
+        assert_eq!(error, CgroupError::NotDelegated { path: own.into() });
         assert!(error.to_string().ends_with("with the systemd units of packaging/systemd"), "{error}");
     }
 }
@@ -69,7 +69,7 @@ fn what_was_not_handed_over_is_left_alone() {
 fn a_tree_without_controllers_is_of_no_use() {
     let tree = Tree::new(&[("", ""), ("agent", "")]);
     let error = tree.find("/agent").unwrap_err();
-    assert_eq!(error, NoCgroups::Bare { mount: tree.0.path().to_owned() });
+    assert_eq!(error, CgroupError::Bare { mount: tree.0.path().to_owned() });
 }
 
 #[test]
@@ -87,12 +87,12 @@ fn limits_that_cannot_be_kept_are_named_and_the_others_are_kept() {
     let (kept, lost) = enforceable(&limits, Ok(&part));
     assert_eq!(kept, Limits { cpu_weight: None, ..limits });
     assert_eq!(lost.unwrap(), "limits.cpu_weight is not enforced: there is no cpu controller");
-    let (kept, lost) = enforceable(&limits, Err(&NoCgroups::Missing));
+    let (kept, lost) = enforceable(&limits, Err(&CgroupError::Missing));
     assert_eq!(kept, Limits { cpu_weight: None, memory_bytes: None, ..limits });
     let warning =
         "limits.memory_bytes and limits.cpu_weight are not enforced: this system does not have cgroup v2";
     assert_eq!(lost.unwrap(), warning);
-    assert_eq!(enforceable(&Limits::default(), Err(&NoCgroups::Missing)), (Limits::default(), None));
+    assert_eq!(enforceable(&Limits::default(), Err(&CgroupError::Missing)), (Limits::default(), None));
 }
 
 #[test]

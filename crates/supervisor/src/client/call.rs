@@ -12,7 +12,7 @@ use tokio::{
 
 use crate::{
     protocol::{Hello, LINE_LIMIT_BYTES, Reply, Request, VERSION, Welcome},
-    socket::Reach,
+    socket::SocketPath,
 };
 
 #[derive(Debug)]
@@ -25,7 +25,7 @@ pub(super) enum CallError {
 
 /// Connects to the keeper that listens in `dir`.
 pub(super) async fn connect(dir: &Path) -> io::Result<UnixStream> {
-    let reach = Reach::new(dir)?;
+    let reach = SocketPath::new(dir)?;
     UnixStream::connect(reach.path()).await
 }
 

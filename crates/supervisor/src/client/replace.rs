@@ -18,7 +18,7 @@ impl KeeperClient {
         let pid = pid(&stream);
         let observed = call::exchange(stream, &Request::Observe, self.options.log_limit_bytes);
         if let Ok(Ok((reported, _))) = timeout(REQUEST_TIMEOUT, observed).await
-            && runs_another(pid, &reported, wanted)
+            && runs_other_executable(pid, &reported, wanted)
         {
             // A busy keeper refuses to retire. A start of its running service is then rejected too, or is a no-op.
             if self.retire().await.is_ok() {
@@ -43,7 +43,7 @@ impl KeeperClient {
 }
 
 /// Whether the process runs an executable other than `wanted`. Returns false if `wanted` does not exist.
-pub(crate) fn runs_another(pid: Option<i32>, reported: &Path, wanted: &Path) -> bool {
+pub(crate) fn runs_other_executable(pid: Option<i32>, reported: &Path, wanted: &Path) -> bool {
     let Ok(wanted_file) = identity(wanted) else { return false };
     // A running executable pins its inode, so a newer file cannot reuse the number.
     match pid.map(|pid| identity(Path::new(&format!("/proc/{pid}/exe")))) {

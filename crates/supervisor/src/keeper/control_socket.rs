@@ -12,7 +12,7 @@ use std::{
 
 use tokio::net::UnixListener;
 
-use crate::socket::{self, Reach};
+use crate::socket::{self, SocketPath};
 
 /// Device and inode. These are not reused while the file is open.
 type Identity = (u64, u64);
@@ -61,7 +61,7 @@ fn listen(dir: &Path) -> io::Result<(UnixListener, Identity)> {
         Err(e) if e.kind() != io::ErrorKind::NotFound => return Err(e),
         _ => (),
     }
-    let listener = UnixListener::bind(Reach::new(dir)?.path())?;
+    let listener = UnixListener::bind(SocketPath::new(dir)?.path())?;
     fs::set_permissions(&path, Permissions::from_mode(0o600))?;
     let socket = identity(&fs::symlink_metadata(&path)?);
     Ok((listener, socket))

@@ -22,7 +22,7 @@ use rustix::process::{Pid, Signal};
 use super::held_socket;
 use crate::{
     account,
-    cgroup::{EnterGuard, Group, NoCgroups},
+    cgroup::{CgroupError, EnterGuard, Group},
     environment,
     limits::{self, LimitsGuard},
     processes::{self, Identity},
@@ -80,7 +80,7 @@ pub(super) fn start(
 }
 
 /// Creates the program's cgroup, and enters it until the guard is dropped.
-fn enter(group: &Group, limits: &Limits) -> Result<EnterGuard, NoCgroups> {
+fn enter(group: &Group, limits: &Limits) -> Result<EnterGuard, CgroupError> {
     group.create(limits)?;
     group.enter()
 }

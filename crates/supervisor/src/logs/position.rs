@@ -9,13 +9,13 @@ const STEP_BYTES: u64 = 64 << 10;
 
 /// A reader's position in one writer's output on one host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Position {
     pub attempt: u64,
     /// The byte offset in the attempt's log. `u64::MAX` means past its end.
     pub offset: u64,
 }
 
-impl Place {
+impl Position {
     /// The position before the first attempt.
     pub const START: Self = Self::behind(0);
 
@@ -33,7 +33,7 @@ impl Place {
 
 /// Selects the lines to read.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Wanted {
+pub struct Filter {
     /// A release id prefix. `None` matches all releases.
     pub release: Option<String>,
     /// An attempt number. `None` matches all attempts.
@@ -51,7 +51,7 @@ pub enum Tail {
     Untimed(u64),
 }
 
-impl Wanted {
+impl Filter {
     pub(super) fn matches(&self, file: &LogFile) -> bool {
         let begins = |prefix: &String| {
             file.label().is_some_and(|label| label.release.as_str().starts_with(prefix.as_str()))
@@ -68,17 +68,17 @@ impl Wanted {
 pub fn last_lines(
     keeper: &Path,
     writers: &[Writer],
-    wanted: &Wanted,
+    wanted: &Filter,
     tail: Tail,
-) -> io::Result<Vec<(Writer, Place)>> {
+) -> io::Result<Vec<(Writer, Position)>> {
     let mut files = files(&logs_dir(keeper))?;
     files.retain(|file| writers.contains(&file.writer) && wanted.matches(file));
     let mut places = Vec::new();
     for &writer in writers {
         let newest = files.iter().rev().find(|file| file.writer == writer);
         let place = match newest {
-            Some(file) => Place { attempt: file.number, offset: length(file)? },
-            None => Place::START,
+            Some(file) => Position { attempt: file.number, offset: length(file)? },
+            None => Position::START,
         };
         places.push((writer, place));
     }
@@ -96,7 +96,7 @@ pub fn last_lines(
         let counted = Times::open(&file.path, &open)?.matching(wanted.range, counts_timed);
         let start = from_end(&open, &counted, &mut left)?;
         if let Some((_, place)) = places.iter_mut().find(|(writer, _)| *writer == file.writer) {
-            *place = Place { attempt: file.number, offset: start.unwrap_or(0) };
+            *place = Position { attempt: file.number, offset: start.unwrap_or(0) };
         }
         if start.is_some() {
             break;

@@ -12,7 +12,7 @@ use std::{
 };
 
 pub use super::lines::LINE_LIMIT_BYTES;
-use super::{Attempt, LogFile, Place, Wanted, Writer, files, lines, logs_dir, times::Times, trim};
+use super::{Attempt, Filter, LogFile, Position, Writer, files, lines, logs_dir, times::Times, trim};
 
 /// The maximum size of one read. Must exceed [`LINE_LIMIT_BYTES`].
 const BATCH_BYTES: u64 = 32 << 10;
@@ -40,9 +40,9 @@ pub struct Line {
 /// A range of output that was trimmed or deleted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gap {
-    pub from: Place,
+    pub from: Position,
     /// The position at which reading resumes.
-    pub to: Place,
+    pub to: Position,
     /// The size of the gap, if known.
     pub lost_bytes: Option<u64>,
 }
@@ -63,10 +63,10 @@ pub enum Read {
 pub struct Reader {
     dir: PathBuf,
     writer: Writer,
-    wanted: Wanted,
-    place: Place,
+    wanted: Filter,
+    place: Position,
     /// The end position, or `None` when following.
-    until: Option<Place>,
+    until: Option<Position>,
     open: Option<OpenLog>,
 }
 
@@ -96,8 +96,8 @@ impl Reader {
     pub fn new(
         keeper: &Path,
         writer: Writer,
-        wanted: Wanted,
-        place: Place,
+        wanted: Filter,
+        place: Position,
         follows: bool,
     ) -> io::Result<Self> {
         let mut reader = Self { dir: logs_dir(keeper), writer, wanted, place, until: None, open: None };
@@ -106,9 +106,9 @@ impl Reader {
             reader.until = Some(match newest {
                 Some(file) => {
                     let offset = std::fs::metadata(&file.path).map_or(0, |metadata| metadata.len());
-                    Place { attempt: file.number, offset }
+                    Position { attempt: file.number, offset }
                 }
-                None => Place::START,
+                None => Position::START,
             });
         }
         Ok(reader)
@@ -120,7 +120,7 @@ impl Reader {
     }
 
     #[must_use]
-    pub fn place(&self) -> Place {
+    pub fn place(&self) -> Position {
         self.place
     }
 
@@ -143,7 +143,7 @@ impl Reader {
             // The file was truncated.
             let from = std::mem::replace(&mut self.place.offset, 0);
             open.emitted_bytes = 0;
-            let gap = Gap { from: Place { offset: from, ..self.place }, to: self.place, lost_bytes: None };
+            let gap = Gap { from: Position { offset: from, ..self.place }, to: self.place, lost_bytes: None };
             return Ok(Step::Found(Read::Gap(gap)));
         }
         let length = match self.until {
@@ -239,7 +239,7 @@ impl Reader {
         let removed = open.file.metadata()?.nlink() == 0;
         self.open = None;
         if !removed {
-            self.place = Place::behind(self.place.attempt);
+            self.place = Position::behind(self.place.attempt);
         }
         // If this log was deleted, later ones may be gone too; `open_next` reports the gap.
         Ok(Step::Again)
@@ -266,7 +266,7 @@ impl Reader {
         if from.attempt == next.number {
             open.emitted_bytes = line_offset(&open.file, from.offset)?;
         } else {
-            self.place = Place { attempt: next.number, offset: 0 };
+            self.place = Position { attempt: next.number, offset: 0 };
         }
         self.open = Some(open);
         if from.is_inside() && from.attempt != next.number {

@@ -22,7 +22,7 @@ use super::{
     SOCKET, process,
     protocol::{self, Action, Reply, Report, Request, Settings},
 };
-use crate::{client::replace::runs_another, socket::Reach};
+use crate::{client::replace::runs_other_executable, socket::SocketPath};
 
 const LOG: &str = "responder.log";
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
@@ -108,7 +108,7 @@ impl ResponderClient {
             self.call(attempted, Action::Exit).await?;
             self.wait_for_end().await;
             self.call(attempted, Action::Report).await?;
-        } else if runs_another(Some(report.pid.cast_signed()), program, program) {
+        } else if runs_other_executable(Some(report.pid.cast_signed()), program, program) {
             // Opened first, so that it is closed by the handover.
             let idle = self.connect().await;
             self.call(attempted, Action::Replace(program.clone())).await?;
@@ -202,7 +202,7 @@ impl ResponderClient {
     }
 
     async fn connect(&self) -> io::Result<UnixStream> {
-        UnixStream::connect(Reach::named(&self.options.dir, SOCKET)?.path()).await
+        UnixStream::connect(SocketPath::named(&self.options.dir, SOCKET)?.path()).await
     }
 
     /// Waits for the responder to end, at most until the next refresh.

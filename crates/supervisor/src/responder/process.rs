@@ -24,7 +24,7 @@ use super::{
     protocol::{self, Action, Reply, Request},
     state::State,
 };
-use crate::socket::Reach;
+use crate::socket::SocketPath;
 
 /// The variable in which a responder passes its state to the program that replaces it.
 const HANDOVER: &str = "DEPLOYINATOR_RESPONDER_STATE";
@@ -97,7 +97,7 @@ async fn serve(dir: &Path) -> io::Result<()> {
 /// Returns the control socket and its inode. An older socket is stale, because this process has the check port.
 fn bind_control(dir: &Path) -> io::Result<(UnixListener, u64)> {
     let _ = fs::remove_file(dir.join(SOCKET));
-    let control = UnixListener::bind(Reach::named(dir, SOCKET)?.path())?;
+    let control = UnixListener::bind(SocketPath::named(dir, SOCKET)?.path())?;
     Ok((control, fs::metadata(dir.join(SOCKET))?.ino()))
 }
 

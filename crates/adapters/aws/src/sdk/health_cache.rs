@@ -24,7 +24,7 @@ const ERROR_TTL: Duration = Duration::from_secs(2);
 
 /// The cached health of all targets in the queried groups. Clones share the cache.
 #[derive(Debug, Clone)]
-pub struct Standings {
+pub struct HealthCache {
     session: Session,
     /// Keyed by ARN.
     groups: Arc<Mutex<BTreeMap<String, Arc<GroupCache>>>>,
@@ -49,12 +49,12 @@ type HealthByTarget = BTreeMap<(String, i32), Result<TargetHealth, UnknownHealth
 impl Session {
     /// Creates a cache with a separate rate limit, so that queries for other hosts do not delay this host's own calls.
     #[must_use]
-    pub fn standings(&self) -> Standings {
-        Standings { session: self.clone().with_rate_limit(Bucket::default()), groups: Arc::default() }
+    pub fn health_cache(&self) -> HealthCache {
+        HealthCache { session: self.clone().with_rate_limit(Bucket::default()), groups: Arc::default() }
     }
 }
 
-impl Standings {
+impl HealthCache {
     /// Returns the target's health and the age of that result. A cached result is used if it is no older than `age`.
     /// `target` must have the port with which it is registered in the group.
     ///

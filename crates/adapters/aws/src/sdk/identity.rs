@@ -13,7 +13,7 @@ use aws_credential_types::{
     Credentials,
     provider::{ProvideCredentials as _, error::CredentialsError},
 };
-use model::{HostId, notice::Notice};
+use model::{HostId, termination::Notice};
 use tokio::time::timeout;
 
 use super::{CONNECT_TIMEOUT, proxy::SdkClient, root_cause};

@@ -13,7 +13,7 @@ use super::{
     group_state::TargetType,
     targets::{LOOKUP_TIMEOUT, TargetGroups},
 };
-use crate::{Before, Registered};
+use crate::{Registration, SavedState};
 
 /// When a previous agent process deregistered the targets. Cleared on registration.
 #[derive(Debug, Default)]
@@ -41,7 +41,7 @@ impl PriorDeregistration {
 impl TargetGroups {
     /// The registrations to persist: those with a zone, and those behind an NLB, which may need a QUIC server id and keeps
     /// sending traffic after deregistration.
-    pub async fn registered(&self, target: &Target) -> Vec<Registered> {
+    pub async fn registered(&self, target: &Target) -> Vec<Registration> {
         let mut registered = Vec::new();
         for member in &*self.groups {
             // Deregistration needs the same lookups, and will report the error.
@@ -60,7 +60,7 @@ impl TargetGroups {
             if kind.is_network || zone.is_some() {
                 let (id, port) = (id.unwrap_or_default(), port.unwrap_or_default());
                 let group = member.group.arn.clone();
-                registered.push(Registered { group, id, port, zone, quic_server_id });
+                registered.push(Registration { group, id, port, zone, quic_server_id });
             }
         }
         registered
@@ -68,7 +68,7 @@ impl TargetGroups {
 
     /// Restores the state saved by a previous agent process.
     #[must_use]
-    pub fn recalling(self, before: &Before) -> Self {
+    pub fn with_saved_state(self, before: &SavedState) -> Self {
         self.prior_deregistration.set(before.left.and_then(|ago| Instant::now().checked_sub(ago)));
         for member in &*self.groups {
             for target in before.targets.iter().filter(|target| target.group == member.group.arn) {

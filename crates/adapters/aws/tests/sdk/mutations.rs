@@ -168,7 +168,7 @@ async fn an_answer_says_what_stands_in_it_or_nothing() {
             (&arn.into(), &format!("{id}:{session}").into()),
             "{text}"
         );
-        if caller.must_be(&"i-0123456789abcdef0".parse().unwrap(), &original).is_ok() {
+        if caller.check_instance(&"i-0123456789abcdef0".parse().unwrap(), &original).is_ok() {
             let Principal::Role { id: own, session: same, .. } = &original.principal else {
                 panic!("{text}")
             };

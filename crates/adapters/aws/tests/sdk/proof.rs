@@ -98,13 +98,13 @@ async fn a_host_proves_which_instance_it_is_and_a_person_who_he_is() {
 
     let (other, proof) = host(&stage).await;
     let own = sts.verify(&proof, &binding()).await.expect("it is good");
-    assert_eq!(caller.must_be(&id.parse().unwrap(), &own), Ok(()));
+    assert_eq!(caller.check_instance(&id.parse().unwrap(), &own), Ok(()));
     let theirs = IdentityMismatch::Instance { theirs: id, expected: other.parse().unwrap() };
-    assert_eq!(caller.must_be(&other.parse().unwrap(), &own), Err(theirs));
+    assert_eq!(caller.check_instance(&other.parse().unwrap(), &own), Err(theirs));
 
     let person = verified(&stage, key(&stage, &NewKey::user("ann")).await).await;
     assert!(matches!(&person.principal, Principal::User { name, .. } if name == "ann"), "{person:?}");
-    let refused = person.must_be(&other.parse().unwrap(), &own).expect_err("a user is no host");
+    let refused = person.check_instance(&other.parse().unwrap(), &own).expect_err("a user is no host");
     assert!(refused.to_string().starts_with("it is user ann (AIDA"), "{refused}");
 }
 
@@ -201,7 +201,7 @@ async fn a_role_is_told_by_account_and_id_and_never_by_its_name() {
     let own = verified(&stage, key(&stage, &NewKey::session("host", "i-0fedcba9876543210")).await).await;
     let check = async |new: NewKey| {
         let caller = verified(&stage, key(&stage, &new).await).await;
-        caller.must_be(&id.parse().unwrap(), &own).map_err(|stranger| stranger.to_string())
+        caller.check_instance(&id.parse().unwrap(), &own).map_err(|stranger| stranger.to_string())
     };
     let foreign = check(NewKey::session("host", id).of_account("210987654321")).await.unwrap_err();
     assert!(

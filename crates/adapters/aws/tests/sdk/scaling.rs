@@ -5,7 +5,7 @@ use std::time::Duration;
 use aws::Session;
 use aws_config::Region;
 use fakeaws::{Fault, FaultKind as Cause, NewInstance, SCALING_TAG, ScalingOptions, TerminationHook};
-use model::notice::Taker;
+use model::termination::Initiator;
 
 use crate::stage::{TestAccount, wait_for};
 
@@ -55,9 +55,9 @@ async fn an_instance_knows_that_it_is_taken_away_and_that_it_stays_after_all() {
     let taker = async || session.notice().await.expect("its metadata say so").map(|notice| notice.taker);
     assert_eq!(taker().await, None);
     stage.control.interrupt(&id, Some("terminate")).await.unwrap();
-    assert_eq!(taker().await, Some(Taker::Spot));
+    assert_eq!(taker().await, Some(Initiator::Spot));
     stage.control.set_lifecycle(&id, Some("Terminated")).await.unwrap();
-    assert_eq!(taker().await, Some(Taker::Group));
+    assert_eq!(taker().await, Some(Initiator::Group));
     stage.control.set_lifecycle(&id, None).await.unwrap();
     stage.control.interrupt(&id, None).await.unwrap();
     assert_eq!(taker().await, None);

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use aws::{Group, Standings};
+use aws::{Group, HealthCache};
 use aws_sdk_elasticloadbalancingv2::{Client, types::TargetDescription};
 use fakeaws::{Fault, FaultKind as Cause, GroupOptions, GroupView, Settings, TargetType};
 use futures_util::future::join_all;
@@ -15,13 +15,13 @@ const HEALTH: &str = "elasticloadbalancing:DescribeTargetHealth";
 const MAX_AGE: Duration = Duration::from_secs(9);
 
 async fn ask(
-    standings: &Standings,
+    health_cache: &HealthCache,
     group: &GroupView,
     target: &Target,
     age: Duration,
 ) -> Result<TargetHealth, PortFault> {
     let group = Group { arn: group.arn.clone(), name: group.name.clone(), port: 0 };
-    standings.of(REGION, &group, target, age).await.map(|(standing, _)| standing)
+    health_cache.of(REGION, &group, target, age).await.map(|(standing, _)| standing)
 }
 
 /// Registers 100 targets on one IP address. Only the first one responds.
@@ -55,9 +55,9 @@ async fn a_hundred_hosts_at_rest_take_one_call_of_what_the_account_may_make() {
     })
     .await;
     stage.control.reset_calls().await.unwrap();
-    let standings = session.standings();
+    let health_cache = session.health_cache();
     for _ in 0..5 {
-        let all = join_all(targets.iter().map(|target| ask(&standings, &group, target, MAX_AGE))).await;
+        let all = join_all(targets.iter().map(|target| ask(&health_cache, &group, target, MAX_AGE))).await;
         let all: Vec<TargetHealth> = all.into_iter().map(|standing| standing.expect("an answer")).collect();
         assert_eq!((&all[0], &all[1]), (&TargetHealth::InService, &TargetHealth::Initial));
     }
@@ -73,11 +73,11 @@ async fn a_host_is_told_what_it_would_be_told_itself() {
     let id = stage.instance(service.ip()).await;
     let (group, _) = stage.group("web", &fast_options(TargetType::Instance)).await;
     let session = stage.session();
-    let ((balancer, target), standings) =
-        (target_of(&session, &[&group], &id, service.address), session.standings());
+    let ((balancer, target), health_cache) =
+        (target_of(&session, &[&group], &id, service.address), session.health_cache());
     let both = async || {
         let own = balancer.health(&target).await.expect("its own question");
-        let told = ask(&standings, &group, &target, Duration::ZERO).await.expect("the question for all");
+        let told = ask(&health_cache, &group, &target, Duration::ZERO).await.expect("the question for all");
         assert_eq!(told, own);
         own
     };
@@ -97,7 +97,7 @@ async fn a_host_is_told_what_it_would_be_told_itself() {
     let standing = both().await;
     assert!(matches!(&standing, TargetHealth::Unused { reason } if reason.contains("Target.NotInUse")));
     let other = Target { host: "h1".parse().expect("a name"), ..target.clone() };
-    let fault = ask(&standings, &group, &other, MAX_AGE).await.expect_err("no instance is called so");
+    let fault = ask(&health_cache, &group, &other, MAX_AGE).await.expect_err("no instance is called so");
     assert_eq!(fault.kind, FaultKind::Permanent);
 }
 
@@ -107,12 +107,13 @@ async fn a_group_that_throttles_is_not_asked_for_each_host() {
     let service = Service::new(0).await;
     let (group, _) = stage.group("web", &fast_options(TargetType::Ip)).await;
     stage.control.add_fault(&Fault::of(HEALTH, Cause::Throttle)).await.unwrap();
-    let standings = stage.session().standings();
+    let health_cache = stage.session().health_cache();
     let (_, target) = target_of(&stage.session(), &[&group], "h1", service.address);
-    for told in join_all((0..50).map(|_| ask(&standings, &group, &target, MAX_AGE))).await {
+    for told in join_all((0..50).map(|_| ask(&health_cache, &group, &target, MAX_AGE))).await {
         assert_eq!(told.expect_err("it is told to slow down").kind, FaultKind::Throttled);
     }
     assert_eq!(stage.calls(HEALTH).await, 1);
     stage.control.clear_faults().await.unwrap();
-    wait_for("it to be asked again", async || ask(&standings, &group, &target, MAX_AGE).await.is_ok()).await;
+    wait_for("it to be asked again", async || ask(&health_cache, &group, &target, MAX_AGE).await.is_ok())
+        .await;
 }

@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use aws::{Before, Session};
+use aws::{SavedState, Session};
 use aws_credential_types::{
     Credentials,
     provider::{ProvideCredentials, SharedCredentialsProvider, future},
@@ -71,11 +71,11 @@ async fn registers_again_as_it_was(restarted: bool) {
 
     let (balancer, target) = target_of(&stage.session(), &[&group], "h1", service.address);
     balancer.check(&target).await.expect("it can be used");
-    let before = Before { left: None, targets: balancer.registered(&target).await };
+    let before = SavedState { left: None, targets: balancer.registered(&target).await };
     balancer.leave(&target).await.expect("leave");
     wait_for("it to be gone", async || balancer.health(&target).await.expect("ask") == TargetHealth::Absent)
         .await;
-    let next = || target_of(&stage.session(), &[&group], "h1", service.address).0.recalling(&before);
+    let next = || target_of(&stage.session(), &[&group], "h1", service.address).0.with_saved_state(&before);
     let balancer = if restarted { next() } else { balancer };
     balancer.join(&target).await.expect("a group like this takes nobody without a zone");
     let answer = client.describe_target_health().target_group_arn(&group.arn).send().await.expect("ask");
@@ -108,8 +108,8 @@ async fn the_drain_of_an_nlb_goes_on_while_the_agent_is_restarted() {
         (Some(drain), TargetHealth::Absent),
     ] {
         let (balancer, target) = target_of(&stage.session(), &[&group], &id, service.address);
-        let before = Before { left, targets: vec![] };
-        let balancer = balancer.with_network_drain(drain).recalling(&before);
+        let before = SavedState { left, targets: vec![] };
+        let balancer = balancer.with_network_drain(drain).with_saved_state(&before);
         assert_eq!(balancer.health(&target).await.expect("standing"), expected, "left {left:?} ago");
         if left.is_some() {
             // An agent that resumes a change deregisters the target again.

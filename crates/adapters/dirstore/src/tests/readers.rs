@@ -58,16 +58,17 @@ async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else
         }
     };
     check(&[], "before any service uses it");
-    let lend =
-        async |name, user| fixture.store.lend(&release.id, &service(name), user).await.expect("it is lent");
-    lend("web", Some(WWW)).await;
+    let grant_access = async |name, user| {
+        fixture.store.grant_access(&release.id, &service(name), user).await.expect("it is lent")
+    };
+    grant_access("web", Some(WWW)).await;
     check(&[WWW], "when one does");
-    lend("api", Some(API)).await;
+    grant_access("api", Some(API)).await;
     check(&[WWW, API], "when two do");
-    lend("web", Some(API)).await;
+    grant_access("web", Some(API)).await;
     check(&[API], "when one has another account now");
-    lend("web", None).await;
-    lend("api", None).await;
+    grant_access("web", None).await;
+    grant_access("api", None).await;
     check(&[], "when both run as the agent does");
 }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 #[derive(Debug, Clone)]
-pub(crate) enum Manner {
+pub(crate) enum Behaviour {
     /// Serves the directory normally.
     Serves(PathBuf),
     /// Serves `nix-cache-info`, and returns 403 for everything else.
@@ -39,12 +39,12 @@ pub(crate) struct Cache {
 }
 
 /// Starts a cache; returns its address.
-pub(crate) fn start(manner: Manner) -> String {
-    start_with_handle(manner).address
+pub(crate) fn start(behaviour: Behaviour) -> String {
+    start_with_handle(behaviour).address
 }
 
 /// Starts a cache and returns its handle.
-pub(crate) fn start_with_handle(manner: Manner) -> Cache {
+pub(crate) fn start_with_handle(behaviour: Behaviour) -> Cache {
     let listener = TcpListener::bind("127.0.0.1:0").expect("loopback");
     let address = format!("http://{}", listener.local_addr().expect("it is bound"));
     let cache = Cache { address, ..Cache::default() };
@@ -53,8 +53,8 @@ pub(crate) fn start_with_handle(manner: Manner) -> Cache {
         for stream in listener.incoming().flatten() {
             cache.asked.fetch_add(1, Relaxed);
             if !cache.is_down.load(Relaxed) {
-                let (manner, cache) = (manner.clone(), cache.clone());
-                thread::spawn(move || answer(stream, &manner, &cache));
+                let (behaviour, cache) = (behaviour.clone(), cache.clone());
+                thread::spawn(move || answer(stream, &behaviour, &cache));
             }
         }
     });
@@ -67,21 +67,21 @@ pub(crate) fn closed() -> String {
     format!("http://{}", listener.local_addr().expect("it is bound"))
 }
 
-fn answer(mut stream: TcpStream, manner: &Manner, cache: &Cache) {
+fn answer(mut stream: TcpStream, behaviour: &Behaviour, cache: &Cache) {
     const SMALL: usize = 64 * 1024;
     const GZIP: &[u8] = &[0x1f, 0x8b];
     let mut reader = BufReader::new(stream.try_clone().expect("a second handle"));
     while let Some((method, path)) = request(&mut reader) {
-        let folder = match manner {
-            Manner::Dark => hang(),
-            Manner::Denies(_) if path != "/nix-cache-info" => {
+        let folder = match behaviour {
+            Behaviour::Dark => hang(),
+            Behaviour::Denies(_) if path != "/nix-cache-info" => {
                 let _ = stream.write_all(b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n");
                 continue;
             }
-            Manner::Serves(folder)
-            | Manner::Denies(folder)
-            | Manner::Stalls { folder, .. }
-            | Manner::Slow { folder, .. } => folder,
+            Behaviour::Serves(folder)
+            | Behaviour::Denies(folder)
+            | Behaviour::Stalls { folder, .. }
+            | Behaviour::Slow { folder, .. } => folder,
         };
         let Ok(content) = fs::read(folder.join(path.trim_start_matches('/'))) else {
             let _ = stream.write_all(b"HTTP/1.1 404 Not Found\r\ncontent-length: 0\r\n\r\n");
@@ -91,13 +91,13 @@ fn answer(mut stream: TcpStream, manner: &Manner, cache: &Cache) {
         let coding = if content.starts_with(GZIP) { "content-encoding: gzip\r\n" } else { "" };
         let head = format!("HTTP/1.1 200 OK\r\n{coding}content-length: {}\r\n\r\n", content.len());
         let _ = stream.write_all(head.as_bytes());
-        match manner {
+        match behaviour {
             _ if method == "HEAD" => (),
-            Manner::Stalls { after, .. } if content.len() > SMALL => {
+            Behaviour::Stalls { after, .. } if content.len() > SMALL => {
                 let _ = stream.write_all(&content[..(*after).min(content.len())]);
                 hang()
             }
-            Manner::Slow { step, .. } if content.len() > SMALL => {
+            Behaviour::Slow { step, .. } if content.len() > SMALL => {
                 for part in content.chunks(*step) {
                     if stream.write_all(part).is_err() {
                         return;

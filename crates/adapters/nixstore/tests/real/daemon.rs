@@ -12,7 +12,7 @@ use nixstore::{Options, Store};
 use ports::{FaultKind, ReleaseStore as _, fault::Chain, store::Progress};
 
 use crate::{
-    caches::{self, Manner},
+    caches::{self, Behaviour},
     nixery::{self, Nixery, Recipe},
     staging::{related, staged},
     world,
@@ -98,7 +98,7 @@ async fn fault(store: &Store, release: &Release) -> String {
 #[tokio::test]
 async fn who_is_not_trusted_hears_what_is_wrong_and_not_that() {
     let nixery = Nixery::new();
-    let cache = caches::start(Manner::Serves(nixery.path("cache")));
+    let cache = caches::start(Behaviour::Serves(nixery.path("cache")));
     let (_daemon, store) = untrusted(&nixery, &cache);
     let path = nixery.offer(&Recipe::default());
     let release = store.resolve(&path).await.expect("it is in the cache");

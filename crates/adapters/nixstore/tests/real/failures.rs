@@ -11,7 +11,7 @@ use ports::{
 };
 
 use crate::{
-    caches::{self, Manner},
+    caches::{self, Behaviour},
     nixery::{self, Nixery, Recipe},
     world,
 };
@@ -54,7 +54,7 @@ fn assert_contains(text: &str, words: &[&str]) {
 #[tokio::test]
 async fn what_no_cache_has_is_told_with_the_caches_and_comes_once_it_is_published() {
     let nixery = Nixery::new();
-    let second = caches::start(Manner::Serves(nixery.path("empty")));
+    let second = caches::start(Behaviour::Serves(nixery.path("empty")));
     let store = with(&nixery, |options| options.substituters.as_mut().unwrap().push(second.clone()));
     let path = nixery.build(&Recipe::default());
     nixery.sign(&path, "cache-1");
@@ -157,7 +157,7 @@ async fn a_signature_by_another_key_of_the_same_name_is_not_taken() {
 async fn a_cache_that_refuses_and_one_that_is_dark_are_named() {
     let nixery = Nixery::new();
     let path = nixery.offer(&Recipe::default());
-    for (cache, why) in [(caches::closed(), "connect"), (caches::start(Manner::Dark), "ime")] {
+    for (cache, why) in [(caches::closed(), "connect"), (caches::start(Behaviour::Dark), "ime")] {
         let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
         match store.resolve(&path).await {
             Err(NotARelease::Fault(fault)) => {
@@ -179,7 +179,7 @@ async fn a_cache_that_refuses_and_one_that_is_dark_are_named() {
 async fn one_dark_cache_of_two_is_waited_for_once() {
     let nixery = Nixery::new();
     let path = nixery.offer(&Recipe::default());
-    let dark = caches::start_with_handle(Manner::Dark);
+    let dark = caches::start_with_handle(Behaviour::Dark);
     let both = vec![dark.address.clone(), nixery.cache()];
     let store = with(&nixery, |options| options.substituters = Some(both));
     store.stage(&release(&path), &Progress::ignored()).await.expect("the second cache has it");
@@ -190,7 +190,7 @@ async fn one_dark_cache_of_two_is_waited_for_once() {
 #[tokio::test]
 async fn a_known_cache_that_goes_down_does_not_hold_up_staging() {
     let nixery = Nixery::new();
-    let first = caches::start_with_handle(Manner::Serves(nixery.path("cache")));
+    let first = caches::start_with_handle(Behaviour::Serves(nixery.path("cache")));
     let both = vec![first.address.clone(), nixery.cache()];
     let store = with(&nixery, |options| options.substituters = Some(both));
     let (one, two) = (nixery.offer(&Recipe::default()), nixery.offer(&Recipe::default()));
@@ -204,7 +204,7 @@ async fn a_known_cache_that_goes_down_does_not_hold_up_staging() {
 async fn a_cache_that_denies_access_is_thought_of_where_nothing_is_found() {
     let nixery = Nixery::new();
     let path = nixery.offer(&Recipe::default());
-    let cache = caches::start(Manner::Denies(nixery.path("cache")));
+    let cache = caches::start(Behaviour::Denies(nixery.path("cache")));
     let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
     let (_, text) = fault(&store, &path).await;
     assert_contains(&text, &["is not in any cache that this host uses", &cache, "has access to the cache"]);
@@ -214,8 +214,8 @@ async fn a_cache_that_denies_access_is_thought_of_where_nothing_is_found() {
 async fn a_cache_that_goes_dark_in_the_middle_is_given_up_and_the_next_attempt_works() {
     let nixery = Nixery::new();
     let path = nixery.offer(&Recipe { pad: 4, ..Recipe::default() });
-    let manner = Manner::Stalls { folder: nixery.path("cache"), after: 100_000 };
-    let cache = caches::start(manner);
+    let behaviour = Behaviour::Stalls { folder: nixery.path("cache"), after: 100_000 };
+    let cache = caches::start(behaviour);
     let store = with(&nixery, |options| options.substituters = Some(vec![cache.clone()]));
     let (kind, text) = fault(&store, &path).await;
     assert_eq!(kind, FaultKind::Transient, "{text}");

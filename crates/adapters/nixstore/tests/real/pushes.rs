@@ -6,7 +6,7 @@ use nixstore::{Options, Store};
 use ports::ReleaseStore as _;
 
 use crate::{
-    caches::{self, Manner},
+    caches::{self, Behaviour},
     nixery::{self, Nixery, Recipe},
     world,
 };
@@ -17,7 +17,7 @@ async fn a_small_listing_is_read_in_place_of_the_release() {
     let nixery = Nixery::new();
     let path = nixery.offer(&Recipe { migrate: "true".into(), pad: 50, ..Recipe::default() });
     let listing = nixery.path(&format!("cache/{}.ls", nixery::hash(&path)));
-    let cache = caches::start_with_handle(Manner::Serves(nixery.path("cache")));
+    let cache = caches::start_with_handle(Behaviour::Serves(nixery.path("cache")));
     let caches = Some(vec![format!("{}/?priority=10", cache.address)]);
     let store = Store::open(Options { substituters: caches, ..world::options(&nixery) }).unwrap();
     let sent = async || {
@@ -36,7 +36,10 @@ async fn a_small_listing_is_read_in_place_of_the_release() {
     assert!(sent().await > 50 * MIB, "what is in it was made up");
 
     assert_eq!(nixery.run("nix", &["path-info", "--all"]), "", "the store has a listing now");
-    assert!(!nixery.path("state/nix/cache/listing").exists(), "the listing is left behind");
+    for entry in fs::read_dir(nixery.path("state/nix/cache")).unwrap() {
+        let name = entry.unwrap().file_name();
+        assert!(!name.to_string_lossy().starts_with("listing"), "{name:?} is left behind");
+    }
 }
 
 #[tokio::test]

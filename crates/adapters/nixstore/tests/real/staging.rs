@@ -13,7 +13,7 @@ use nixstore::{Options, Store};
 use ports::{FaultKind, ReleaseStore as _, fault::Chain, store::Progress};
 
 use crate::{
-    caches::{self, Manner},
+    caches::{self, Behaviour},
     nixery::{Nixery, Recipe},
     world,
 };
@@ -114,7 +114,7 @@ async fn files_that_are_gone_are_damage_too() {
 async fn an_attempt_that_is_killed_in_the_middle_is_no_harm() {
     let nixery = Nixery::new();
     let path = nixery.offer(&Recipe { pad: 8, ..Recipe::default() });
-    let cache = caches::start(Manner::Slow { folder: nixery.path("cache"), step: 50_000 });
+    let cache = caches::start(Behaviour::Slow { folder: nixery.path("cache"), step: 50_000 });
     let store = Store::open(Options { substituters: Some(vec![cache]), ..world::options(&nixery) }).unwrap();
     let release = store.resolve(&path).await.unwrap();
     let attempt = tokio::spawn({

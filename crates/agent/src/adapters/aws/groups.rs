@@ -16,7 +16,7 @@ impl BalancerGroups for Aws {
         age: Duration,
     ) -> Result<(TargetHealth, Duration), Fault> {
         let (region, group) = group(arn, target.address.port());
-        self.standings.of(region, &group, target, age).await
+        self.health_cache.of(region, &group, target, age).await
     }
 
     async fn sweep(&self, arn: &str, port: u16, addresses: &BTreeSet<IpAddr>) -> Result<Swept, Fault> {

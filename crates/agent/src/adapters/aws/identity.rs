@@ -75,7 +75,7 @@ impl CloudIdentity for AwsIdentity {
             // The hosts' role never counts as a person. Other instances can, such as a bastion or a CI runner.
             Principal::Role { id, session, .. } if own.has_role(&id) || is_recreated_role(&own, &caller) => {
                 let host = session.parse::<HostId>().map_err(|error| error.to_string())?;
-                caller.must_be(&host, &own).map_err(|mismatch| mismatch.to_string())?;
+                caller.check_instance(&host, &own).map_err(|mismatch| mismatch.to_string())?;
                 check_agent_key(&host, self.listed_address(&host, at).await?, binding.key).await?;
                 return Ok(Owner::Host { host, address: at });
             }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aws::{ScalingGroup, scaling::Hook};
-use model::notice::Notice;
+use model::termination::Notice;
 use ports::{Fault, FaultKind, Lifecycle, lifecycle::TerminationHook};
 
 use super::Aws;

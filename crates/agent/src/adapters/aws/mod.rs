@@ -7,7 +7,7 @@ mod targets;
 
 use std::{collections::BTreeSet, path::Path, sync::Arc, time::Duration};
 
-use aws::{AddressKind, Before, Fleet, Group, Session, Standings, TargetGroups};
+use aws::{AddressKind, Fleet, Group, HealthCache, SavedState, Session, TargetGroups};
 use config::{Partial, Settings, TargetGroup};
 use model::planner::AlarmReading;
 use ports::{
@@ -28,13 +28,13 @@ const SECRETS_CHECK_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) struct Aws {
     session: Session,
     /// Cached health of whole target groups.
-    standings: Standings,
+    health_cache: HealthCache,
     alarms: Arc<aws::Alarms>,
 }
 
 impl Aws {
     fn new(session: Session) -> Self {
-        Self { standings: session.standings(), alarms: Arc::new(session.alarms()), session }
+        Self { health_cache: session.health_cache(), alarms: Arc::new(session.alarms()), session }
     }
 
     pub(super) async fn open(settings: &Settings, _: &'static str) -> Result<Self, AdapterError> {
@@ -62,8 +62,10 @@ impl Aws {
         let identity = aws::identity(None).await.map_err(|error| MetadataError::Request(error.into()))?;
         let kind = kind(partial.address);
         let address = identity.addresses.of(kind);
-        let address = address
-            .ok_or_else(|| MetadataError::NoAddress { host: identity.host.clone(), kind: kind.words() })?;
+        let address = address.ok_or_else(|| MetadataError::NoAddress {
+            host: identity.host.clone(),
+            kind: kind.display_name(),
+        })?;
         Ok(config::Instance { host: identity.host, address, zone: identity.zone })
     }
 
@@ -122,7 +124,7 @@ impl Aws {
             found.extend(self.session.scaling_warnings(settings.cluster.bootstrap_expect).await);
             for (name, service) in &settings.services {
                 if let Some(config::Balancer::Aws { groups }) = &service.balancer {
-                    let groups = self.target_groups(groups, service.address.port(), &Before::default());
+                    let groups = self.target_groups(groups, service.address.port(), &SavedState::default());
                     found
                         .extend(groups.warnings().await.iter().map(|text| format!("service {name}: {text}")));
                 }
@@ -152,7 +154,7 @@ impl Aws {
         warnings
     }
 
-    fn target_groups(&self, groups: &[TargetGroup], first_port: u16, before: &Before) -> TargetGroups {
+    fn target_groups(&self, groups: &[TargetGroup], first_port: u16, before: &SavedState) -> TargetGroups {
         let region = groups.first().map_or("", |group| group.region.as_str());
         let of = |TargetGroup { arn, name, port, .. }: &TargetGroup| Group {
             arn: arn.clone(),
@@ -160,7 +162,7 @@ impl Aws {
             port: *port,
         };
         let groups = groups.iter().map(of).collect();
-        let groups = self.session.target_groups(region, groups, first_port).recalling(before);
+        let groups = self.session.target_groups(region, groups, first_port).with_saved_state(before);
         match nlb_drain_for_tests() {
             Some(drain) => groups.with_network_drain(drain),
             None => groups,

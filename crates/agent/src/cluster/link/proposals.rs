@@ -30,7 +30,7 @@ impl Link {
     pub(crate) fn command(&self, act: Act) -> Command {
         // The agent that was called has already set the caller of a client's request. Any other act is this agent's
         // own.
-        let act = act.asked_by(|| Caller::agent(&self.inner.host));
+        let act = act.with_default_caller(|| Caller::agent(&self.inner.host));
         let sequence = self.inner.sequence.fetch_add(1, Ordering::Relaxed);
         Command { proposer: self.inner.proposer.clone(), sequence, at: clock::wall(), act }
     }
@@ -214,7 +214,7 @@ impl Link {
                 ProposeError::NotLeader { leader } => leader.as_ref().map(|(_, address)| *address),
                 _ => None,
             };
-            let taken = error.leaves_open();
+            let taken = error.may_still_commit();
             Redirect { leader, why: error.to_string(), taken }
         })
     }

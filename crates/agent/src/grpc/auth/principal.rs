@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::configuration::Configuration;
 use model::{HostId, Role, key::KeyId};
-use tls::{Credentials, Shown};
+use tls::{ClientCertificate, Credentials};
 use tonic::{Code, Request, Status, codegen::http::Extensions, transport::server::TcpConnectInfo};
 
 use crate::trust::roles::Person;
@@ -52,7 +52,7 @@ pub(crate) enum Presented {
     /// An account of this machine that `access.local_accounts` excludes.
     OtherAccount,
     /// A TLS connection, with or without a client certificate.
-    Certificate(Arc<Shown>, Configuration),
+    Certificate(Arc<ClientCertificate>, Configuration),
 }
 
 impl Presented {
@@ -200,7 +200,7 @@ pub(crate) fn require_authenticated(mut request: Request<()>) -> Result<Request<
 }
 
 fn unauthenticated(why: &str) -> Status {
-    api::refusal::unknown(
+    api::refusal::unauthenticated(
         format!("this agent cannot authenticate the caller: {why}"),
         api::AUTHENTICATION_HINT,
     )

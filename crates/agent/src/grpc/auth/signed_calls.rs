@@ -40,7 +40,7 @@ pub(crate) fn apply(
     warrant: Option<&Warrant>,
 ) -> Result<(), Refusal> {
     // Until then there is no keyring, and some host still uses plaintext.
-    if !fleet.knows_keys() {
+    if !fleet.supports_keyring() {
         return Ok(());
     }
     let through = |identity, key| Subject { caller: Caller::agent(proposer), identity, key };
@@ -90,7 +90,11 @@ fn check(
     let signed_act =
         scope::with_rights(signed_act, |service| person.check(Role::Operator, Some(service)).is_ok());
     let caller = Caller { ticket: Some(signed.ticket), ..Caller::new(person.known_by, person.name) };
-    Ok(Checked { act: signed_act.asked_by(|| caller), identity: person.identity, key: Some(signed.key) })
+    Ok(Checked {
+        act: signed_act.with_default_caller(|| caller),
+        identity: person.identity,
+        key: Some(signed.key),
+    })
 }
 
 /// Authenticates a call that another agent forwarded. Returns the signed call and its signer.
@@ -143,7 +147,7 @@ fn signer(context: &Context, fleet: &Fleet, warrant: &Warrant) -> Result<(Signed
     }
     let identity =
         trust.credentials.certified(&warrant.certificates).map(Identity::Certified).or_else(|distrust| {
-            let known = fleet.keyring.keys.get(&signed.key).filter(|known| known.counts(now));
+            let known = fleet.keyring.keys.get(&signed.key).filter(|known| known.is_valid(now));
             let remedy = "if the key was proven while there was no leader, run the command again";
             known
                 .cloned()

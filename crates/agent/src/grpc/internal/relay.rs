@@ -90,7 +90,7 @@ impl Relay {
     pub(crate) fn is_on(&self) -> bool {
         let failing = self.lock().failing;
         // An agent that has just started may be partitioned without knowing it yet.
-        let has_seen_leader = self.0.link.node().leader_heard().is_some() || self.0.link.leads();
+        let has_seen_leader = self.0.link.node().last_leader_contact().is_some() || self.0.link.leads();
         self.is_wanted() && has_seen_leader && !failing.is_some_and(|failing| self.is_cut_off(failing))
     }
 
@@ -186,7 +186,7 @@ impl Relay {
     fn is_cut_off(&self, failing: Failing) -> bool {
         let link = &self.0.link;
         link.leader() == Some(failing.leader)
-            && Some(failing.since + FAILURE_GRACE) < link.node().leader_heard()
+            && Some(failing.since + FAILURE_GRACE) < link.node().last_leader_contact()
     }
 
     fn is_wanted(&self) -> bool {

@@ -93,7 +93,7 @@ impl Acceptor {
         let accepted = tls::accept(stream, credentials).await;
         let (wire, shown) =
             accepted.inspect_err(|error| debug!(%address, %error, "TLS handshake failed")).ok()?;
-        if let Some((host, expiry)) = shown.as_ref().and_then(tls::Shown::expired_host) {
+        if let Some((host, expiry)) = shown.as_ref().and_then(tls::ClientCertificate::expired_host) {
             self.leadership.note_expired(host, expiry);
         }
         let presented = match shown {

@@ -121,7 +121,7 @@ impl<M> Incoming<M> {
     }
 
     fn check_reason(&self, reason: &str) -> Result<(), Status> {
-        if self.call.rules().owes_reason && reason.trim().is_empty() {
+        if self.call.rules().requires_reason && reason.trim().is_empty() {
             return Err(refusal::refused(&Refusal::ReasonMissing));
         }
         Ok(())
@@ -232,8 +232,9 @@ impl Dispatcher {
     pub(crate) async fn execute(&self, incoming: Incoming<Act>) -> Result<(Revision, Reply), Status> {
         incoming.check_reason(incoming.message.by().map_or("", |by| &by.reason))?;
         let Incoming { caller, principal, warrant, audit, message, .. } = incoming;
-        let act =
-            scope::with_rights(message.asked_by(|| caller), |service| principal.is_operator_of(service));
+        let act = scope::with_rights(message.with_default_caller(|| caller), |service| {
+            principal.is_operator_of(service)
+        });
         let dispatcher = self.clone();
         // A separate task, so that a caller cannot avoid the audit trail by disconnecting.
         let task = tokio::spawn(async move {
@@ -306,7 +307,7 @@ impl Dispatcher {
                     .fold(refused, |refused, leader| refusal::with_redirect(leader, refused)))
             }
             Ok((_, Reply::Refused(refused))) => Err(match service {
-                Some(service) => refusal::refused_of(&service, &refused),
+                Some(service) => refusal::refused_for_service(&service, &refused),
                 None => refusal::refused(&refused),
             }),
             Ok(committed) => Ok(committed),

@@ -85,7 +85,7 @@ fn check_rights(
     let mut fleet = Fleet::clone(&membership.link.node().state().borrow());
     let command = Command { proposer: "preview".into(), sequence: 1, at: WallTime::default(), act };
     match fleet.apply(Revision(fleet.revision.0 + 1), &command) {
-        Reply::Refused(refused) => Err(refusal::refused_of(&push.service, &refused)),
+        Reply::Refused(refused) => Err(refusal::refused_for_service(&push.service, &refused)),
         _ => Ok(()),
     }
 }
@@ -121,14 +121,14 @@ async fn simulate(
         let Push { service, policy, options, .. } = &push;
         // The leader has read only the windows of stored policies.
         for window in policy.iter().flat_map(|it| &it.gates).filter_map(|gate| gate.window.as_ref()) {
-            sightings.see_window(window, sight_window(window), now);
+            sightings.record_window(window, sight_window(window), now);
         }
         let push = preview::Push { service, release: &release, policy: policy.as_ref(), options };
         preview_each(&snapshot, &sightings, now, push)
     });
     let simulated = match simulated.await {
         Ok(Ok(simulated)) => simulated,
-        Ok(Err(refused)) => return Err(refusal::refused_of(&service, &refused)),
+        Ok(Err(refused)) => return Err(refusal::refused_for_service(&service, &refused)),
         Err(error) => return Err(Status::internal(format!("cannot simulate the push: {error}"))),
     };
     let each = simulated.into_iter().map(|it| describe(it, membership.link.host(), &fleet, view, beside));

@@ -41,7 +41,7 @@ fn missing_suffix(Stale { missing, .. }: &Stale) -> String {
 
 /// The cluster has not formed yet.
 pub(crate) fn not_formed(holds: &[FormingHold]) -> Status {
-    let why: Vec<String> = forming::told(holds).into_iter().map(|(text, _)| text).collect();
+    let why: Vec<String> = forming::format_holds(holds).into_iter().map(|(text, _)| text).collect();
     let why = if why.is_empty() { "the cluster is forming".to_owned() } else { why.join("; ") };
     not_formed_because(holds, &why)
 }

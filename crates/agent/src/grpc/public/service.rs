@@ -100,7 +100,8 @@ impl Dispatcher {
         }
         // The leader checks the fleet level for other agents' proposals, but not for its own.
         let link = &self.membership()?.link;
-        let checked = if link.is_member() { link.node().state().borrow().check_knows_keys() } else { Ok(()) };
+        let checked =
+            if link.is_member() { link.node().state().borrow().check_supports_keyring() } else { Ok(()) };
         checked.map_err(|refused| refusal::refused(&refused))
     }
 

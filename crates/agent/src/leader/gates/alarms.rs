@@ -76,7 +76,7 @@ async fn poll(context: Arc<Context>, link: Link, queries: watch::Receiver<AlarmQ
             logged = Some(reading.clone());
         }
         let valid_for = (settings.poll + time_limit(settings, &query.alarm.source)) * VALID_POLLS;
-        context.leadership.update(|state| state.sightings.see_alarm(&query, reading, asked_at, valid_for));
+        context.leadership.update(|state| state.sightings.record_alarm(&query, reading, asked_at, valid_for));
         context.leadership.replan.notify_one();
         sleep(settings.poll).await;
     }

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use channel::Pointer;
 use model::{
     Backoff, ServiceName,
-    fleet::{Act, ChannelWord, Found, Heard, LEVEL_3, Operator, Refusal, Reply, Request},
+    fleet::{Act, ChannelReading, ChannelState, Found, LEVEL_3, Operator, Refusal, Reply, Request},
     output::redact,
 };
 use ports::{
@@ -152,7 +152,7 @@ impl ChannelPoller {
             Err(unfit) => Found::Unfit { reason: sanitize(&unfit.to_string()) },
         };
         if known.is_none() || matches!(found, Found::Release { .. }) {
-            self.propose(ChannelWord { channel: self.url.clone(), before, mark, found }).await;
+            self.propose(ChannelReading { channel: self.url.clone(), before, mark, found }).await;
         }
         Ok(())
     }
@@ -168,11 +168,11 @@ impl ChannelPoller {
     }
 
     /// The fleet's record of this channel.
-    fn recorded(&self) -> Option<Heard> {
+    fn recorded(&self) -> Option<ChannelState> {
         self.recorded_for(&self.url)
     }
 
-    fn recorded_for(&self, url: &str) -> Option<Heard> {
+    fn recorded_for(&self, url: &str) -> Option<ChannelState> {
         let state = self.link.node().state();
         let fleet = state.borrow();
         fleet.services.get(&self.service)?.channels.get(url).cloned()
@@ -219,7 +219,7 @@ impl ChannelPoller {
         Found::Unfit { reason: sanitize(&reason) }
     }
 
-    async fn propose(&mut self, word: ChannelWord) {
+    async fn propose(&mut self, word: ChannelReading) {
         let (service, channel) = (self.service.clone(), self.url.clone());
         let unfit = match &word.found {
             Found::Unfit { reason } => Some(reason.clone()),

@@ -98,7 +98,8 @@ impl Driver {
 fn authentication_error(status: &Status) -> Option<String> {
     let mut cause = status.source();
     while let Some(error) = cause {
-        if let Some(error @ (ConnectError::Unproven(_) | ConnectError::Distrust(_))) = error.downcast_ref() {
+        if let Some(error @ (ConnectError::Unproven(_) | ConnectError::TrustError(_))) = error.downcast_ref()
+        {
             return Some(error.to_string());
         }
         cause = error.source();

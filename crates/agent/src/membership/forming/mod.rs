@@ -107,7 +107,7 @@ struct HoldLog(BTreeMap<String, (Timestamp, bool)>);
 
 impl HoldLog {
     fn update(&mut self, holds: &[FormingHold], now: Timestamp) {
-        let texts: BTreeMap<String, &FormingHold> = forming::told(holds).into_iter().collect();
+        let texts: BTreeMap<String, &FormingHold> = forming::format_holds(holds).into_iter().collect();
         self.0.retain(|text, _| texts.contains_key(text));
         for (text, hold) in texts {
             let (since, logged) = self.0.entry(text).or_insert((now, false));

@@ -6,7 +6,7 @@ use std::path::Path;
 use model::fleet::{Banned, Operator};
 use model::{
     ClusterId, Incarnation, Revision,
-    fleet::{Fleet, Predecessor, Rebuilding},
+    fleet::{Fleet, Predecessor, RebuildParams},
     forming::{Record, Succession},
     host::Ledger,
 };
@@ -64,10 +64,10 @@ pub(crate) fn found(
     let system = host::system::load_ledger(state.path())?.fence().map(|fence| fence.incarnation);
     let obeyed = ledgers.iter().filter_map(Ledger::obeyed).chain(system).max().unwrap_or_default();
     let newest = obeyed.max(fleet.incarnation);
-    let newest = if newest.lives() < lives.lives() { lives } else { newest };
+    let newest = if newest.counter() < lives.counter() { lives } else { newest };
     let nonce = Uuid::new_v4();
     let predecessor = |cluster| Predecessor { cluster, last, host: host.clone(), by: by.clone() };
-    fleet.rebuild(Rebuilding {
+    fleet.rebuild(RebuildParams {
         from: predecessor(from.clone()),
         newest,
         drawn: nonce.as_fields().0,
@@ -77,7 +77,7 @@ pub(crate) fn found(
     // If a cluster formed from empty disks is superseded, its hosts must learn of the new one too.
     fleet.predecessors.extend(gives_way.map(predecessor));
 
-    let cluster: ClusterId = format!("r{}-{}", fleet.incarnation.lives(), nonce.simple())
+    let cluster: ClusterId = format!("r{}-{}", fleet.incarnation.counter(), nonce.simple())
         .parse()
         .expect("a number and a UUID make a valid name");
     let dir = state.create_raft_dir(&cluster)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use model::notice::Taker;
+use model::termination::Initiator;
 use ports::{Fault, Lifecycle, fault::Chain, lifecycle::TerminationHook};
 use tokio::{
     sync::watch,
@@ -28,12 +28,12 @@ pub(super) enum HookState {
 
 impl HookState {
     /// The state while `taker` is terminating the host.
-    pub(super) fn of(taker: Taker, is_drained: bool) -> Self {
+    pub(super) fn of(taker: Initiator, is_drained: bool) -> Self {
         match (taker, is_drained) {
-            (Taker::Group, true) => Self::Drained,
-            (Taker::Group, false) => Self::Draining,
+            (Initiator::Group, true) => Self::Drained,
+            (Initiator::Group, false) => Self::Draining,
             // A spot interruption cannot be delayed.
-            (Taker::Spot, _) => Self::Idle,
+            (Initiator::Spot, _) => Self::Idle,
         }
     }
 }

@@ -18,7 +18,7 @@ use model::{
     ServiceName,
     fleet::{Act, Assignment, PhaseKind, Reply},
     host::{Retirement, Sighting},
-    notice::{self, Left, Notice},
+    termination::{self, Notice, Remaining},
 };
 use ports::{Balancer, Fault, FaultKind, Lifecycle, Target, fault::Chain};
 use tokio::{
@@ -112,8 +112,8 @@ impl NoticeWatcher {
                 let mut hook_state = HookState::Idle;
                 if let Some((_, since)) = &draining {
                     let left = self.drain_all(since.elapsed() < FLEET_DRAIN_TIMEOUT).await;
-                    self_deregistered |= left.contains(&Left::Deregister);
-                    let is_drained = left.iter().all(|left| *left == Left::Nothing);
+                    self_deregistered |= left.contains(&Remaining::Deregister);
+                    let is_drained = left.iter().all(|left| *left == Remaining::Nothing);
                     hook_state =
                         active.map_or(HookState::Idle, |notice| HookState::of(notice.taker, is_drained));
                 }
@@ -126,7 +126,7 @@ impl NoticeWatcher {
     /// Proposes the requests that follow from the notice. Failed ones are retried at the next poll.
     async fn propose_requests(&self, notice: Option<&Notice>) {
         let known = self.assigned.borrow().clone();
-        for (service, by, request) in notice::asks(notice, self.link.host(), &known) {
+        for (service, by, request) in termination::requests(notice, self.link.host(), &known) {
             let act = Act::Ask { service: service.clone(), by, request };
             let why = match self.link.propose(act, PROPOSAL_TIMEOUT).await {
                 Ok((_, Reply::Refused(refusal))) => refusal.to_string(),
@@ -139,7 +139,7 @@ impl NoticeWatcher {
     }
 
     /// Makes sure that every service drains, leaving that to the fleet while `is_asked`. Returns the remaining step of each.
-    async fn drain_all(&self, is_asked: bool) -> Vec<Left> {
+    async fn drain_all(&self, is_asked: bool) -> Vec<Remaining> {
         let known = self.assigned.borrow().clone();
         let drainables = self.drainables();
         let left = drainables.iter().map(|drainable| {
@@ -149,7 +149,7 @@ impl NoticeWatcher {
             let left = drainable.drain(is_asked && here.is_some());
             async move {
                 match left.await {
-                    Left::Nothing if migrates => Left::Wait,
+                    Remaining::Nothing if migrates => Remaining::Wait,
                     left => left,
                 }
             }
@@ -163,35 +163,43 @@ impl Drainable {
         self.seen.borrow().as_ref().is_some_and(|seen| seen.phase == PhaseKind::Parked)
     }
 
-    async fn drain(&self, is_asked: bool) -> Left {
-        let Some(seen) = self.seen.borrow().clone() else { return Left::Wait };
+    async fn drain(&self, is_asked: bool) -> Remaining {
+        let Some(seen) = self.seen.borrow().clone() else { return Remaining::Wait };
         // The old release would keep serving until the new one has joined, which is not allowed now.
         let old_is_serving = seen.health.other.is_some_and(|other| other.step == Retirement::Serving);
         let phase = if old_is_serving { PhaseKind::Steady } else { seen.phase };
-        let leaving = notice::Leaving { phase, is_asked, headful: !self.targets.is_empty(), standing: None };
-        if leaving.left() != Left::AskBalancer {
-            return leaving.left();
+        let leaving = termination::TerminatingService {
+            phase,
+            is_asked,
+            headful: !self.targets.is_empty(),
+            standing: None,
+        };
+        if leaving.remaining() != Remaining::AskBalancer {
+            return leaving.remaining();
         }
         let left = join_all(
             self.targets.iter().map(|(balancer, target)| self.drain_target(leaving, &**balancer, target)),
         )
         .await;
-        [Left::Deregister, Left::Wait].into_iter().find(|most| left.contains(most)).unwrap_or(Left::Nothing)
+        [Remaining::Deregister, Remaining::Wait]
+            .into_iter()
+            .find(|most| left.contains(most))
+            .unwrap_or(Remaining::Nothing)
     }
 
     async fn drain_target(
         &self,
-        leaving: notice::Leaving<'_>,
+        leaving: termination::TerminatingService<'_>,
         balancer: &dyn Balancer,
         target: &Target,
-    ) -> Left {
+    ) -> Remaining {
         let log_fault = |fault: &Fault| {
             warn!(service = %self.service, error = %Chain(fault), "cannot deregister from the balancer");
         };
         let standing = with_timeout(balancer.health(target)).await.inspect_err(log_fault);
-        let Ok(standing) = standing else { return Left::Wait };
-        let left = notice::Leaving { standing: Some(&standing), ..leaving }.left();
-        if left == Left::Deregister {
+        let Ok(standing) = standing else { return Remaining::Wait };
+        let left = termination::TerminatingService { standing: Some(&standing), ..leaving }.remaining();
+        if left == Remaining::Deregister {
             info!(service = %self.service, "deregistering from the balancer, because the fleet has not drained this host");
             // A failure is retried at the next poll.
             let _ = with_timeout(balancer.leave(target)).await.inspect_err(log_fault);

@@ -56,14 +56,14 @@ impl Cursors {
 #[cfg(test)]
 mod tests {
     use api::{
-        LogSpot,
+        LogKey,
         v1::{LogHost, LogStream},
     };
 
     use super::*;
 
     fn place(host: &str, offset: u64) -> LogPlace {
-        LogPlace::at(&LogSpot { host: host.into(), instance: 0, stream: LogStream::Serve.into() }, 1, offset)
+        LogPlace::at(&LogKey { host: host.into(), instance: 0, stream: LogStream::Serve.into() }, 1, offset)
     }
 
     #[test]

@@ -8,13 +8,13 @@ use std::{
 };
 
 use api::{
-    LogSpot,
+    LogKey,
     v1::{LogGap, LogHost, LogLine, LogLines, LogPlace, LogStream, LogsRequest, logs_response::Item},
 };
 use model::{Fence, HostId, ServiceName};
 use ports::supervisor::EnvironmentFile;
 use supervisor::logs::{
-    Attempt, Gap, Line, Place, Read, Reader, Tail, TimeRange, Wanted, Writer, last_lines,
+    Attempt, Filter, Gap, Line, Position, Read, Reader, Tail, TimeRange, Writer, last_lines,
 };
 use tonic::Status;
 
@@ -49,19 +49,19 @@ pub(crate) struct LocalLogs {
 struct Readers {
     own: LocalLogs,
     writers: Vec<Writer>,
-    wanted: Wanted,
+    wanted: Filter,
     follow: bool,
     instances: BTreeSet<u32>,
     all: Vec<(u32, Reader)>,
     /// Lines that were read, and wait for older lines of other readers.
-    held: BTreeMap<LogSpot, (Age, LogLines)>,
+    held: BTreeMap<LogKey, (Age, LogLines)>,
 }
 
 /// The order of attempts, for lines with the same time or none.
 type Age = (Option<Fence>, u64);
 
 /// A caller's position, by instance and program.
-type Positions = BTreeMap<(u32, LogStream), Place>;
+type Positions = BTreeMap<(u32, LogStream), Position>;
 
 impl LocalLogs {
     pub(crate) fn of(context: &Context, service: &ServiceName) -> Self {
@@ -103,11 +103,11 @@ impl Readers {
         let stream = request.stream();
         let is_wanted = |writer: &Writer| stream == LogStream::Unspecified || stream == stream_of(*writer);
         let here = request.after.iter().filter(|place| place.host == own.host.as_str());
-        let place = |place: &LogPlace| Place { attempt: place.attempt, offset: place.offset };
+        let place = |place: &LogPlace| Position { attempt: place.attempt, offset: place.offset };
         let after: Positions = here.map(|at| ((at.instance, at.stream()), place(at))).collect();
         let mut readers = Self {
             writers: Writer::ALL.into_iter().filter(is_wanted).collect(),
-            wanted: Wanted {
+            wanted: Filter {
                 release: request.release.clone(),
                 attempt: request.attempt,
                 range: TimeRange { since_ms: request.since_ms, until_ms: request.until_ms },
@@ -131,7 +131,7 @@ impl Readers {
         let beside = instances::beside_dir(&self.own.service);
         if beside.is_dir() {
             keepers.extend(
-                instances::dirs_in(&beside).into_iter().map(|(number, dir)| (LogSpot::BESIDE + number, dir)),
+                instances::dirs_in(&beside).into_iter().map(|(number, dir)| (LogKey::BESIDE + number, dir)),
             );
         }
         keepers.retain(|instance, _| !self.instances.contains(instance));
@@ -140,7 +140,7 @@ impl Readers {
                 Some(lines) => last_lines(keeper, &self.writers, &self.wanted, lines)?,
                 None => {
                     let known = |writer| after.get(&(instance, stream_of(writer))).copied();
-                    let place = |writer: &Writer| (*writer, known(*writer).unwrap_or(Place::START));
+                    let place = |writer: &Writer| (*writer, known(*writer).unwrap_or(Position::START));
                     self.writers.iter().map(place).collect()
                 }
             };
@@ -201,17 +201,17 @@ impl Readers {
     fn read_batches(&mut self, current: bool) -> io::Result<Vec<Item>> {
         let mut items = Vec::new();
         for at in 0..self.all.len() {
-            let spot = self.spot(at);
-            while !self.held.contains_key(&spot) {
+            let log_key = self.log_key(at);
+            while !self.held.contains_key(&log_key) {
                 match self.all[at].1.read()? {
                     Read::AtEnd => break,
-                    Read::Gap(gap) => items.push(Item::Gap(write_gap(&spot, gap))),
-                    Read::Lines { of, lines } => self.hold(&spot, of, lines),
+                    Read::Gap(gap) => items.push(Item::Gap(write_gap(&log_key, gap))),
+                    Read::Lines { of, lines } => self.hold(&log_key, of, lines),
                 }
             }
         }
         while let Some(lines) = self.take_oldest() {
-            let is_used_up = !self.held.contains_key(&lines.spot());
+            let is_used_up = !self.held.contains_key(&lines.log_key());
             items.push(Item::Lines(lines));
             // In a backlog, this reader's next batch may be older than the lines that are held.
             if is_used_up && !current {
@@ -221,14 +221,14 @@ impl Readers {
         Ok(items)
     }
 
-    fn hold(&mut self, spot: &LogSpot, of: Attempt, lines: Vec<Line>) {
+    fn hold(&mut self, log_key: &LogKey, of: Attempt, lines: Vec<Line>) {
         // Each side counts its own attempts, so only grants put them in order.
-        let has_sides = self.instances.contains(&LogSpot::BESIDE);
+        let has_sides = self.instances.contains(&LogKey::BESIDE);
         let age = if has_sides { (Some(of.fence), 0) } else { (None, of.number) };
         let batch = LogLines {
-            host: spot.host.clone(),
-            instance: spot.instance,
-            stream: spot.stream,
+            host: log_key.host.clone(),
+            instance: log_key.instance,
+            stream: log_key.stream,
             attempt: of.number,
             fence: Some(of.fence.into()),
             release: of.release.map(Into::into),
@@ -236,35 +236,35 @@ impl Readers {
             task: of.task,
             lines: write_lines(lines, &self.own.masks.with(&self.own.environment_files)),
         };
-        self.held.insert(spot.clone(), (age, batch));
+        self.held.insert(log_key.clone(), (age, batch));
     }
 
     /// Takes the oldest held line, and those after it in its batch that no other batch precedes.
     fn take_oldest(&mut self) -> Option<LogLines> {
         let order = |(age, batch): &(Age, LogLines)| (first_time(batch), *age);
-        let spot = self.held.iter().min_by_key(|(_, held)| order(held))?.0.clone();
-        let (age, mut batch) = self.held.remove(&spot)?;
+        let log_key = self.held.iter().min_by_key(|(_, held)| order(held))?.0.clone();
+        let (age, mut batch) = self.held.remove(&log_key)?;
         let next = self.held.values().map(order).min();
         let oldest = split_front(&mut batch, |time| next.is_none_or(|next| (time, age) <= next));
         if !batch.lines.is_empty() {
-            self.held.insert(spot, (age, batch));
+            self.held.insert(log_key, (age, batch));
         }
         Some(oldest)
     }
 
-    fn spot(&self, at: usize) -> LogSpot {
+    fn log_key(&self, at: usize) -> LogKey {
         let (instance, reader) = &self.all[at];
         let stream = stream_of(reader.writer()).into();
-        LogSpot { host: self.own.host.to_string(), instance: *instance, stream }
+        LogKey { host: self.own.host.to_string(), instance: *instance, stream }
     }
 
     fn places(&self) -> Vec<LogPlace> {
         let place = |at: usize| {
-            let spot = self.spot(at);
-            let held = self.held.get(&spot).and_then(|(_, batch)| {
-                Some(Place { attempt: batch.attempt, offset: batch.lines.first()?.offset })
+            let log_key = self.log_key(at);
+            let held = self.held.get(&log_key).and_then(|(_, batch)| {
+                Some(Position { attempt: batch.attempt, offset: batch.lines.first()?.offset })
             });
-            write_place(&spot, held.unwrap_or(self.all[at].1.place()))
+            write_place(&log_key, held.unwrap_or(self.all[at].1.place()))
         };
         (0..self.all.len()).map(place).collect()
     }
@@ -277,12 +277,12 @@ fn stream_of(writer: Writer) -> LogStream {
     }
 }
 
-fn write_place(spot: &LogSpot, place: Place) -> LogPlace {
-    LogPlace::at(spot, place.attempt, place.offset)
+fn write_place(log_key: &LogKey, place: Position) -> LogPlace {
+    LogPlace::at(log_key, place.attempt, place.offset)
 }
 
-fn write_gap(spot: &LogSpot, gap: Gap) -> LogGap {
-    let place = |place| Some(write_place(spot, place));
+fn write_gap(log_key: &LogKey, gap: Gap) -> LogGap {
+    let place = |place| Some(write_place(log_key, place));
     LogGap { from: place(gap.from), to: place(gap.to), lost_bytes: gap.lost_bytes }
 }
 
@@ -354,14 +354,14 @@ mod tests {
                     // Like a real caller, start an unknown log at the announced position.
                     Item::Host(host) => {
                         for place in host.places {
-                            places.entry(place.spot()).or_insert((place.attempt, place.offset));
+                            places.entry(place.log_key()).or_insert((place.attempt, place.offset));
                         }
                         if host.current && lines.len() == 1 {
                             write_log(&service, 1, "two\nthree\n");
                         }
                     }
                     Item::Lines(of) => {
-                        let (known, attempt) = (places[&of.spot()], of.attempt);
+                        let (known, attempt) = (places[&of.log_key()], of.attempt);
                         let new = of.lines.into_iter().filter(|line| known < (attempt, line.next));
                         lines.extend(new.map(|line| line.text));
                     }

@@ -12,12 +12,12 @@ use config::{Settings, Store};
 use rustix::fs::Access;
 
 use host::checks::service;
-use supervisor::cgroup::{Delegation, NoCgroups};
+use supervisor::cgroup::{CgroupError, Delegation};
 
 use crate::adapters;
 
 /// All warnings, for `deployinatord check` and the startup log. Changes nothing.
-pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, NoCgroups>) -> Vec<String> {
+pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, CgroupError>) -> Vec<String> {
     let mut stores = [&settings.store].into_iter().chain(settings.system.as_ref().map(|it| &it.store));
     let nix = stores.find_map(|store| match store {
         Store::Directory { .. } => None,
@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     fn warnings(settings: &Settings) -> Vec<String> {
-        super::warnings(settings, &Err(NoCgroups::Missing))
+        super::warnings(settings, &Err(CgroupError::Missing))
     }
 
     fn settings(state_dir: &Path, service: &str) -> Settings {

@@ -19,7 +19,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(3);
 impl Keys {
     /// Answers a query from the agent of `asker`. Returns `None` if another agent must answer it.
     pub(crate) async fn answer(&self, link: &Link, asker: &HostId, question: &Question) -> Option<Verdict> {
-        if !link.is_member() || !link.node().state().borrow().knows_keys() {
+        if !link.is_member() || !link.node().state().borrow().supports_keyring() {
             return None;
         }
         let (wanted, result) = match question {
@@ -84,7 +84,7 @@ pub(super) async fn commit_key(
         }
     };
     // A CLI presents the same token to several agents at once.
-    let is_same = |known: &Verified| known.owner == verified.owner && known.counts(verified.at);
+    let is_same = |known: &Verified| known.owner == verified.owner && known.is_valid(verified.at);
     let is_committed = link.node().state().borrow().keyring.keys.get(&key).is_some_and(is_same);
     Some(if is_committed { Ok(()) } else { result })
 }

@@ -37,7 +37,7 @@ async fn follow_keyring(trust: &Trust, link: &Link) {
             due = Instant::now() + QUERY_INTERVAL;
         }
         let fleet = link.node().state().borrow().clone();
-        if link.is_member() && fleet.knows_keys() {
+        if link.is_member() && fleet.supports_keyring() {
             if link.leads() && commit_local_keys(trust, link, &fleet).await {
                 continue;
             }
@@ -78,7 +78,7 @@ async fn commit_local_keys(Trust { credentials, keys }: &Trust, link: &Link, fle
         }
     }
     for (key, entry) in keys.book.find(|entry| entry.confirmed.is_none()) {
-        let is_known = fleet.keyring.keys.get(&key).is_some_and(|known| known.counts(entry.verified.at));
+        let is_known = fleet.keyring.keys.get(&key).is_some_and(|known| known.is_valid(entry.verified.at));
         if is_known {
             continue;
         }

@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     client::Step,
     exit::Exit,
-    fake::{FakeAgent, Play, Script},
+    fake::{FakeAgent, Script, StreamStep},
     refusal,
     v1::{PushRequest, PushResponse, watch_response::Item},
 };
@@ -60,10 +60,10 @@ async fn an_agent_whose_store_is_in_trouble_is_passed_over() {
 #[tokio::test]
 async fn an_agent_with_no_room_for_another_stream_is_passed_over() {
     let full = Status::resource_exhausted("2048 watches are open at this agent");
-    let play = vec![Play::Cut(Some(full))];
+    let play = vec![StreamStep::Fail(Some(full))];
     let full = FakeAgent::start(Script { watches: [play].into(), ..Script::default() }).await;
     let gap = v1::Gap::default();
-    let play = vec![Play::Say(Item::Gap(gap)), Play::Stay];
+    let play = vec![StreamStep::Send(Item::Gap(gap)), StreamStep::KeepOpen];
     let healthy = FakeAgent::start(Script { watches: [play].into(), ..Script::default() }).await;
     let client = Client::new(vec![full.address().clone(), healthy.address().clone()]);
     let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
@@ -74,7 +74,7 @@ async fn an_agent_with_no_room_for_another_stream_is_passed_over() {
                 assert_eq!(item, Item::Gap(gap));
                 return;
             }
-            Step::Waits(waits) => panic!("{waits:?}"),
+            Step::Waiting(waits) => panic!("{waits:?}"),
         }
     }
 }

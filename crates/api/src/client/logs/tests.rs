@@ -1,22 +1,22 @@
 use super::*;
 use crate::{
-    LogSpot,
-    fake::{FakeAgent, Play, Script},
+    LogKey,
+    fake::{FakeAgent, Script, StreamStep},
     v1::{LogGap, LogHost, LogLine, LogLines, LogPlace, LogStream, LogsRequest},
 };
 
 fn place(host: &str, attempt: u64, offset: u64) -> LogPlace {
-    let spot = LogSpot { host: host.into(), instance: 0, stream: LogStream::Serve.into() };
-    LogPlace::at(&spot, attempt, offset)
+    let log_key = LogKey { host: host.into(), instance: 0, stream: LogStream::Serve.into() };
+    LogPlace::at(&log_key, attempt, offset)
 }
 
-fn reached(place: LogPlace) -> Play<Item> {
+fn reached(place: LogPlace) -> StreamStep<Item> {
     let host = place.host.clone();
-    Play::Say(Item::Host(LogHost { host, reached: true, places: vec![place], ..Default::default() }))
+    StreamStep::Send(Item::Host(LogHost { host, reached: true, places: vec![place], ..Default::default() }))
 }
 
 /// Lines that end at the given offsets.
-fn lines(host: &str, attempt: u64, ends: &[u64]) -> Play<Item> {
+fn lines(host: &str, attempt: u64, ends: &[u64]) -> StreamStep<Item> {
     let line = |next: &u64| LogLine {
         offset: next - 5,
         next: *next,
@@ -25,14 +25,14 @@ fn lines(host: &str, attempt: u64, ends: &[u64]) -> Play<Item> {
     };
     let LogPlace { host, stream, .. } = place(host, attempt, 0);
     let lines = ends.iter().map(line).collect();
-    Play::Say(Item::Lines(LogLines { host, stream, attempt, lines, ..Default::default() }))
+    StreamStep::Send(Item::Lines(LogLines { host, stream, attempt, lines, ..Default::default() }))
 }
 
-fn gap(from: LogPlace, to: LogPlace) -> Play<Item> {
-    Play::Say(Item::Gap(LogGap { from: Some(from), to: Some(to), lost_bytes: Some(7) }))
+fn gap(from: LogPlace, to: LogPlace) -> StreamStep<Item> {
+    StreamStep::Send(Item::Gap(LogGap { from: Some(from), to: Some(to), lost_bytes: Some(7) }))
 }
 
-async fn agent(logs: Vec<Play<Item>>) -> FakeAgent {
+async fn agent(logs: Vec<StreamStep<Item>>) -> FakeAgent {
     FakeAgent::start(Script { logs: [logs].into(), ..Script::default() }).await
 }
 
@@ -53,7 +53,7 @@ async fn shown(logs: &mut Logs, until: (&str, u64, u64)) -> Vec<String> {
             Step::Item(Item::Gap(_)) => shown.push("gap".into()),
             Step::Item(Item::Host(host)) => shown.push(host.host),
             Step::Lost(_) => shown.push("lost".into()),
-            Step::Waits(_) => (),
+            Step::Waiting(_) => (),
         }
     }
     shown
@@ -65,7 +65,7 @@ async fn the_next_agent_is_told_every_place_and_nothing_is_shown_twice() {
         reached(place("h1", 2, 10)),
         reached(place("h2", 1, u64::MAX)),
         lines("h1", 2, &[15, 20]),
-        Play::Cut(None),
+        StreamStep::Fail(None),
     ];
     // The second agent repeats lines that the client already has.
     let second = vec![
@@ -73,7 +73,7 @@ async fn the_next_agent_is_told_every_place_and_nothing_is_shown_twice() {
         lines("h1", 2, &[15, 20]),
         lines("h1", 2, &[20, 25]),
         lines("h2", 2, &[5]),
-        Play::Stay,
+        StreamStep::KeepOpen,
     ];
     let (first, second) = (agent(first).await, agent(second).await);
     let client = Client::new(vec![first.address().clone(), second.address().clone()]);
@@ -92,9 +92,10 @@ async fn after_a_gap_the_place_is_where_it_ends_even_if_that_is_further_back() {
         lines("h1", 2, &[90]),
         gap(place("h1", 2, 90), place("h1", 2, 0)),
         lines("h1", 2, &[30]),
-        Play::Cut(None),
+        StreamStep::Fail(None),
     ];
-    let (first, second) = (agent(first).await, agent(vec![lines("h1", 2, &[35]), Play::Stay]).await);
+    let (first, second) =
+        (agent(first).await, agent(vec![lines("h1", 2, &[35]), StreamStep::KeepOpen]).await);
     let client = Client::new(vec![first.address().clone(), second.address().clone()]);
     let shown = shown(&mut client.logs(request()), ("h1", 2, 35)).await;
     assert_eq!(shown, ["h1", "h1 2 90", "gap", "h1 2 30", "lost", "h1 2 35"]);

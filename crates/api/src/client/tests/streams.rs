@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     client::Step,
-    fake::Play,
+    fake::StreamStep,
     v1::{Cursor, Event, events_response::Item as EventItem, watch_response::Item as WatchItem},
 };
 
@@ -15,19 +15,19 @@ fn revision(event: &Event) -> u64 {
     event.cursor.unwrap().revision
 }
 
-fn send_event(revision: u64) -> Play<WatchItem> {
-    Play::Say(WatchItem::Event(event(revision)))
+fn send_event(revision: u64) -> StreamStep<WatchItem> {
+    StreamStep::Send(WatchItem::Event(event(revision)))
 }
 
-fn ended() -> Play<WatchItem> {
+fn ended() -> StreamStep<WatchItem> {
     let outcome = v1::Outcome::Completed.into();
-    Play::Say(WatchItem::Ended(v1::Ended { rollout: 7, outcome, ..Default::default() }))
+    StreamStep::Send(WatchItem::Ended(v1::Ended { rollout: 7, outcome, ..Default::default() }))
 }
 
 #[tokio::test]
 async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
     let first = FakeAgent::start(Script {
-        watches: [vec![send_event(8), send_event(9), Play::Cut(None)]].into(),
+        watches: [vec![send_event(8), send_event(9), StreamStep::Fail(None)]].into(),
         ..Script::default()
     })
     .await;
@@ -47,7 +47,7 @@ async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
             Step::Item(_) => (),
             Step::Lost(attempt) => lost.push(attempt),
-            Step::Waits(waits) => panic!("it was taken up at once, and yet {waits:?}"),
+            Step::Waiting(waits) => panic!("it was taken up at once, and yet {waits:?}"),
         }
     }
     assert_eq!(seen, [8, 9, 10]);
@@ -59,11 +59,11 @@ async fn a_watch_goes_on_with_another_agent_and_misses_and_repeats_nothing() {
 
 /// Watches a rollout until it ends. `late` sends the result only after the watch has reported that it is waiting.
 async fn follow_to_the_end(client: &Client, late: Option<&FakeAgent>) {
-    let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).patient();
+    let mut watch = client.watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).without_timeout();
     loop {
         match (watch.next().await.unwrap().unwrap(), late) {
             (Step::Item(WatchItem::Ended(_)), _) => return,
-            (Step::Waits(waits), Some(late)) => {
+            (Step::Waiting(waits), Some(late)) => {
                 assert_eq!(waits.left, None);
                 late.script().watches.push_back(vec![ended()]);
             }
@@ -101,7 +101,7 @@ async fn an_agent_that_stays_behind_is_not_taken_for_a_lost_majority() {
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
     let error = loop {
         match watch.next().await {
-            Ok(step) => assert!(matches!(step, Some(Step::Waits(_))), "{step:?}"),
+            Ok(step) => assert!(matches!(step, Some(Step::Waiting(_))), "{step:?}"),
             Err(error) => break error,
         }
     };
@@ -112,7 +112,7 @@ async fn an_agent_that_stays_behind_is_not_taken_for_a_lost_majority() {
 #[tokio::test]
 async fn a_gap_is_handed_on() {
     let gap = v1::Gap { resumes_at: Some(Cursor { revision: 20, index: 0 }) };
-    let plays = vec![Play::Say(WatchItem::Gap(gap)), send_event(20), ended()];
+    let plays = vec![StreamStep::Send(WatchItem::Gap(gap)), send_event(20), ended()];
     let agent = FakeAgent::start(Script { watches: [plays].into(), ..Script::default() }).await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), None, None);
     assert_eq!(watch.next().await.unwrap(), Some(Step::Item(WatchItem::Gap(gap))));
@@ -121,7 +121,7 @@ async fn a_gap_is_handed_on() {
 #[tokio::test]
 async fn a_watch_that_nobody_takes_up_ends_with_every_try() {
     let agent = FakeAgent::start(Script {
-        watches: [vec![send_event(8), Play::Cut(None)]].into(),
+        watches: [vec![send_event(8), StreamStep::Fail(None)]].into(),
         ..Script::default()
     })
     .await;
@@ -136,8 +136,8 @@ async fn a_watch_that_nobody_takes_up_ends_with_every_try() {
 
 #[tokio::test]
 async fn events_end_without_follow_and_are_refused_with_a_reason() {
-    let plays = vec![Play::Say(EventItem::Event(event(3)))];
-    let no = Play::Cut(Some(refusal::refused(&Refusal::NoRollout)));
+    let plays = vec![StreamStep::Send(EventItem::Event(event(3)))];
+    let no = StreamStep::Fail(Some(refusal::refused(&Refusal::NoRollout)));
     let agent = FakeAgent::start(Script { events: [plays, vec![no]].into(), ..Script::default() }).await;
     let client = client(&[agent.address()]);
     let mut events = client.events(None, None, false);
@@ -147,14 +147,14 @@ async fn events_end_without_follow_and_are_refused_with_a_reason() {
     assert_eq!(events.next().await.unwrap_err().exit(), Exit::Rejected);
 }
 
-fn picture(stale: bool) -> Play<WatchItem> {
+fn picture(stale: bool) -> StreamStep<WatchItem> {
     let stale = stale.then(|| Stale { reason: "h2 is away".into(), missing: Vec::new() });
-    Play::Say(WatchItem::Picture(status(9, stale)))
+    StreamStep::Send(WatchItem::Picture(status(9, stale)))
 }
 
 #[tokio::test]
 async fn a_watch_leaves_an_agent_without_a_quorum_for_one_that_has_it() {
-    let without = vec![send_event(8), picture(true), Play::Stay];
+    let without = vec![send_event(8), picture(true), StreamStep::KeepOpen];
     let one = FakeAgent::start(Script { watches: [without].into(), ..Script::default() }).await;
     let with = vec![picture(false), send_event(9), ended()];
     let two = FakeAgent::start(Script { watches: [with].into(), ..Script::default() }).await;
@@ -165,7 +165,7 @@ async fn a_watch_leaves_an_agent_without_a_quorum_for_one_that_has_it() {
         match step {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
             Step::Item(_) | Step::Lost(_) => (),
-            Step::Waits(waits) => waited.push(waits.reason),
+            Step::Waiting(waits) => waited.push(waits.reason),
         }
     }
     assert_eq!(seen, [8, 9]);
@@ -174,7 +174,7 @@ async fn a_watch_leaves_an_agent_without_a_quorum_for_one_that_has_it() {
 
 #[tokio::test]
 async fn a_watch_ends_when_no_agent_finds_a_quorum() {
-    let without = || vec![picture(true), Play::Stay];
+    let without = || vec![picture(true), StreamStep::KeepOpen];
     let script = Script { watches: [without(), without(), without()].into(), ..Script::default() };
     let agent = FakeAgent::start(script).await;
     let mut watch = client(&[agent.address()]).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None);
@@ -182,7 +182,7 @@ async fn a_watch_ends_when_no_agent_finds_a_quorum() {
     let mut waited = Vec::new();
     let error = loop {
         match watch.next().await {
-            Ok(Some(Step::Waits(waits))) => waited.push(waits),
+            Ok(Some(Step::Waiting(waits))) => waited.push(waits),
             Ok(step) => assert!(step.is_some(), "the watch ended without a word"),
             Err(error) => break error,
         }
@@ -195,18 +195,21 @@ async fn a_watch_ends_when_no_agent_finds_a_quorum() {
 
 #[tokio::test]
 async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
-    let (first, last) =
-        (vec![send_event(8), picture(true), Play::Stay], vec![picture(false), send_event(9), ended()]);
+    let (first, last) = (
+        vec![send_event(8), picture(true), StreamStep::KeepOpen],
+        vec![picture(false), send_event(9), ended()],
+    );
     let agent = FakeAgent::start(Script { watches: [first].into(), ..Script::default() }).await;
     let back = FakeAgent::start(Script::default()).await;
     let addresses = [agent.address(), back.address()];
-    let mut watch = client(&addresses).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).patient();
+    let mut watch =
+        client(&addresses).watch(&"web".parse().unwrap(), Some(RolloutId(7)), None).without_timeout();
     let mut seen = Vec::new();
     let mut last = Some(last);
     while let Some(step) = watch.next().await.unwrap() {
         match step {
             Step::Item(WatchItem::Event(event)) => seen.push(revision(&event)),
-            Step::Waits(waits) => {
+            Step::Waiting(waits) => {
                 assert_eq!(waits.left, None);
                 // Restore the quorum only after a watch with the normal timeout would have failed.
                 back.script().watches.extend(last.take_if(|_| TIMEOUTS.quorum < waits.lasted));
@@ -219,14 +222,17 @@ async fn a_patient_watch_outlasts_a_lost_quorum_and_misses_nothing() {
 
 #[tokio::test]
 async fn a_stream_that_was_silent_for_long_is_taken_up_again_with_patience() {
-    let event = |revision| Play::Say(EventItem::Event(event(revision)));
-    let first = vec![event(8), Play::Cut(None)];
-    let silent = vec![Play::Silence(2 * TIMEOUTS.stream), Play::Cut(None)];
+    let event = |revision| StreamStep::Send(EventItem::Event(event(revision)));
+    let first = vec![event(8), StreamStep::Fail(None)];
+    let silent = vec![StreamStep::Silence(2 * TIMEOUTS.stream), StreamStep::Fail(None)];
     let first = FakeAgent::start(Script { events: [first].into(), ..Script::default() }).await;
     // The second agent stays idle for longer than the stream timeout, and then disconnects too.
     let second = FakeAgent::start(Script { events: [silent].into(), ..Script::default() }).await;
-    let third =
-        FakeAgent::start(Script { events: [vec![event(9), Play::Stay]].into(), ..Script::default() }).await;
+    let third = FakeAgent::start(Script {
+        events: [vec![event(9), StreamStep::KeepOpen]].into(),
+        ..Script::default()
+    })
+    .await;
     let client = client(&[first.address(), second.address(), third.address()]);
     let mut events = client.events(None, None, true);
     let mut seen = Vec::new();

@@ -49,11 +49,11 @@ fn a_command_requires_a_reason_where_its_call_owes_one() {
         }
         let reason = command.get_arguments().find(|option| option.get_long() == Some("reason"));
         let is_required = reason.is_some_and(clap::Arg::is_required_set);
-        assert_eq!(is_required, call.rules().owes_reason, "{name}");
+        assert_eq!(is_required, call.rules().requires_reason, "{name}");
     }
     // `rollback` checks the reason itself, because only `--quarantine` needs one.
     let needing_reason =
-        Call::ALL.iter().filter(|call| call.rules().owes_reason && **call != Call::RollbackAndQuarantine);
+        Call::ALL.iter().filter(|call| call.rules().requires_reason && **call != Call::RollbackAndQuarantine);
     for call in needing_reason {
         assert!(COMMANDS.iter().any(|(_, made)| made == call), "{call:?} has no command here");
     }

@@ -32,7 +32,7 @@ fn check_floor(view: ServiceView, now: &ServiceStatus, target: &Release) -> Resu
         floor: database.floor,
         backup: database.floor_backup.clone(),
     };
-    let next = refusal::next_of(&refusal::refused_of(view.service, &why));
+    let next = refusal::next_of(&refusal::refused_for_service(view.service, &why));
     Err(Failure { exit: Exit::Rejected, text: format!("roll back {}: {why}", view.service), next })
 }
 
@@ -43,7 +43,7 @@ fn check_no_downtime(now: &ServiceStatus, target: &Release) -> Result<(), Failur
         now.migrations.iter().any(|it| it.release == target.id && it.word() == MigrationWord::Succeeded);
     // A partner's policy may also set `downtime`, but this status does not include it.
     let may_stop =
-        now.whole_policy().downtime || now.database.as_ref().is_some_and(|it| !it.partners.is_empty());
+        now.effective_policy().downtime || now.database.as_ref().is_some_and(|it| !it.partners.is_empty());
     if has_run || !target.migrates || !may_stop {
         return Ok(());
     }

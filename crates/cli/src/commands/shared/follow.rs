@@ -60,7 +60,7 @@ pub(crate) async fn follow(
     let mut watch = context.client.watch(&options.service, options.rollout, options.after);
     if limit.is_some() {
         // An explicit timeout also replaces the default limit on waiting for a quorum.
-        watch = watch.patient();
+        watch = watch.without_timeout();
     }
     let mut missing = Outage { agent: Some("no agent has answered".to_owned()), quorum: None };
     let witnessing = witness::serve(context.client.clone());
@@ -134,7 +134,7 @@ async fn stream_until_done(
                 context.printer.connection_lost(&attempt);
                 missing.agent = Some(format!("{}: {}", attempt.address, attempt.reason));
             }
-            Step::Waits(waits) => {
+            Step::Waiting(waits) => {
                 context.printer.status_unavailable(&waits);
                 missing.quorum = Some(waits.reason);
             }
@@ -177,7 +177,7 @@ fn is_past_canary(status: &StatusResponse, rollout: Option<RolloutId>) -> bool {
             service.holds.iter().any(|it| it.rollout == Some(active.id) && it.name.starts_with(prefix))
         };
         // Alarms are evaluated after a wave's soak, together with the next wave's gates.
-        let alarms_passed = service.whole_policy().alarms.is_empty() || has_hold("gate_");
+        let alarms_passed = service.effective_policy().alarms.is_empty() || has_hold("gate_");
         let has_soaked = 1 < active.waves || (active.waves == 1 && active.wave_soaked && alarms_passed);
         is_rolling && !may_skip_first_wave(active) && !has_hold("alarm_") && (has_soaked || has_updated_all)
     };

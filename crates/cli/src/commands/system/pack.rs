@@ -32,7 +32,8 @@ fn parse_member(text: &str) -> Result<(String, PathBuf), String> {
 /// Returns the store path of the index.
 pub(crate) async fn pack(args: &Args) -> Result<String, Failure> {
     let paths = store_paths(args)?;
-    let store_dir = paths.values().find_map(|path| path.parent()).unwrap_or(Path::new(nixstore::USUAL_STORE));
+    let store_dir =
+        paths.values().find_map(|path| path.parent()).unwrap_or(Path::new(nixstore::DEFAULT_STORE_DIR));
     let scratch = TempDir::with_prefix("deployinator-").map_err(|error| failed(&error))?;
     let options =
         Options { store_dir: store_dir.into(), target: Target::System, ..Options::of(scratch.path()) };

@@ -67,7 +67,7 @@ fn a_drained_and_an_excluded_host_say_who_why_and_how_that_ends() {
 
 #[test]
 fn a_host_that_its_cloud_takes_away_says_why_and_nothing_that_would_end_it() {
-    let name = model::notice::Taker::Group.name().to_owned();
+    let name = model::termination::Initiator::Group.name().to_owned();
     let by = Some(Operator { name, reason: "the instance ends".into(), caller: None });
     let mut leaves = host("i-1");
     (leaves.excluded, leaves.parked) = (by.clone(), by);

@@ -138,6 +138,6 @@ pub(super) fn logged_by(agent: &Agent, text: &str) -> Result<Vec<SystemTime>> {
 
 impl Drop for Cluster<'_> {
     fn drop(&mut self) {
-        reaper::kill_of(self.dir.path());
+        reaper::kill_using_dir(self.dir.path());
     }
 }

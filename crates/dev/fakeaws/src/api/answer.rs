@@ -11,7 +11,7 @@ use hyper::{
     Response, StatusCode,
     body::{Body, Frame, SizeHint},
 };
-use localbalancer::proxy::AnswerBody;
+use localbalancer::proxy::ResponseBody;
 
 use super::{Call, Service, caller::Caller};
 use crate::{refusal::Refusal, wire::FaultKind, xml::Xml};
@@ -98,24 +98,24 @@ impl Reply {
         Self { content_type: "text/xml", body: self.body.slice(end..), ..self }
     }
 
-    pub(crate) fn whole(self) -> Response<AnswerBody> {
+    pub(crate) fn whole(self) -> Response<ResponseBody> {
         let body = Full::new(self.body.clone()).map_err(|never| match never {});
         self.with(body.boxed_unsync())
     }
 
     /// An answer that says how long it is, and ends before.
-    pub(crate) fn cut(self) -> Response<AnswerBody> {
+    pub(crate) fn cut(self) -> Response<ResponseBody> {
         let body = Half { length: self.body.len(), left: Some(self.body.slice(..self.body.len() / 2)) };
         self.with(body.boxed_unsync())
     }
 
-    fn with(self, body: AnswerBody) -> Response<AnswerBody> {
+    fn with(self, body: ResponseBody) -> Response<ResponseBody> {
         let mut response = Response::builder().status(self.status).header("content-type", self.content_type);
         for (name, value) in self.headers {
             response = response.header(name, value);
         }
         response.body(body).unwrap_or_else(|_| {
-            let mut response = Response::new(AnswerBody::default());
+            let mut response = Response::new(ResponseBody::default());
             *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
             response
         })

@@ -27,7 +27,7 @@ use std::{
 use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use hyper::{HeaderMap, Method, Request, Response, StatusCode, body::Incoming};
-use localbalancer::proxy::AnswerBody;
+use localbalancer::proxy::ResponseBody;
 
 pub(crate) use self::answer::{Reply, Silent};
 use self::caller::Caller;
@@ -103,7 +103,7 @@ pub(crate) async fn answer(
     shared: Arc<Shared>,
     request: Request<Incoming>,
     from: SocketAddr,
-) -> Result<Response<AnswerBody>, Silent> {
+) -> Result<Response<ResponseBody>, Silent> {
     let call = match read(request).await {
         Ok(call) => call,
         Err(refusal) => return Ok(Reply::refusal(Service::Sts, &refusal).whole()),

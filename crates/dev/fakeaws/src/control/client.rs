@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, error::Error, net::SocketAddr, time::Duration};
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Method, Request, StatusCode};
-use localbalancer::http::{Unanswered, send};
+use localbalancer::http::{SendError, send};
 use serde::{Serialize, de::DeserializeOwned};
 
 use crate::wire::{
@@ -39,7 +39,7 @@ enum Why {
     #[error("no answer within {} s", CALL_TIMEOUT.as_secs())]
     TimedOut,
     #[error(transparent)]
-    Unanswered(#[from] Unanswered),
+    SendError(#[from] SendError),
     #[error("answered {}: {text}", status.as_u16())]
     Status { status: StatusCode, text: String },
 }

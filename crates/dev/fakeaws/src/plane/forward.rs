@@ -12,7 +12,7 @@ use std::{
 
 use http_body_util::BodyExt;
 use hyper::{Request, Response, StatusCode, body::Incoming};
-use localbalancer::proxy::{AnswerBody, Answered, End, Flight, Way, pass, refuse};
+use localbalancer::proxy::{Answered, End, InFlight, ResponseBody, Route, pass, refuse};
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 
 use super::idle::{Idle, Watched};
@@ -24,7 +24,7 @@ pub(crate) async fn forward(
     listener: Arc<str>,
     request: Request<Incoming>,
     caller: SocketAddr,
-) -> Result<Response<AnswerBody>, Infallible> {
+) -> Result<Response<ResponseBody>, Infallible> {
     let Some(Picked { group, way, flight, idle_timeout, is_late }) = pick(&shared, &listener) else {
         return Ok(refuse(StatusCode::SERVICE_UNAVAILABLE, "no target is healthy"));
     };
@@ -45,8 +45,8 @@ pub(crate) async fn forward(
 /// A request that was given a target.
 pub(super) struct Picked {
     group: String,
-    pub(super) way: Way,
-    pub(super) flight: Flight,
+    pub(super) way: Route,
+    pub(super) flight: InFlight,
     idle_timeout: Duration,
     /// Whether it was cut because nothing passed for too long.
     is_late: Arc<AtomicBool>,
@@ -59,15 +59,15 @@ pub(super) fn pick(shared: &Arc<Shared>, listener: &str) -> Option<Picked> {
     let listener = cloud.listeners.iter().find(|known| known.arn == listener)?;
     let idle_timeout = cloud.balancer(&listener.balancer).ok()?.idle_timeout;
     let group = listener.group.clone();
-    let (member, Way { address, cut }) = plane.pick(cloud, &group, now)?;
+    let (member, Route { address, cut }) = plane.pick(cloud, &group, now)?;
     let is_late = Arc::new(AtomicBool::new(false));
     let (of_flight, ended_in, late) = (shared.clone(), group.clone(), is_late.clone());
-    let flight = Flight::new(move |end| {
+    let flight = InFlight::new(move |end| {
         let timed_out = end == End::Cut && late.load(Ordering::SeqCst);
         of_flight.lock().plane.ended(&ended_in, member, end, timed_out);
     });
     // Of this request alone, so that it can be cut without the others.
-    let way = Way { address, cut: cut.child_token() };
+    let way = Route { address, cut: cut.child_token() };
     Some(Picked { group, way, flight, idle_timeout, is_late })
 }
 

@@ -7,7 +7,7 @@ mod idle;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use localbalancer::proxy::{End, Way};
+use localbalancer::proxy::{End, Route};
 use tokio_util::sync::CancellationToken;
 
 use crate::{
@@ -39,7 +39,7 @@ struct OfMember {
 
 impl Plane {
     /// Chooses, in turn, where a request for the group with this ARN goes.
-    pub(crate) fn pick(&mut self, cloud: &Cloud, arn: &str, now: Now) -> Option<(Member, Way)> {
+    pub(crate) fn pick(&mut self, cloud: &Cloud, arn: &str, now: Now) -> Option<(Member, Route)> {
         let (targets, healthy) = cloud.routable(arn, now);
         let group = self.groups.entry(arn.to_owned()).or_default();
         group.counters.requests += 1;
@@ -52,7 +52,7 @@ impl Plane {
         let (member, address) = targets[group.turn];
         let of_member = self.members.entry(member).or_default();
         of_member.in_flight += 1;
-        Some((member, Way { address, cut: of_member.cut.clone() }))
+        Some((member, Route { address, cut: of_member.cut.clone() }))
     }
 
     /// A request came to its end; with `timed_out` it was cut because nothing passed.

@@ -301,7 +301,7 @@ words! {
     Effect::QueryStaged { .. } => "query staged",
     Effect::Stage { .. } => "stage",
     Effect::Collect { .. } => "collect",
-    Effect::LookAhead { .. } => "look ahead",
+    Effect::PrestartCheck { .. } => "look ahead",
     Effect::Leave { .. } => "leave",
     Effect::Join { .. } => "join",
     Effect::Stop { .. } => "stop",

@@ -88,7 +88,7 @@ impl Sources {
         Moment { reign, at, .. }: Moment,
     ) -> Option<At> {
         for window in wanted_windows(fleet) {
-            sightings.see_window(window, window_at(window, at), clock.read(at));
+            sightings.record_window(window, window_at(window, at), clock.read(at));
         }
         self.calls
             .retain(|call| call.reign != reign || !call.is_delivered || at < call.asked + POLL_INTERVAL);
@@ -109,7 +109,7 @@ impl Sources {
         for call in
             self.calls.iter_mut().filter(|it| it.reign == reign && !it.is_delivered && it.answered <= at)
         {
-            sightings.see_alarm(
+            sightings.record_alarm(
                 &call.query,
                 call.reading.clone(),
                 clock.read(call.asked),

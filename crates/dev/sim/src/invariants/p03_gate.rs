@@ -19,7 +19,7 @@ pub(crate) fn starts(
     let state = known.map(|known| known.migration(release, &world.hosts[host].name));
     // A host keeps its release after a restore. `recorded` checks that no other host gets it.
     if !migrations.was_undone(&release.id)
-        && !state.as_ref().is_some_and(model::fleet::MigrationState::lets_start)
+        && !state.as_ref().is_some_and(model::fleet::MigrationState::allows_start)
     {
         let state = state.map_or_else(|| "not known".to_owned(), |state| state.to_string());
         return Err(("P3", format!("h{host} starts {}, and its migration is {state}", release.id)));

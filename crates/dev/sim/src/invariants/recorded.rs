@@ -92,7 +92,7 @@ fn given(service: &Service, host: &model::HostId, here: &HostService, change: &C
     if service.quarantine.contains_key(&to.id) {
         return Err(("P6", format!("{host} was given a slot for {}, which is condemned", to.id)));
     }
-    if !service.migration(to, host).lets_start() {
+    if !service.migration(to, host).allows_start() {
         return Err(("P3", format!("{host} was given a slot for {}, which is not migrated", to.id)));
     }
     if !here.staged.contains(&to.id) {

@@ -3,7 +3,7 @@
 use std::{any::type_name, collections::BTreeSet};
 
 use model::{
-    fleet::{Act, KeyChange, Reply, Report, Request, Step, outbox::OutboxChange},
+    fleet::{Act, KeyChange, OutboxChange, Reply, Report, Request, Step},
     system::SystemReport,
 };
 use serde::{Serialize, de::DeserializeOwned};

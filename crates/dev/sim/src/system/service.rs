@@ -6,8 +6,8 @@ use model::{
     Fence, ReleaseId,
     fleet::{Act, Report},
     host::{
-        Answer, Denied, Effect, Event, Exit, Host, Ledger, MigrationRun, Miss, Observation, Outlook, Process,
-        ReportId, Setup, TargetHealth,
+        Answer, Denied, Effect, Event, Exit, Host, Ledger, MigrationRun, Observation, PrestartResult,
+        ProbeError, Process, ReportId, Setup, TargetHealth,
     },
 };
 
@@ -104,7 +104,7 @@ impl Driver {
         let setup = Setup {
             headful: number == 0,
             probe: true,
-            asks_ready: false,
+            notifies_ready: false,
             instances: 1,
             instances_at_once: None,
             beside: None,
@@ -180,7 +180,9 @@ impl World {
                 Event::StageEnded { ticket, result: Ok(()) }
             }
             Effect::Collect { ticket, .. } => Event::Collected { ticket, result: Ok(Vec::new()) },
-            Effect::LookAhead { ticket, .. } => Event::LookedAhead { ticket, outlook: Outlook::default() },
+            Effect::PrestartCheck { ticket, .. } => {
+                Event::PrestartChecked { ticket, outlook: PrestartResult::default() }
+            }
             Effect::Leave { ticket, .. } => {
                 here.requests_until = here.requests_until.min(at + DRAIN);
                 Event::Left { ticket, result: Ok(Some(Duration::from_millis(DRAIN))) }
@@ -197,7 +199,7 @@ impl World {
             }
             Effect::KeepRunning { ticket, .. } => Event::Kept { ticket, result: Ok(()) },
             Effect::Probe { ticket } => {
-                let result = is_healthy.then_some(()).ok_or_else(|| Miss::Service("status 503".into()));
+                let result = is_healthy.then_some(()).ok_or_else(|| ProbeError::Service("status 503".into()));
                 Event::Probed { ticket, result }
             }
             Effect::Migrate { ticket, fence, release, .. } => {

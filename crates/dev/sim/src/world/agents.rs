@@ -319,7 +319,7 @@ impl World {
         let mut hooks = self.services.iter().enumerate().filter(|(it, _)| self.scenario.backs_up(host, *it));
         let is_hook_unknown = hooks.any(|(_, name)| assignment.without_backup.contains(name));
         let again =
-            !agent.enrolling && (assignment.asks_who(&proposer, agent.enrolled_in) || is_hook_unknown);
+            !agent.enrolling && (assignment.needs_enrolment(&proposer, agent.enrolled_in) || is_hook_unknown);
         if assignment.enrolled && mine && again {
             self.enrol(host);
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use model::{
     Fence, Release,
     fleet::{Task, TaskStep},
-    host::{Denied, Effect, Event, FaultKind, FaultSeen, Miss, Observation, TargetHealth, Ticket},
+    host::{Denied, Effect, Event, FaultKind, Observation, ObservedFault, ProbeError, TargetHealth, Ticket},
 };
 
 use super::{Happening, Runs, Spot, World};
@@ -65,9 +65,9 @@ impl World {
                 let result = Ok(self.collect(host, service, &keep));
                 self.answer(from, 1, Event::Collected { ticket, result });
             }
-            Effect::LookAhead { ticket, releases, .. } => {
+            Effect::PrestartCheck { ticket, releases, .. } => {
                 let outlook = self.outlook(host, &releases);
-                self.answer(from, 1, Event::LookedAhead { ticket, outlook });
+                self.answer(from, 1, Event::PrestartChecked { ticket, outlook });
             }
             Effect::Stop { ticket, fence, grace, .. } => self.stop(from, spots, ticket, fence, ms(grace)),
             Effect::VerifyAndStart { ticket, fence, release } => {
@@ -101,11 +101,11 @@ impl World {
 
     fn probe(&mut self, from: Caller, spots: &[Spot], ticket: Ticket) {
         let result = if 0 < self.hosts[from.spot.host].unasked[from.spot.service] {
-            Err(Miss::Unasked("ask the service: no such program".to_owned()))
+            Err(ProbeError::NotRun("ask the service: no such program".to_owned()))
         } else if spots.iter().all(|spot| self.serves(*spot)) {
             Ok(())
         } else {
-            Err(Miss::Service("status 503".to_owned()))
+            Err(ProbeError::Service("status 503".to_owned()))
         };
         let after = self.chance.between(1, 20);
         self.answer(from, after, Event::Probed { ticket, result });
@@ -134,7 +134,7 @@ impl World {
 
     fn balance(&mut self, from: Caller, spots: &[Spot], ticket: Ticket, join: bool) {
         let drain = self.tells_drain(from.spot.service);
-        let event = |result: Result<(), FaultSeen>| {
+        let event = |result: Result<(), ObservedFault>| {
             if join {
                 Event::Joined { ticket, result }
             } else {
@@ -285,7 +285,7 @@ impl World {
         let result = match verified {
             Err(fault) => Err(Denied::Fault(fault)),
             // The lock was granted before the fleet had recorded the hook.
-            Ok(()) if lacks_backup => Err(Denied::Fault(FaultSeen {
+            Ok(()) if lacks_backup => Err(Denied::Fault(ObservedFault {
                 kind: FaultKind::Permanent,
                 text: "no backup was made".into(),
             })),
@@ -338,6 +338,6 @@ impl World {
     }
 }
 
-fn fault(kind: FaultKind, text: &str) -> FaultSeen {
-    FaultSeen { kind, text: format!("ask the balancer: {text}") }
+fn fault(kind: FaultKind, text: &str) -> ObservedFault {
+    ObservedFault { kind, text: format!("ask the balancer: {text}") }
 }

@@ -3,7 +3,7 @@
 use model::{
     Fence, ReleaseId,
     fleet::Task,
-    host::{Denied, Event, Exit, FaultKind, FaultSeen, Observation, Ticket, ledger::MigrationProgress},
+    host::{Denied, Event, Exit, FaultKind, MigrationProgress, Observation, ObservedFault, Ticket},
 };
 
 use super::{Happening, Spot, World, faults::SERVES_AGAIN};
@@ -364,7 +364,7 @@ impl World {
         *keeper = keeper.blank();
         for (ticket, run) in waiting {
             let gone =
-                FaultSeen { kind: FaultKind::Transient, text: "ask the keeper: it is gone".to_owned() };
+                ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: it is gone".to_owned() };
             let event = Box::new(Event::Stopped { ticket, result: Err(Denied::Fault(gone)) });
             self.later(1, Happening::ToMachine { host: spot.host, service: spot.service, run, event });
         }

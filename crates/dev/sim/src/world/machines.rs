@@ -19,7 +19,7 @@ impl World {
         Setup {
             headful: spec.headful,
             probe: spec.probe,
-            asks_ready: false,
+            notifies_ready: false,
             instances: spec.instances,
             instances_at_once: spec.instances_at_once,
             // Some hosts lack the key, and a mistake takes it away for a while.
@@ -194,7 +194,7 @@ fn is_near(effect: &Effect) -> bool {
         effect,
         Effect::Observe { .. }
             | Effect::QueryStaged { .. }
-            | Effect::LookAhead { .. }
+            | Effect::PrestartCheck { .. }
             | Effect::ReadTail { .. }
             | Effect::Collect { .. }
     )

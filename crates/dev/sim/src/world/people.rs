@@ -2,7 +2,7 @@
 
 use model::{
     ReleaseId, RolloutId,
-    fleet::{Act, Basis, ChannelWord, Evidence, Found, Lock, Operator, Reply, Request, Verdict},
+    fleet::{Act, Basis, ChannelReading, Evidence, Found, Lock, Operator, Reply, Request, Verdict},
 };
 
 use super::{From, Happening, World};
@@ -131,7 +131,7 @@ impl World {
                 }
                 None => ("error page".to_owned(), Found::Unfit { reason: "it is no pointer".into() }),
             };
-        self.ask(service, Request::Follow(ChannelWord { channel: CHANNEL.into(), before, mark, found }));
+        self.ask(service, Request::Follow(ChannelReading { channel: CHANNEL.into(), before, mark, found }));
     }
 
     pub(super) fn drain_host(&mut self, host: HostNo) {

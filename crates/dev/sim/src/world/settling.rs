@@ -90,7 +90,7 @@ impl World {
                 .number(host)
                 .zip(here.current.as_ref())
                 .is_some_and(|(place, current)| self.traits(number, &current.id).ill_on(place).is_some());
-            let deserted = service.active().is_some_and(model::fleet::Rollout::is_deserted);
+            let deserted = service.active().is_some_and(model::fleet::Rollout::has_no_hosts);
             if here.excluded.is_some() && (deserted || service.active.is_none() && !ill) {
                 requests.push(Request::Include { host: host.clone() });
             }

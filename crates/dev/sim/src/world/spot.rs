@@ -4,7 +4,7 @@ use std::fmt;
 
 use model::{
     ReleaseId,
-    host::{Ledger, Observation, Side, combine},
+    host::{Ledger, Observation, Side, merge_observations},
 };
 
 use super::{Keeper, Target, World};
@@ -108,7 +108,7 @@ impl World {
     pub(super) fn observed(&self, spot: Spot) -> Observation {
         let [first, second] = Spot::both(spot.host, spot.service).map(|side| {
             let all: Vec<_> = self.instances(side).map(|one| self.keeper(one).observed()).collect();
-            combine::observation(&all, all.len())
+            merge_observations(&all, all.len())
         });
         first.with(second)
     }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{
     Release, ReleaseId,
-    host::{FaultKind, FaultSeen, Outlook},
+    host::{FaultKind, ObservedFault, PrestartResult},
 };
 
 use super::World;
@@ -19,11 +19,11 @@ impl World {
         host: HostNo,
         service: ServiceNo,
         release: &Release,
-    ) -> Result<(), FaultSeen> {
+    ) -> Result<(), ObservedFault> {
         let here = &mut self.hosts[host];
         if 0 < here.store_empty || 0 < here.full {
             let text = format!("stage {}: not found", release.id);
-            return Err(FaultSeen { kind: FaultKind::Transient, text });
+            return Err(ObservedFault { kind: FaultKind::Transient, text });
         }
         here.disks[service].spoilt.remove(&release.id);
         here.disks[service].staged.insert(release.id.clone());
@@ -37,32 +37,35 @@ impl World {
         host: HostNo,
         service: ServiceNo,
         release: &ReleaseId,
-    ) -> Result<(), FaultSeen> {
+    ) -> Result<(), ObservedFault> {
         let disk = &mut self.hosts[host].disks[service];
         if disk.spoilt.remove(release) {
             disk.staged.remove(release);
             let text = format!("verify {release}: its content is another one");
-            return Err(FaultSeen { kind: FaultKind::Permanent, text });
+            return Err(ObservedFault { kind: FaultKind::Permanent, text });
         }
         if disk.staged.contains(release) {
             return Ok(());
         }
-        Err(FaultSeen { kind: FaultKind::Permanent, text: format!("verify {release}: it is not staged") })
+        Err(ObservedFault { kind: FaultKind::Permanent, text: format!("verify {release}: it is not staged") })
     }
 
     /// What stands in the way of a start: now and then something does, for all releases or for one, until the faults have ended.
-    pub(super) fn outlook(&self, host: HostNo, releases: &[Release]) -> Outlook {
+    pub(super) fn outlook(&self, host: HostNo, releases: &[Release]) -> PrestartResult {
         let spell = ((self.at / SPELL) << 16) + host as u64;
         let mut drawn = Chance::new(self.scenario.seed ^ spell, 5);
         if self.settling || !drawn.one_in(8) {
-            return Outlook::default();
+            return PrestartResult::default();
         }
         if drawn.one_in(2) {
-            return Outlook { host: Some("an environment file is gone".to_owned()), ..Outlook::default() };
+            return PrestartResult {
+                host: Some("an environment file is gone".to_owned()),
+                ..PrestartResult::default()
+            };
         }
         let one = releases.get(drawn.index(releases.len().max(1)));
         let releases = one.map(|release| (release.id.clone(), "no such interpreter".to_owned()));
-        Outlook { host: None, beside: None, releases: releases.into_iter().collect() }
+        PrestartResult { host: None, beside: None, releases: releases.into_iter().collect() }
     }
 
     pub(super) fn collect(

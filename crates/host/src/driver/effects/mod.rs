@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use model::{
     Fence, Release,
-    host::{Denied, Effect, Event, FaultSeen, Miss, TAIL_LIMIT_BYTES, Ticket},
+    host::{Denied, Effect, Event, ObservedFault, ProbeError, TAIL_LIMIT_BYTES, Ticket},
 };
 use ports::{
     Fault,
@@ -57,8 +57,8 @@ impl World {
                     with_timeout(STAGE_TIMEOUT, "collect old releases", self.store.collect(&keep)).await;
                 Event::Collected { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
-            Effect::LookAhead { ticket, releases, first, .. } => {
-                Event::LookedAhead { ticket, outlook: self.look_ahead(releases, first).await }
+            Effect::PrestartCheck { ticket, releases, first, .. } => {
+                Event::PrestartChecked { ticket, outlook: self.look_ahead(releases, first).await }
             }
             Effect::Leave { ticket, next } => {
                 if let Some(next) = next {
@@ -137,23 +137,23 @@ impl World {
         }
     }
 
-    async fn join(&self) -> Result<(), FaultSeen> {
+    async fn join(&self) -> Result<(), ObservedFault> {
         let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&no_balancer())) };
         let joined = with_timeout(timeout_of(&**balancer), "join the balancer", balancer.join(target)).await;
         joined.map_err(|error| convert::fault(&error))
     }
 
-    async fn leave(&self) -> Result<Option<Duration>, FaultSeen> {
+    async fn leave(&self) -> Result<Option<Duration>, ObservedFault> {
         let Some((balancer, target)) = &self.balancer else { return Err(convert::fault(&no_balancer())) };
         let left = with_timeout(timeout_of(&**balancer), "leave the balancer", balancer.leave(target)).await;
         left.map_err(|error| convert::fault(&error))
     }
 
     /// Health requires readiness: a service that notifies is not probed until it has reported ready.
-    async fn probe(&self) -> Result<(), Miss> {
+    async fn probe(&self) -> Result<(), ProbeError> {
         if self.readiness == Readiness::Notify {
             let seen = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
-            let seen = seen.map_err(|error| Miss::Unasked(Chain(&error).to_string()))?;
+            let seen = seen.map_err(|error| ProbeError::NotRun(Chain(&error).to_string()))?;
             let seen = seen.of(self.site.side);
             self.report_readiness(seen).await;
             let masked = |status: &str| self.mask().excerpt(status);
@@ -177,7 +177,9 @@ impl World {
         for (number, process) in self.selected.of(seen.processes()) {
             let port = crate::instances::address_of(self.address, number).port();
             match convert::readiness(process, str::to_owned) {
-                Err(Miss::Service(_)) => responder.probed(port, Some("it has not sent READY=1".into())).await,
+                Err(ProbeError::Service(_)) => {
+                    responder.probed(port, Some("it has not sent READY=1".into())).await
+                }
                 Ok(()) if !probe_reports => responder.probed(port, None).await,
                 Ok(()) | Err(_) => (),
             }

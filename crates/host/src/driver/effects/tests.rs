@@ -12,7 +12,7 @@ use ports::{
     },
     supervisor::FakeSupervisor,
 };
-use supervisor::cgroup::NoCgroups;
+use supervisor::cgroup::CgroupError;
 
 use super::*;
 use crate::driver::{Site, StagingProgress};
@@ -39,7 +39,7 @@ fn world(
         preverification: Arc::default(),
         site: Arc::new(Site::new("/".into(), "/".into(), Vec::new())),
         selected: Default::default(),
-        cgroups: Err(NoCgroups::Missing),
+        cgroups: Err(CgroupError::Missing),
     };
     (world, store, supervisor)
 }
@@ -57,15 +57,18 @@ async fn a_service_is_not_healthy_before_it_reports_ready() {
     let (world, _, supervisor) = world(Readiness::Notify, Some((prober.clone(), spec)));
     prober.pass(world.address);
     start(&world).await;
-    assert_eq!(world.probe().await, Err(Miss::Service("the service has not sent READY=1 yet".to_owned())));
+    assert_eq!(
+        world.probe().await,
+        Err(ProbeError::Service("the service has not sent READY=1 yet".to_owned()))
+    );
     supervisor.say(false, Some("reading 3 files"));
     let expected = "the service has not sent READY=1 yet (STATUS: reading 3 files)";
-    assert_eq!(world.probe().await, Err(Miss::Service(expected.to_owned())));
+    assert_eq!(world.probe().await, Err(ProbeError::Service(expected.to_owned())));
     assert_eq!(prober.calls(), [], "it is probed only once it is ready");
     supervisor.say(true, None);
     assert_eq!(world.probe().await, Ok(()));
     prober.fail(world.address, "503");
-    assert_eq!(world.probe().await, Err(Miss::Service("503".to_owned())), "ready is not yet healthy");
+    assert_eq!(world.probe().await, Err(ProbeError::Service("503".to_owned())), "ready is not yet healthy");
 }
 
 #[tokio::test]
@@ -84,7 +87,7 @@ async fn a_keeper_that_does_not_answer_is_told_from_a_service_that_is_not_ready(
     start(&world).await;
     supervisor.say(true, None);
     supervisor.fail(1);
-    let Err(Miss::Unasked(why)) = world.probe().await else { panic!("the service was blamed") };
+    let Err(ProbeError::NotRun(why)) = world.probe().await else { panic!("the service was blamed") };
     assert!(why.contains("scripted failure"), "{why}");
     assert_eq!(world.probe().await, Ok(()));
 }
@@ -100,8 +103,8 @@ fn a_lost_notification_does_not_count_against_the_service() {
         status: None,
         unheard,
     };
-    assert!(matches!(convert::readiness(&process(false, false), str::to_owned), Err(Miss::Service(_))));
-    assert!(matches!(convert::readiness(&process(false, true), str::to_owned), Err(Miss::Unasked(_))));
+    assert!(matches!(convert::readiness(&process(false, false), str::to_owned), Err(ProbeError::Service(_))));
+    assert!(matches!(convert::readiness(&process(false, true), str::to_owned), Err(ProbeError::NotRun(_))));
     assert_eq!(convert::readiness(&process(true, true), str::to_owned), Ok(()));
 }
 
@@ -175,11 +178,11 @@ async fn a_status_and_the_output_of_a_probe_are_masked() {
     start(&world).await;
     supervisor.say(false, Some("with made-up-token"));
     assert!(
-        matches!(world.probe().await, Err(Miss::Service(message)) if message.ends_with("with [secret])"))
+        matches!(world.probe().await, Err(ProbeError::Service(message)) if message.ends_with("with [secret])"))
     );
     supervisor.say(true, None);
     prober.fail(world.address, format!("{} made-up-token made-up", "x".repeat(200)));
     assert!(
-        matches!(world.probe().await, Err(Miss::Service(message)) if message.ends_with(" [secret] [secret]"))
+        matches!(world.probe().await, Err(ProbeError::Service(message)) if message.ends_with(" [secret] [secret]"))
     );
 }

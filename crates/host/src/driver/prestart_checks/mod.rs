@@ -8,7 +8,7 @@ use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path, sync::Arc, tim
 
 use model::{
     Release,
-    host::{Denied, FaultKind, FaultSeen, Miss, Outlook},
+    host::{Denied, FaultKind, ObservedFault, PrestartResult, ProbeError},
 };
 use ports::{
     ProbeSpec,
@@ -28,7 +28,7 @@ pub(super) const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl World {
     /// Finds the problems that are certain to make a start fail.
-    pub(super) async fn look_ahead(&self, releases: Vec<Release>, first: bool) -> Outlook {
+    pub(super) async fn look_ahead(&self, releases: Vec<Release>, first: bool) -> PrestartResult {
         let untried = if first { self.site.addresses.clone() } else { self.untried().await };
         {
             let mut foreign = self.site.lock();
@@ -37,15 +37,15 @@ impl World {
         if let Some(secrets) = &self.secrets
             && let Err(fault) = secrets.check().await
         {
-            return Outlook { host: Some(Chain(&fault).to_string()), ..Outlook::default() };
+            return PrestartResult { host: Some(Chain(&fault).to_string()), ..PrestartResult::default() };
         }
         if let Some(rule) = &self.metadata
             && let Err(fault) = rule.renew(metadata_firewall::RENEW_INTERVAL).await
         {
-            return Outlook { host: Some(Chain(&fault).to_string()), ..Outlook::default() };
+            return PrestartResult { host: Some(Chain(&fault).to_string()), ..PrestartResult::default() };
         }
         let Ok(guard) = Arc::clone(&self.site.check_running).try_lock_owned() else {
-            return Outlook::default();
+            return PrestartResult::default();
         };
         let (programs, variables) = (self.programs.clone(), self.environment.clone());
         let (directories, listens) = (self.site.directories.clone(), self.listens());
@@ -71,7 +71,7 @@ impl World {
                     is_new.then(|| release_variables.check_schema(&release, &root).err()).flatten();
                 Some((release.id, mismatch.or(found.obstacles.into_iter().next())?))
             };
-            Outlook {
+            PrestartResult {
                 host: host.obstacles.into_iter().next().or(taken),
                 beside: None,
                 releases: releases.into_iter().filter_map(of_release).collect(),
@@ -81,7 +81,7 @@ impl World {
             Ok(Ok(outlook)) => outlook,
             Ok(Err(_)) | Err(_) => {
                 tracing::warn!("the prestart checks did not finish; any problem will show at the start");
-                Outlook::default()
+                PrestartResult::default()
             }
         }
     }
@@ -119,7 +119,7 @@ impl World {
                 .await
                 .unwrap_or_default();
         if let Some(listener) = found.first().filter(|_| first) {
-            return Err(Denied::Fault(FaultSeen {
+            return Err(Denied::Fault(ObservedFault {
                 kind: FaultKind::Permanent,
                 text: checks::taken(listener),
             }));
@@ -129,7 +129,7 @@ impl World {
     }
 
     /// Fails if a foreign listener from before the start would answer the probe.
-    pub(super) fn check_responder(&self) -> Result<(), Miss> {
+    pub(super) fn check_responder(&self) -> Result<(), ProbeError> {
         let before = self.site.lock().before_start.clone();
         if before.is_empty() {
             return Ok(());
@@ -137,7 +137,7 @@ impl World {
         let now: BTreeSet<u64> =
             checks::listeners_at(&self.site.addresses).iter().map(|found| found.socket).collect();
         match before.iter().find(|listener| now.contains(&listener.socket)) {
-            Some(listener) => Err(Miss::Unasked(checks::taken(listener))),
+            Some(listener) => Err(ProbeError::NotRun(checks::taken(listener))),
             None => Ok(()),
         }
     }

@@ -11,7 +11,7 @@ use ports::{
     store::{Progress, fake::FakeStore},
     supervisor::{FakeSupervisor, Readiness},
 };
-use supervisor::cgroup::NoCgroups;
+use supervisor::cgroup::CgroupError;
 
 use super::*;
 use crate::driver::Site;
@@ -45,7 +45,7 @@ async fn world(address: SocketAddr) -> World {
         preverification: Arc::default(),
         site: Arc::new(Site::new("/".into(), "/".into(), vec![address])),
         selected: Default::default(),
-        cgroups: Err(NoCgroups::Missing),
+        cgroups: Err(CgroupError::Missing),
     }
 }
 
@@ -65,7 +65,7 @@ async fn a_first_start_is_refused_on_a_taken_port() {
     let Err(Denied::Fault(fault)) = start(&world).await else { panic!("it was started, or blamed") };
     assert_eq!((fault.kind, fault.text), (FaultKind::Permanent, found));
     drop(listener);
-    assert_eq!(world.look_ahead(vec![], true).await, Outlook::default());
+    assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
     assert_eq!(start(&world).await, Ok(()));
     assert_eq!(world.check_responder(), Ok(()));
 }
@@ -74,11 +74,11 @@ async fn a_first_start_is_refused_on_a_taken_port() {
 async fn a_listener_that_appears_with_the_start_belongs_to_the_service() {
     let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     let world = world(free).await;
-    assert_eq!(world.look_ahead(vec![], true).await, Outlook::default());
+    assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
     assert_eq!(start(&world).await, Ok(()));
     let _proxy = TcpListener::bind(free).unwrap();
     assert_eq!(world.check_responder(), Ok(()));
-    assert_eq!(world.look_ahead(vec![], false).await, Outlook::default());
+    assert_eq!(world.look_ahead(vec![], false).await, PrestartResult::default());
 }
 
 #[tokio::test]
@@ -88,7 +88,7 @@ async fn an_answer_does_not_count_while_it_may_be_that_of_another_program() {
     // As after the service's port was changed to one that is taken.
     world.site.lock().untried = vec![world.address];
     assert_eq!(start(&world).await, Ok(()), "a rollback is attempted regardless of the checks");
-    let Err(Miss::Unasked(why)) = world.check_responder() else { panic!("its answer counts") };
+    let Err(ProbeError::NotRun(why)) = world.check_responder() else { panic!("its answer counts") };
     assert!(why.contains("is taken by"), "{why}");
     drop(listener);
     assert_eq!(world.check_responder(), Ok(()));
@@ -99,7 +99,7 @@ async fn a_hung_check_is_not_run_a_second_time() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
     let hangs = Arc::clone(&world.site.check_running).lock_owned().await;
-    assert_eq!(world.look_ahead(vec![], true).await, Outlook::default());
+    assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
     drop(hangs);
     assert!(world.look_ahead(vec![], true).await.host.is_some());
 }

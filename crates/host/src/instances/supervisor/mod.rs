@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures_util::future::{join_all, select_all};
-use model::{Fence, ReleaseId, host::combine};
+use model::{Fence, ReleaseId, host::merge_observations};
 use ports::{
     Fault, FaultKind, Supervisor,
     fault::Chain,
@@ -78,7 +78,7 @@ impl<S: Supervisor> Supervisors<S> {
     }
 
     fn combined(&self, all: &[Observation]) -> Observation {
-        combine::observation(all, self.count.present())
+        merge_observations(all, self.count.present())
     }
 
     /// The launch of one instance.

@@ -24,7 +24,7 @@ impl Fleet {
     pub fn check_proposer(&self, command: &Command) -> Result<(), Refusal> {
         self.check_readable(&command.act)?;
         if let Act::Key(_) | Act::RequireTls { .. } = command.act {
-            self.check_knows_keys()?;
+            self.check_supports_keyring()?;
         }
         if self.level < CALLERS_LEVEL {
             return Ok(());

@@ -89,7 +89,7 @@ impl Keyring {
 impl Fleet {
     /// Whether all agents support the keyring and signed calls.
     #[must_use]
-    pub fn knows_keys(&self) -> bool {
+    pub fn supports_keyring(&self) -> bool {
         KEYRING_LEVEL <= self.level
     }
 
@@ -106,7 +106,7 @@ impl Fleet {
     /// The key has another owner, the token was already used, or the host is terminated or already has a key.
     pub fn check_key(&self, key: KeyId, verified: &Verified, token: Option<&Ticket>) -> Result<(), Refusal> {
         let Verified { owner, at } = verified;
-        let known = self.keyring.keys.get(&key).filter(|known| known.counts(*at)).map(|known| &known.owner);
+        let known = self.keyring.keys.get(&key).filter(|known| known.is_valid(*at)).map(|known| &known.owner);
         // A proof can name any key, and the forwarding agent may lie about who presented it.
         if known.is_some_and(|known| known.origin() != owner.origin()) {
             return Err(Refusal::NotAllowed(format!("the key {key} has another owner")));
@@ -128,7 +128,7 @@ impl Fleet {
         change: &KeyChange,
         writer: &mut EventWriter,
     ) -> Result<Reply, Refusal> {
-        self.check_knows_keys()?;
+        self.check_supports_keyring()?;
         match change {
             KeyChange::Trust { key, verified, token } => {
                 self.check_key(*key, verified, token.as_ref())?;
@@ -182,7 +182,7 @@ impl Fleet {
         by: &Operator,
         writer: &mut EventWriter,
     ) -> Result<Reply, Refusal> {
-        self.check_knows_keys()?;
+        self.check_supports_keyring()?;
         if self.keyring.tls_only != required {
             Arc::make_mut(&mut self.keyring).tls_only = required;
             let what = if required { "require TLS" } else { "allow plaintext again" }.into();
@@ -195,8 +195,8 @@ impl Fleet {
     ///
     /// # Errors
     /// The fleet level is below 2.
-    pub fn check_knows_keys(&self) -> Result<(), Refusal> {
+    pub fn check_supports_keyring(&self) -> Result<(), Refusal> {
         let why = "not all agents are of a release with TLS; `deployinator cluster show` names their levels";
-        if self.knows_keys() { Ok(()) } else { Err(Refusal::NotNow(why.into())) }
+        if self.supports_keyring() { Ok(()) } else { Err(Refusal::NotNow(why.into())) }
     }
 }

@@ -150,7 +150,7 @@ impl Assignment {
     /// Whether the host must enrol again, after agent process `by` enrolled it at revision `since`. True if the host is
     /// unknown, or a delayed enrolment from an earlier process has won. Assignments older than `since` are ignored.
     #[must_use]
-    pub fn asks_who(&self, by: &str, since: Revision) -> bool {
+    pub fn needs_enrolment(&self, by: &str, since: Revision) -> bool {
         let is_overwritten = !self.introduced_by.is_empty() && self.introduced_by != by;
         since <= self.revision && (!self.enrolled || is_overwritten)
     }

@@ -7,7 +7,7 @@
 use crate::{
     HostId,
     fleet::{
-        Act, ChannelWord, EventKind, Fleet, Found, HANDS_OFF, Refusal, Reply, Report, Request,
+        Act, ChannelReading, EventKind, Fleet, Found, HANDOFF_LEVEL, Refusal, Reply, Report, Request,
         access::signatures::SIGNATURES_LEVEL, context::EventWriter, slots::overlap::OVERLAP_LEVEL,
         supported_level,
     },
@@ -25,7 +25,7 @@ pub const LEVEL_3: u32 = 3;
     "this agent supports fleet level {knows}, but the cluster is at {at}: install the version of \
      deployinatord that the other hosts run, or a newer one"
 )]
-pub struct Outgrown {
+pub struct UnsupportedLevel {
     /// The highest level that this build supports.
     pub knows: u32,
     /// The fleet's current level.
@@ -36,7 +36,7 @@ impl Request {
     fn level_3_feature(&self) -> Option<&'static str> {
         Some(match self {
             Self::Push { release, .. }
-            | Self::Follow(ChannelWord { found: Found::Release { release, .. }, .. })
+            | Self::Follow(ChannelReading { found: Found::Release { release, .. }, .. })
                 if release.schema.is_some() =>
             {
                 "releases with a deployinator.toml"
@@ -89,7 +89,7 @@ impl Act {
                 Some(("drains of several services at once", LEVEL_3))
             }
             Self::Report { report: Report::Overlap(_), .. } => Some(("overlapping releases", OVERLAP_LEVEL)),
-            Self::Report { report: Report::HandedOff { .. }, .. } => Some(("handoffs", HANDS_OFF)),
+            Self::Report { report: Report::HandedOff { .. }, .. } => Some(("handoffs", HANDOFF_LEVEL)),
             _ => None,
         }
     }
@@ -115,10 +115,10 @@ impl Fleet {
     ///
     /// # Errors
     /// The level is too high. The caller must stop applying entries.
-    pub fn is_known(&self) -> Result<(), Outgrown> {
+    pub fn check_supported(&self) -> Result<(), UnsupportedLevel> {
         let knows = supported_level();
         if knows < self.level {
-            return Err(Outgrown { knows, at: self.level });
+            return Err(UnsupportedLevel { knows, at: self.level });
         }
         Ok(())
     }

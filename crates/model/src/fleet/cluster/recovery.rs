@@ -42,7 +42,7 @@ pub struct Predecessor {
 
 /// The parameters of a recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Rebuilding {
+pub struct RebuildParams {
     /// The cluster that lost its quorum.
     pub from: Predecessor,
     /// The highest incarnation seen on any host. The new one will be higher.
@@ -57,8 +57,8 @@ pub struct Rebuilding {
 
 impl Fleet {
     /// Turns this state into the initial state of a new cluster.
-    pub fn rebuild(&mut self, how: Rebuilding) {
-        let Rebuilding { from, newest, drawn, gone, at } = how;
+    pub fn rebuild(&mut self, how: RebuildParams) {
+        let RebuildParams { from, newest, drawn, gone, at } = how;
         let from = Predecessor { by: self.recorded(&from.by), ..from };
         self.incarnation = self.incarnation.max(newest).next(drawn);
         self.revision = first_revision_after(self.revision.max(from.last));

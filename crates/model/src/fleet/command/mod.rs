@@ -12,10 +12,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-pub use super::{Cause, Failure, MigrationEnd, Report}; // TEMP: a private import of `Report` stays
 use crate::{
     ClusterId, HostId, Revision, ServiceName,
-    fleet::{Ban, Caller, Enrolment, KeyChange, Operator, OutboxChange, Request, Step},
+    fleet::{Ban, Caller, Enrolment, KeyChange, Operator, OutboxChange, Report, Request, Step},
     time::WallTime,
 };
 
@@ -137,7 +136,7 @@ impl Act {
 
     /// Sets the caller, unless one is already set.
     #[must_use]
-    pub fn asked_by(mut self, caller: impl FnOnce() -> Caller) -> Self {
+    pub fn with_default_caller(mut self, caller: impl FnOnce() -> Caller) -> Self {
         if let Self::Ask { by, .. }
         | Self::DrainHost { by, .. }
         | Self::GiveWay { by, .. }

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId,
     fleet::{Basis, Rights, Ticket},
-    notice::Taker,
+    termination::Initiator,
 };
 
 /// The person or job that made a request, and the reason given.
@@ -48,7 +48,9 @@ impl Operator {
         let Some(Caller { known_by, name, .. }) = self.caller.as_deref() else { return typed.clone() };
         let verified = match known_by.as_str() {
             // An agent is trusted to act for its cloud provider or a channel. Any other name is unverified.
-            "agent" if Taker::of(self).is_some() || typed.starts_with("channel ") => return typed.clone(),
+            "agent" if Initiator::of(self).is_some() || typed.starts_with("channel ") => {
+                return typed.clone();
+            }
             "agent" => format!("the agent of {name}"),
             "loopback" => format!("a user on {name}"),
             _ => name.clone(),

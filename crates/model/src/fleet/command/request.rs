@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Policy, Release, ReleaseId, RolloutId,
     fleet::{
-        ChannelWord, Operator, Provenance, PushOptions, Refusal, Reply, Verdict, context::ServiceContext,
+        ChannelReading, Operator, Provenance, PushOptions, Refusal, Reply, Verdict, context::ServiceContext,
         rollout::push::Push,
     },
     signature::Signature,
@@ -26,7 +26,7 @@ pub enum Request {
         options: PushOptions,
     },
     /// Push the release that a channel names, unless that content was already handled.
-    Follow(ChannelWord),
+    Follow(ChannelReading),
     /// Move the service to the previous completed release.
     Rollback,
     /// Restart the current release on all hosts, within the usual slot limit.

@@ -48,7 +48,9 @@ impl ServiceContext<'_> {
         self.service
             .contract
             .take_if(|it| generation < it.release.generation() || (!contracts && is_waiting(it)));
-        if !contracts || self.service.is_forgotten(release) || generation <= self.service.database.contracted
+        if !contracts
+            || self.service.is_migration_undone(release)
+            || generation <= self.service.database.contracted
         {
             return;
         }

@@ -69,7 +69,7 @@ impl Service {
     /// Whether a failure may start the rollback of this rollout.
     pub(crate) fn may_undo(&self, rollout: &Rollout) -> bool {
         rollout.before.as_ref().is_none_or(|before| {
-            self.allows(before) && !self.is_forgotten(before) && !rollout.downtime.irreversible
+            self.allows(before) && !self.is_migration_undone(before) && !rollout.downtime.irreversible
         })
     }
 

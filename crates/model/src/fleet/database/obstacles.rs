@@ -277,7 +277,7 @@ impl Service {
     }
 
     /// Whether `schema set` has undone the migration of this completed release.
-    pub(crate) fn is_forgotten(&self, release: &Release) -> bool {
+    pub(crate) fn is_migration_undone(&self, release: &Release) -> bool {
         let is_undone = self.migrations.get(&release.id).is_some_and(|known| known.undone);
         (0 < release.generation() || is_undone) && self.will_migrate(release)
     }

@@ -85,7 +85,7 @@ impl Service {
             RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => true,
             RolloutKind::Restart => false,
             RolloutKind::Push => rollout.target.as_ref().is_some_and(|target| {
-                self.has_completed(target) && !self.is_forgotten(target) && !rollout.downtime.requested
+                self.has_completed(target) && !self.is_migration_undone(target) && !rollout.downtime.requested
             }),
         }
     }

@@ -141,7 +141,7 @@ impl Fleet {
         }
         // Otherwise this host would reject every grant as stale.
         if let Some(newer) = obeyed.filter(|obeyed| self.incarnation < *obeyed) {
-            self.incarnation = newer.next(self.incarnation.drawn());
+            self.incarnation = newer.next(self.incarnation.nonce());
         }
         writer.emit(None, None, Some(host), EventKind::Enrolled);
         self.emit_mock_level_events(host, writer);

@@ -102,7 +102,7 @@ impl ServiceContext<'_> {
         let to = self.host(host)?.change.as_ref().and_then(|change| change.to.as_ref());
         let is_quarantined = to.is_some_and(|to| self.service.quarantine.contains_key(&to.id));
         let is_barred = to.is_some_and(|to| {
-            self.service.keeps_down(to) || !self.service.allows(to) || self.service.is_forgotten(to)
+            self.service.keeps_down(to) || !self.service.allows(to) || self.service.is_migration_undone(to)
         });
         let rollback = self.service.active().filter(|active| active.is_rollback());
         let is_rolled_back = rollback.is_some_and(|rollback| rollback.target.as_ref() != to);
@@ -149,7 +149,7 @@ impl ServiceContext<'_> {
         release: Option<&Release>,
         by: &Operator,
     ) -> Result<(), Refusal> {
-        let undone = self.service.last_completed().filter(|it| self.service.is_forgotten(it));
+        let undone = self.service.last_completed().filter(|it| self.service.is_migration_undone(it));
         let is_rollback_target = |it: &Release| {
             let is_restored = it.generation() <= self.service.database.floor.generation || it.migrates;
             self.service.release(&it.id).is_some() && !self.service.will_migrate(it) && is_restored

@@ -51,8 +51,8 @@ impl ServiceContext<'_> {
             known => return Err(refuse(format!("it is {known}"))),
         }
         // A new host's migration for the completed release does not start a restart.
-        let starting =
-            rollout.filter(|_| !self.is_last_completed(&release.id) || self.service.is_forgotten(&release));
+        let starting = rollout
+            .filter(|_| !self.is_last_completed(&release.id) || self.service.is_migration_undone(&release));
         starting.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
         let is_granted = self.lock_for(Task::Migrate, host, &release, backed_up)?;
         if let Some(id) = starting {

@@ -112,7 +112,7 @@ pub enum MigrationState {
 impl MigrationState {
     /// P3: whether a host may start the release.
     #[must_use]
-    pub fn lets_start(&self) -> bool {
+    pub fn allows_start(&self) -> bool {
         matches!(self, Self::NotNeeded | Self::Succeeded)
     }
 

@@ -15,7 +15,7 @@ impl ServiceContext<'_> {
             return target.migrates;
         };
         let mut pending = rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending);
-        pending.any(|(host, _)| !self.service.migration(target, host).lets_start())
+        pending.any(|(host, _)| !self.service.migration(target, host).allows_start())
     }
 
     /// Halts the rollout if an earlier attempt left its migration's result unknown.
@@ -64,7 +64,7 @@ impl ServiceContext<'_> {
             for (host, _) in rollout.parts.iter().filter(|(_, part)| part.state == PartState::Pending) {
                 let state = self.service.migration(target, host);
                 let silent = self.host(host)?.availability == Availability::Unknown;
-                if !state.lets_start() && !silent {
+                if !state.allows_start() && !silent {
                     return Err(Refusal::NotMigrated {
                         release: target.id.clone(),
                         state: state.word().into(),

@@ -34,7 +34,7 @@ impl ServiceContext<'_> {
             return Ok(());
         };
         self.check_floor(before)?;
-        if self.service.is_forgotten(before) {
+        if self.service.is_migration_undone(before) {
             return Err(Refusal::NotNow(format!(
                 "the restored database lacks the migration of {}; use `deployinator abort --leave --service {}`, then push a release",
                 before.id, self.name

@@ -19,7 +19,7 @@ pub const CHANNELS_KEPT: usize = 4;
 
 /// A channel's last content, and the result of handling it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Heard {
+pub struct ChannelState {
     /// A fingerprint of the channel's content.
     pub mark: String,
     /// The revision that recorded this content.
@@ -50,7 +50,7 @@ pub enum Found {
 
 /// The result of one poll of a channel.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ChannelWord {
+pub struct ChannelReading {
     /// The channel's address.
     pub channel: String,
     /// The stored fingerprint at the time of the poll. If that has changed since, this reading is stale.
@@ -63,7 +63,7 @@ pub struct ChannelWord {
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn follow_channel(
         &mut self,
-        reading: &ChannelWord,
+        reading: &ChannelReading,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         let known = self.service.channels.get(&reading.channel);
@@ -135,14 +135,14 @@ impl ServiceContext<'_> {
         self.service.rollouts.iter().any(|(id, rollout)| at.0 < id.0 && asked(rollout))
     }
 
-    fn refuse(&mut self, reading: &ChannelWord, reason: String, open: bool) {
+    fn refuse(&mut self, reading: &ChannelReading, reason: String, open: bool) {
         let channel = reading.channel.clone();
         self.emit(None, None, EventKind::ChannelRefused { channel, reason: reason.clone() });
         self.record_reading(reading, Some(reason), open);
     }
 
     /// Stores a reading, and evicts the least recently updated channels above the limit.
-    fn record_reading(&mut self, reading: &ChannelWord, refused: Option<String>, open: bool) {
+    fn record_reading(&mut self, reading: &ChannelReading, refused: Option<String>, open: bool) {
         let release = match &reading.found {
             Found::Release { release, .. } => Some(release.id.clone()),
             Found::Unfit { .. } => None,
@@ -151,8 +151,14 @@ impl ServiceContext<'_> {
         let before = channels.get(&reading.channel).filter(|_| open && LEVEL_3 <= self.level);
         let answered =
             before.and_then(|it| if it.open { it.answered.clone() } else { Some(it.mark.clone()) });
-        let state =
-            Heard { mark: reading.mark.clone(), at: self.writer.revision, release, refused, open, answered };
+        let state = ChannelState {
+            mark: reading.mark.clone(),
+            at: self.writer.revision,
+            release,
+            refused,
+            open,
+            answered,
+        };
         channels.insert(reading.channel.clone(), state);
         while CHANNELS_KEPT < channels.len() {
             let oldest =

@@ -143,7 +143,7 @@ impl Rollout {
 
     /// Whether all hosts have been dropped from the rollout.
     #[must_use]
-    pub fn is_deserted(&self) -> bool {
+    pub fn has_no_hosts(&self) -> bool {
         self.parts.values().all(|part| part.state == PartState::Dropped)
     }
 
@@ -153,8 +153,8 @@ impl Rollout {
     pub fn takes_joiners(&self) -> bool {
         let soaked = self.is_proven() && (1 < self.waves || (self.waves == 1 && self.wave_soaked));
         match self.phase {
-            RolloutPhase::Rolling if self.kind == RolloutKind::Push => soaked || self.is_deserted(),
-            RolloutPhase::Rolling | RolloutPhase::Staging => !self.is_rollback() && self.is_deserted(),
+            RolloutPhase::Rolling if self.kind == RolloutKind::Push => soaked || self.has_no_hosts(),
+            RolloutPhase::Rolling | RolloutPhase::Staging => !self.is_rollback() && self.has_no_hosts(),
             _ => false,
         }
     }

@@ -21,7 +21,8 @@ impl ServiceContext<'_> {
         let was_stopped = |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
         let restarts_all = matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
         // After a restore, the hosts of a release that migrates again need a turn too.
-        let is_undone = kind == RolloutKind::Push && target.is_some_and(|it| self.service.is_forgotten(it));
+        let is_undone =
+            kind == RolloutKind::Push && target.is_some_and(|it| self.service.is_migration_undone(it));
         let restarts = kind == RolloutKind::Restart || is_undone;
         let state = |here: &HostService| {
             let is_on_target = here.change.is_none()

@@ -109,7 +109,7 @@ impl ServiceContext<'_> {
         let in_progress = self
             .service
             .active
-            .and(self.service.meant())
+            .and(self.service.default_rollout())
             .and_then(|id| self.service.rollouts.get(&id))
             .cloned();
         let is_returning = self.service.active().is_none_or(|active| active.kind == RolloutKind::Rollback);

@@ -23,8 +23,10 @@ impl ServiceContext<'_> {
             });
             let mut completed = self.service.rollouts.values().rev();
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
-            return (all_on_target && !self.service.is_forgotten(release) && same(last.target.as_ref()))
-                .then_some(last.id);
+            return (all_on_target
+                && !self.service.is_migration_undone(release)
+                && same(last.target.as_ref()))
+            .then_some(last.id);
         };
         let moving = !active.is_rollback() && self.service.next.is_none();
         (moving && same(active.target.as_ref())).then_some(active.id)

@@ -9,7 +9,7 @@ use crate::{
 };
 
 /// The first fleet level at which a slot can be granted in the same log entry that frees it.
-pub(crate) const HANDS_OFF: u32 = 2;
+pub(crate) const HANDOFF_LEVEL: u32 = 2;
 
 impl ServiceContext<'_> {
     /// Grants a slot for the host's part of a rollout.

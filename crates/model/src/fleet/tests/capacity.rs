@@ -1,7 +1,7 @@
 //! Every grant respects P1 and the slot limit.
 
 use super::*;
-use crate::notice::{Notice, Taker, asks};
+use crate::termination::{Initiator, Notice, requests};
 
 /// A fleet that is about to change `h1`, with `max_unavailable` set to `limit`.
 fn rolling(hosts: u32, limit: u32) -> Lab {
@@ -107,12 +107,12 @@ fn a_host_that_its_cloud_takes_away_leaves_although_all_slots_are_taken() {
     let mut lab = rolling(3, 1);
     lab.grant(1).unwrap();
     lab.begins(1);
-    let notice = Notice { taker: Taker::Group, reason: "it ends".into() };
-    for (service, by, request) in asks(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))) {
+    let notice = Notice { taker: Initiator::Group, reason: "it ends".into() };
+    for (service, by, request) in requests(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))) {
         assert_eq!(lab.apply(Act::Ask { service, by, request }), Reply::Done);
     }
     assert_eq!(lab.step(Step::Park { host: h(2) }), Ok(()));
-    assert_eq!(asks(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))), [], "once is enough");
+    assert_eq!(requests(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))), [], "once is enough");
 }
 
 #[test]

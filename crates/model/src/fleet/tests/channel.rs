@@ -11,7 +11,8 @@ impl Lab {
     }
 
     fn follow(&mut self, mark: &str, found: Found) -> Reply {
-        let reading = ChannelWord { channel: CHANNEL.into(), before: self.mark(), mark: mark.into(), found };
+        let reading =
+            ChannelReading { channel: CHANNEL.into(), before: self.mark(), mark: mark.into(), found };
         self.ask(Request::Follow(reading))
     }
 
@@ -76,7 +77,12 @@ fn a_leader_that_read_before_another_one_did_is_refused() {
     let mut lab = Lab::serving(2);
     let reading = |before: Option<&str>, name: &str| {
         let found = Found::Release { release: release(name), provenance: Provenance::default() };
-        ChannelWord { channel: CHANNEL.into(), before: before.map(str::to_owned), mark: name.into(), found }
+        ChannelReading {
+            channel: CHANNEL.into(),
+            before: before.map(str::to_owned),
+            mark: name.into(),
+            found,
+        }
     };
     assert!(matches!(lab.ask(Request::Follow(reading(None, "c"))), Reply::Accepted(_)));
     assert_refused(&lab.ask(Request::Follow(reading(None, "b"))), "outdated");
@@ -151,7 +157,7 @@ fn few_channels_are_remembered() {
     let mut lab = Lab::serving(2);
     for number in 0..10 {
         let channel = format!("file:/{number}");
-        lab.ask(Request::Follow(ChannelWord { channel, before: None, mark: "m".into(), found: unfit() }));
+        lab.ask(Request::Follow(ChannelReading { channel, before: None, mark: "m".into(), found: unfit() }));
     }
     assert_eq!(lab.service().channels.len(), CHANNELS_KEPT);
     assert!(lab.service().channels.contains_key("file:/9"));

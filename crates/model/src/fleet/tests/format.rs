@@ -90,7 +90,7 @@ pub(super) fn every_act() -> Vec<Act> {
     acts.extend(every_report(fence).into_iter().map(report));
     acts.push(ask(super::signatures::sign("b", "x")));
     acts.extend(super::keyring::every_act());
-    acts.push(ask(Request::Pause).asked_by(|| Caller::on(&h(1))));
+    acts.push(ask(Request::Pause).with_default_caller(|| Caller::on(&h(1))));
     let basis = Some(Basis { revision: Revision(39), active: Some(RolloutId(30)) });
     acts.extend([
         Act::Ask { service: web(), by: Operator { basis, ..by("because") }, request: Request::Rollback },
@@ -253,7 +253,7 @@ fn every_request() -> Vec<Request> {
         provenance: Provenance { git_rev: "1a2b".into(), ..Provenance::default() },
     };
     let channel = || "s3://releases/web".to_owned();
-    requests.push(Request::Follow(ChannelWord {
+    requests.push(Request::Follow(ChannelReading {
         channel: channel(),
         before: None,
         mark: "m1".into(),
@@ -261,7 +261,7 @@ fn every_request() -> Vec<Request> {
     }));
     let found = Found::Unfit { reason: "no path".into() };
     let before = Some("m1".to_owned());
-    requests.push(Request::Follow(ChannelWord { channel: channel(), before, mark: "m2".into(), found }));
+    requests.push(Request::Follow(ChannelReading { channel: channel(), before, mark: "m2".into(), found }));
     requests
 }
 

@@ -65,7 +65,7 @@ fn write(level: u32) -> (String, Fleet) {
     let (last, first): (Vec<Act>, Vec<Act>) =
         every_act().into_iter().partition(|act| matches!(act, Act::Depart { .. }));
     for act in first.into_iter().chain(last).filter(|act| !matches!(act, Act::RaiseLevel { .. })) {
-        lab.apply(if level == 1 { act } else { act.asked_by(|| Caller::on(&h(1))) });
+        lab.apply(if level == 1 { act } else { act.with_default_caller(|| Caller::on(&h(1))) });
     }
     let history =
         RECORD.with_borrow(|record| record.iter().map(|entry| line(entry) + "\n").collect::<String>());

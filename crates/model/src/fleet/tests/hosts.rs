@@ -39,10 +39,10 @@ fn a_word_of_an_earlier_run_that_comes_late_is_noticed() {
     };
     let mine = enrol("h1/second", 80);
     let since = mine.revision;
-    assert!(!mine.asks_who("h1/second", since));
-    assert!(!Assignment::default().asks_who("h1/second", since), "what is older says nothing");
-    assert!(enrol("h1/first", 81).asks_who("h1/second", since), "the fleet goes by the port of old");
-    assert!(!enrol("h1/third", 80).asks_who("h1/third", since));
+    assert!(!mine.needs_enrolment("h1/second", since));
+    assert!(!Assignment::default().needs_enrolment("h1/second", since), "what is older says nothing");
+    assert!(enrol("h1/first", 81).needs_enrolment("h1/second", since), "the fleet goes by the port of old");
+    assert!(!enrol("h1/third", 80).needs_enrolment("h1/third", since));
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn an_agent_that_does_not_know_what_is_switched_on_is_refused_and_changes_nothin
     for (host, level) in [(1, NEXT), (2, NEXT + 1)] {
         lab.apply(Act::Enrol(Enrolment { level, ..enrolment(host, &format!("state-{host}")) }));
     }
-    assert_eq!(lab.fleet.is_known(), Ok(()));
+    assert_eq!(lab.fleet.check_supported(), Ok(()));
     assert_eq!(lab.apply(Act::RaiseLevel { level: NEXT }), Reply::Done);
     let before = lab.fleet.clone();
     for old in [enrolment(1, "state-1"), enrolment(3, "state-3")] {
@@ -170,7 +170,7 @@ fn an_agent_that_does_not_know_what_is_switched_on_is_refused_and_changes_nothin
     assert_eq!(lab.fleet.hosts, before.hosts);
     assert_eq!(lab.fleet.events, before.events);
     // This build does not support the new level, so it must stop applying entries.
-    assert_eq!(lab.fleet.is_known(), Err(Outgrown { knows: SUPPORTED_LEVEL, at: NEXT }));
+    assert_eq!(lab.fleet.check_supported(), Err(UnsupportedLevel { knows: SUPPORTED_LEVEL, at: NEXT }));
     lab.apply(Act::Enrol(Enrolment { level: NEXT, ..enrolment(3, "state-3") }));
     assert!(lab.fleet.hosts.contains_key(&h(3)));
 }

@@ -1,7 +1,7 @@
 //! The keyring and replay protection.
 
 use super::*;
-use crate::key::{KeyId, Owner, PERSON_MS, Verified};
+use crate::key::{KeyId, Owner, USER_KEY_TTL_MS, Verified};
 
 fn key(number: u8) -> KeyId {
     KeyId([number; 32])
@@ -33,7 +33,7 @@ pub(super) fn every_act() -> Vec<Act> {
         Act::Key(KeyChange::Renew { old: key(1), new: key(4) }),
         Act::Key(KeyChange::Contest { host: h(1), key: key(5) }),
         Act::RequireTls { required: true, by: by("") }
-            .asked_by(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") }),
+            .with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") }),
     ]
 }
 
@@ -91,7 +91,7 @@ fn a_flood_of_keys_pushes_out_only_its_own_and_time_ends_none_of_a_host() {
         lab.apply(trust(number, job("busy"), number.into(), None));
     }
     assert_eq!(keys(&lab)[..4], [1, 2, 3, 73]);
-    lab.apply(trust(3, job("another"), 2 * PERSON_MS, None));
+    lab.apply(trust(3, job("another"), 2 * USER_KEY_TTL_MS, None));
     assert_eq!(keys(&lab), [1, 2, 3], "a key that has ended is free for another owner");
 }
 
@@ -99,7 +99,7 @@ fn a_flood_of_keys_pushes_out_only_its_own_and_time_ends_none_of_a_host() {
 fn a_token_and_a_signed_call_count_once_also_after_a_snapshot() {
     let mut lab = keyed();
     let restart = Act::Ask { service: web(), by: by(""), request: Request::Restart };
-    let restart = restart.asked_by(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
+    let restart = restart.with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
     assert_eq!(lab.apply(trust(3, job("ci"), 1, ticket())), Reply::Done);
     assert!(matches!(lab.apply(restart.clone()), Reply::Accepted(_)));
     lab.fleet = serde_json::from_str(&serde_json::to_string(&lab.fleet).unwrap()).unwrap();
@@ -108,7 +108,7 @@ fn a_token_and_a_signed_call_count_once_also_after_a_snapshot() {
 
     let mut lab = keyed();
     let pause = Act::Ask { service: web(), by: by(""), request: Request::Pause };
-    let pause = pause.asked_by(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
+    let pause = pause.with_default_caller(|| Caller { ticket: ticket(), ..Caller::new("aws", "ann") });
     assert_eq!(lab.apply(pause.clone()), Reply::Refused(Refusal::NoRollout));
     lab.push("b");
     assert_refused(&lab.apply(pause), "not allowed");

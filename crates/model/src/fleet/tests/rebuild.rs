@@ -8,7 +8,7 @@ use super::*;
 fn rebuilt(lab: &mut Lab) {
     let last = lab.fleet.revision;
     let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("a zone burned") };
-    lab.fleet.rebuild(Rebuilding {
+    lab.fleet.rebuild(RebuildParams {
         from,
         newest: Incarnation(1),
         drawn: 5,
@@ -41,7 +41,7 @@ fn revisions_and_fences_are_newer_than_any_that_the_lost_majority_can_have_used(
     let again = lab.fleet.revision;
     rebuilt(&mut lab);
     assert!(again < lab.fleet.revision);
-    assert_eq!(lab.fleet.incarnation.lives(), 3);
+    assert_eq!(lab.fleet.incarnation.counter(), 3);
     let clusters: Vec<_> = lab.fleet.predecessors.iter().map(|known| known.last).collect();
     assert_eq!(clusters, [revision, again]);
 
@@ -55,7 +55,7 @@ fn revisions_and_fences_are_newer_than_any_that_the_lost_majority_can_have_used(
     lab.end_wave();
     lab.wave(&[3]);
     lab.grant(3).unwrap();
-    assert!(old < lab.fence(3) && lab.fence(3).incarnation.lives() == 3, "{}", lab.fence(3));
+    assert!(old < lab.fence(3) && lab.fence(3).incarnation.counter() == 3, "{}", lab.fence(3));
 }
 
 #[test]
@@ -63,14 +63,14 @@ fn an_incarnation_that_was_seen_elsewhere_is_not_used_again() {
     let mut lab = Lab::serving(3);
     let from =
         Predecessor { cluster: "c1-x".parse().unwrap(), last: Revision(9), host: h(1), by: by("again") };
-    lab.fleet.rebuild(Rebuilding {
+    lab.fleet.rebuild(RebuildParams {
         from,
         newest: Incarnation(7),
         drawn: 1,
         gone: BTreeSet::new(),
         at: WallTime(2000),
     });
-    assert!(Incarnation(7) < lab.fleet.incarnation && lab.fleet.incarnation.lives() == 8);
+    assert!(Incarnation(7) < lab.fleet.incarnation && lab.fleet.incarnation.counter() == 8);
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn two_that_are_rebuilt_from_one_never_give_the_same_fence_and_a_host_of_either_
         let last = lab.fleet.revision;
         let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(1), by: by("a half") };
         let (newest, gone) = (Incarnation(1), BTreeSet::new());
-        lab.fleet.rebuild(Rebuilding { from, newest, drawn, gone, at: WallTime(2000) });
+        lab.fleet.rebuild(RebuildParams { from, newest, drawn, gone, at: WallTime(2000) });
         for host in 1..=3 {
             lab.availability(host, Availability::In, Cause::Surroundings);
         }
@@ -111,7 +111,7 @@ fn two_that_are_rebuilt_from_one_never_give_the_same_fence_and_a_host_of_either_
     // The two clusters still issue distinct fences afterwards.
     let mut theirs = theirs;
     theirs.apply(Act::Enrol(Enrolment { obeyed: Some(old.incarnation.next(0)), ..enrolment(2, "state-2") }));
-    assert!(theirs.fleet.incarnation.drawn() != now.drawn(), "{:?}", theirs.fleet.incarnation);
+    assert!(theirs.fleet.incarnation.nonce() != now.nonce(), "{:?}", theirs.fleet.incarnation);
 }
 
 #[test]
@@ -244,7 +244,7 @@ fn a_host_whose_disk_is_gone_holds_nothing_and_its_name_may_be_given_to_another(
     let last = lab.fleet.revision;
     let from = Predecessor { cluster: "c1-x".parse().unwrap(), last, host: h(4), by: by("all disks burned") };
     let gone = BTreeSet::from([h(1), h(9)]);
-    lab.fleet.rebuild(Rebuilding { from, newest: Incarnation(1), drawn: 5, gone, at: WallTime(2000) });
+    lab.fleet.rebuild(RebuildParams { from, newest: Incarnation(1), drawn: 5, gone, at: WallTime(2000) });
     assert!(lab.fleet.hosts[&h(1)].departed.is_some());
     let holders: Vec<_> = lab.fleet.present().map(|(host, _)| host.clone()).collect();
     assert_eq!(holders, [h(2), h(3), h(4), h(5)]);

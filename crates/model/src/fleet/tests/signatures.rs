@@ -23,8 +23,8 @@ fn pushed() -> Lab {
 }
 
 fn sign_via(agent: u32, caller: u32, text: &str, sequence: u64) -> Command {
-    let act =
-        Act::Ask { service: web(), by: by(""), request: sign("b", text) }.asked_by(|| Caller::on(&h(caller)));
+    let act = Act::Ask { service: web(), by: by(""), request: sign("b", text) }
+        .with_default_caller(|| Caller::on(&h(caller)));
     Command { proposer: format!("h{agent}/run"), sequence, at: WallTime(1), act }
 }
 

@@ -11,11 +11,11 @@ use crate::{
     ReleaseId, Timestamp,
     fleet::Availability,
     host::{
-        Denied, Effect, FaultKind, FaultSeen, Host, Observation, Side, Step, TargetHealth,
+        Denied, Effect, FaultKind, Host, Observation, ObservedFault, Side, Step, TargetHealth,
         change::{DRAIN_MARGIN, REPEAT_AFTER},
+        format_duration,
         observation::{MIN_POLL_INTERVAL, Wait},
         retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
-        words,
     },
 };
 
@@ -192,7 +192,7 @@ impl Host {
         (self.retirement()? == Retirement::Idle).then(|| self.other_wait.reaches(self.policy().settle))
     }
 
-    pub(crate) fn on_other_left(&mut self, result: Result<Option<Duration>, FaultSeen>, now: Timestamp) {
+    pub(crate) fn on_other_left(&mut self, result: Result<Option<Duration>, ObservedFault>, now: Timestamp) {
         match result {
             Ok(drain) => {
                 self.calls.other_act.succeeded();
@@ -213,7 +213,11 @@ impl Host {
         }
     }
 
-    pub(crate) fn on_other_standing_read(&mut self, result: Result<TargetHealth, FaultSeen>, now: Timestamp) {
+    pub(crate) fn on_other_standing_read(
+        &mut self,
+        result: Result<TargetHealth, ObservedFault>,
+        now: Timestamp,
+    ) {
         let standing = match result {
             Ok(standing) => standing,
             Err(fault) => {
@@ -281,7 +285,7 @@ impl Host {
             format!(
                 "{} has not drained within {}: check whether something keeps registering its port",
                 other.release,
-                words(limit)
+                format_duration(limit)
             )
         })
     }

@@ -13,7 +13,7 @@ use std::{
 use crate::{
     Release, ReleaseId, Timestamp,
     fleet::{Availability, ChangeGrant, Order, ServiceAssignment},
-    host::{Effect, Host, Outlook, Ticket},
+    host::{Effect, Host, PrestartResult, Ticket},
 };
 
 /// Interval between checks while there is no obstacle.
@@ -40,7 +40,7 @@ pub(crate) struct Prestart {
 struct LastCheck {
     at: Timestamp,
     checked: BTreeSet<ReleaseId>,
-    outlook: Outlook,
+    outlook: PrestartResult,
 }
 
 impl Prestart {
@@ -94,7 +94,7 @@ impl Host {
         self.calls.prestart.sent(ticket);
         let first = self.ledger.serving.is_none() && self.nothing_runs();
         let beside = self.expects_overlap().then_some(if urgent { Duration::ZERO } else { MAX_SETTINGS_AGE });
-        self.emit_front(Effect::LookAhead { ticket, releases, first, beside });
+        self.emit_front(Effect::PrestartCheck { ticket, releases, first, beside });
     }
 
     /// Discards the last result and checks again. Needed when the order changes or the other side becomes empty.
@@ -126,7 +126,7 @@ impl Host {
             .any(|id| !assigned.staged.contains(id) && self.is_staged(id) && !self.prestart.has_checked(id))
     }
 
-    pub(crate) fn on_prestart_checked(&mut self, ticket: Ticket, outlook: Outlook, now: Timestamp) {
+    pub(crate) fn on_prestart_checked(&mut self, ticket: Ticket, outlook: PrestartResult, now: Timestamp) {
         if !self.calls.prestart.answered(ticket) {
             return;
         }
@@ -135,7 +135,7 @@ impl Host {
             self.prestart.last_check = None;
             return;
         }
-        match (outlook == Outlook::default(), &self.ledger.serving) {
+        match (outlook == PrestartResult::default(), &self.ledger.serving) {
             (false, _) => self.calls.prestart.schedule(now + BLOCKED_CHECK_INTERVAL),
             (true, Some(_)) => self.calls.prestart.schedule(now + CHECK_INTERVAL),
             // There is nothing to check until a release is staged.
@@ -149,7 +149,7 @@ impl Host {
     }
 
     /// The last result, or `None` during a change.
-    pub(crate) fn prestart_result(&self) -> Option<&Outlook> {
+    pub(crate) fn prestart_result(&self) -> Option<&PrestartResult> {
         self.prestart.last_check.as_ref().filter(|_| self.ledger.change.is_none()).map(|found| &found.outlook)
     }
 

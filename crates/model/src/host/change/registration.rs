@@ -5,7 +5,7 @@ use std::time::Duration;
 use crate::{
     Timestamp,
     host::{
-        FaultKind, FaultSeen, Host, Step, TargetHealth, Ticket,
+        FaultKind, Host, ObservedFault, Step, TargetHealth, Ticket,
         observation::{Denial, MIN_POLL_INTERVAL},
         retries::BALANCER_BACKOFF,
     },
@@ -45,7 +45,7 @@ impl Host {
     pub(crate) fn on_left(
         &mut self,
         ticket: Ticket,
-        result: Result<Option<Duration>, FaultSeen>,
+        result: Result<Option<Duration>, ObservedFault>,
         now: Timestamp,
     ) {
         if !self.calls.act.answered(ticket) {
@@ -62,13 +62,13 @@ impl Host {
         self.on_registration_result(result.map(drop), now);
     }
 
-    pub(crate) fn on_joined(&mut self, ticket: Ticket, result: Result<(), FaultSeen>, now: Timestamp) {
+    pub(crate) fn on_joined(&mut self, ticket: Ticket, result: Result<(), ObservedFault>, now: Timestamp) {
         if self.calls.act.answered(ticket) {
             self.on_registration_result(result, now);
         }
     }
 
-    fn on_registration_result(&mut self, result: Result<(), FaultSeen>, now: Timestamp) {
+    fn on_registration_result(&mut self, result: Result<(), ObservedFault>, now: Timestamp) {
         match result {
             Ok(()) => {
                 self.calls.act.succeeded();

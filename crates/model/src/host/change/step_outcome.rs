@@ -6,9 +6,9 @@ use crate::{
     host::{
         Change, Exit, Host, Phase, Step, TargetHealth,
         change::{Outcome, WayBack},
+        format_duration,
         observation::{Liveness, describe_standing},
         retries::Call,
-        words,
     },
 };
 
@@ -169,7 +169,7 @@ impl Host {
             };
             return Some(Outcome::GaveUp(format!(
                 "the drain was not over at its deadline of {}: {state}",
-                words(limit)
+                format_duration(limit)
             )));
         }
         self.nothing_runs().then_some(Outcome::Done)
@@ -182,7 +182,7 @@ impl Host {
         let limit = self.stop_limit();
         if self.has_elapsed(limit, now) && !change.is_stuck() && !self.needs_final_check(change, now) {
             let why = self.calls.act.fault().unwrap_or("no answer from the supervisor");
-            let reason = format!("not stopped within {}: {why}", words(limit));
+            let reason = format!("not stopped within {}: {why}", format_duration(limit));
             return Some(change.failed(Cause::Surroundings, reason));
         }
         self.judge_denial(change)
@@ -209,9 +209,10 @@ impl Host {
         let limit = self.policy().deadlines.healthy;
         if self.has_elapsed(limit, now) && !change.is_stuck() && !self.needs_final_check(change, now) {
             let why = self.calls.act.fault().unwrap_or("no answer from the supervisor");
-            return Some(
-                change.failed(Cause::Surroundings, format!("not started within {}: {why}", words(limit))),
-            );
+            return Some(change.failed(
+                Cause::Surroundings,
+                format!("not started within {}: {why}", format_duration(limit)),
+            ));
         }
         self.judge_denial(change)
     }
@@ -252,7 +253,7 @@ impl Host {
             return None;
         }
         let why = call.fault().unwrap_or("no answer");
-        let reason = format!("{what} for {}: {why}{}", words(limit), self.wait.frozen.suffix());
+        let reason = format!("{what} for {}: {why}{}", format_duration(limit), self.wait.frozen.suffix());
         Some(change.failed(Cause::Surroundings, reason))
     }
 
@@ -284,7 +285,7 @@ impl Host {
         }
         let why = self.wait.probe_error.as_deref().unwrap_or("no answer yet");
         let frozen = &self.wait.frozen;
-        let (deadline, meanwhile) = (words(limit), frozen.suffix());
+        let (deadline, meanwhile) = (format_duration(limit), frozen.suffix());
         let reason = format!("the probe did not pass until its deadline of {deadline}: {why}{meanwhile}");
         Some(change.failed(frozen.attribute(Cause::Release, limit, now), reason))
     }
@@ -307,7 +308,7 @@ impl Host {
         let (says, meanwhile) = (describe_standing(standing), frozen.suffix());
         let reason = format!(
             "not in service until the deadline of {}: the balancer says {says}{meanwhile}",
-            words(limit)
+            format_duration(limit)
         );
         Some(change.failed(frozen.attribute(standing.cause(), limit, now), reason))
     }

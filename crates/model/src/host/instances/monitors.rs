@@ -9,7 +9,7 @@ use crate::{
     Timestamp,
     fleet::Cause,
     host::{
-        Change, Effect, Event, Host, Instances, Miss, Process, Step, TargetHealth,
+        Change, Effect, Event, Host, Instances, ProbeError, Process, Step, TargetHealth,
         change::{Outcome, SOAK_PROBE_FAILURES},
         observation::{Liveness, describe_standing},
         retries::{BALANCER_BACKOFF, Call, KEEPER_BACKOFF},
@@ -117,11 +117,13 @@ impl Host {
             Event::Probed { ticket, result } if monitor.probe.answered(*ticket) => {
                 match result {
                     Ok(()) => monitor.probe_failures = None,
-                    Err(Miss::Service(why)) => {
+                    Err(ProbeError::Service(why)) => {
                         monitor.probe_failures =
                             Some(extend_streak(monitor.probe_failures.take(), why.clone()));
                     }
-                    Err(Miss::Unasked(why)) => monitor.probe.failed(why.clone(), now, KEEPER_BACKOFF, seed),
+                    Err(ProbeError::NotRun(why)) => {
+                        monitor.probe.failed(why.clone(), now, KEEPER_BACKOFF, seed)
+                    }
                 }
                 monitor.probe.schedule(now + PROBE_INTERVAL);
                 true

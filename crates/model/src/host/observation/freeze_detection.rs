@@ -12,7 +12,7 @@ use std::time::Duration;
 use crate::{
     Timestamp,
     fleet::Cause,
-    host::{Freezes, Host, Step, words},
+    host::{Freezes, Host, Step, format_duration},
 };
 
 /// An agent that misses a deadline by more than this counts as frozen.
@@ -43,7 +43,7 @@ impl Freezes {
 
     /// A message suffix with the number and total duration of freezes. Empty if there were none.
     pub(crate) fn suffix(&self) -> String {
-        let length = words(self.length);
+        let length = format_duration(self.length);
         match self.times {
             0 => String::new(),
             1 => format!("; the host was frozen for {length} meanwhile"),
@@ -144,14 +144,17 @@ impl Host {
                 // These are minimum durations. Unobserved time does not count as soaked, and in-flight work made no progress.
                 self.wait.skip(gap);
             }
-            self.log(format!("frozen for {} once more: too often for that time not to count", words(gap)));
+            self.log(format!(
+                "frozen for {} once more: too often for that time not to count",
+                format_duration(gap)
+            ));
             return self.persist_freezes(counted);
         }
         frozen.grace_since = Some(now);
         if step == Some(Step::Soaking) {
             frozen.soak_paused_at = frozen.soak_paused_at.map(|since| since + gap).or(Some(now));
         }
-        self.log(format!("frozen for {}: that time does not count", words(gap)));
+        self.log(format!("frozen for {}: that time does not count", format_duration(gap)));
         self.wait.skip(gap);
         if matches!(step, Some(Step::Probing | Step::Joining)) {
             self.restart_deadline(now);

@@ -6,7 +6,7 @@ use crate::{
     ReleaseId, Timestamp,
     fleet::Cause,
     host::{
-        Exit, FaultSeen, Host, Miss, Observation, Process, Step, TargetHealth, Ticket,
+        Exit, Host, Observation, ObservedFault, ProbeError, Process, Step, TargetHealth, Ticket,
         observation::{FreezeState, Liveness},
         retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
     },
@@ -159,7 +159,7 @@ impl Host {
     pub(crate) fn on_observed(
         &mut self,
         ticket: Ticket,
-        result: Result<Observation, FaultSeen>,
+        result: Result<Observation, ObservedFault>,
         now: Timestamp,
     ) {
         if !self.calls.observe.answered(ticket) {
@@ -230,7 +230,7 @@ impl Host {
         &mut self,
         ticket: Ticket,
         age: Duration,
-        result: Result<TargetHealth, FaultSeen>,
+        result: Result<TargetHealth, ObservedFault>,
         now: Timestamp,
     ) {
         if !self.calls.standing.answered(ticket) {
@@ -274,15 +274,15 @@ impl Host {
         }
     }
 
-    pub(crate) fn on_probed(&mut self, ticket: Ticket, result: Result<(), Miss>, now: Timestamp) {
+    pub(crate) fn on_probed(&mut self, ticket: Ticket, result: Result<(), ProbeError>, now: Timestamp) {
         if !self.calls.probe.answered(ticket) {
             return;
         }
         let result = match result {
             Ok(()) => Ok(()),
-            Err(Miss::Service(why)) => Err(why),
+            Err(ProbeError::Service(why)) => Err(why),
             // The probe did not run, so it counts as neither a pass nor a failure.
-            Err(Miss::Unasked(why)) => {
+            Err(ProbeError::NotRun(why)) => {
                 return self.calls.probe.failed(why, now, KEEPER_BACKOFF, self.setup.seed);
             }
         };

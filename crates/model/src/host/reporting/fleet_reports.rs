@@ -6,7 +6,7 @@ use super::output_tails::Tail;
 use crate::{
     Fence, ReleaseId, Timestamp,
     fleet::{Availability, ChangeGrant, Overlap, PhaseKind, Report, ServiceAssignment},
-    host::{Answer, Effect, GRANT_FRESH, Host, PendingReport, Phase, ReportId, Side, change::Clearance},
+    host::{Answer, Effect, Host, MAX_GRANT_AGE, PendingReport, Phase, ReportId, Side, change::Clearance},
 };
 
 /// A report is sent without the program's output if reading that takes longer than this.
@@ -348,7 +348,7 @@ impl Host {
         self.reports.confirmed = Some((fence, first));
         let grant = self.grant_to_begin().filter(|grant| grant.fence == fence && !grant.revert);
         match grant.filter(|grant| self.order_of(grant).first() == first && !self.awaits_free_side(grant)) {
-            Some(grant) if took <= GRANT_FRESH => self.begin(grant, false, now),
+            Some(grant) if took <= MAX_GRANT_AGE => self.begin(grant, false, now),
             Some(_) => {
                 self.log(format!("permission to start change {fence} took {took:?}: requesting it again"));
             }

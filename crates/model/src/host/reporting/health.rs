@@ -80,7 +80,7 @@ impl Host {
             crash_loop: self.watch.restarts.is_loop(now),
             instances: processes.iter().map(instance).collect(),
             instances_wanted: (wanted as usize != processes.len()).then_some(wanted),
-            ready: ready.filter(|_| self.setup.asks_ready),
+            ready: ready.filter(|_| self.setup.notifies_ready),
             status,
             probe: self.seen.probe.as_ref().map(|(at, result)| Probe {
                 passed: result.is_ok(),

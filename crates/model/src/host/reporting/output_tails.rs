@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     Fence, Timestamp,
     fleet::Report,
-    host::{Effect, FaultSeen, Host, ReportId, Side, TAIL_LIMIT_BYTES, Ticket},
+    host::{Effect, Host, ObservedFault, ReportId, Side, TAIL_LIMIT_BYTES, Ticket},
 };
 
 /// A pending read of program output to attach to a report.
@@ -37,7 +37,7 @@ impl Host {
         self.reports.tails.iter().any(|tail| tail.ticket.is_some() && now < tail.until)
     }
 
-    pub(crate) fn on_tail_read(&mut self, ticket: Ticket, result: Result<String, FaultSeen>) {
+    pub(crate) fn on_tail_read(&mut self, ticket: Ticket, result: Result<String, ObservedFault>) {
         let Some(at) = self.reports.tails.iter().position(|tail| tail.ticket == Some(ticket)) else { return };
         let id = self.reports.tails.swap_remove(at).report;
         let text = match result {

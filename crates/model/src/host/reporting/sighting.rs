@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, ReleaseId, Revision, StageProgress, Timestamp,
     fleet::{Availability, PhaseKind},
-    host::{Change, Health, Host, Phase, Process, Step, TargetHealth, observation::describe_standing, words},
+    host::{
+        Change, Health, Host, Phase, Process, Step, TargetHealth, format_duration,
+        observation::describe_standing,
+    },
 };
 
 const OTHER_DRAIN: &str = "the other port to drain";
@@ -147,7 +150,7 @@ impl Host {
         };
         let staging = || {
             let (release, trouble) = self.staging.failed.iter().next()?;
-            let again = words(trouble.retry_at.since(now));
+            let again = format_duration(trouble.retry_at.since(now));
             Some(format!("{release} is not staged: {}; retrying in {again}", trouble.reason))
         };
         calls
@@ -216,7 +219,7 @@ impl Host {
             Some(left) => {
                 // Round up, because this is an upper bound.
                 let left = Duration::from_secs(left.as_secs() + u64::from(left.subsec_nanos() != 0));
-                format!("{what}, up to {} left{frozen}", words(left))
+                format!("{what}, up to {} left{frozen}", format_duration(left))
             }
             None => format!("{what}{frozen}"),
         })

@@ -4,14 +4,14 @@ use super::{
     process::{Behaviour, GOOD},
     *,
 };
-use crate::{fleet::Report, host::Outlook};
+use crate::{fleet::Report, host::PrestartResult};
 
-fn of_host(why: &str) -> Outlook {
-    Outlook { host: Some(why.to_owned()), ..Outlook::default() }
+fn of_host(why: &str) -> PrestartResult {
+    PrestartResult { host: Some(why.to_owned()), ..PrestartResult::default() }
 }
 
-fn of_release(id: &str, why: &str) -> Outlook {
-    Outlook { beside: None, host: None, releases: [(release(id).id, why.to_owned())].into() }
+fn of_release(id: &str, why: &str) -> PrestartResult {
+    PrestartResult { beside: None, host: None, releases: [(release(id).id, why.to_owned())].into() }
 }
 
 /// The reasons in all `NotStaged` and `Abandoned` reports.
@@ -46,7 +46,7 @@ fn a_release_that_this_host_cannot_start_does_not_count_as_staged_until_it_can()
         let trouble = world.host.sighting(world.now).trouble;
         assert_eq!(trouble.as_deref(), Some("no environment file"), "without a push it says so itself");
         wants(&mut world, &["b"]);
-        world.outlook = Outlook::default();
+        world.outlook = PrestartResult::default();
         assert!(
             world.run_until(secs(5), |world| world.report_count("staged b") == 1),
             "{:?}",
@@ -88,7 +88,7 @@ fn what_was_put_in_the_way_after_staging_is_seen_before_the_host_leaves() {
         assert_eq!((world.report_names(), reasons(&world)), (vec!["abandoned".to_owned()], vec![why]));
         assert_eq!(world.acts, [""; 0], "nothing was touched");
         world.clear_history();
-        world.outlook = Outlook::default();
+        world.outlook = PrestartResult::default();
         world.grant(grant(6, Some("a"), Some("b")));
         world.run(secs(120));
         assert_eq!(world.report_count("changed"), 1, "{:?}", world.report_names());

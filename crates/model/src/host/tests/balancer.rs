@@ -3,7 +3,7 @@
 use super::world::World;
 use crate::{
     Timestamp,
-    host::{FaultKind, FaultSeen, Process, TargetHealth},
+    host::{FaultKind, ObservedFault, Process, TargetHealth},
 };
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -37,9 +37,12 @@ impl World {
         }
     }
 
-    pub(super) fn check_balancer_api(&self) -> Result<(), FaultSeen> {
+    pub(super) fn check_balancer_api(&self) -> Result<(), ObservedFault> {
         if self.now < self.api_down_until {
-            return Err(FaultSeen { kind: FaultKind::Throttled, text: "ask the balancer: slow down".into() });
+            return Err(ObservedFault {
+                kind: FaultKind::Throttled,
+                text: "ask the balancer: slow down".into(),
+            });
         }
         Ok(())
     }

@@ -44,7 +44,7 @@ use crate::{
 const SETUP: Setup = Setup {
     headful: false,
     probe: false,
-    asks_ready: false,
+    notifies_ready: false,
     instances: 1,
     instances_at_once: None,
     beside: None,

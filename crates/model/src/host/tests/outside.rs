@@ -7,7 +7,7 @@ use crate::{
     Fence, Release, ReleaseId,
     fleet::{Availability, PhaseKind, Report},
     host::{
-        Answer, Denied, Effect, Event, Exit, FaultKind, FaultSeen, MigrationRun, Observation, Process,
+        Answer, Denied, Effect, Event, Exit, FaultKind, MigrationRun, Observation, ObservedFault, Process,
         ReportId, Stored, TargetHealth,
     },
 };
@@ -39,7 +39,7 @@ impl World {
             }
             Effect::QueryStaged { ticket } => {
                 let text = "list the store: no such file".to_owned();
-                let gone = FaultSeen { kind: FaultKind::Transient, text };
+                let gone = ObservedFault { kind: FaultKind::Transient, text };
                 let result = if self.store_is_gone { Err(gone) } else { Ok(self.staged.clone()) };
                 self.later(5, Event::StagedRead { ticket, result });
             }
@@ -53,9 +53,9 @@ impl World {
                 self.staged.retain(|release| keep.contains(release));
                 self.later(5, Event::Collected { ticket, result: Ok(removed) });
             }
-            Effect::LookAhead { ticket, .. } => {
+            Effect::PrestartCheck { ticket, .. } => {
                 let outlook = self.outlook.clone();
-                self.later(self.prestart_check_ms, Event::LookedAhead { ticket, outlook });
+                self.later(self.prestart_check_ms, Event::PrestartChecked { ticket, outlook });
             }
             Effect::Leave { ticket, next } => {
                 self.next = next;
@@ -70,9 +70,9 @@ impl World {
         }
     }
 
-    fn query_supervisor(&self) -> Result<Observation, FaultSeen> {
+    fn query_supervisor(&self) -> Result<Observation, ObservedFault> {
         let text = "connect to the keeper of web: too many open files".to_owned();
-        let fault = FaultSeen { kind: FaultKind::Transient, text };
+        let fault = ObservedFault { kind: FaultKind::Transient, text };
         if self.supervisor_is_gone { Err(fault) } else { Ok(self.observed()) }
     }
 
@@ -121,21 +121,21 @@ impl World {
         }
     }
 
-    fn stage(&mut self, release: Release) -> Result<(), FaultSeen> {
+    fn stage(&mut self, release: Release) -> Result<(), ObservedFault> {
         self.acts.push(format!("stage {}", release.id));
         if 0 < self.stage_faults {
             self.stage_faults -= 1;
             let text = format!("fetch: no route {}", self.stage_faults / 2);
-            return Err(FaultSeen { kind: FaultKind::Transient, text });
+            return Err(ObservedFault { kind: FaultKind::Transient, text });
         }
         self.staged.insert(release.id);
         Ok(())
     }
 
-    fn leave(&mut self) -> Result<(), FaultSeen> {
+    fn leave(&mut self) -> Result<(), ObservedFault> {
         self.check_balancer_api()?;
         if let Some(kind) = self.leave_fault {
-            return Err(FaultSeen { kind, text: "deregister: access denied".into() });
+            return Err(ObservedFault { kind, text: "deregister: access denied".into() });
         }
         self.acts.push("leave".into());
         if let Registration::Joined(_) = self.registration {
@@ -144,7 +144,7 @@ impl World {
         Ok(())
     }
 
-    fn join(&mut self) -> Result<(), FaultSeen> {
+    fn join(&mut self) -> Result<(), ObservedFault> {
         assert!(self.is_healthy() || self.setup.probe, "P4: joined without a process");
         self.check_balancer_api()?;
         self.acts.push("join".into());
@@ -199,7 +199,7 @@ impl World {
         }
         if !self.staged.contains(&id) {
             let text = format!("verify {id}: it is not there");
-            return Err(Denied::Fault(FaultSeen { kind: FaultKind::Permanent, text }));
+            return Err(Denied::Fault(ObservedFault { kind: FaultKind::Permanent, text }));
         }
         self.acts.push(format!("start {id}"));
         self.keep = false;

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     Fence, ReleaseId, Timestamp,
-    host::{Event, Exit, Miss, Observation, Process},
+    host::{Event, Exit, Observation, ProbeError, Process},
 };
 
 /// How a release behaves once it is started.
@@ -141,11 +141,11 @@ impl World {
         }
     }
 
-    pub(super) fn probe(&self) -> Result<(), Miss> {
+    pub(super) fn probe(&self) -> Result<(), ProbeError> {
         match self.keeper_is_silent {
-            true => Err(Miss::Unasked("observe through the keeper of web: no answer".to_owned())),
+            true => Err(ProbeError::NotRun("observe through the keeper of web: no answer".to_owned())),
             false if self.is_healthy() => Ok(()),
-            false => Err(Miss::Service("connection refused".to_owned())),
+            false => Err(ProbeError::Service("connection refused".to_owned())),
         }
     }
 }

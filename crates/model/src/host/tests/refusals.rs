@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     fleet::{Cause, Failure, MigrationEnd, Report},
-    host::{Denied, FaultKind, FaultSeen, Process},
+    host::{Denied, FaultKind, ObservedFault, Process},
 };
 
 fn settled(world: &World) -> bool {
@@ -14,7 +14,7 @@ fn settled(world: &World) -> bool {
 }
 
 fn fault(kind: FaultKind) -> Denied {
-    Denied::Fault(FaultSeen { kind, text: "ask the keeper: no".to_owned() })
+    Denied::Fault(ObservedFault { kind, text: "ask the keeper: no".to_owned() })
 }
 
 fn failure(world: &World) -> Option<&Failure> {

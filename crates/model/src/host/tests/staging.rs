@@ -100,7 +100,7 @@ fn what_was_collected_while_the_store_was_asked_is_not_here() {
 #[test]
 fn a_new_signature_ends_the_pause_also_when_it_comes_during_an_attempt() {
     use crate::{
-        host::{FaultKind, FaultSeen},
+        host::{FaultKind, ObservedFault},
         signature::Signature,
     };
     let signed = |host: &mut Host, count| {
@@ -111,7 +111,7 @@ fn a_new_signature_ends_the_pause_also_when_it_comes_during_an_attempt() {
         staging(&host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2)))
     };
     let fails = |host: &mut Host, ticket| {
-        let result = Err(FaultSeen { kind: FaultKind::Permanent, text: "too few".into() });
+        let result = Err(ObservedFault { kind: FaultKind::Permanent, text: "too few".into() });
         staging(&host.handle(Event::StageEnded { ticket, result }, Timestamp(2)))
     };
     let host = &mut host_with_staged(&[]);

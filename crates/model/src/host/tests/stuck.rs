@@ -4,7 +4,7 @@ use super::{
     process::{Behaviour, GOOD},
     *,
 };
-use crate::host::{Denied, FaultKind, FaultSeen, Phase, Process};
+use crate::host::{Denied, FaultKind, ObservedFault, Phase, Process};
 
 /// The error that leaves these hosts stuck.
 const WHY: &str = "run a: no such file";
@@ -35,8 +35,8 @@ fn denied(setup: Setup, a: Behaviour, again: Vec<Denied>) -> World {
     world
 }
 
-fn fault() -> FaultSeen {
-    FaultSeen { kind: FaultKind::Transient, text: "ask the keeper: no".into() }
+fn fault() -> ObservedFault {
+    ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: no".into() }
 }
 
 fn why(world: &World) -> Option<&str> {

@@ -7,7 +7,7 @@ use super::{
 use crate::{
     Incarnation,
     fleet::{Cause, Failure, Report},
-    host::{Denied, Exit, FaultKind, FaultSeen, MigrationProgress, Process},
+    host::{Denied, Exit, FaultKind, MigrationProgress, ObservedFault, Process},
 };
 
 const UNHEALTHY: Behaviour = Behaviour { healthy: None, ..GOOD };
@@ -94,7 +94,8 @@ fn a_release_that_ends_before_its_start_is_answered_has_failed_while_it_was_star
 #[test]
 fn a_start_that_is_never_answered_well_ends_at_its_deadline() {
     let mut world = serving(HEADFUL, Some("a"));
-    let no = || Denied::Fault(FaultSeen { kind: FaultKind::Transient, text: "ask the keeper: no".into() });
+    let no =
+        || Denied::Fault(ObservedFault { kind: FaultKind::Transient, text: "ask the keeper: no".into() });
     world.injected_errors = (0..200).map(|_| ("start", no())).collect();
     world.change(Some("a"), Some("b"));
     assert!(world.run_until(secs(90), |world| failure(world).is_some()), "{}", waits_for(&world));

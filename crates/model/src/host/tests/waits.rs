@@ -3,7 +3,7 @@
 use super::*;
 use crate::{
     Timestamp,
-    host::{Denied, Event, FaultKind, FaultSeen, Miss, Stored, Ticket, words},
+    host::{Denied, Event, FaultKind, ObservedFault, ProbeError, Stored, Ticket, format_duration},
 };
 
 #[test]
@@ -11,7 +11,7 @@ fn durations_are_written_for_people() {
     for (ms, text) in
         [(250, "250ms"), (5_000, "5s"), (90_000, "1m 30s"), (600_000, "10m"), (7_380_000, "2h 3m")]
     {
-        assert_eq!(words(Duration::from_millis(ms)), text);
+        assert_eq!(format_duration(Duration::from_millis(ms)), text);
     }
 }
 
@@ -33,7 +33,7 @@ fn until_the_supervisor_has_said_what_runs_nothing_else_is_done() {
     let assignment = Box::new(ServiceAssignment { change, ..idle_assignment(Some("a")) });
     let effects = host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(1));
     assert_eq!(effects, []);
-    let fault = FaultSeen { kind: FaultKind::Transient, text: "reach the keeper: refused".into() };
+    let fault = ObservedFault { kind: FaultKind::Transient, text: "reach the keeper: refused".into() };
     let effects = host.handle(Event::Observed { ticket: Ticket(1), result: Err(fault) }, Timestamp(2));
     assert_eq!(effects, []);
     let trouble = host.sighting(Timestamp(2)).trouble;
@@ -52,7 +52,7 @@ fn answers_with_old_tickets_are_dropped_in_every_phase() {
         for event in [
             Event::Left { ticket, result: Ok(Some(Duration::from_secs(9))) },
             Event::Joined { ticket, result: Ok(()) },
-            Event::Probed { ticket, result: Err(Miss::Service("late".into())) },
+            Event::Probed { ticket, result: Err(ProbeError::Service("late".into())) },
             Event::StandingRead {
                 ticket,
                 age: Duration::ZERO,

@@ -9,7 +9,9 @@ use super::{balancer::Registration, fence, grant, process::Behaviour};
 use crate::{
     Fence, ReleaseId, Revision, Timestamp,
     fleet::{ChangeGrant, MigrationGrant, Report, ServiceAssignment},
-    host::{Denied, Event, FaultKind, Host, Ledger, MigrationRun, Outlook, Process, Setup, TargetHealth},
+    host::{
+        Denied, Event, FaultKind, Host, Ledger, MigrationRun, PrestartResult, Process, Setup, TargetHealth,
+    },
 };
 
 pub(super) enum Scheduled {
@@ -69,7 +71,7 @@ pub(super) struct World {
     pub(super) staged: BTreeSet<ReleaseId>,
     pub(super) stage_faults: u32,
     /// The result of prestart checks.
-    pub(super) outlook: Outlook,
+    pub(super) outlook: PrestartResult,
     /// Listing the store fails.
     pub(super) store_is_gone: bool,
     /// The number of migrate calls that succeed without starting anything.
@@ -133,7 +135,7 @@ impl World {
             unused_until: Timestamp(0),
             staged,
             stage_faults: 0,
-            outlook: Outlook::default(),
+            outlook: PrestartResult::default(),
             store_is_gone: false,
             migrations_forgotten: 0,
             partitioned: false,

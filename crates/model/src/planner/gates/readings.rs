@@ -176,12 +176,12 @@ impl Readings {
 
 impl Sightings {
     /// Records the state of a window.
-    pub fn see_window(&mut self, window: &Window, reading: WindowReading, now: Timestamp) {
+    pub fn record_window(&mut self, window: &Window, reading: WindowReading, now: Timestamp) {
         self.readings.windows.insert(window.clone(), (reading, now));
     }
 
     /// Records the result of a query that was sent at `asked_at`. The reading expires `valid_for` after that.
-    pub fn see_alarm(
+    pub fn record_alarm(
         &mut self,
         query: &AlarmQuery,
         reading: AlarmReading,

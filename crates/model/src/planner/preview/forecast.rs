@@ -87,14 +87,14 @@ pub struct Wave {
 /// Hosts that change concurrently.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Turn {
-    pub hosts: Vec<Going>,
+    pub hosts: Vec<TurnHost>,
     /// The total number of unavailable hosts during this turn (P1), including these.
     pub out: u32,
 }
 
 /// One host of a [`Turn`].
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Going {
+pub struct TurnHost {
     pub host: HostId,
     /// The host is already out of service, so it needs no budget.
     pub sick: bool,

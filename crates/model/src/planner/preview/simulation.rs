@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{End, Going, MigrationAhead, Preview, Sandbox, Turn, Wave, simulated_hosts};
+use super::{End, MigrationAhead, Preview, Sandbox, Turn, TurnHost, Wave, simulated_hosts};
 use crate::{
     HostId, RolloutId,
     fleet::{Act, Availability, EventKind, Obstacle, PartState, PhaseKind, Purpose, Reply, Rollout, Step},
@@ -156,12 +156,12 @@ impl Simulation<'_> {
             let serves = here.availability == Availability::In;
             let sick = here.counts_toward_capacity() && !serves && change.phase == PhaseKind::Granted;
             let goes = !sandbox.silent.contains(host) && simulated_hosts::will_finish(here);
-            goes.then(|| (serves, Going { host: host.clone(), sick, beside: !change.order.replaces() }))
+            goes.then(|| (serves, TurnHost { host: host.clone(), sick, beside: !change.order.replaces() }))
         });
-        let mut changing: Vec<(bool, Going)> = changing.collect();
+        let mut changing: Vec<(bool, TurnHost)> = changing.collect();
         // Match the planner's order, in which unavailable hosts go first.
         changing.sort_by_key(|(serves, changing)| (*serves, changing.host.clone()));
-        let changing: Vec<Going> = changing.into_iter().map(|(_, changing)| changing).collect();
+        let changing: Vec<TurnHost> = changing.into_iter().map(|(_, changing)| changing).collect();
         let part = changing.first().and_then(|first| sandbox.rollout(self.rollout)?.parts.get(&first.host));
         let wave = part.and_then(|part| part.wave);
         if let Some(wave) = wave {

@@ -195,7 +195,7 @@ fn check_grant(
     if service.quarantine.contains_key(&to.id) {
         return Err(format!("P6: {host} got a slot for the condemned {}", to.id));
     }
-    if !service.migration(to, host).lets_start() {
+    if !service.migration(to, host).allows_start() {
         return Err(format!("P3: {host} got a slot for {}, which is not migrated", to.id));
     }
     if !here.staged.contains(&to.id) {

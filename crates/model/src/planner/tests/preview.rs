@@ -70,7 +70,7 @@ pub(super) fn shown(preview: &Preview) -> String {
 }
 
 fn turn(turn: &Turn, limit: u32) -> String {
-    let host = |going: &crate::planner::preview::Going| {
+    let host = |going: &crate::planner::preview::TurnHost| {
         if going.sick { format!("{} (sick)", going.host) } else { going.host.to_string() }
     };
     let hosts: Vec<String> = turn.hosts.iter().map(host).collect();

@@ -4,7 +4,7 @@ use super::{Effect, Facts, Goal, Machine};
 use crate::{
     Timestamp,
     fleet::{Cause, ChangeGrant, Failure, PhaseKind},
-    host::{GRANT_FRESH, Presence},
+    host::{MAX_GRANT_AGE, Presence},
     system::{
         End, SystemAssignment, Verdict,
         ledger::Change,
@@ -30,7 +30,7 @@ impl Machine {
             _ if grant.revert => self.end(grant.fence, End::Reverted),
             None => self.prepare(grant, assigned, facts),
             Some((_, Preparation::Ready(plan, Some(asked))))
-                if facts.now.since(*asked) <= GRANT_FRESH && is_observed =>
+                if facts.now.since(*asked) <= MAX_GRANT_AGE && is_observed =>
             {
                 let trial = Trial::new(grant.fence, plan.clone(), facts.boot.to_owned(), facts.now);
                 self.preparation = None;

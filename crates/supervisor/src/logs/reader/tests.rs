@@ -34,16 +34,16 @@ impl Fixture {
         file
     }
 
-    fn reader(&self, place: Place, follows: bool) -> Reader {
-        Reader::new(self.dir.path(), Writer::Service, Wanted::default(), place, follows).unwrap()
+    fn reader(&self, place: Position, follows: bool) -> Reader {
+        Reader::new(self.dir.path(), Writer::Service, Filter::default(), place, follows).unwrap()
     }
 
     fn follow(&self) -> Reader {
-        self.reader(Place::START, true)
+        self.reader(Position::START, true)
     }
 
-    fn places(&self, lines: u64) -> Vec<(Writer, Place)> {
-        last_lines(self.dir.path(), &Writer::ALL, &Wanted::default(), Tail::Lines(lines)).unwrap()
+    fn places(&self, lines: u64) -> Vec<(Writer, Position)> {
+        last_lines(self.dir.path(), &Writer::ALL, &Filter::default(), Tail::Lines(lines)).unwrap()
     }
 }
 
@@ -78,7 +78,7 @@ fn attempts_are_read_in_order_and_followed_from_one_to_the_next() {
     fixture.serve(3, "four\n");
     assert_eq!(all(&mut reader), ["1: last words", "3: four"]);
     assert_eq!(
-        all(&mut fixture.reader(Place::START, false)),
+        all(&mut fixture.reader(Position::START, false)),
         ["1: one", "1: two", "1: three", "1: last words", "3: four"]
     );
 }
@@ -91,11 +91,11 @@ fn a_reader_goes_on_from_every_place_that_another_one_was_at() {
     fixture.serve(4, "");
     fixture.serve(5, "three\nfour\n");
     let mut reader = fixture.follow();
-    let mut next = vec![Place::START];
+    let mut next = vec![Position::START];
     loop {
         match reader.read().unwrap() {
             Read::Lines { of, lines } => {
-                next.extend(lines.iter().map(|line| Place { attempt: of.number, offset: line.next }));
+                next.extend(lines.iter().map(|line| Position { attempt: of.number, offset: line.next }));
             }
             Read::Gap(gap) => panic!("{gap:?}"),
             Read::AtEnd => break,
@@ -159,9 +159,9 @@ fn only_what_is_wanted_is_read() {
         fixture.begin(Writer::Service, number, number, release).write_all(b"x\n").unwrap();
     }
     let read = |release: Option<&str>, attempt| {
-        let wanted = Wanted { release: release.map(str::to_owned), attempt, ..Wanted::default() };
+        let wanted = Filter { release: release.map(str::to_owned), attempt, ..Filter::default() };
         let mut reader =
-            Reader::new(fixture.dir.path(), Writer::Service, wanted, Place::START, false).unwrap();
+            Reader::new(fixture.dir.path(), Writer::Service, wanted, Position::START, false).unwrap();
         all(&mut reader)
     };
     assert_eq!(read(Some("dir-a"), None), ["1: x", "2: x"]);
@@ -192,7 +192,7 @@ fn what_was_cut_is_a_gap_of_known_size() {
     assert_eq!(u64::from(first), (202_000 - kept) / 101 + 1, "a line that is whole is shown");
     // A tail reports the gap only if it reaches into the trimmed part.
     let last = fixture.places(3);
-    assert_eq!(last[0].1, Place { attempt: 1, offset: 101 * 1997 });
+    assert_eq!(last[0].1, Position { attempt: 1, offset: 101 * 1997 });
     let mut whole = fixture.reader(fixture.places(5000)[0].1, false);
     assert_eq!(all(&mut whole)[0], format!("gap Some({})", 202_000 - kept));
 }
@@ -261,7 +261,7 @@ fn a_file_system_without_holes_begins_anew_and_says_so() {
 fn attempts_that_are_no_longer_kept_are_a_gap() {
     let fixture = Fixture::new();
     fixture.serve(1, "one\ntwo\n");
-    let place = Place { attempt: 1, offset: 4 };
+    let place = Position { attempt: 1, offset: 4 };
     let mut live = fixture.follow();
     assert_eq!(all(&mut live).len(), 2);
     for number in 2..20 {
@@ -299,7 +299,7 @@ fn a_line_without_an_end_is_shown_after_some_looks_and_goes_on_after_that() {
         file.write_all(b"a").unwrap();
     }
     // A reader that is not following returns the partial line immediately.
-    let found = all(&mut fixture.reader(Place::START, false));
+    let found = all(&mut fixture.reader(Position::START, false));
     assert_eq!(found.last().unwrap(), &format!("1: {}", "a".repeat(1 + 3 * PARTIAL_LINE_POLLS as usize)));
 }
 
@@ -313,19 +313,19 @@ fn long_lines_and_bytes_that_are_no_text_are_shown_as_far_as_they_go() {
     assert_eq!(all(&mut reader), std::slice::from_ref(&cut), "at once, though it has not ended");
     file.write_all(b"xx\nfine \xff\n").unwrap();
     assert_eq!(all(&mut reader), ["1: fine \u{fffd}"]);
-    assert_eq!(all(&mut fixture.reader(Place::START, false)), [cut, "1: fine \u{fffd}".to_owned()]);
+    assert_eq!(all(&mut fixture.reader(Position::START, false)), [cut, "1: fine \u{fffd}".to_owned()]);
 }
 
 #[test]
 fn whoever_does_not_follow_stops_where_the_output_ended_then() {
     let fixture = Fixture::new();
     let mut file = fixture.serve(1, "one\n");
-    let mut reader = fixture.reader(Place::START, false);
+    let mut reader = fixture.reader(Position::START, false);
     file.write_all(b"two\n").unwrap();
     fixture.serve(2, "three\n");
     assert_eq!(all(&mut reader), ["1: one"]);
     let nothing = Fixture::new();
-    let mut reader = nothing.reader(Place::START, false);
+    let mut reader = nothing.reader(Position::START, false);
     nothing.serve(1, "one\n");
     assert_eq!(all(&mut reader), [""; 0]);
 }
@@ -333,11 +333,14 @@ fn whoever_does_not_follow_stops_where_the_output_ended_then() {
 #[test]
 fn the_last_lines_are_those_of_the_newest_attempts() {
     let fixture = Fixture::new();
-    assert_eq!(fixture.places(10), [(Writer::Service, Place::START), (Writer::Migration, Place::START)]);
+    assert_eq!(
+        fixture.places(10),
+        [(Writer::Service, Position::START), (Writer::Migration, Position::START)]
+    );
     fixture.serve(1, "1\n2\n3\n");
     fixture.begin(Writer::Migration, 2, 2, "b").write_all(b"m1\nm2\n").unwrap();
     fixture.serve(3, "4\n\n6");
-    let at = |attempt, offset| Place { attempt, offset };
+    let at = |attempt, offset| Position { attempt, offset };
     for (lines, serve, migrate) in [
         (0, at(3, 4), at(2, 6)),
         (1, at(3, 3), at(2, 6)),
@@ -354,7 +357,7 @@ fn the_last_lines_are_those_of_the_newest_attempts() {
     let one = last_lines(
         fixture.dir.path(),
         &[Writer::Service],
-        &Wanted { attempt: Some(1), ..Wanted::default() },
+        &Filter { attempt: Some(1), ..Filter::default() },
         Tail::Lines(2),
     );
     assert_eq!(one.unwrap(), [(Writer::Service, at(1, 2))]);

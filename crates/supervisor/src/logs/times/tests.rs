@@ -8,7 +8,7 @@ use std::{
 use tempfile::TempDir;
 
 use super::*;
-use crate::logs::{Read, Reader, Tail, Wanted, Writer, last_lines, trim};
+use crate::logs::{Filter, Read, Reader, Tail, Writer, last_lines, trim};
 
 const LIMIT_BYTES: u64 = 64 << 10;
 const ALL: Tail = Tail::Lines(u64::MAX);
@@ -55,7 +55,7 @@ impl Log {
     /// Lines as "TEXT@SECONDS", with `~` for an estimate.
     fn read(&self, since_secs: u64, until_secs: u64, tail: Tail) -> Vec<String> {
         let range = TimeRange { since_ms: Some(since_secs * 1000), until_ms: Some(until_secs * 1000) };
-        let wanted = Wanted { range, ..Wanted::default() };
+        let wanted = Filter { range, ..Filter::default() };
         let (writer, place) = last_lines(self.keeper.path(), &[Writer::Service], &wanted, tail).unwrap()[0];
         let mut reader = Reader::new(self.keeper.path(), writer, wanted, place, false).unwrap();
         let show = |line: Line| match line.at_ms {

@@ -81,7 +81,7 @@ impl Caller {
     ///
     /// # Errors
     /// The identity does not match.
-    pub fn must_be(&self, expected: &HostId, own: &Self) -> Result<(), IdentityMismatch> {
+    pub fn check_instance(&self, expected: &HostId, own: &Self) -> Result<(), IdentityMismatch> {
         if (&self.partition, &self.account) != (&own.partition, &own.account) {
             let account = |of: &Self| format!("{} in {}", of.account, of.partition);
             return Err(IdentityMismatch::Account { theirs: account(self), ours: account(own) });

@@ -24,7 +24,7 @@ pub(super) async fn check(context: &Context, release: &ReleaseId) -> Option<Find
     let member = context.store.of(&ServiceName::system()).ok()?.member(release, &system.name);
     let id = member.map_or_else(|| release.clone(), |member| member.id);
     let check = move || {
-        if !Path::new(nixstore::USUAL_STORE).join(id.as_str()).exists() {
+        if !Path::new(nixstore::DEFAULT_STORE_DIR).join(id.as_str()).exists() {
             Some(Finding::NotChecked("it is not in this host's Nix store yet"))
         } else if nixstore::Index::is_named(&id) {
             Some(Finding::NotChecked("the index has no entry for this host"))

@@ -255,11 +255,11 @@ async fn find_rollout(
     let known = find_service(&fleet, service)?;
     let found = match id {
         Some(id) => known.rollouts.get(&id).map(|rollout| rollout.id),
-        None => known.meant(),
+        None => known.default_rollout(),
     };
     found.ok_or_else(|| match id {
         Some(id) => refusals::no_such_rollout(service, id),
-        None => refusal::refused_of(service, &Refusal::NoRollout),
+        None => refusal::refused_for_service(service, &Refusal::NoRollout),
     })
 }
 

@@ -100,7 +100,7 @@ impl Gates {
             return Ok(());
         }
         let adopts = steps(plan, name).any(|it| matches!(it, Step::Adopt { .. }));
-        require(!adopts || service.active().is_some_and(Rollout::is_deserted), "P7", || {
+        require(!adopts || service.active().is_some_and(Rollout::has_no_hosts), "P7", || {
             format!("a new host joins the held rollout of {name}")
         })?;
         let starts_host = |plan| {

@@ -7,8 +7,8 @@ use crate::{
     Fence, ReleaseId, Revision, Timestamp,
     fleet::{Report, ServiceAssignment},
     host::{
-        Answer, Effect, Event, Exit, Host, Ledger, Miss, Observation, Outlook, Process, Setup, Stored,
-        TargetHealth, combine,
+        Answer, Effect, Event, Exit, Host, Ledger, Observation, PrestartResult, ProbeError, Process, Setup,
+        Stored, TargetHealth, merge_observations,
     },
 };
 
@@ -158,7 +158,7 @@ impl Rig {
             instances: Vec::new(),
             beside: None,
         };
-        combine::observation(&self.instances.iter().map(of).collect::<Vec<_>>(), 3)
+        merge_observations(&self.instances.iter().map(of).collect::<Vec<_>>(), 3)
     }
 
     fn is_healthy(&self, number: usize) -> bool {
@@ -209,12 +209,17 @@ impl Rig {
             }
             Effect::Probe { ticket } => {
                 let passes = only.iter().all(|number| self.is_healthy(*number));
-                Event::Probed { ticket, result: passes.then_some(()).ok_or(Miss::Service("503".into())) }
+                Event::Probed {
+                    ticket,
+                    result: passes.then_some(()).ok_or(ProbeError::Service("503".into())),
+                }
             }
             Effect::QueryStaged { ticket } => {
                 Event::StagedRead { ticket, result: Ok(["a", "b", "c"].map(|id| release(id).id).into()) }
             }
-            Effect::LookAhead { ticket, .. } => Event::LookedAhead { ticket, outlook: Outlook::default() },
+            Effect::PrestartCheck { ticket, .. } => {
+                Event::PrestartChecked { ticket, outlook: PrestartResult::default() }
+            }
             Effect::Leave { ticket, .. } => Event::Left { ticket, result: Ok(None) },
             Effect::Join { ticket } => Event::Joined { ticket, result: Ok(()) },
             Effect::Stop { ticket, .. } => Event::Stopped { ticket, result: Ok(self.observe()) },

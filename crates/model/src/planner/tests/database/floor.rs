@@ -218,7 +218,7 @@ fn a_channel_retries_a_release_once_the_old_code_is_gone() {
     let mut rig = Rig::partners();
     rig.ask(WEB, push(schema(1, 0)));
     let found = crate::fleet::Found::Release { release: schema(2, 1), provenance: Default::default() };
-    let word = crate::fleet::ChannelWord { channel: "c".into(), before: None, mark: "2".into(), found };
+    let word = crate::fleet::ChannelReading { channel: "c".into(), before: None, mark: "2".into(), found };
     assert_eq!(rig.ask(WEB, Request::Follow(word.clone())), "");
     rig.ask(WORKER, push(schema(1, 0)));
     assert!(rig.ask(WEB, Request::Follow(word)).ends_with("h2 m2"));

@@ -169,7 +169,7 @@ impl Rig {
     /// The phase of the newest rollout that was requested.
     fn phase(&self, service: &str) -> &'static str {
         let service = self.service(service);
-        service.rollouts[&service.meant().unwrap()].phase.word()
+        service.rollouts[&service.default_rollout().unwrap()].phase.word()
     }
 
     #[track_caller]

@@ -10,7 +10,7 @@ fn recover(rig: &mut Rig) {
         host: h(1),
         by: Operator::new("ann", "all disks are lost"),
     };
-    fleet.rebuild(Rebuilding {
+    fleet.rebuild(RebuildParams {
         from,
         newest: fleet.incarnation,
         drawn: 5,

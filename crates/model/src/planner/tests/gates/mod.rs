@@ -117,11 +117,11 @@ impl Rig {
         let play = &mut self.play;
         for _ in 0..seconds {
             if let Some(reading) = &self.window {
-                play.sightings.see_window(&Window::default(), reading.clone(), play.now);
+                play.sightings.record_window(&Window::default(), reading.clone(), play.now);
             }
             if let Some(reading) = &self.alarm {
                 for query in wanted_alarms(&play.fleet) {
-                    play.sightings.see_alarm(&query, reading.clone(), play.now, 5 * SECOND);
+                    play.sightings.record_alarm(&query, reading.clone(), play.now, 5 * SECOND);
                 }
             }
             let until = play.now + SECOND;
