@@ -1,10 +1,10 @@
-//! What every verb prints with `--output json`, from an agent with scripted answers: all of it in `json.golden`, and examples in the page
-//! docs/json.md. `JSON_PAGE=write cargo test -p cli json` writes both anew, and a reviewer sees what changed for programs.
+//! Golden tests of `--output json` against a scripted agent. `json.golden` has the full output, and docs/json.md has
+//! examples. Regenerate both with `JSON_PAGE=write cargo test -p cli json`.
 
 use std::{fs, path::PathBuf};
 
 use api::{
-    fake::{FakeAgent, Play, Script},
+    fake::{FakeAgent, Script, StreamStep},
     refusal,
     v1::{self, ClusterShowResponse, Ended, Outcome, PushResponse, events_response, watch_response},
 };
@@ -17,11 +17,11 @@ use serde_json::Value;
 
 use crate::support::{ended as finished, fleet, start};
 
-/// Has what the command was, its exit code, and what it printed, as `tests/released` does.
+/// Records each command, its exit code and its output, in the format of `tests/released`.
 const GOLDEN: &str = "tests/json.golden";
 const PAGE: &str = "../../docs/json.md";
 
-/// Compares a file with what it should be, or writes it.
+/// Asserts a file's content, or rewrites the file if `JSON_PAGE` is set.
 fn check(file: &str, wanted: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(file);
     if std::env::var_os("JSON_PAGE").is_some() {
@@ -36,10 +36,10 @@ fn check(file: &str, wanted: &str) {
     );
 }
 
-/// What is asked, as the page's heading has it.
+/// A command to run, and its heading in the docs.
 struct Example {
     heading: &'static str,
-    /// Words with spaces in them have underscores there.
+    /// Separated by spaces. An underscore stands for a space within an argument.
     arguments: &'static str,
     code: i32,
     script: Script,
@@ -70,12 +70,12 @@ fn end() -> Ended {
         rollback_outcome: Some(Outcome::Completed.into()),
         reason: "h1: exited with code 3".into(),
         next: "fix the release and push it again; this one is quarantined".into(),
-        failures: vec![fleet::on_h1(Some("dir-2222"))],
+        failures: vec![fleet::failure_on_h1(Some("dir-2222"))],
         ..Ended::default()
     }
 }
 
-/// Answers that have something of everything.
+/// A script with a representative response for each call.
 fn script() -> Script {
     let release = fleet::release("dir-2222");
     let pushed = PushResponse { rollout: 42, release: Some(release), ..PushResponse::default() };
@@ -94,20 +94,20 @@ fn script() -> Script {
         backup: Some(fleet::backup()),
         recovery: Some(Ok(fleet::recovery())),
         watches: [vec![
-            Play::Say(watch_response::Item::Event(began.clone())),
-            Play::Say(watch_response::Item::Ended(end())),
+            StreamStep::Send(watch_response::Item::Event(began.clone())),
+            StreamStep::Send(watch_response::Item::Ended(end())),
         ]]
         .into(),
-        events: [vec![Play::Say(events_response::Item::Event(began))]].into(),
-        logs: [vec![Play::Say(fleet::reached()), Play::Say(fleet::lines())]].into(),
+        events: [vec![StreamStep::Send(events_response::Item::Event(began))]].into(),
+        logs: [vec![StreamStep::Send(fleet::reached()), StreamStep::Send(fleet::lines())]].into(),
         ..Script::default()
     }
 }
 
 fn examples() -> Vec<Example> {
     let soaked = vec![
-        Play::Say(watch_response::Item::Event(event(46, EventKind::WaveSoaked { wave: 0 }))),
-        Play::Say(watch_response::Item::Picture(fleet::status())),
+        StreamStep::Send(watch_response::Item::Event(event(46, EventKind::WaveSoaked { wave: 0 }))),
+        StreamStep::Send(watch_response::Item::Picture(fleet::status())),
     ];
     let drained = |heading, arguments| {
         let mut waits = fleet::status();
@@ -116,7 +116,7 @@ fn examples() -> Vec<Example> {
     };
     let no =
         Refusal::Quarantined { release: "dir-0bad".parse().unwrap(), reason: "exited with code 3".into() };
-    let refusal = refusal::refused_of(&"web".parse().unwrap(), &no);
+    let refusal = refusal::refused_for_service(&"web".parse().unwrap(), &no);
     let rebuilt = ClusterShowResponse { cluster: fleet::NEW_CLUSTER.into(), ..fleet::cluster() };
     let examples = vec![
         example("push", "push . --service web", script()),
@@ -192,7 +192,7 @@ fn examples() -> Vec<Example> {
 
 fn gate_examples() -> [Example; 7] {
     let status = crate::gates::status(&["gate_approval!"]);
-    let picture = Play::Say(watch_response::Item::Picture(status.clone()));
+    let picture = StreamStep::Send(watch_response::Item::Picture(status.clone()));
     let gated = |arguments| {
         let watches = [vec![picture.clone(); 2]].into();
         example(arguments, arguments, Script { status: Some(Ok(status.clone())), watches, ..script() })
@@ -208,24 +208,24 @@ fn gate_examples() -> [Example; 7] {
     ]
 }
 
-/// With one entry of each list of objects: the one that has most to show.
-fn brief(value: Value) -> Value {
+/// Reduces each array of objects to its longest entry.
+fn abridge(value: Value) -> Value {
     match value {
         Value::Array(items) if items.iter().all(Value::is_object) => {
-            let longest = items.into_iter().map(brief).max_by_key(|item| item.to_string().len());
+            let longest = items.into_iter().map(abridge).max_by_key(|item| item.to_string().len());
             Value::Array(longest.into_iter().collect())
         }
-        Value::Array(items) => Value::Array(items.into_iter().map(brief).collect()),
+        Value::Array(items) => Value::Array(items.into_iter().map(abridge).collect()),
         Value::Object(fields) => {
-            Value::Object(fields.into_iter().map(|(name, field)| (name, brief(field))).collect())
+            Value::Object(fields.into_iter().map(|(name, field)| (name, abridge(field))).collect())
         }
         other => other,
     }
 }
 
-/// One object over several lines, several objects one a line.
-fn shown(out: &str) -> String {
-    let read = |line| brief(serde_json::from_str(line).expect("an object a line"));
+/// Pretty-prints a single object, or prints several objects one per line.
+fn format_example(out: &str) -> String {
+    let read = |line| abridge(serde_json::from_str(line).expect("an object a line"));
     let values: Vec<Value> = out.lines().map(read).collect();
     match &values[..] {
         [one] => serde_json::to_string_pretty(one).unwrap(),
@@ -233,8 +233,8 @@ fn shown(out: &str) -> String {
     }
 }
 
-/// Puts the example below its heading, in place of the one that is there. A verb that prints the object of another one has no heading.
-fn put(page: &str, heading: &str, example: &str) -> String {
+/// Replaces the example below `heading`. Commands that share another command's format have no heading, and are skipped.
+fn replace_example(page: &str, heading: &str, example: &str) -> String {
     let title = format!("### {heading}\n");
     let Some(at) = page.find(&title) else { return page.to_owned() };
     let begins = at + page[at..].find("```json\n").expect("a block below the heading") + "```json\n".len();
@@ -248,7 +248,7 @@ async fn the_page_shows_what_every_verb_prints() {
     let policy = dir.path().join("policy.toml");
     fs::write(&policy, "max_unavailable = 2\n").unwrap();
     let backup = dir.path().join("fleet.backup").display().to_string();
-    let put_in = |word: &str| word.replace("POLICY", policy.to_str().unwrap()).replace("BACKUP", &backup);
+    let substitute = |word: &str| word.replace("POLICY", policy.to_str().unwrap()).replace("BACKUP", &backup);
     let mut page = fs::read_to_string(PathBuf::from(env!("CARGO_MANIFEST_DIR")).join(PAGE)).unwrap();
     let mut golden = String::new();
     let known: Vec<&str> = examples().iter().map(|example| example.heading).collect();
@@ -257,15 +257,16 @@ async fn the_page_shows_what_every_verb_prints() {
     assert!(unknown.is_empty(), "docs/json.md has examples that nobody prints: {unknown:?}");
     for Example { heading, arguments, code, script } in examples() {
         let agent = FakeAgent::start(script).await;
-        let typed: Vec<String> = arguments.split(' ').map(|word| put_in(&word.replace('_', " "))).collect();
+        let typed: Vec<String> =
+            arguments.split(' ').map(|word| substitute(&word.replace('_', " "))).collect();
         let typed: Vec<&str> = typed.iter().map(String::as_str).chain(["--output", "json"]).collect();
-        let said = finished(start(&[&agent], &typed)).await;
-        assert_eq!(said.code, Some(code), "{heading}: {}{}", said.out, said.err);
-        // Where the test runs is nobody's business.
+        let output = finished(start(&[&agent], &typed)).await;
+        assert_eq!(output.code, Some(code), "{heading}: {}{}", output.out, output.err);
+        // Make the output independent of the working directory.
         let here = fs::canonicalize(".").unwrap().display().to_string();
-        let out = said.out.replace(&here, "/srv/releases/2222").replace(&backup, "fleet.backup");
+        let out = output.out.replace(&here, "/srv/releases/2222").replace(&backup, "fleet.backup");
         golden += &format!("$ {arguments}\n= {code}\n{out}");
-        page = put(&page, heading, &shown(&out));
+        page = replace_example(&page, heading, &format_example(&out));
     }
     check(GOLDEN, &golden);
     check(PAGE, &page);

@@ -1,4 +1,4 @@
-//! Finds and reads the files. Everything that is to be decided about them is decided in [`crate::parse`].
+//! Finds and reads the configuration files. [`crate::parse`] validates their content.
 
 use std::{
     collections::BTreeMap,
@@ -9,23 +9,22 @@ use std::{
 
 use crate::{Instance, Loaded, Problem, Settings, instance, problem::Sink, tree};
 
-/// Longest file that is read, in bytes.
 const FILE_LIMIT_BYTES: u64 = 1024 * 1024;
 
-/// Reads the configuration at `path`: one file, or a directory whose `*.toml` files are merged in the order of
-/// their names. Hidden files are left out: editors leave them behind.
+/// Reads the configuration at `path`: one file, or a directory whose `*.toml` files are merged in name order. Hidden
+/// files, such as editors' temporary files, are skipped.
 ///
 /// # Errors
-/// Every problem found, of files that cannot be read and of what stands in those that can.
+/// Returns all problems, both I/O errors and invalid content.
 pub fn load(path: &Path) -> Result<Loaded, Vec<Problem>> {
     let Files { origin, sources, mut problems } = Files::read(path);
     if sources.is_empty() {
         return Err(problems);
     }
     let placeholder = Instance::placeholder();
-    let parsed = crate::parse_what_is_there(&origin, &sources, problems.is_empty(), Some(&placeholder));
+    let parsed = crate::parse_available(&origin, &sources, problems.is_empty(), Some(&placeholder));
     match parsed {
-        Ok((settings, left)) => Ok(instance::loaded(settings, left, &origin, sources)),
+        Ok((settings, instance_keys)) => Ok(instance::loaded(settings, instance_keys, &origin, sources)),
         Err(more) => {
             problems.extend(more);
             Err(problems)
@@ -33,33 +32,33 @@ pub fn load(path: &Path) -> Result<Loaded, Vec<Problem>> {
     }
 }
 
-/// The files of a configuration, as they were read at one moment.
+/// A snapshot of the configuration files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
     origin: String,
     sources: Vec<(String, String)>,
-    /// Of files that cannot be read.
+    /// Errors from reading the files.
     problems: Vec<Problem>,
 }
 
 impl Files {
-    /// Reads what [`load`] reads.
+    /// Reads the same files as [`load`], without parsing them.
     #[must_use]
     pub fn read(path: &Path) -> Self {
         let mut all = Self { origin: path.display().to_string(), sources: Vec::new(), problems: Vec::new() };
         for file in files(path).map_err(|problem| all.problems.push(problem)).unwrap_or_default() {
             match read(&file) {
                 Ok(text) => all.sources.push((file.display().to_string(), text)),
-                Err(text) => all.problems.push(about(&file, text)),
+                Err(text) => all.problems.push(file_problem(&file, text)),
             }
         }
         all
     }
 
-    /// The settings of a host whose instance is known already.
+    /// Parses the files, given the instance's metadata.
     ///
     /// # Errors
-    /// Every problem found.
+    /// Returns all problems found.
     pub fn settings(&self, instance: &Instance) -> Result<Settings, Vec<Problem>> {
         if !self.problems.is_empty() {
             return Err(self.problems.clone());
@@ -76,12 +75,12 @@ impl Files {
     }
 }
 
-fn about(path: &Path, text: impl Into<String>) -> Problem {
+fn file_problem(path: &Path, text: impl Into<String>) -> Problem {
     Problem { file: path.display().to_string(), line: None, key: String::new(), text: text.into() }
 }
 
 fn files(path: &Path) -> Result<Vec<PathBuf>, Problem> {
-    let unreadable = |error: std::io::Error| about(path, format!("cannot be read: {error}"));
+    let unreadable = |error: std::io::Error| file_problem(path, format!("cannot be read: {error}"));
     if !fs::metadata(path).map_err(unreadable)?.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
@@ -94,7 +93,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, Problem> {
         }
     }
     if files.is_empty() {
-        return Err(about(path, "contains no *.toml file"));
+        return Err(file_problem(path, "contains no *.toml file"));
     }
     files.sort();
     Ok(files)
@@ -102,7 +101,7 @@ fn files(path: &Path) -> Result<Vec<PathBuf>, Problem> {
 
 fn read(file: &Path) -> Result<String, String> {
     let unreadable = |error: std::io::Error| format!("cannot be read: {error}");
-    // Looked at before it is opened: to open a pipe would wait for a writer.
+    // Check the type before opening, because opening a FIFO blocks until it has a writer.
     if !fs::metadata(file).map_err(unreadable)?.is_file() {
         return Err("must be a regular file".into());
     }

@@ -1,4 +1,4 @@
-//! What the files say, key by key. Each is checked by itself here, and against others when it is settled.
+//! Parses and validates each key on its own. The `resolve` module then checks keys against each other.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -6,12 +6,12 @@ use model::{ClusterId, HostId, ServiceName};
 use toml::Value;
 
 use crate::{
-    Access, Alarms, HeaderFile, People, access, alarms, logged, monitoring, people,
+    Access, Alarms, HeaderFile, People, access, alarms, log_filter, monitoring, people,
     policy::POLICY_KEYS,
-    problem::Place,
+    problem::Location,
     section::{Field, Section},
     settings::{LogFormat, Tls},
-    values::{self, address, duration, label, name, number, one_of, switch, text},
+    values::{self, address, boolean, duration, label, name, number, one_of, text},
 };
 
 pub(crate) mod inventory;
@@ -49,8 +49,8 @@ pub(crate) struct AgentFragment {
 }
 
 impl AgentFragment {
-    /// The keys that are not there, and that the instance knows.
-    pub(crate) fn left_to_the_instance(&self) -> Vec<&'static str> {
+    /// The absent keys that instance metadata can supply.
+    pub(crate) fn missing_instance_keys(&self) -> Vec<&'static str> {
         let keys = [
             ("agent.host", matches!(self.host, Field::Absent(_))),
             ("agent.advertise", matches!(self.advertise, Field::Absent(_))),
@@ -72,7 +72,6 @@ pub(crate) struct ClusterFragment {
     pub(crate) relay_above: Field<usize>,
 }
 
-/// Where releases come from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum StoreKind {
     Directory,
@@ -96,14 +95,14 @@ pub(crate) struct TimersFragment {
     pub(crate) silent_after: Field<Duration>,
 }
 
-/// Most hosts that a cluster is made for.
+/// The largest supported cluster size.
 const HOSTS_LIMIT: usize = 10_000;
 
-/// Reads every key there is, and refuses all others.
+/// Reads all known keys, and reports unknown ones.
 pub(crate) fn read(mut root: Section<'_>) -> Fragment {
     let (agent, cluster) = (agent(root.section("agent")), cluster(root.section("cluster")));
     let transport = transport(root.section("transport"));
-    let is_insecure = transport.insecure.given().is_some_and(|(insecure, _)| *insecure);
+    let is_insecure = transport.insecure.present().is_some_and(|(insecure, _)| *insecure);
     let inventory = inventory::read(root.section("inventory"));
     let mut store_section = root.section("store");
     let headers = access::header_files(&mut store_section, !is_insecure);
@@ -113,7 +112,7 @@ pub(crate) fn read(mut root: Section<'_>) -> Fragment {
         inventory,
         store: store(store_section),
         headers,
-        access: access::read(root.section("access"), is_insecure && transport.tls.given().is_none()),
+        access: access::read(root.section("access"), is_insecure && transport.tls.present().is_none()),
         transport,
         timers: timers(root.section("timers")),
         people: people::read(root.named_sections("people")),
@@ -134,7 +133,7 @@ fn agent(mut section: Section<'_>) -> AgentFragment {
         listen: section.read("listen", address),
         advertise: section.read("advertise", address),
         zone: section.read("zone", label),
-        log: section.read("log", logged::filter),
+        log: section.read("log", log_filter::filter),
         log_format: section
             .read("log_format", one_of([("text", LogFormat::Text), ("json", LogFormat::Json)])),
     };
@@ -161,7 +160,7 @@ fn transport(mut section: Section<'_>) -> TransportFragment {
     let fragment = TransportFragment {
         tls: section.read("tls", tls),
         ca: section.read("ca", absolute_path),
-        insecure: section.read("insecure", switch),
+        insecure: section.read("insecure", boolean),
     };
     section.finish(|_| None);
     fragment
@@ -190,7 +189,7 @@ fn store(mut section: Section<'_>) -> StoreFragment {
     fragment
 }
 
-/// Addresses of caches, as Nix knows them.
+/// Parses the URLs of Nix binary caches.
 fn caches(value: &Value) -> Result<Vec<String>, String> {
     let caches = values::texts(value)?;
     match caches.iter().find(|cache| cache.contains(char::is_whitespace)) {
@@ -199,7 +198,7 @@ fn caches(value: &Value) -> Result<Vec<String>, String> {
     }
 }
 
-/// Keys as `nix-store --generate-binary-cache-key` writes them.
+/// Parses public keys in the format of `nix-store --generate-binary-cache-key`.
 fn public_keys(value: &Value) -> Result<Vec<String>, String> {
     let keys = values::texts(value)?;
     if keys.is_empty() {
@@ -213,7 +212,7 @@ fn public_keys(value: &Value) -> Result<Vec<String>, String> {
     }
 }
 
-/// A name, and 32 bytes of base64.
+/// Whether `key` is a name, a colon and 32 base64-encoded bytes.
 fn is_public_key(key: &str) -> bool {
     let Some((name, bytes)) = key.split_once(':') else { return false };
     let named = !name.is_empty() && !name.contains(char::is_whitespace);
@@ -236,17 +235,17 @@ fn timers(mut section: Section<'_>) -> TimersFragment {
 }
 
 fn service((key, section): (String, Section<'_>)) -> Option<(ServiceName, ServiceFragment)> {
-    let place: Place = section.place().clone();
+    let location: Location = section.location().clone();
     let sink = section.sink();
     let fragment = service::read(section);
     match values::name(&Value::String(key)) {
         Ok(name) if ServiceName::is_system(&name) => {
-            sink.at(&place, "is reserved; use the table [system]");
+            sink.at(&location, "is reserved; use the table [system]");
             None
         }
         Ok(name) => Some((name, fragment)),
         Err(text) => {
-            sink.at(&place, format!("the service's name {text}"));
+            sink.at(&location, format!("the service's name {text}"));
             None
         }
     }

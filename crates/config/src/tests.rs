@@ -18,7 +18,7 @@ fn read(texts: &[(&str, &str)]) -> Result<Settings, Vec<Problem>> {
     parse("/etc/d", &sources)
 }
 
-/// What is wrong with the example once `more` is merged into it.
+/// Merges `more` into the example, and asserts the reported problems.
 fn check(more: &str, expected: &str) {
     let problems = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).err().unwrap_or_default();
     let found: Vec<String> = problems.iter().map(ToString::to_string).collect();
@@ -360,7 +360,7 @@ fn the_configuration_that_terraform_writes_is_taken() {
     let terraform = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../terraform");
     let text =
         |file: &str| fs::read_to_string(terraform.join(file)).expect("a file that its tests compare with");
-    // A host adds what only it knows.
+    // The host-specific keys, which Terraform does not write.
     let host =
         "[agent]\nhost = \"h1\"\nstate_dir = \"/var/lib/deployinator\"\nadvertise = \"10.0.0.1:7100\"\n";
     let (fleet, service) = (text("fleet/tests/fleet.toml"), text("service/tests/service.toml"));
@@ -386,4 +386,12 @@ fn a_command_is_in_the_release_and_a_hook_is_outside() {
         let error = format!("{:?}", crate::parse("dir", &files).unwrap_err());
         assert!(error.contains(problem), "{line}: {error}");
     }
+}
+
+#[test]
+fn a_deeply_nested_file_is_refused() {
+    let key = ["a"; 78].join(".");
+    let text = format!("{key}={}1{}", format!("{{{key}=").repeat(78), "}".repeat(78));
+    check(&text, "20.toml:1: keys and values are nested more than 128 levels deep");
+    assert!(policy(&text, "policy.toml").is_err());
 }

@@ -15,7 +15,7 @@ use model::{
 use ports::{Balancer, ProbeSpec, Prober, SecretSource, Target, parcels::PeerSource, supervisor::Readiness};
 use supervisor::{
     KeeperClient,
-    cgroup::{Delegation, NoCgroups},
+    cgroup::{CgroupError, Delegation},
     responder::ResponderClient,
 };
 use tokio::sync::watch;
@@ -37,14 +37,12 @@ use crate::{
 
 /// The dependencies of all services of a host. None of them needs a cluster.
 pub struct HostContext<'a> {
-    /// The host's settings.
     pub settings: &'a Settings,
-    /// The release store.
     pub store: &'a Arc<HostStore>,
     /// Present if any service has secrets.
     pub secrets: Option<Arc<dyn SecretSource>>,
     /// Where cgroups are created, or why they are unavailable.
-    pub cgroups: &'a Result<Delegation, NoCgroups>,
+    pub cgroups: &'a Result<Delegation, CgroupError>,
     /// The limit of open files for keepers, if the agent has raised its own.
     pub open_files: Option<u64>,
     /// The secret values to mask in output.
@@ -56,7 +54,7 @@ pub type MakeBalancer<'a> = &'a (dyn Fn(&config::Balancer, u16, &Path) -> Arc<dy
 
 /// A service's connection to the fleet.
 pub struct Wiring<'a> {
-    /// Without it the service is run without its balancer.
+    /// `None` runs the service without its balancer.
     pub balancer: Option<MakeBalancer<'a>>,
     /// The service's check responder, if it has one.
     pub responder: Option<Arc<ResponderClient>>,
@@ -77,9 +75,8 @@ pub enum WiringError {
         "service.{service} is still using its second port, {port}, which overlaps its new `port` and `instances`: restore the old values, and change them when this host runs a single release on its first port. `deployinator restart --service {service}` moves it there"
     )]
     SharedPort {
-        /// The service.
         service: ServiceName,
-        /// The port of its side B.
+        /// The port of side B.
         port: u16,
     },
 }
@@ -106,7 +103,7 @@ pub fn build(
     let setup = Setup {
         headful: worlds.first.balancer.is_some(),
         probe: worlds.first.is_probed(),
-        asks_ready: worlds.first.readiness == Readiness::Notify,
+        notifies_ready: worlds.first.readiness == Readiness::Notify,
         instances: u32::from(configured.instances),
         instances_at_once: configured.instances_at_once.map(u32::from),
         beside: configured.beside.and(port),

@@ -1,4 +1,4 @@
-//! When a node last heard from whoever leads it.
+//! Tracks a node's last contact with the leader.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -9,45 +9,46 @@ use tokio::time::Instant;
 
 use crate::{Machine, Node, Role};
 
-/// When a leader's message was last taken.
+/// The time of the last accepted message from a leader.
 pub(crate) struct Contact {
     opened: Instant,
-    heard: Mutex<Option<Instant>>,
+    last_contact: Mutex<Option<Instant>>,
 }
 
 impl Contact {
     pub(crate) fn new() -> Self {
-        Self { opened: Instant::now(), heard: Mutex::default() }
+        Self { opened: Instant::now(), last_contact: Mutex::default() }
     }
 
-    /// A leader's message was taken.
-    pub(crate) fn heard(&self) {
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    /// Records an accepted message from a leader.
+    pub(crate) fn record(&self) {
+        *self.last_contact.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
     }
 
     fn last(&self) -> Option<Instant> {
-        *self.heard.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last_contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A node that was just opened counts as told, until it has had time to hear.
-    fn quiet_for(&self) -> Duration {
+    /// The time since the last contact. Startup counts as contact, which gives a new node a grace period.
+    fn elapsed(&self) -> Duration {
         self.last().unwrap_or(self.opened).elapsed()
     }
 }
 
 impl<M: Machine> Node<M> {
-    /// When this node last took a message of a leader, if it has since it was opened.
+    /// The time of the last accepted message from a leader, if there was one since startup.
     #[must_use]
-    pub fn leader_heard(&self) -> Option<Instant> {
+    pub fn last_leader_contact(&self) -> Option<Instant> {
         self.inner.contact.last()
     }
 
-    /// Whether this node has a part in the group: it is in the membership that it knows, and its leader, or its quorum if it leads,
-    /// was heard of lately. An election does not end it; a group that took this node out, which is seldom told, does.
+    /// Whether this node is an active member: it is in its own copy of the membership, and recently had contact with
+    /// the leader or, as leader, with a quorum. Stays true during an election. Becomes false after the node's removal,
+    /// even though a removed node is rarely notified.
     #[must_use]
     pub fn takes_part(&self) -> bool {
         let now = self.inner.status.borrow();
-        // Longer than it takes a group to find a new leader.
+        // Long enough for the group to elect a new leader.
         let limit = self.inner.timers.election_max * 3;
         if now.address(&now.node).is_none() {
             return false;
@@ -56,7 +57,7 @@ impl<M: Machine> Node<M> {
             Role::Stopped => false,
             Role::Leader if now.voters.len() == 1 => true,
             Role::Leader if now.quorum_contact.is_some_and(|at| at.elapsed() < limit) => true,
-            _ => self.inner.contact.quiet_for() < limit,
+            _ => self.inner.contact.elapsed() < limit,
         }
     }
 }

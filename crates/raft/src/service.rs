@@ -1,4 +1,4 @@
-//! The answering side: hands the messages of this cluster's nodes to openraft, and refuses all others.
+//! The server side of peer RPCs: validates each envelope, and passes its message to openraft.
 
 use std::sync::Weak;
 
@@ -13,7 +13,7 @@ use tonic::{Request, Response, Status};
 use crate::{
     Machine,
     node::Inner,
-    parts::{Announced, NotTaken},
+    parts::{PartError, TransferInfo},
     types::{LogId, SnapshotMeta, Vote},
     wire::{
         Append, AppendAnswer, InstallSnapshot, Message, PartTaken, PreVote, RequestVote, SnapshotAnswer,
@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// Answers the peers of one node.
+/// Serves a node's peer RPCs.
 pub struct PeerService<M: Machine> {
     /// Weak, so that a server which still runs does not keep a stopped node in memory.
     node: Weak<Inner<M>>,
@@ -44,14 +44,14 @@ impl<M: Machine> Peer for PeerService<M> {
     async fn exchange(&self, request: Request<PeerRequest>) -> Result<Response<PeerResponse>, Status> {
         let node = self.node.upgrade().ok_or_else(|| Status::unavailable("this node has stopped"))?;
         let request = request.into_inner();
-        admit(&node, &request)?;
+        check_envelope(&node, &request)?;
         let payload = dispatch(&node, request).await?;
         Ok(Response::new(PeerResponse { payload }))
     }
 }
 
-/// Refuses what is not meant for this node.
-fn admit<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<(), Status> {
+/// Rejects a request with the wrong version, cluster or recipient.
+fn check_envelope<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<(), Status> {
     let (me, cluster) = (&node.node, &node.cluster);
     let PeerRequest { version, cluster: theirs, from, to, .. } = request;
     if *version != VERSION {
@@ -77,9 +77,9 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
             let append = read::<Append<M::Command>>(&request)?.into();
             let taken = raft.append_entries(append).await.map_err(|error| stopped(node, &error))?;
             let taken = AppendAnswer::from(taken);
-            // A message from a deposed leader is no contact with the cluster.
+            // A message from a stale leader does not count as contact.
             if !matches!(taken, AppendAnswer::HigherVote(_)) {
-                node.contact.heard();
+                node.contact.record();
             }
             answer(&taken)
         }
@@ -105,20 +105,21 @@ async fn dispatch<M: Machine>(node: &Inner<M>, request: PeerRequest) -> Result<V
     }
 }
 
-/// Takes the end of a snapshot, or one that came in one piece.
+/// Handles the final or only message of a snapshot.
 async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Result<Vec<u8>, Status> {
     let InstallSnapshot { vote, meta, before_bytes, state_bytes, state_checksum } = read(&request)?;
     let (vote, meta): (Vote<M>, SnapshotMeta<M>) = (vote.into(), meta.into());
-    let of = state_of::<M>(&request, meta.last_log_id.as_ref());
-    let announced = Announced { vote: vote.clone(), of, bytes: state_bytes };
+    let of = snapshot_id::<M>(&request, meta.last_log_id.as_ref());
+    let info = TransferInfo { vote: vote.clone(), of, bytes: state_bytes };
     let end = std::mem::take(&mut request.state);
-    let state = node.parts.finish(&announced, before_bytes, end, &state_checksum);
-    request.state = state.map_err(|not_taken| refusal(&request, &not_taken))?;
-    // Found out here, a state of a newer release stops the transfer; found out later, it stops the node.
+    let state = node.parts.finish(&info, before_bytes, end, &state_checksum);
+    request.state = state.map_err(|error| refusal(&request, &error))?;
+    // Parse the state here: an unreadable one then fails only the transfer, whereas during installation it would stop
+    // the node.
     let machine =
         serde_json::from_slice::<M>(&request.state).map_err(|error| unreadable(&request, &error))?;
     if let Some(why) = machine.outgrown() {
-        node.outgrow(why.clone());
+        node.stop_as_outdated(why.clone());
         return Err(Status::failed_precondition(why));
     }
     let revision = meta.last_log_id.as_ref().map(|last| last.index());
@@ -126,11 +127,11 @@ async fn install<M: Machine>(node: &Inner<M>, mut request: PeerRequest) -> Resul
     let taken =
         node.raft.install_full_snapshot(vote, snapshot).await.map_err(|error| stopped(node, &error))?;
     tracing::info!(peer = %request.from, revision, "received a snapshot");
-    node.contact.heard();
+    node.contact.record();
     answer(&SnapshotAnswer { vote: taken.vote.into() })
 }
 
-/// Takes a part of the state of a snapshot, unless its sender leads no more.
+/// Buffers a part of a snapshot, unless the sender's vote is stale.
 fn part<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<Vec<u8>, Status> {
     let SnapshotPart { vote, upto, offset_bytes, state_bytes } = read(request)?;
     let (vote, upto): (Vote<M>, Option<LogId<M>>) = (vote.into(), upto.map(Into::into));
@@ -138,9 +139,9 @@ fn part<M: Machine>(node: &Inner<M>, request: &PeerRequest) -> Result<Vec<u8>, S
     if vote < known {
         return answer(&PartTaken { held_bytes: 0, deposed_by: Some(known.into()) });
     }
-    let announced = Announced { vote, of: state_of::<M>(request, upto.as_ref()), bytes: state_bytes };
-    let taken = node.parts.take(&announced, offset_bytes, &request.state);
-    let held_bytes = taken.map_err(|not_taken| refusal(request, &not_taken))?;
+    let info = TransferInfo { vote, of: snapshot_id::<M>(request, upto.as_ref()), bytes: state_bytes };
+    let taken = node.parts.take(&info, offset_bytes, &request.state);
+    let held_bytes = taken.map_err(|error| refusal(request, &error))?;
     answer(&PartTaken { held_bytes, deposed_by: None })
 }
 
@@ -148,24 +149,24 @@ fn stopped<M: Machine>(node: &Inner<M>, error: &dyn std::fmt::Display) -> Status
     Status::unavailable(format!("node {} has stopped: {error}", node.node))
 }
 
-/// Which snapshot of whom: one node sends the same state for the same end of the log.
-fn state_of<M: Machine>(request: &PeerRequest, upto: Option<&LogId<M>>) -> String {
+/// Identifies a snapshot. A node always sends the same bytes for the same last log id.
+fn snapshot_id<M: Machine>(request: &PeerRequest, upto: Option<&LogId<M>>) -> String {
     format!("{} {upto:?}", request.from)
 }
 
-fn refusal(request: &PeerRequest, not_taken: &NotTaken) -> Status {
+fn refusal(request: &PeerRequest, error: &PartError) -> Status {
     let PeerRequest { from, .. } = request;
-    if !matches!(not_taken, NotTaken::Missing | NotTaken::Deposed) {
-        tracing::warn!(%from, why = %not_taken, "rejected a snapshot");
+    if !matches!(error, PartError::Missing | PartError::Deposed) {
+        tracing::warn!(%from, why = %error, "rejected a snapshot");
     }
-    Status::failed_precondition(format!("take a snapshot of node {from}: {not_taken}"))
+    Status::failed_precondition(format!("take a snapshot of node {from}: {error}"))
 }
 
 fn read<T: Message>(request: &PeerRequest) -> Result<T, Status> {
     serde_json::from_slice(&request.payload).map_err(|error| unreadable(request, &error))
 }
 
-/// A command that this release does not know ends here: it is not acknowledged, and so this replica stands still.
+/// An unknown command from a newer release fails here. It is not acknowledged, so replication to this node stalls.
 fn unreadable(request: &PeerRequest, error: &serde_json::Error) -> Status {
     let PeerRequest { from, kind, .. } = request;
     tracing::error!(%from, %kind, %error, "a peer's message cannot be read; this release may be too old");

@@ -8,18 +8,18 @@ use std::{
     process::{Child, Command, Stdio},
 };
 
-use crate::common::{Order, PATIENCE, Tally, WITHIN, id, until};
+use crate::common::{CALL_TIMEOUT, Order, Tally, WAIT_TIMEOUT, id, until};
 use raft::{Compaction, Node, Options, Role};
 use rand::RngExt as _;
 use tempfile::TempDir;
 
-/// Where the child finds its directory. Without it, it is not a child.
+/// The variable that passes the directory to the child process.
 const DIRECTORY: &str = "RAFT_KILL_DIRECTORY";
 const ROUNDS: usize = 10;
 
 async fn open(dir: &Path) -> Node<Tally> {
     let mut options = Options::new(id("a"), "blue".parse().unwrap(), dir.to_owned());
-    // Often, so that some kills hit a snapshot or a purge.
+    // Compact often, so that some kills hit a snapshot or a purge.
     options.compaction = Compaction { every: 25, keep: 5 };
     let node = Node::open(options).await.unwrap();
     if !node.is_initialised().await.unwrap() {
@@ -36,30 +36,30 @@ async fn child_that_commits() {
     let dir = env::var_os(DIRECTORY).expect("started by the test below");
     let node = open(Path::new(&dir)).await;
     loop {
-        let (_, sum) = node.propose(Order::Add(1), WITHIN).await.unwrap();
+        let (_, sum) = node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap();
         writeln!(std::io::stdout(), "sum {sum}").unwrap();
     }
 }
 
-/// Kills its process when dropped, so that a test that fails leaves none behind.
-struct Victim(Child);
+/// Kills the child on drop, so that a failing test does not leak it.
+struct KillOnDrop(Child);
 
-impl Drop for Victim {
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
         drop(self.0.kill());
         drop(self.0.wait());
     }
 }
 
-/// Starts a child, kills it after so many acknowledgements, and returns the last one that it printed.
+/// Starts a child, kills it after `acknowledgements` commits, and returns the last sum that it printed.
 fn run_and_kill(dir: &Path, acknowledgements: usize) -> u64 {
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", "kill::child_that_commits", "--ignored", "--nocapture"]).env(DIRECTORY, dir);
-    let mut victim = Victim(command.stdout(Stdio::piped()).spawn().unwrap());
-    let lines = BufReader::new(victim.0.stdout.take().unwrap()).lines();
+    let mut child = KillOnDrop(command.stdout(Stdio::piped()).spawn().unwrap());
+    let lines = BufReader::new(child.0.stdout.take().unwrap()).lines();
     let mut sums = lines.map_while(Result::ok).filter_map(|line| line.strip_prefix("sum ")?.parse().ok());
     let seen = sums.by_ref().take(acknowledgements).last().expect("the child acknowledged nothing");
-    victim.0.kill().unwrap();
+    child.0.kill().unwrap();
     sums.last().unwrap_or(seen)
 }
 
@@ -71,11 +71,12 @@ async fn no_acknowledged_commit_is_lost_to_sigkill() {
         let acknowledgements = rand::rng().random_range(1..120);
         let path = dir.path().to_owned();
         let killed = tokio::task::spawn_blocking(move || run_and_kill(&path, acknowledgements));
-        let acknowledged = tokio::time::timeout(PATIENCE, killed).await.expect("the child hangs").unwrap();
+        let acknowledged =
+            tokio::time::timeout(WAIT_TIMEOUT, killed).await.expect("the child hangs").unwrap();
         assert!(acknowledged > before, "round {round} started from an older state");
 
         let node = open(dir.path()).await;
-        assert!(node.confirm_leader(WITHIN).await);
+        assert!(node.confirm_leader(CALL_TIMEOUT).await);
         let state = node.state().borrow().clone();
         assert!(state.sum >= acknowledged, "round {round}: {acknowledged} acknowledged, {} found", state.sum);
         assert_eq!(state.sum, state.orders, "round {round}: a commit was applied twice");

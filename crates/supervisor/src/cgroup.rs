@@ -1,8 +1,9 @@
-//! Cgroups of version 2: where they may be made, and one for each program that is started.
+//! cgroup v2 support: finds the delegated subtree, and creates a cgroup for each program.
 //!
-//! A cgroup holds all processes of a program, wherever they flee, and limits them together. One can be made only below a cgroup that
-//! was handed over to the agent (*delegated*) and holds no process itself, so the agent has to run in a cgroup below that.
-//! Absent on purpose: cgroups of version 1, and moving anybody but oneself.
+//! A cgroup contains all processes of a program, even daemonized ones, and limits them together. Its parent must be
+//! delegated to the agent and must not contain processes, so the agent itself runs in a child cgroup.
+//!
+//! Out of scope: cgroup v1, and moving other processes between cgroups.
 
 use std::{
     collections::BTreeSet,
@@ -16,17 +17,15 @@ use crate::logs::Writer;
 
 mod group;
 
-pub(crate) use group::{Group, Visit};
+pub(crate) use group::{EnterGuard, Group};
 
-/// What is advised where cgroups cannot be had.
 const ADVICE: &str = "run it with the systemd units of packaging/systemd";
-/// By this name below it a cgroup is known to be the agent's to divide, where systemd does not say so.
+/// If the agent's cgroup has this name, its parent counts as delegated even without systemd's extended attribute.
 const SUBGROUP: &str = "agent";
 /// The cgroup of the unit that holds the services. The units of packaging/systemd use the same path.
 const SERVICES_UNIT: &str = "system.slice/deployinator-services.service";
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// What a cgroup can limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Controller {
     Memory,
@@ -48,70 +47,57 @@ impl fmt::Display for Controller {
     }
 }
 
-/// A cgroup below which the agent may make others.
+/// A cgroup in which the agent may create child cgroups.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Delegation {
     base: PathBuf,
     controllers: BTreeSet<Controller>,
 }
 
-/// Why there is none.
+/// The reason why cgroups are unavailable.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum NoCgroups {
-    /// The system has none of version 2.
+pub enum CgroupError {
     #[error("this system does not have cgroup v2")]
     Missing,
-    /// The controllers belong to version 1.
+    /// All controllers are bound to cgroup v1.
     #[error("cgroup v2 at {mount} has no controllers: they are bound to cgroup v1", mount = mount.display())]
-    Bare {
-        /// Where they are.
-        mount: PathBuf,
-    },
-    /// The agent's own cgroup was not handed over to it.
+    Bare { mount: PathBuf },
     #[error("the agent's cgroup {path} is not delegated to it; {ADVICE}", path = path.display())]
     NotDelegated {
-        /// The agent's own, below the root of the tree.
+        /// The agent's cgroup, relative to the mount point.
         path: PathBuf,
     },
-    /// Something could not be read or written.
     #[error("{attempted} {path}: {problem}", path = path.display())]
-    Io {
-        /// What.
-        attempted: &'static str,
-        /// The file.
-        path: PathBuf,
-        /// Why not.
-        problem: String,
-    },
+    Io { attempted: &'static str, path: PathBuf, problem: String },
 }
 
-fn trouble(attempted: &'static str, path: &Path) -> impl FnOnce(io::Error) -> NoCgroups {
+fn io_error(attempted: &'static str, path: &Path) -> impl FnOnce(io::Error) -> CgroupError {
     let path = path.to_owned();
-    move |error| NoCgroups::Io { attempted, path, problem: error.to_string() }
+    move |error| CgroupError::Io { attempted, path, problem: error.to_string() }
 }
 
-fn read(path: &str) -> Result<String, NoCgroups> {
-    fs::read_to_string(path).map_err(trouble("read", Path::new(path)))
+fn read(path: &str) -> Result<String, CgroupError> {
+    fs::read_to_string(path).map_err(io_error("read", Path::new(path)))
 }
 
 impl Delegation {
-    /// Finds what this process may divide. Looks, and changes nothing.
+    /// Finds the cgroup that is delegated to this process. Read-only.
     ///
     /// # Errors
-    /// There is nothing, or it cannot be used.
-    pub fn find() -> Result<Self, NoCgroups> {
+    /// No usable cgroup is delegated.
+    pub fn find() -> Result<Self, CgroupError> {
         let (mounts, own) = (read(MOUNTS)?, read("/proc/self/cgroup")?);
-        let mount = mount(&mounts).ok_or(NoCgroups::Missing)?;
-        let path = own.lines().find_map(|line| line.strip_prefix("0::")).ok_or(NoCgroups::Missing)?;
+        let mount = mount(&mounts).ok_or(CgroupError::Missing)?;
+        let path = own.lines().find_map(|line| line.strip_prefix("0::")).ok_or(CgroupError::Missing)?;
         Self::at(&mount, Path::new(path))
     }
 
     /// Finds the cgroup that the agent would use, from another process: that of `deployinator-services.service` if it
-    /// exists, and otherwise the one that this process may divide. Changes nothing.
+    /// exists, and otherwise the one delegated to this process. Read-only.
     ///
     /// # Errors
     /// As [`Self::find`].
-    pub fn find_for_agent() -> Result<Self, NoCgroups> {
+    pub fn find_for_agent() -> Result<Self, CgroupError> {
         let of_unit = mount(&read(MOUNTS)?).and_then(|mount| Self::of_services_unit(&mount));
         of_unit.map_or_else(Self::find, Ok)
     }
@@ -123,51 +109,51 @@ impl Delegation {
         base.join(SUBGROUP).is_dir().then_some(Self { base, controllers })
     }
 
-    fn at(mount: &Path, own: &Path) -> Result<Self, NoCgroups> {
+    fn at(mount: &Path, own: &Path) -> Result<Self, CgroupError> {
         if controllers(mount)?.is_empty() {
-            return Err(NoCgroups::Bare { mount: mount.to_owned() });
+            return Err(CgroupError::Bare { mount: mount.to_owned() });
         }
         let inside = own.strip_prefix("/").unwrap_or(own);
-        let not_ours = || NoCgroups::NotDelegated { path: own.to_owned() };
-        let base = mount.join(inside.parent().ok_or_else(not_ours)?);
+        let not_delegated = || CgroupError::NotDelegated { path: own.to_owned() };
+        let base = mount.join(inside.parent().ok_or_else(not_delegated)?);
         let may_write = |file: &str| {
             let access = rustix::fs::Access::WRITE_OK;
             rustix::fs::access(base.join(file), access).is_ok()
         };
-        let told = inside.ends_with(SUBGROUP) || is_delegated(&base);
-        if !told || !may_write("cgroup.procs") || !may_write("cgroup.subtree_control") {
-            return Err(not_ours());
+        let is_marked = inside.ends_with(SUBGROUP) || is_delegated(&base);
+        if !is_marked || !may_write("cgroup.procs") || !may_write("cgroup.subtree_control") {
+            return Err(not_delegated());
         }
         let controllers = controllers(&base)?;
         Ok(Self { base, controllers })
     }
 
-    /// Where cgroups are made.
+    /// The parent directory of new cgroups.
     #[must_use]
     pub fn base(&self) -> &Path {
         &self.base
     }
 
-    /// Whether the processes in a cgroup are counted.
+    /// Whether the pids controller is available.
     #[must_use]
     pub fn counts_processes(&self) -> bool {
         self.controllers.contains(&Controller::Pids)
     }
 
-    /// Hands the controllers on to the cgroups that will be made.
+    /// Enables the controllers for child cgroups.
     ///
     /// # Errors
-    /// One could not be handed on.
-    pub fn enable(&self) -> Result<(), NoCgroups> {
+    /// `cgroup.subtree_control` cannot be written.
+    pub fn enable(&self) -> Result<(), CgroupError> {
         let file = self.base.join("cgroup.subtree_control");
         let words: Vec<String> = self.controllers.iter().map(|controller| format!("+{controller}")).collect();
-        fs::write(&file, words.join(" ")).map_err(trouble("write", &file))
+        fs::write(&file, words.join(" ")).map_err(io_error("write", &file))
     }
 }
 
-/// The limits that can be kept, and in words why the others cannot.
+/// Returns the limits that can be enforced, and a warning about the others.
 #[must_use]
-pub fn enforceable(limits: &Limits, found: Result<&Delegation, &NoCgroups>) -> (Limits, Option<String>) {
+pub fn enforceable(limits: &Limits, found: Result<&Delegation, &CgroupError>) -> (Limits, Option<String>) {
     let (mut kept, mut lost, mut why) = (*limits, Vec::new(), BTreeSet::new());
     let mut drop_without = |name: &'static str, controller, value: &mut Option<u64>| {
         let missing = match found {
@@ -190,7 +176,7 @@ pub fn enforceable(limits: &Limits, found: Result<&Delegation, &NoCgroups>) -> (
     (kept, Some(format!("{} {verb} not enforced: {}", lost.join(" and "), why.join("; "))))
 }
 
-/// Where cgroups of version 2 are.
+/// Finds the cgroup v2 mount point in `mountinfo`.
 fn mount(mounts: &str) -> Option<PathBuf> {
     mounts.lines().find_map(|line| {
         let (place, kind) = line.split_once(" - ")?;
@@ -199,7 +185,7 @@ fn mount(mounts: &str) -> Option<PathBuf> {
     })
 }
 
-/// Whether systemd handed this cgroup over.
+/// Whether systemd has marked the cgroup as delegated.
 fn is_delegated(cgroup: &Path) -> bool {
     ["user.delegate", "trusted.delegate"].iter().any(|name| {
         let mut value = [0; 8];
@@ -207,9 +193,9 @@ fn is_delegated(cgroup: &Path) -> bool {
     })
 }
 
-fn controllers(cgroup: &Path) -> Result<BTreeSet<Controller>, NoCgroups> {
+fn controllers(cgroup: &Path) -> Result<BTreeSet<Controller>, CgroupError> {
     let file = cgroup.join("cgroup.controllers");
-    let text = fs::read_to_string(&file).map_err(trouble("read", &file))?;
+    let text = fs::read_to_string(&file).map_err(io_error("read", &file))?;
     let named = |controller: &Controller| text.split_whitespace().any(|word| word == controller.to_string());
     Ok(Controller::ALL.into_iter().filter(named).collect())
 }

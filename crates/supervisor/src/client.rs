@@ -1,6 +1,6 @@
-//! The agent's end of the keeper: finds it, starts it when there is none, asks, and asks again when it dies in between.
+//! The agent's client for a keeper. It starts the keeper on demand, and retries if the keeper dies during a request.
 //!
-//! Every request carries a fence and may be repeated, so an answer that was lost is simply asked for again.
+//! Requests are fenced and idempotent, so a retry after a lost reply is safe.
 
 use std::{
     ffi::OsString,
@@ -23,82 +23,80 @@ mod call;
 pub(crate) mod replace;
 pub(crate) mod spawn;
 
-use call::Refused;
+use call::CallError;
 
-/// How long a keeper may take to come up, or to do what takes no time.
-const ANSWER_LIMIT: Duration = Duration::from_secs(10);
-/// Longest single wait for a change; then the client asks again.
-const CHANGE_WAIT: Duration = Duration::from_secs(30);
-/// Between two tries.
-const TRY_AGAIN: Duration = Duration::from_millis(20);
+/// Timeout for a keeper's startup, and for requests that do not wait.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// The duration of one long poll for changes.
+const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a client must know.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The keeper's directory, one per service. Made when it is not there. An absolute path of any length.
+    /// The keeper's directory, one per service: an absolute path of any length. Created if missing.
     pub dir: PathBuf,
-    /// What to run to get a keeper: the program and its arguments, the directory among them.
+    /// The command that starts a keeper, including the directory argument.
     pub keeper_command: Vec<OsString>,
-    /// Run with the same arguments in place of the program that `keeper_command` starts with, where that one's file is gone.
+    /// A fallback executable, run with the same arguments if the one in `keeper_command` is missing.
     pub otherwise: Option<PathBuf>,
-    /// The file that `keeper_command` ends up running, when a keeper of another one, or of an earlier file of the same path, is to
-    /// be replaced at the next start of its service. None: the keeper stays as long as it lives.
+    /// The executable that `keeper_command` ultimately runs. A keeper that runs a different file, even one from the
+    /// same path, is replaced at the next start of its service. `None` disables this check.
     pub program: Option<PathBuf>,
-    /// The service, for errors.
+    /// The service's name, for error messages.
     pub service: ServiceName,
-    /// Longest log of one attempt, in bytes; it shrinks to the last half of that.
+    /// The size limit of one attempt's log. A larger log is trimmed to half of the limit.
     pub log_limit_bytes: u64,
-    /// Files that a keeper, and what it starts, may have open, where nothing else is said; this process's own limit when absent.
+    /// The default open file limit of the keeper and its children. `None` inherits this process's limit.
     pub open_files: Option<u64>,
 }
 
-/// Asks the keeper of one service. Clones share what little it remembers.
+/// A client for the keeper of one service. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct KeeperClient {
     options: Arc<Options>,
-    /// Held while a keeper is started, so that one client starts one.
+    /// Prevents concurrent requests from spawning several keepers.
     starting: Arc<Mutex<()>>,
 }
 
 impl KeeperClient {
-    /// A client; nothing is started before the first request.
+    /// Creates a client. The keeper is started by the first request.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self { options: Arc::new(options), starting: Arc::default() }
     }
 
-    /// Stops the service and its migration, whatever their fences, and ends the keeper. For tearing everything down: the next
-    /// request starts a keeper again, with nothing running.
+    /// Stops the service and its migration regardless of their fences, and then the keeper. Meant for teardown; a later
+    /// request starts a new, idle keeper.
     pub async fn shut_down(&self, grace: Duration) -> Result<(), SupervisorError> {
-        match self.ask("shut down", &Request::Quit { grace }, grace + ANSWER_LIMIT).await? {
+        match self.send("shut down", &Request::Quit { grace }, grace + REQUEST_TIMEOUT).await? {
             Reply::Leaving => Ok(()),
-            reply => Err(self.refused("shut down", reply)),
+            reply => Err(self.reply_error("shut down", reply)),
         }
     }
 
-    /// Ends the keeper and leaves the service running, to be adopted by the next keeper. Refused as
-    /// [`SupervisorError::Occupied`] while something runs, since an adopted process's exit code cannot be seen.
+    /// Asks an idle keeper to exit. Fails with [`SupervisorError::Occupied`] while a process is running, because the
+    /// next keeper could not get the exit code of an adopted process.
     pub async fn retire(&self) -> Result<(), SupervisorError> {
-        match self.ask("retire", &Request::Retire, ANSWER_LIMIT).await? {
+        match self.send("retire", &Request::Retire, REQUEST_TIMEOUT).await? {
             Reply::Leaving => Ok(()),
-            reply => Err(self.refused("retire", reply)),
+            reply => Err(self.reply_error("retire", reply)),
         }
     }
 
-    async fn observed(
+    async fn send_and_observe(
         &self,
         attempted: &str,
         request: &Request,
         limit: Duration,
     ) -> Result<Observation, SupervisorError> {
-        match self.ask(attempted, request, limit).await? {
+        match self.send(attempted, request, limit).await? {
             Reply::Observed(observation) => Ok(*observation),
-            reply => Err(self.refused(attempted, reply)),
+            reply => Err(self.reply_error(attempted, reply)),
         }
     }
 
-    /// The answer to a start. A keeper of an earlier build does not know how the program is to be run.
-    fn understood(
+    /// Converts the reply to a start request. If an older keeper does not support the request, the fault has `kind`.
+    fn start_result(
         &self,
         attempted: &str,
         reply: Reply,
@@ -113,40 +111,40 @@ impl KeeperClient {
                 );
                 Err(self.fault(kind, attempted, io::Error::new(io::ErrorKind::Unsupported, problem)))
             }
-            reply => Err(self.refused(attempted, reply)),
+            reply => Err(self.reply_error(attempted, reply)),
         }
     }
 
-    /// Asks until there is an answer, `limit` at the most. Starts a keeper where there is none.
-    async fn ask(
+    /// Sends a request, retrying for up to `limit`. Starts a keeper if none is running.
+    async fn send(
         &self,
         attempted: &str,
         request: &Request,
         limit: Duration,
     ) -> Result<Reply, SupervisorError> {
-        let until = Instant::now() + limit;
+        let deadline = Instant::now() + limit;
         loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let source = match timeout(left, self.once(request)).await {
+            let left = deadline.saturating_duration_since(Instant::now());
+            let source = match timeout(left, self.send_once(request)).await {
                 Ok(Ok(reply)) => return Ok(reply),
-                Ok(Err(Refused::Finally(source))) => {
+                Ok(Err(CallError::Permanent(source))) => {
                     return Err(self.fault(FaultKind::Permanent, attempted, source));
                 }
-                Ok(Err(Refused::ForNow(source))) => source,
+                Ok(Err(CallError::Transient(source))) => source,
                 Err(_) => io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {limit:?}")),
             };
-            if Instant::now() + TRY_AGAIN >= until {
+            if Instant::now() + RETRY_INTERVAL >= deadline {
                 return Err(self.fault(FaultKind::Transient, attempted, source));
             }
-            tokio::time::sleep(TRY_AGAIN).await;
+            tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }
 
-    /// One connection, one request. Spawning has its own limit and its own words, so its failure is final here.
-    async fn once(&self, request: &Request) -> Result<Reply, Refused> {
+    /// Makes one attempt. A failure to spawn is not retried, because spawning has its own timeout and error message.
+    async fn send_once(&self, request: &Request) -> Result<Reply, CallError> {
         let stream = match call::connect(&self.options.dir).await {
             Ok(stream) => stream,
-            Err(_) => self.spawn().await.map_err(Refused::Finally)?,
+            Err(_) => self.spawn().await.map_err(CallError::Permanent)?,
         };
         let (_, reply) = call::exchange(stream, request, self.options.log_limit_bytes).await?;
         Ok(reply)
@@ -156,7 +154,7 @@ impl KeeperClient {
         Fault::new(kind, format!("{attempted} through the keeper of {}", self.options.service), source).into()
     }
 
-    fn refused(&self, attempted: &str, reply: Reply) -> SupervisorError {
+    fn reply_error(&self, attempted: &str, reply: Reply) -> SupervisorError {
         match reply {
             Reply::Stale { offered, newest } => SupervisorError::Stale { offered, newest },
             Reply::Occupied { release, fence } => SupervisorError::Occupied { release, fence },
@@ -180,13 +178,15 @@ impl KeeperClient {
 #[ports::async_trait]
 impl Supervisor for KeeperClient {
     async fn observe(&self) -> Result<Observation, SupervisorError> {
-        self.observed("observe", &Request::Observe, ANSWER_LIMIT).await
+        self.send_and_observe("observe", &Request::Observe, REQUEST_TIMEOUT).await
     }
 
     async fn changed(&self, seen: u64) -> Result<Observation, SupervisorError> {
-        let request = Request::Changed { seen, wait: CHANGE_WAIT };
+        let request = Request::Changed { seen, wait: LONG_POLL_TIMEOUT };
         loop {
-            let now = self.observed("wait for a change", &request, CHANGE_WAIT + ANSWER_LIMIT).await?;
+            let now = self
+                .send_and_observe("wait for a change", &request, LONG_POLL_TIMEOUT + REQUEST_TIMEOUT)
+                .await?;
             if now.change > seen {
                 return Ok(now);
             }
@@ -195,47 +195,53 @@ impl Supervisor for KeeperClient {
 
     async fn start(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         self.replace_keeper().await;
-        let reply = self.ask_to_start("start", &Request::start(launch)).await?;
-        // It stays only for a migration that runs, and that ends.
-        self.understood("start", reply, FaultKind::Transient)
+        let reply = self.send_start("start", &Request::start(launch)).await?;
+        // Transient: only a running migration can block the keeper's replacement, and it will finish.
+        self.start_result("start", reply, FaultKind::Transient)
     }
 
     async fn keep_running(&self, fence: Fence, keep: bool) -> Result<Observation, SupervisorError> {
-        self.observed("keep running", &Request::KeepRunning { fence, keep }, ANSWER_LIMIT).await
+        self.send_and_observe("keep running", &Request::KeepRunning { fence, keep }, REQUEST_TIMEOUT).await
     }
 
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
-        self.observed("stop", &Request::Stop { fence, grace }, grace + ANSWER_LIMIT).await
+        self.send_and_observe("stop", &Request::Stop { fence, grace }, grace + REQUEST_TIMEOUT).await
     }
 
     async fn close_socket(&self) {
-        if let Err(error) = self.observed("close the socket", &Request::CloseSocket, ANSWER_LIMIT).await {
+        if let Err(error) =
+            self.send_and_observe("close the socket", &Request::CloseSocket, REQUEST_TIMEOUT).await
+        {
             tracing::debug!(error = %ports::fault::Chain(&error), "the held socket stays open for now");
         }
     }
 
     async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
-        self.observed("start", &Request::Rescue(Box::new(launch.clone())), ANSWER_LIMIT).await
+        self.send_and_observe("start", &Request::Rescue(Box::new(launch.clone())), REQUEST_TIMEOUT).await
     }
 
     async fn migrate(&self, launch: &Launch) -> Result<Observation, SupervisorError> {
         if !launch.manner.is_plain() {
             self.replace_keeper().await;
         }
-        let reply = self.ask_to_start("migrate", &Request::migrate(launch)).await?;
-        // It stays for a service that runs, and that does not end by itself.
-        self.understood("migrate", reply, FaultKind::Permanent)
+        let reply = self.send_start("migrate", &Request::migrate(launch)).await?;
+        // Permanent: the running service blocks the keeper's replacement until it is stopped.
+        self.start_result("migrate", reply, FaultKind::Permanent)
     }
 
     async fn stop_migration(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError> {
-        self.observed("stop the migration", &Request::StopMigration { fence, grace }, grace + ANSWER_LIMIT)
-            .await
+        self.send_and_observe(
+            "stop the migration",
+            &Request::StopMigration { fence, grace },
+            grace + REQUEST_TIMEOUT,
+        )
+        .await
     }
 
     async fn tail(&self, fence: Fence, migration: bool, limit: usize) -> Result<String, SupervisorError> {
-        match self.ask("read the log", &Request::Tail { fence, migration, limit }, ANSWER_LIMIT).await? {
+        match self.send("read the log", &Request::Tail { fence, migration, limit }, REQUEST_TIMEOUT).await? {
             Reply::Tail(text) => Ok(text),
-            reply => Err(self.refused("read the log", reply)),
+            reply => Err(self.reply_error("read the log", reply)),
         }
     }
 }

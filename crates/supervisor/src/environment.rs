@@ -1,13 +1,13 @@
-//! Files that add to a program's environment, in the format that systemd documents for `EnvironmentFile=`.
+//! Parses environment files in the format of systemd's `EnvironmentFile=`.
 //!
 //! ```text
 //! # a comment, as is a line that begins with `;`
-//! NAME=value with spaces, \\ takes the next character as it is, and joins lines at the end of one
-//! NAME='as it stands, over several lines if need be'
-//! NAME="the same, but \\ works before \" \\ ` and $"
+//! NAME=value with spaces; \\ escapes the next character, or continues the line
+//! NAME='literal text, which may span lines'
+//! NAME="the same, but \\ escapes \" \\ ` and $"
 //! ```
 //!
-//! One thing is stricter: a line that means nothing is refused, not skipped. Absent on purpose: variables within values.
+//! Unlike systemd, this parser rejects a malformed line instead of skipping it. Out of scope: variable expansion.
 
 use std::{
     collections::BTreeMap,
@@ -22,36 +22,27 @@ use std::{
 use ports::supervisor::EnvironmentFile;
 use rustix::fs::OFlags;
 
-/// Longest file that is read, in bytes.
 const FILE_LIMIT_BYTES: u64 = 1 << 20;
 
-/// Why a file was of no use.
 #[derive(Debug, thiserror::Error)]
 pub enum EnvironmentError {
-    /// It could not be read.
     #[error("read environment file {path}", path = path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// Why not.
-        source: io::Error,
-    },
-    /// One of its lines says nothing that is understood.
+    Read { path: PathBuf, source: io::Error },
+    /// A line is malformed.
     #[error("environment file {path}, line {line}: {problem}", path = path.display())]
     Line {
-        /// The file.
         path: PathBuf,
-        /// Counts from 1.
+        /// The line number, starting at 1.
         line: usize,
-        /// What is wrong, without what stands there: it may be a secret.
+        /// Never quotes the value, which may be a secret.
         problem: String,
     },
 }
 
-/// All variables of the files, a later one over an earlier one. An optional file may be missing, but not be wrong.
+/// Reads and merges the files; later ones take precedence. An optional file may be missing, but not malformed.
 ///
 /// # Errors
-/// One of them cannot be read or understood.
+/// A file cannot be read or parsed.
 pub fn read(files: &[EnvironmentFile]) -> Result<BTreeMap<String, String>, EnvironmentError> {
     let mut variables = BTreeMap::new();
     for EnvironmentFile { path, optional } in files {
@@ -68,9 +59,9 @@ pub fn read(files: &[EnvironmentFile]) -> Result<BTreeMap<String, String>, Envir
 }
 
 fn text(path: &Path) -> io::Result<String> {
-    let not_blocked = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();
-    // A pipe would keep the keeper waiting for whoever writes to it.
-    let file = OpenOptions::new().read(true).custom_flags(not_blocked).open(path)?;
+    let nonblocking = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();
+    // Without `O_NONBLOCK`, opening a FIFO would block the keeper until a writer appears.
+    let file = OpenOptions::new().read(true).custom_flags(nonblocking).open(path)?;
     if !file.metadata()?.is_file() {
         return Err(io::Error::other("it is not a file"));
     }
@@ -82,10 +73,10 @@ fn text(path: &Path) -> io::Result<String> {
     model::text::decode(&bytes).map_err(io::Error::other)
 }
 
-/// A line's number, and what is wrong there.
-type Wrong = (usize, String);
+/// A line number and an error message.
+type ParseError = (usize, String);
 
-fn parse(text: &str) -> Result<Vec<(String, String)>, Wrong> {
+fn parse(text: &str) -> Result<Vec<(String, String)>, ParseError> {
     let mut reader = Reader { rest: text.chars().peekable(), line: 1 };
     let mut found = Vec::new();
     while let Some(variable) = reader.variable()? {
@@ -96,7 +87,7 @@ fn parse(text: &str) -> Result<Vec<(String, String)>, Wrong> {
 
 struct Reader<'a> {
     rest: Peekable<Chars<'a>>,
-    /// Where the next character stands.
+    /// The line number of the next character.
     line: usize,
 }
 
@@ -107,8 +98,8 @@ impl Reader<'_> {
         Some(next)
     }
 
-    /// The next variable; none at the end.
-    fn variable(&mut self) -> Result<Option<(String, String)>, Wrong> {
+    /// Parses the next variable. Returns `None` at the end of the input.
+    fn variable(&mut self) -> Result<Option<(String, String)>, ParseError> {
         loop {
             match self.rest.peek() {
                 None => return Ok(None),
@@ -137,23 +128,23 @@ impl Reader<'_> {
         Ok(Some((name.to_owned(), value)))
     }
 
-    fn value(&mut self, line: usize) -> Result<String, Wrong> {
+    fn value(&mut self, line: usize) -> Result<String, ParseError> {
         while self.rest.next_if(|&c| c.is_whitespace() && c != '\n').is_some() {}
         match self.rest.peek() {
             Some(&quote @ ('\'' | '"')) => {
                 self.next();
                 let value = self.quoted(quote, line)?;
-                self.nothing_more()?;
+                self.expect_end_of_line()?;
                 Ok(value)
             }
-            _ => Ok(self.plain()),
+            _ => Ok(self.unquoted()),
         }
     }
 
-    /// Up to the end of the line. White space at its end is not part of it, unless a backslash says so.
-    fn plain(&mut self) -> String {
+    /// Parses an unquoted value up to the end of the line. Trailing whitespace is dropped unless it is escaped.
+    fn unquoted(&mut self) -> String {
         let mut value = String::new();
-        let mut whole = 0;
+        let mut trimmed_len = 0;
         while let Some(c) = self.next() {
             match c {
                 '\n' => break,
@@ -161,22 +152,22 @@ impl Reader<'_> {
                     Some('\n') | None => (),
                     Some(c) => {
                         value.push(c);
-                        whole = value.len();
+                        trimmed_len = value.len();
                     }
                 },
                 c => {
                     value.push(c);
                     if !c.is_whitespace() {
-                        whole = value.len();
+                        trimmed_len = value.len();
                     }
                 }
             }
         }
-        value.truncate(whole);
+        value.truncate(trimmed_len);
         value
     }
 
-    fn quoted(&mut self, quote: char, line: usize) -> Result<String, Wrong> {
+    fn quoted(&mut self, quote: char, line: usize) -> Result<String, ParseError> {
         let mut value = String::new();
         loop {
             match self.next() {
@@ -192,8 +183,8 @@ impl Reader<'_> {
         }
     }
 
-    /// After a quoted value only white space may stand.
-    fn nothing_more(&mut self) -> Result<(), Wrong> {
+    /// Checks that only whitespace follows a quoted value.
+    fn expect_end_of_line(&mut self) -> Result<(), ParseError> {
         let line = self.line;
         while let Some(c) = self.next() {
             match c {
@@ -207,9 +198,9 @@ impl Reader<'_> {
 }
 
 fn check_name(name: &str) -> Result<(), String> {
-    let fits = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
+    let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-    if !fits {
+    if !is_valid {
         return Err(
             "the name before `=` may contain only letters, digits and `_`, must not start with a digit, and must not be preceded by `export`"
                 .to_owned(),

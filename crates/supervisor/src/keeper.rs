@@ -1,8 +1,9 @@
-//! The keeper: a small process that starts, watches and stops one service, and outlives whoever asked.
+//! The keeper: a small process that starts, monitors and stops one service, and outlives the agent.
 //!
-//! Promise: one keeper a directory; nothing is started before its fence is on disk; a keeper that ends, however it ends, leaves
-//! the service running. SIGTERM ends the keeper and nothing else.
-//! Absent on purpose: threads, and configuration. All it knows comes with a request or from its record.
+//! Guarantees: each directory has at most one keeper. A program's fence is persisted before the program starts, except
+//! for rescues and automatic restarts. The service keeps running if the keeper dies; SIGTERM stops only the keeper.
+//!
+//! Out of scope: threads and configuration files. All input comes from requests or from the record.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},
@@ -24,94 +25,85 @@ use tokio::{
 
 use crate::{
     record::RecordError,
-    socket::{self, Reach},
+    socket::{self, SocketPath},
 };
 
-mod acts;
 pub mod command;
-mod desk;
-mod door;
+mod control_socket;
 mod exec;
-mod hearing;
-mod held;
+mod held_socket;
 mod inheritance;
-mod lane;
 mod launch;
+mod lifecycle;
 mod notify;
 mod output;
+mod readiness;
+mod requests;
+mod server;
+mod slot;
 mod state;
-mod turns;
 
-pub(crate) use acts::number as signal_number;
-use desk::{ClientCount, Desk};
-use door::Door;
+use control_socket::ControlSocket;
 pub use notify::FOLDER as NOTIFY_FOLDER;
+pub(crate) use requests::signal_number;
+use server::{ClientCount, Handler};
 use state::{Event, Keeper};
 
-/// How long a keeper waits for the one before it to let go of the directory.
-const LOCK_WAIT: Duration = Duration::from_secs(5);
-/// How long answers may take to leave when the keeper exits.
-const FAREWELL: Duration = Duration::from_secs(1);
+/// How long to wait for the previous keeper to release the directory lock.
+const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long to wait for pending replies on exit.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Why a keeper did not run.
+/// An error that prevents the keeper from running.
 #[derive(Debug, thiserror::Error)]
 pub enum KeeperError {
-    /// It could not be made a process of its own.
     #[error("detach the keeper from its caller")]
     Detach(#[source] io::Error),
-    /// Its directory cannot be used.
+    /// The keeper's directory is unusable.
     #[error("use {path}", path = path.display())]
     Directory {
-        /// The directory, or what is in it.
+        /// The directory, or a file in it.
         path: PathBuf,
-        /// Why not.
         source: io::Error,
     },
-    /// Another keeper runs there.
     #[error("another keeper has locked {path}", path = path.display())]
-    Held {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// What an earlier keeper wrote cannot be used.
+    Held { path: PathBuf },
     #[error("read the previous keeper's record")]
     Record(#[from] RecordError),
-    /// What an earlier keeper left running cannot be adopted.
     #[error("adopt the previous keeper's processes")]
     Adopt(#[source] io::Error),
-    /// No event can be waited for.
+    /// The runtime or a signal handler could not be set up.
     #[error("wait for events")]
     Events(#[source] io::Error),
 }
 
-/// Runs the keeper of the service whose directory is `dir`, until it is told to quit, gets SIGTERM, or has had nothing to do
-/// for a minute.
+/// Runs the keeper in `dir` until it is asked to quit, receives SIGTERM, or has been idle for a minute.
 ///
-/// Called first in a process of its own: it takes its own session, closes what it inherited, and reaps all children.
+/// Call this first, in a dedicated process: it starts a new session, closes inherited descriptors and reaps all children.
 pub fn run(dir: &Path) -> Result<(), KeeperError> {
     inheritance::detach().map_err(KeeperError::Detach)?;
     let unusable = |source| KeeperError::Directory { path: dir.to_owned(), source };
     let dir = std::path::absolute(dir).map_err(unusable)?;
     DirBuilder::new().recursive(true).mode(0o700).create(&dir).map_err(unusable)?;
     fs::set_permissions(&dir, Permissions::from_mode(0o700)).map_err(unusable)?;
-    let lock = hold(&dir)?;
+    let lock = lock_dir(&dir)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(KeeperError::Events)?;
-    runtime.block_on(keep(&dir, &lock))
+    runtime.block_on(event_loop(&dir, &lock))
 }
 
-/// Takes the directory for this process alone.
-fn hold(dir: &Path) -> Result<File, KeeperError> {
+/// Takes the exclusive lock on the directory.
+fn lock_dir(dir: &Path) -> Result<File, KeeperError> {
     let path = dir.join(socket::LOCK);
     let unusable = |source| KeeperError::Directory { path: path.clone(), source };
     let file = OpenOptions::new().write(true).create(true).truncate(false).mode(0o600).open(&path);
     let file = file.map_err(unusable)?;
-    let until = Instant::now() + LOCK_WAIT;
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            // One that listens stays; one that does not is on its way out, or its child is on its way to exec.
-            Err(fs::TryLockError::WouldBlock) if Instant::now() < until && !listens(dir) => {
+            // If the lock holder is not listening, it is an exiting keeper or a child that is about to exec.
+            Err(fs::TryLockError::WouldBlock) if Instant::now() < deadline && !is_listening(dir) => {
                 std::thread::sleep(Duration::from_millis(20));
             }
             Err(fs::TryLockError::WouldBlock) => return Err(KeeperError::Held { path: dir.to_owned() }),
@@ -120,70 +112,70 @@ fn hold(dir: &Path) -> Result<File, KeeperError> {
     }
 }
 
-fn listens(dir: &Path) -> bool {
-    Reach::new(dir).and_then(|reach| UnixStream::connect(reach.path())).is_ok()
+fn is_listening(dir: &Path) -> bool {
+    SocketPath::new(dir).and_then(|reach| UnixStream::connect(reach.path())).is_ok()
 }
 
-/// The one loop. Everything that can happen passes here, one at a time.
-async fn keep(dir: &Path, lock: &File) -> Result<(), KeeperError> {
-    inheritance::hear_what_was_ignored().map_err(KeeperError::Detach)?;
+/// The event loop. Handles one event at a time.
+async fn event_loop(dir: &Path, lock: &File) -> Result<(), KeeperError> {
+    inheritance::handle_ignored_signals().map_err(KeeperError::Detach)?;
     let mut children = signal(SignalKind::child()).map_err(KeeperError::Events)?;
     let mut terminated = signal(SignalKind::terminate()).map_err(KeeperError::Events)?;
-    let (events, mut happened) = mpsc::channel(64);
+    let (events, mut event_queue) = mpsc::channel(64);
     let clients = ClientCount::default();
     let mut keeper = Keeper::open(dir, events.clone(), clients.clone()).await?;
     let unusable = |source| KeeperError::Directory { path: dir.join(socket::NAME), source };
-    let (mut door, listener) = Door::open(dir, lock).map_err(unusable)?;
-    keeper.mind(&door.path());
-    let desk = Desk::new(events, keeper.watch(), keeper.log_limit());
-    let mut attending = tokio::spawn(desk::attend_all(listener, desk.clone(), clients.clone()));
+    let (mut control_socket, listener) = ControlSocket::open(dir, lock).map_err(unusable)?;
+    keeper.watch_removal(&control_socket.path());
+    let handler = Handler::new(events, keeper.watch(), keeper.log_limit());
+    let mut server_task = tokio::spawn(server::serve(listener, handler.clone(), clients.clone()));
     tracing::info!(pid = std::process::id(), dir = %dir.display(), "keeper started");
     while !keeper.is_done() {
         tokio::select! {
             _ = terminated.recv() => {
-                // What a service has said is known to the next keeper; what was asked is asked again there.
-                while let Ok(event) = happened.try_recv() {
-                    if matches!(event, Event::Said { .. }) {
+                // Record pending notifications for the next keeper. Pending requests are dropped; clients retry them.
+                while let Ok(event) = event_queue.try_recv() {
+                    if matches!(event, Event::Notified { .. }) {
                         keeper.handle(event).await;
                     }
                 }
-                keeper.hear_out();
+                keeper.drain_notifications();
                 break;
             }
             _ = children.recv() => {
-                // Some of them may have spoken before they ended.
-                while let Ok(event) = happened.try_recv() {
+                // Handle notifications first, because they may come from the exited children.
+                while let Ok(event) = event_queue.try_recv() {
                     keeper.handle(event).await;
                 }
-                keeper.hear_out();
+                keeper.drain_notifications();
                 keeper.reap().await;
             }
-            Some(event) = happened.recv() => keeper.handle(event).await,
-            () = tokio::time::sleep_until(keeper.due().into()) => keeper.tick().await,
+            Some(event) = event_queue.recv() => keeper.handle(event).await,
+            () = tokio::time::sleep_until(keeper.next_deadline().into()) => keeper.tick().await,
         }
         keeper.socket.expire(keeper.service.is_busy(), Instant::now());
-        match door.mend() {
+        match control_socket.rebind_if_removed() {
             Ok(None) => (),
             Ok(Some(listener)) => {
-                tracing::warn!(path = %door.path().display(), "the socket was removed; recreating it");
-                keeper.mind(&door.path());
-                attending.abort();
-                attending = tokio::spawn(desk::attend_all(listener, desk.clone(), clients.clone()));
+                tracing::warn!(path = %control_socket.path().display(), "the socket was removed; recreating it");
+                keeper.watch_removal(&control_socket.path());
+                server_task.abort();
+                server_task = tokio::spawn(server::serve(listener, handler.clone(), clients.clone()));
             }
             Err(error) => tracing::warn!(%error, "failed to recreate the socket"),
         }
     }
-    door.close();
-    attending.abort();
-    // Closes the watch and the queue, so that those who wait for a change, or were not heard yet, are let go.
+    control_socket.close();
+    server_task.abort();
+    // Close both channels to release clients that are long-polling or have a queued request.
     drop(keeper);
-    drop(happened);
-    clients.gone_within(FAREWELL).await;
+    drop(event_queue);
+    clients.wait_until_closed(SHUTDOWN_TIMEOUT).await;
     tracing::info!("keeper exiting");
     Ok(())
 }
 
-/// A file that tells when it can be read.
+/// Registers a file descriptor with the runtime.
 #[expect(
     deprecated,
     reason = "its successor is unsafe for the sake of other types; an OwnedFd keeps to what it asks"

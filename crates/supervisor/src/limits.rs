@@ -1,8 +1,8 @@
-//! What a program may use, as the kernel's resource limits.
+//! Applies resource limits (rlimits) to a program.
 //!
-//! A child has the limits of its parent from its first instruction, so the keeper takes them on while it starts a program, and lays
-//! them aside afterwards. Lowering a hard limit cannot be undone without `CAP_SYS_RESOURCE`; without it the keeper changes only
-//! its soft limits, and lowers the hard ones of the child once that runs.
+//! A child inherits its parent's limits, so the keeper applies them to itself during the spawn, and restores its own
+//! afterwards. Lowering a hard limit is irreversible without `CAP_SYS_RESOURCE`. In that case the keeper changes only
+//! its soft limits, and lowers the child's hard limits after the spawn.
 
 use std::io;
 
@@ -14,70 +14,71 @@ use rustix::{
 
 use crate::account;
 
-/// Limits that a child is born with, by their names in the configuration.
+/// The limits that a child must inherit, with their configuration keys.
 fn inherited(limits: &Limits) -> impl Iterator<Item = (&'static str, Resource, u64)> {
     [("open_files", Resource::Nofile, limits.open_files), ("core_bytes", Resource::Core, limits.core_bytes)]
         .into_iter()
         .filter_map(|(name, resource, value)| Some((name, resource, value?)))
 }
 
-/// Limits on what a child does later, so that they may be set when it runs.
-fn later(limits: &Limits) -> Option<(Resource, u64)> {
+/// The limit that can be set after the child has started.
+fn deferred(limits: &Limits) -> Option<(Resource, u64)> {
     Some((Resource::Nproc, limits.processes?))
 }
 
-/// What keeps these limits from being set for a program of `account`, in words; none where nothing does.
+/// Returns the reason why these limits cannot be set for `account`, if any.
 #[must_use]
 pub fn obstacle(limits: &Limits, account: Option<&Account>) -> Option<String> {
-    // Nobody gets past this one, whatever the privileges.
-    let most = std::fs::read_to_string("/proc/sys/fs/nr_open").ok();
-    let most = most.and_then(|most| most.trim().parse::<u64>().ok());
-    if let Some((files, most)) = limits.open_files.zip(most).filter(|(files, most)| most < files) {
+    // Even root cannot exceed `fs.nr_open`.
+    let max = std::fs::read_to_string("/proc/sys/fs/nr_open").ok();
+    let max = max.and_then(|max| max.trim().parse::<u64>().ok());
+    if let Some((files, max)) = limits.open_files.zip(max).filter(|(files, max)| max < files) {
         return Some(format!(
-            "limits.open_files = {files} is more than the {most} that this system allows; raise its sysctl fs.nr_open"
+            "limits.open_files = {files} is more than the {max} that this system allows; raise its sysctl fs.nr_open"
         ));
     }
     if may_raise() {
         return None;
     }
-    let asked = inherited(limits).chain(limits.processes.map(|value| ("processes", Resource::Nproc, value)));
-    let too_much = asked.filter_map(|(name, resource, value)| {
-        let most = getrlimit(resource).maximum.filter(|most| *most < value)?;
-        Some(format!("limits.{name} = {value} is more than the {most} that the agent itself is allowed; raise its own limit"))
+    let requested =
+        inherited(limits).chain(limits.processes.map(|value| ("processes", Resource::Nproc, value)));
+    let too_much = requested.filter_map(|(name, resource, value)| {
+        let max = getrlimit(resource).maximum.filter(|max| *max < value)?;
+        Some(format!("limits.{name} = {value} is more than the {max} that the agent itself is allowed; raise its own limit"))
     });
-    let anothers = limits.processes.filter(|_| account.is_some_and(|account| !account::is_own(account)));
-    let anothers = anothers.map(|_| {
+    let other_user = limits.processes.filter(|_| account.is_some_and(|account| !account::is_own(account)));
+    let other_user = other_user.map(|_| {
         "limits.processes of another user cannot be set by an agent that lacks CAP_SYS_RESOURCE".to_owned()
     });
-    too_much.chain(anothers).next()
+    too_much.chain(other_user).next()
 }
 
-/// Whether this process may raise hard limits, and set those of others.
+/// Whether this process may raise hard limits, and set the limits of other users' processes.
 fn may_raise() -> bool {
     capabilities(None).is_ok_and(|sets| sets.effective.contains(CapabilitySet::SYS_RESOURCE))
 }
 
-/// Limits that this process has taken on for a child; laid aside when dropped.
+/// Restores this process's previous limits when dropped.
 #[derive(Debug, Default)]
-pub(crate) struct Borne {
+pub(crate) struct LimitsGuard {
     before: Vec<(Resource, Rlimit)>,
 }
 
-impl Borne {
-    /// Takes on what a child is to be born with.
-    pub(crate) fn take_on(limits: &Limits) -> io::Result<Self> {
-        let mut borne = Self::default();
+impl LimitsGuard {
+    /// Applies the inherited limits to this process.
+    pub(crate) fn apply(limits: &Limits) -> io::Result<Self> {
+        let mut limits_guard = Self::default();
         for (_, resource, value) in inherited(limits) {
             let before = getrlimit(resource);
             let maximum = if may_raise() { Some(value) } else { before.maximum };
             setrlimit(resource, Rlimit { current: Some(value), maximum })?;
-            borne.before.push((resource, before));
+            limits_guard.before.push((resource, before));
         }
-        Ok(borne)
+        Ok(limits_guard)
     }
 }
 
-impl Drop for Borne {
+impl Drop for LimitsGuard {
     fn drop(&mut self) {
         for (resource, before) in self.before.drain(..) {
             if let Err(error) = setrlimit(resource, before) {
@@ -87,10 +88,10 @@ impl Drop for Borne {
     }
 }
 
-/// Sets what is left to be set once the child runs. Its processes are counted where it has a cgroup, and need no limit here.
-pub(crate) fn seal(limits: &Limits, child: u32, counted: bool) -> io::Result<()> {
+/// Sets the remaining limits on a running child. `RLIMIT_NPROC` is skipped if a cgroup already limits its processes.
+pub(crate) fn apply_to_child(limits: &Limits, child: u32, cgroup_limits_pids: bool) -> io::Result<()> {
     let child = Pid::from_raw(child.cast_signed());
-    if let Some((resource, value)) = later(limits).filter(|_| !counted) {
+    if let Some((resource, value)) = deferred(limits).filter(|_| !cgroup_limits_pids) {
         prlimit(child, resource, Rlimit { current: Some(value), maximum: Some(value) })?;
     }
     if may_raise() {
@@ -98,7 +99,7 @@ pub(crate) fn seal(limits: &Limits, child: u32, counted: bool) -> io::Result<()>
     }
     for (_, resource, value) in inherited(limits) {
         match prlimit(child, resource, Rlimit { current: Some(value), maximum: Some(value) }) {
-            // Another user's process keeps the hard limit that it was born with.
+            // Another user's process keeps its inherited hard limit.
             Err(rustix::io::Errno::PERM) => {}
             done => drop(done?),
         }
@@ -113,8 +114,8 @@ mod tests {
     #[test]
     fn more_open_files_than_the_system_allows_are_seen_before_a_start() {
         let files = |open_files| Limits { open_files: Some(open_files), ..Limits::default() };
-        let said = obstacle(&files(u64::MAX >> 1), None).unwrap();
-        assert!(said.ends_with("raise its sysctl fs.nr_open"), "{said}");
+        let message = obstacle(&files(u64::MAX >> 1), None).unwrap();
+        assert!(message.ends_with("raise its sysctl fs.nr_open"), "{message}");
         assert_eq!(obstacle(&files(256), None), None);
     }
 }

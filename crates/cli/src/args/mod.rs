@@ -1,34 +1,56 @@
 //! Command-line arguments. Doc comments on commands and options are the `--help` text.
+//!
+//! A command's own arguments are in the module of its name. Those that several commands use are in `shared`.
 
+mod abort;
+mod agents;
+mod approve;
 mod ban;
 mod ca;
+#[cfg(test)]
+mod checks;
+mod cluster;
+mod completions;
+mod contract;
+mod events;
+mod explain;
 mod fleets;
-mod gates;
+mod freeze;
+mod gate;
+mod history;
+mod hosts;
+mod locks;
 mod logs;
-mod meant;
-#[cfg(test)]
-mod named;
-mod operators;
-#[cfg(test)]
-mod owed;
-#[cfg(test)]
-mod private;
-mod rollouts;
-#[cfg(test)]
-mod runbooks;
+mod man;
+mod migration;
+mod pack;
+mod policy;
+mod push;
+mod quarantine;
+mod restart;
+mod rollback;
+mod run;
 mod runs;
 mod schema;
 mod setup;
+mod shared;
 mod sign;
+mod start;
+mod status;
+mod stop;
+mod suggestions;
 mod system;
 mod ui;
-mod which;
+mod watch;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
-    ban::*, ca::*, fleets::*, gates::*, logs::*, meant::explain, operators::*, rollouts::*, runs::*,
-    schema::*, setup::*, sign::*, system::*, ui::*, which::*,
+    abort::*, agents::*, approve::*, ban::*, ca::*, cluster::*, completions::*, contract::*, events::*,
+    explain::*, fleets::*, freeze::*, gate::*, history::*, hosts::*, locks::*, logs::*, man::*, migration::*,
+    pack::*, policy::*, push::*, quarantine::*, restart::*, rollback::*, run::*, runs::*, schema::*,
+    setup::*, shared::*, sign::*, start::*, status::*, stop::*, suggestions::add_suggestions, system::*,
+    ui::*, watch::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -36,7 +58,7 @@ pub(crate) use self::{
 #[command(name = "deployinator", version, after_help = AFTER_HELP, subcommand_required = true, arg_required_else_help = true)]
 pub(crate) struct Arguments {
     #[command(flatten)]
-    pub(crate) common: Common,
+    pub(crate) common: GlobalOptions,
     #[command(subcommand)]
     pub(crate) command: Command,
 }
@@ -67,7 +89,7 @@ Exit codes:
 
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
-pub(crate) struct Common {
+pub(crate) struct GlobalOptions {
     /// Agent to connect to, as ADDRESS or ADDRESS:PORT. Any agent works; several are tried in order. Default:
     /// DEPLOYINATOR_AGENTS, then the default fleet, then this host's agent.
     // Not clap's `env`, which would show the option as required in every usage line.
@@ -78,7 +100,7 @@ pub(crate) struct Common {
     pub(crate) fleet: Option<String>,
     /// Your credentials: a certificate folder from `ca person`, or `aws:CLUSTER` to use your AWS identity. Default:
     /// those of `--fleet`, then DEPLOYINATOR_TLS, then those of the default fleet.
-    // As above.
+    // Not clap's `env`, for the same reason as `--agent`.
     #[arg(long, global = true, display_order = 900, value_name = "FOLDER|aws:CLUSTER")]
     pub(crate) tls: Option<String>,
     /// Authenticate with an OIDC token, for CI. Verify the agents with `--tls aws:CLUSTER/ARN` or `--tls
@@ -144,15 +166,15 @@ pub(crate) enum Command {
     /// Roll a service back to its previous release.
     Rollback(Rollback),
     /// Do a rolling restart of a service.
-    Restart(Begin),
+    Restart(Restart),
     /// Drain and stop a service on all hosts, until `start`.
     Stop(Stop),
     /// Start a stopped service.
     Start(Start),
     /// Pause a rollout; hosts that are being updated finish first.
-    Pause(Of),
+    Pause(RolloutControl),
     /// Resume a paused or halted rollout.
-    Resume(Of),
+    Resume(RolloutControl),
     /// Abort a rollout, and roll back the updated hosts.
     Abort(Abort),
     /// Approve a rollout that waits at a gate.
@@ -164,7 +186,7 @@ pub(crate) enum Command {
     Freeze(Freeze),
     /// End the freeze.
     #[command(alias = "unfreeze")]
-    Thaw(By),
+    Thaw(OperatorArgs),
     /// Show the event log.
     Events(Events),
     /// Show the output of a service and its migrations.

@@ -7,8 +7,11 @@ use api::{
 use model::ServiceName;
 
 use super::{
-    Context, level, operator,
-    waiting::{self, Pending},
+    Context, operator,
+    shared::{
+        fleet_level,
+        wait::{self, Pending},
+    },
 };
 use crate::{
     args::Contract,
@@ -16,24 +19,24 @@ use crate::{
     render::{self, Done},
 };
 
-pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8, Failure> {
-    let service = context.service(args.which.name()).await?;
+pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Failure> {
+    let service = context.service(args.service_arg.name()).await?;
     let before = context.client.status(Some(&service)).await?;
-    level::check(&before, "bin/contract")?;
-    let mut generation = before.service(service.as_str()).and_then(awaited);
+    fleet_level::check(&before, "bin/contract")?;
+    let mut generation = before.service(service.as_str()).and_then(awaited_generation);
     let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by).into()) };
     match context.client.operate(Operation::Contract(request)).await {
         Ok(revision) => {
             let text = format!("bin/contract of {service} starts as soon as no older release runs");
-            let done = Done::of("contract", service.clone(), revision).says(text);
+            let done = Done::of("contract", service.clone(), revision).line(text);
             let done = match before.freeze {
-                Some(_) => done.says("the fleet is frozen, so it also waits for `deployinator thaw`"),
+                Some(_) => done.line("the fleet is frozen, so it also waits for `deployinator thaw`"),
                 None => done,
             };
             let next = format!("check its result: `deployinator schema show {service}`");
             context.printer.done(&if args.wait.wait { done } else { done.next(next) });
         }
-        // It has already run, perhaps by its timer. The caller still wants the result.
+        // The contract has already run, perhaps on its timer. Still report its result.
         Err(ClientError::Refused { reason, .. })
             if args.wait.wait && generation.is_some() && reason.contains("bin/contract") => {}
         Err(error) => return Err(error.into()),
@@ -41,11 +44,15 @@ pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8
     if args.wait.wait {
         if generation.is_none() {
             // The rollout completed between the status and the request.
-            generation =
-                context.client.status(Some(&service)).await?.service(service.as_str()).and_then(awaited);
+            generation = context
+                .client
+                .status(Some(&service))
+                .await?
+                .service(service.as_str())
+                .and_then(awaited_generation);
         }
         let subject = format!("bin/contract of {service}");
-        waiting::until(context, &subject, args.wait.timeout, |status| pending(status, &service, generation))
+        wait::until(context, &subject, args.wait.timeout, |status| pending(status, &service, generation))
             .await?;
         context.printer.reached(None, &[service], "contracted");
     }
@@ -53,7 +60,7 @@ pub(super) async fn contract(context: &mut Context, args: Contract) -> Result<u8
 }
 
 /// The generation of the pending contract, or else of the newest release if its contract has succeeded.
-fn awaited(service: &ServiceStatus) -> Option<u32> {
+fn awaited_generation(service: &ServiceStatus) -> Option<u32> {
     let database = service.database.as_ref()?;
     let newest = service.active.as_ref().map_or(&service.completed, |active| &active.target);
     let schema = newest.as_ref().and_then(|release| release.schema);
@@ -71,7 +78,7 @@ fn pending(
         return Ok(Vec::new());
     }
     let Some(contract) = database.contract.filter(|it| Some(it.generation) == generation) else {
-        return Err(waiting::reversed(&format!("bin/contract of {name}"), name.as_str()));
+        return Err(wait::reversed(&format!("bin/contract of {name}"), name.as_str()));
     };
     if contract.needs_verdict() {
         return Err(Failure::new(
@@ -80,8 +87,9 @@ fn pending(
             Some(&render::contract_remedy(&contract)),
         ));
     }
-    let hold =
-        status.service(&contract.service).and_then(|it| it.holds.iter().find(|hold| hold.rollout.is_none()));
+    let hold = status
+        .service(&contract.service)
+        .and_then(|service| service.holds.iter().find(|hold| hold.rollout.is_none()));
     let is_stopped = status.service(&contract.service).is_some_and(|it| it.stopped.is_some());
     let why = match hold {
         Some(hold) => hold.text.clone(),

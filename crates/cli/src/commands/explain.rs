@@ -1,19 +1,19 @@
-//! `explain`: what a hold means. Asks no agent.
+//! `explain`: prints the guide's section for a hold. Works offline.
 
 use api::Exit;
 
 use super::Context;
-use crate::{args::Explain, failure::Failure, holds};
+use crate::{args::Explain, failure::Failure, hold_guide};
 
-pub(super) fn explain(context: &mut Context, args: &Explain) -> Result<u8, Failure> {
+pub(super) fn run(context: &mut Context, args: &Explain) -> Result<u8, Failure> {
     match &args.hold {
-        None => context.printer.holds(&holds::all().collect::<Vec<_>>()),
+        None => context.printer.holds(&hold_guide::all().collect::<Vec<_>>()),
         Some(hold) => {
-            let Some((name, text)) = holds::explained(hold) else {
+            let Some((name, text)) = hold_guide::help_for(hold) else {
                 let next = "list all holds: `deployinator explain`";
                 return Err(Failure::new(Exit::Usage, format!("unknown hold: {hold}"), Some(next)));
             };
-            context.printer.explained(name, &text);
+            context.printer.hold_help(name, &text);
         }
     }
     Ok(Exit::Done.code())

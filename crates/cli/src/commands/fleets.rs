@@ -1,30 +1,28 @@
-//! Which agents are asked, and `fleets`, which gives them names.
+//! `fleets`: manages the saved fleets.
 
-use std::{env, os::unix::net::UnixStream};
+use api::Exit;
 
-use api::{Address, Client, Exit};
-
+use super::shared::connection::{invalid_agents, saved_fleets, tls_source, token};
 use crate::{
-    args::{self, Common, FleetName},
+    args::{self, FleetName, GlobalOptions},
+    credentials::{TlsSource, login},
     failure::Failure,
-    fleets::{Fleets, Known},
-    notary::Token,
-    render::{Done, Printer, suggest_with, warn},
-    shown::{Shown, login, unchecked_agents},
+    render::{Done, Printer},
+    saved_fleets::SavedFleet,
 };
 
-pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) -> Result<u8, Failure> {
-    let fleets = kept()?;
+pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOptions) -> Result<u8, Failure> {
+    let fleets = saved_fleets()?;
     let done = match args {
         args::Fleets::List => {
-            let used = fleets.used()?;
+            let used = fleets.default_name()?;
             let names = fleets.names()?.into_iter();
             let known: Vec<_> = names.map(|name| (fleets.get(&name), name)).collect();
             printer.fleets(&known, used.as_deref());
             return Ok(Exit::Done.code());
         }
         args::Fleets::Add(FleetName { fleet }) => {
-            let agents = args::typed_agents(&common.agents).map_err(misread)?;
+            let agents = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
             if agents.is_empty() {
                 let next =
                     format!("name any of its agents: `deployinator fleets add {fleet} --agent ADDRESS`");
@@ -35,19 +33,20 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
                 ));
             }
             let before = fleets.get(&fleet).ok();
-            let tls = shown(common).or_else(|| before.as_ref()?.tls.as_deref().map(Shown::read));
-            let tls = tls.map(|shown| shown.of_fleet(&fleet)).transpose()?;
-            if let Some(shown) = &tls {
-                // What is wrong with it is better known now.
-                login(shown, token(common)?, &[])?;
+            let tls = tls_source(common).or_else(|| before.as_ref()?.tls.as_deref().map(TlsSource::read));
+            let tls = tls.map(|source| source.for_fleet(&fleet)).transpose()?;
+            if let Some(source) = &tls {
+                // Validate the credentials before saving them.
+                login(source, token(common)?, &[])?;
             }
-            let tls = tls.map(|shown| shown.to_string());
-            fleets.add(&fleet, &Known { agents: agents.iter().map(ToString::to_string).collect(), tls })?;
-            let done = Done::plain("fleets add").says(format!("added fleet {fleet}"));
+            let tls = tls.map(|source| source.to_string());
+            fleets
+                .add(&fleet, &SavedFleet { agents: agents.iter().map(ToString::to_string).collect(), tls })?;
+            let done = Done::plain("fleets add").line(format!("added fleet {fleet}"));
             let done = match before {
                 Some(before) => {
                     let agents = before.agents.join(", ");
-                    done.says(format!("it replaces the entry of that name, which had {agents}"))
+                    done.line(format!("it replaces the entry of that name, which had {agents}"))
                 }
                 None => done,
             };
@@ -57,12 +56,12 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
             ))
         }
         args::Fleets::Use(FleetName { fleet }) => {
-            fleets.make_used(&fleet)?;
+            fleets.set_default(&fleet)?;
             let done = Done::plain("fleets use");
-            let done = done.says(format!("{fleet} is now the default fleet"));
-            match args::environment().filter(|listed| !listed.trim().is_empty()) {
+            let done = done.line(format!("{fleet} is now the default fleet"));
+            match args::agents_env_var().filter(|listed| !listed.trim().is_empty()) {
                 Some(listed) => {
-                    done.says(format!("but DEPLOYINATOR_AGENTS is set and takes precedence: {listed}"))
+                    done.line(format!("but DEPLOYINATOR_AGENTS is set and takes precedence: {listed}"))
                 }
                 None => done,
             }
@@ -70,105 +69,9 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &Common) ->
         args::Fleets::Remove(FleetName { fleet }) => {
             fleets.remove(&fleet)?;
             Done::plain("fleets remove")
-                .says(format!("removed {fleet} from your list; the fleet itself is unchanged"))
+                .line(format!("removed {fleet} from your list; the fleet itself is unchanged"))
         }
     };
     printer.done(&done);
     Ok(Exit::Done.code())
-}
-
-/// The way to the agents to ask, with what was named to show them, else with that of the fleet.
-pub(super) async fn client(common: &Common) -> Result<Client, Failure> {
-    let Known { agents, tls } = asked(common)?;
-    let agents = args::read_agents("the agents", agents.iter().map(String::as_str)).map_err(misread)?;
-    let of_fleet = tls.as_deref().map(Shown::read);
-    // What is typed goes first: a fleet's name, too.
-    let typed = common.tls.as_deref().map(Shown::read);
-    let typed = typed.or_else(|| of_fleet.clone().filter(|_| common.fleet.is_some()));
-    match typed.or_else(|| shown(common)).or(of_fleet) {
-        Some(shown) => {
-            let credentials = login(&shown, token(common)?, &common.agent_keys)?.prepare().await?;
-            warn_of(credentials.expiries());
-            Ok(Client::over_tls(agents, credentials))
-        }
-        None if token(common)?.is_some() => Err(unchecked_agents()),
-        None => Ok(Client::new(agents)),
-    }
-}
-
-fn warn_of(expiries: tls::Expiries) {
-    if let Some(expiry) = expiries.certificate {
-        warn(&format!("your certificate {expiry}; renew it: `deployinator ca person NAME`"));
-    }
-    if let Some(expiry) = expiries.ca {
-        warn(&format!(
-            "a CA that you trust {expiry}: replace it, as the guide's page on certificates describes"
-        ));
-    }
-}
-
-fn token(common: &Common) -> Result<Option<Token>, Failure> {
-    let source = common
-        .oidc
-        .clone()
-        .or_else(|| env::var("DEPLOYINATOR_OIDC").ok())
-        .filter(|source| !source.is_empty());
-    let next = "GitHub Actions: `--oidc github`; GitLab: `--oidc env:NAME`, with the name under `id_tokens`";
-    source
-        .map(|source| source.parse())
-        .transpose()
-        .map_err(|why| Failure::new(Exit::Usage, format!("--oidc: {why}"), Some(next)))
-}
-
-pub(super) fn shown(common: &Common) -> Option<Shown> {
-    let listed = || env::var("DEPLOYINATOR_TLS").ok().filter(|shown| !shown.is_empty());
-    common.tls.clone().or_else(listed).as_deref().map(Shown::read)
-}
-
-/// The agents to ask: those that were typed, or of the fleet that was; else those of the environment, of the fleet in use, or this host's.
-pub(super) fn asked(common: &Common) -> Result<Known, Failure> {
-    let only =
-        |agents: Vec<Address>| Known { agents: agents.iter().map(ToString::to_string).collect(), tls: None };
-    let typed = args::typed_agents(&common.agents).map_err(misread)?;
-    if let Some(fleet) = &common.fleet {
-        let agents: String = common.agents.iter().flat_map(|agent| [" --agent ", agent]).collect();
-        suggest_with(format!("--fleet {fleet}{agents}{}", typed_folder(common)));
-        let known = kept()?.get(fleet)?;
-        return Ok(if typed.is_empty() { known } else { Known { tls: known.tls, ..only(typed) } });
-    }
-    if !typed.is_empty() {
-        suggest_with(format!("--agent {}{}", common.agents.join(","), typed_folder(common)));
-        return Ok(only(typed));
-    }
-    if let Some(shown) = &common.tls {
-        suggest_with(format!("--tls {shown}"));
-    }
-    let listed = args::listed_agents(args::environment()).map_err(misread)?;
-    if !listed.is_empty() {
-        return Ok(only(listed));
-    }
-    if let Some(fleets) = Fleets::of_user()
-        && let Some(fleet) = fleets.used()?
-    {
-        return fleets.get(&fleet);
-    }
-    // Whoever can open it needs no certificate.
-    let own = [args::DEFAULT_SOCKET, args::DEFAULT_AGENT];
-    let own = if UnixStream::connect(own[0]).is_ok() { own[0] } else { own[1] };
-    Ok(Known { agents: vec![own.to_owned()], tls: None })
-}
-
-fn typed_folder(common: &Common) -> String {
-    let keys = common.agent_keys.iter().map(|key| format!(" --agent-key {key}"));
-    common.tls.iter().map(|shown| format!(" --tls {shown}")).chain(keys).collect()
-}
-
-pub(super) fn kept() -> Result<Fleets, Failure> {
-    let next = "set HOME, or name agents with `--agent ADDRESS`";
-    let text = "no configuration folder to store fleets in";
-    Fleets::of_user().ok_or_else(|| Failure::new(Exit::Usage, text, Some(next)))
-}
-
-pub(super) fn misread(why: String) -> Failure {
-    Failure::new(Exit::Usage, why, Some("name agents as `--agent h1,h2` or `--agent 10.0.0.1:7100`"))
 }

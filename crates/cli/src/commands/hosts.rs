@@ -1,6 +1,6 @@
-//! `hosts`: the fleet's machines, and what operators do to them.
+//! `hosts`: lists, drains, admits, excludes, includes and removes hosts.
 
-mod leaving;
+mod overrides;
 
 use api::{
     ClientError, Exit, Operation,
@@ -9,11 +9,15 @@ use api::{
 use model::{HostId, Revision, Role, ServiceName, fleet::Operator};
 
 use super::{
-    Context, stale,
-    waiting::{self, Goal, Pending},
+    Context,
+    shared::{
+        lookup,
+        wait::{self, Goal, Pending},
+    },
+    stale_exit_code,
 };
 use crate::{
-    args::{HostAct, HostBy, Hosts},
+    args::{HostInclude, HostMaintenance, Hosts},
     failure::Failure,
     render::Done,
 };
@@ -21,11 +25,11 @@ use crate::{
 pub(super) async fn run(context: &mut Context, args: Hosts) -> Result<u8, Failure> {
     match args {
         Hosts::List => list_all(context).await,
-        Hosts::Drain(args) => act(context, args, Goal::Out).await,
-        Hosts::Admit(args) => act(context, args, Goal::In).await,
-        Hosts::Exclude(args) => leaving::exclude(context, args).await,
+        Hosts::Drain(args) => drain_or_admit(context, args, Goal::Out).await,
+        Hosts::Admit(args) => drain_or_admit(context, args, Goal::In).await,
+        Hosts::Exclude(args) => overrides::exclude(context, args).await,
         Hosts::Include(args) => include(context, args).await,
-        Hosts::Remove(args) => leaving::remove(context, args).await,
+        Hosts::Remove(args) => overrides::remove(context, args).await,
     }
 }
 
@@ -33,43 +37,45 @@ async fn list_all(context: &mut Context) -> Result<u8, Failure> {
     let cluster = context.client.cluster().await?;
     let status = context.client.status(None).await?;
     context.printer.hosts(&cluster, &status);
-    Ok(stale(cluster.stale || status.stale))
+    Ok(stale_exit_code(cluster.stale || status.stale))
 }
 
-async fn include(context: &mut Context, args: HostBy) -> Result<u8, Failure> {
-    let HostBy { host, service, by } = args;
+async fn include(context: &mut Context, args: HostInclude) -> Result<u8, Failure> {
+    let HostInclude { host, service, by } = args;
     let (services, _) = services_and_system(context, &host, service).await?;
-    let revision = each(context, &services, &super::operator(by), &host, Operation::IncludeHost).await?;
-    let text = format!("{host} is included in {} again, and counts toward max_unavailable", list(&services));
+    let revision =
+        for_each_service(context, &services, &super::operator(by), &host, Operation::IncludeHost).await?;
+    let text =
+        format!("{host} is included in {} again, and counts toward max_unavailable", join_names(&services));
     let next = "follow it as it catches up: `deployinator status`".to_owned();
-    let done = Done::of_all("hosts include", services, revision).says(text).next(next);
+    let done = Done::for_services("hosts include", services, revision).line(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
 }
 
-async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Failure> {
-    let HostAct { host, service, wait, by } = args;
+async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal) -> Result<u8, Failure> {
+    let HostMaintenance { host, service, wait, by } = args;
     let (services, _) = services(context, &host, service).await?;
     let by = super::operator(by);
-    let named = list(&services);
+    let named = join_names(&services);
     let mut done = match goal {
         Goal::Out => {
             let revision = drain(context, &services, &by, &host).await?;
-            let done = Done::of_all("hosts drain", services.clone(), revision);
-            let done = done.says(format!(
+            let done = Done::for_services("hosts drain", services.clone(), revision);
+            let done = done.line(format!(
                 "draining {host} ({named}) as soon as it gets a slot; it stays out of service"
             ));
             let waits = format!("return it to service: `deployinator hosts admit {host}`");
             done.next(waits)
         }
         Goal::In => {
-            let revision = each(context, &services, &by, &host, Operation::AdmitHost).await?;
-            let done = Done::of_all("hosts admit", services.clone(), revision);
-            let done = done.says(format!("{host} is starting {named} and returning to service"));
+            let revision = for_each_service(context, &services, &by, &host, Operation::AdmitHost).await?;
+            let done = Done::for_services("hosts admit", services.clone(), revision);
+            let done = done.line(format!("{host} is starting {named} and returning to service"));
             done.next("check its progress: `deployinator status`".to_owned())
         }
     };
-    // A wait reads the status by itself.
+    // With `--wait`, the polling below reads the status.
     let now = if wait.wait {
         StatusResponse::default()
     } else {
@@ -78,29 +84,26 @@ async fn act(context: &mut Context, args: HostAct, goal: Goal) -> Result<u8, Fai
     for service in services.iter().filter_map(|name| now.service(name.as_str())) {
         let name = &service.service;
         if goal == Goal::In && service.stopped.is_some() {
-            done = done.says(format!("{name} is stopped; to start it: `deployinator start {name}`"));
+            done = done.line(format!("{name} is stopped; to start it: `deployinator start {name}`"));
         }
     }
     context.printer.done(&Done { host: Some(host.clone()), ..done });
     if wait.wait {
-        waiting::until(context, host.as_str(), wait.timeout, |status| {
-            pending(status, &host, &services, goal)
-        })
-        .await?;
+        wait::until(context, host.as_str(), wait.timeout, |status| pending(status, &host, &services, goal))
+            .await?;
         context.printer.reached(
             Some(&host),
             &services,
             if goal == Goal::Out { "parked" } else { "in service" },
         );
     } else if goal == Goal::Out && !migrating(&now, &host, &services).is_empty() {
-        // A caller who goes on to power the host off would cut the migration short.
-        waiting::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services)))
-            .await?;
+        // Wait even without `--wait`: the caller may power the host off next, which would interrupt the migration.
+        wait::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services))).await?;
     }
     Ok(0)
 }
 
-/// Asks for all services in one request, so that they take their slots together.
+/// Drains all services in one request, so that they acquire their slots together.
 async fn drain(
     context: &Context,
     services: &[ServiceName],
@@ -112,17 +115,17 @@ async fn drain(
         let request =
             DrainServicesRequest { services: names, by: Some(by.clone().into()), host: host.to_string() };
         match context.client.operate(Operation::DrainServices(request)).await {
-            // Older fleets, and callers with a role for some services only, ask for each service.
+            // Fall back to one request per service, for older fleets and for roles limited to some services.
             Err(ClientError::Refused { .. }) => (),
             answer => return Ok(answer?),
         }
     }
-    each(context, services, by, host, Operation::DrainHost).await
+    for_each_service(context, services, by, host, Operation::DrainHost).await
 }
 
 fn migrating(status: &StatusResponse, host: &HostId, services: &[ServiceName]) -> Vec<Pending> {
     let services = services.iter().filter_map(|name| status.service(name.as_str()));
-    let migrating = services.filter(|service| waiting::migrates(service, host.as_str()));
+    let migrating = services.filter(|service| wait::migrates(service, host.as_str()));
     migrating.filter_map(|service| Goal::Out.pending(service, service.host(host.as_str())?)).collect()
 }
 
@@ -140,7 +143,7 @@ fn pending(
             return Err(Failure::new(Exit::Failed, text, Some("list the hosts: `deployinator hosts list`")));
         };
         if found.parked.is_some() != (goal == Goal::Out) {
-            return Err(waiting::reversed(host.as_str(), name.as_str()));
+            return Err(wait::reversed(host.as_str(), name.as_str()));
         }
         if goal == Goal::In && service.stopped.is_some() {
             let text = format!("wait for {host}: it is admitted, but {name} is stopped");
@@ -155,7 +158,7 @@ fn pending(
     Ok(pending)
 }
 
-/// The services that are meant on a host, and how it stands with each.
+/// Returns the selected services on a host, and a status line for each.
 pub(super) async fn services(
     context: &Context,
     host: &HostId,
@@ -194,8 +197,8 @@ fn declared(
     let mut now = Vec::new();
     for service in status.with_system().filter(|service| with_system || !service.is_system()) {
         let Some(found) = service.host(host.as_str()) else { continue };
-        services.push(service.service.parse().map_err(|error| super::naming::unknown(&error))?);
-        now.push(crate::render::host_sentence(service, found));
+        services.push(service.service.parse().map_err(|error| lookup::invalid_id(&error))?);
+        now.push(crate::render::host_summary(service, found));
     }
     if services.is_empty() {
         let of = only.map_or_else(|| "any service".to_owned(), |service| service.to_string());
@@ -208,8 +211,8 @@ fn declared(
     Ok((services, now))
 }
 
-/// Asks the same for each service; says for which it was done when one is refused.
-pub(super) async fn each(
+/// Sends the operation for each service in turn. An error lists the services that had already succeeded.
+pub(super) async fn for_each_service(
     context: &Context,
     services: &[ServiceName],
     by: &Operator,
@@ -219,13 +222,13 @@ pub(super) async fn each(
     let mut last = Revision(0);
     for (at, service) in services.iter().enumerate() {
         let (service, by) = (service.to_string(), Some(by.clone().into()));
-        let asked = operation(HostRequest { service, by, host: host.to_string() });
-        match context.client.operate(asked).await {
+        let request = operation(HostRequest { service, by, host: host.to_string() });
+        match context.client.operate(request).await {
             Ok(revision) => last = revision,
             Err(error) if at == 0 => return Err(error.into()),
             Err(error) => {
                 let mut failure = Failure::from(error);
-                failure.text = format!("{} (already done for {})", failure.text, list(&services[..at]));
+                failure.text = format!("{} (already done for {})", failure.text, join_names(&services[..at]));
                 return Err(failure);
             }
         }
@@ -233,6 +236,6 @@ pub(super) async fn each(
     Ok(last)
 }
 
-pub(super) fn list(services: &[ServiceName]) -> String {
+pub(super) fn join_names(services: &[ServiceName]) -> String {
     services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", ")
 }

@@ -1,43 +1,45 @@
-//! One file for each command, or for commands that do the same.
+//! One module per top-level command, named after it. Code that several commands use is in `shared`.
 
-mod asking;
-mod back;
+mod abort;
+mod approve;
 mod ban;
 mod ca;
 mod cluster;
-mod confirm;
+mod completions;
 mod contract;
 mod events;
 mod explain;
 mod fleets;
-mod follow;
-mod gates;
+mod freeze;
+mod gate;
+mod history;
 mod hosts;
-mod input;
-mod level;
 mod locks;
 mod logs;
+mod man;
 mod migration;
-mod naming;
 mod pack;
+mod pause;
 mod policy;
-mod provenance;
+mod push;
 mod quarantine;
-mod recovery;
-mod rollouts;
+mod restart;
+mod resume;
+mod rollback;
+mod run;
 mod runs;
 mod schema;
-mod scripts;
-mod service;
 mod setup;
-mod shell;
+mod shared;
 mod sign;
-mod source;
+mod start;
 mod status;
-mod stopping;
+mod stop;
 mod system;
+mod thaw;
 mod ui;
-mod waiting;
+mod watch;
+mod whoami;
 
 use api::{
     Client, Exit,
@@ -48,25 +50,26 @@ use model::{
     fleet::{LEVEL_3, Operator},
 };
 
+use self::shared::connection;
 pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
-    args::{Arguments, By, Command, Gate, OnYourWord, Policy, System},
+    args::{Arguments, Command, Gate, OperatorArgs, OverrideArgs, Policy, System},
     failure::Failure,
     render::Printer,
 };
 
-/// What every command has.
+/// State shared by all commands.
 pub(crate) struct Context {
     pub(crate) client: Client,
     pub(crate) printer: Printer,
     pub(crate) json: bool,
 }
 
-/// Does what the arguments say, and returns the exit code.
+/// Runs the command, and returns its exit code.
 pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let json = arguments.is_json();
     let Arguments { common, command } = arguments;
-    let asks_nobody = matches!(
+    let needs_no_client = matches!(
         command,
         Command::Pack(_)
             | Command::System(System::Pack(_))
@@ -77,41 +80,41 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Completions(_)
             | Command::Man(_)
     );
-    let client = if asks_nobody { Client::new(Vec::new()) } else { fleets::client(&common).await? };
-    // These outputs are read back, so they escape text instead of replacing it.
+    let client = if needs_no_client { Client::new(Vec::new()) } else { connection::client(&common).await? };
+    // JSON and `policy show` must round-trip, so they escape control characters instead of replacing them.
     let is_exact = json || matches!(command, Command::Policy(Policy::Show(_)));
     let client = if is_exact { client } else { client.for_printing() };
     let mut context = Context { client, printer: Printer::new(common.output, common.color), json };
     let context = &mut context;
     match command {
         Command::Setup(args) => setup::run(&mut context.printer, &args, &common).await,
-        Command::Push(args) => rollouts::push(context, args).await,
-        Command::Pack(args) => pack::pack(context, &args),
-        Command::Sign(args) => sign::sign(context, args).await,
-        Command::Rollback(args) => back::rollback(context, args).await,
-        Command::Restart(args) => rollouts::restart(context, args).await,
-        Command::Stop(args) => service::stop(context, args).await,
-        Command::Start(args) => service::start(context, args).await,
-        Command::Watch(args) => follow::watch(context, args).await,
-        Command::Status(args) => status::status(context, args).await,
+        Command::Push(args) => push::run(context, args).await,
+        Command::Pack(args) => pack::run(context, &args),
+        Command::Sign(args) => sign::run(context, args).await,
+        Command::Rollback(args) => rollback::run(context, args).await,
+        Command::Restart(args) => restart::run(context, args).await,
+        Command::Stop(args) => stop::run(context, args).await,
+        Command::Start(args) => start::run(context, args).await,
+        Command::Watch(args) => watch::run(context, args).await,
+        Command::Status(args) => status::run(context, args).await,
         Command::Ui(args) => ui::run(context, &args, &common).await,
-        Command::History(args) => asking::history(context, args).await,
-        Command::Events(args) => events::events(context, args).await,
-        Command::Logs(args) => logs::logs(context, args).await,
-        Command::Run(args) => runs::start(context, args).await,
-        Command::Runs(args) => runs::manage(context, args).await,
-        Command::Pause(args) => stopping::pause(context, args).await,
-        Command::Resume(args) => stopping::resume(context, args).await,
-        Command::Abort(args) => stopping::abort(context, args).await,
-        Command::Approve(args) => gates::approve(context, args).await,
-        Command::Gate(Gate::Open(args)) => gates::open(context, args).await,
-        Command::Freeze(args) => gates::freeze(context, args.by).await,
-        Command::Thaw(by) => gates::thaw(context, by).await,
+        Command::History(args) => history::run(context, args).await,
+        Command::Events(args) => events::run(context, args).await,
+        Command::Logs(args) => logs::run(context, args).await,
+        Command::Run(args) => run::run(context, args).await,
+        Command::Runs(args) => runs::run(context, args).await,
+        Command::Pause(args) => pause::run(context, args).await,
+        Command::Resume(args) => resume::run(context, args).await,
+        Command::Abort(args) => abort::run(context, args).await,
+        Command::Approve(args) => approve::run(context, args).await,
+        Command::Gate(Gate::Open(args)) => gate::open(context, args).await,
+        Command::Freeze(args) => freeze::run(context, args.by).await,
+        Command::Thaw(by) => thaw::run(context, by).await,
         Command::System(args) => system::run(context, args).await,
         Command::Locks(args) => locks::run(context, args).await,
         Command::Hosts(args) => hosts::run(context, args).await,
         Command::Migration(args) => migration::run(context, args).await,
-        Command::Contract(args) => contract::contract(context, args).await,
+        Command::Contract(args) => contract::run(context, args).await,
         Command::Schema(args) => schema::run(context, args).await,
         Command::Quarantine(args) => quarantine::run(context, args).await,
         Command::Policy(args) => policy::run(context, args).await,
@@ -119,62 +122,84 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Fleets(args) => fleets::run(&mut context.printer, args, &common),
         Command::Ca(args) => ca::run(&mut context.printer, args),
         Command::Ban(args) => ban::run(context, args).await,
-        Command::Whoami => asking::whoami(context).await,
-        Command::Explain(args) => explain::explain(context, &args),
-        Command::Completions(args) => Ok(shell::completions(&args)),
-        Command::Man(args) => shell::man(&args),
+        Command::Whoami => whoami::run(context).await,
+        Command::Explain(args) => explain::run(context, &args),
+        Command::Completions(args) => Ok(completions::run(&args)),
+        Command::Man(args) => man::run(&args),
     }
 }
 
 impl Context {
-    /// How a service is, where that can be told; for what is said around an answer, never for the answer.
-    async fn look(&self, service: &ServiceName) -> Option<ServiceStatus> {
+    /// Fetches a service's status, ignoring errors. Use it only for supplementary output.
+    async fn try_status(&self, service: &ServiceName) -> Option<ServiceStatus> {
         let status = self.client.status(Some(service)).await.ok()?;
-        only(status, service)
+        into_service(status, service)
     }
 }
 
-/// An old answer is an answer, but a script must not take it for the truth.
-fn exit_of(status: &StatusResponse) -> u8 {
-    stale(status.stale)
+/// A stale status is printed, but the exit code is non-zero so that scripts do not rely on it.
+fn status_exit_code(status: &StatusResponse) -> u8 {
+    stale_exit_code(status.stale)
 }
 
-fn stale(stale: bool) -> u8 {
+fn stale_exit_code(stale: bool) -> u8 {
     if stale { Exit::Unavailable.code() } else { Exit::Done.code() }
 }
 
-/// Refuses to decide from a status that may be old.
-fn check_quorum(status: &StatusResponse, what: &str) -> Result<(), Failure> {
+/// Fails if the status is stale.
+fn check_quorum(status: &StatusResponse, action: &str) -> Result<(), Failure> {
     if !status.stale {
         return Ok(());
     }
-    let text = format!("{what}: no quorum: {}", status.stale_reason);
+    let text = format!("{action}: no quorum: {}", status.stale_reason);
     Err(Failure::new(Exit::Unavailable, text, Some(&api::refusal::without_majority(&status.missing))))
 }
 
-/// What an answer says of this service.
-fn only(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {
+fn into_service(status: StatusResponse, service: &ServiceName) -> Option<ServiceStatus> {
     status.services.into_iter().chain(status.system).find(|found| found.service == service.as_str())
 }
 
-/// Makes a request valid only in the state that this status shows. Fleets below level 3 cannot check that.
+/// Returns the precondition that ties a request to this status, or `None` below fleet level 3.
 fn basis(status: &StatusResponse, service: &ServiceName) -> Option<Basis> {
     let active = status.service(service.as_str())?.active.as_ref().map(|active| active.id);
     (LEVEL_3 <= status.fleet_level).then_some(Basis { revision: status.revision, active })
 }
 
-fn operator(by: By) -> Operator {
-    Operator::new(named(by.by), by.reason)
+fn operator(by: OperatorArgs) -> Operator {
+    Operator::new(operator_name(by.by), by.reason)
 }
 
-impl OnYourWord {
+impl OverrideArgs {
     fn operator(&self) -> Operator {
-        Operator::new(named(self.by.clone()), self.reason.clone())
+        Operator::new(operator_name(self.by.clone()), self.reason.clone())
     }
 }
 
-/// Who asks; the user of this shell where that is not said, and a number where nothing is known.
-fn named(by: Option<String>) -> String {
+/// Returns `--by`, or else `$USER`, or else the numeric user id.
+fn operator_name(by: Option<String>) -> String {
     let by = by.or_else(|| std::env::var("USER").ok()).unwrap_or_default();
     if by.is_empty() { format!("uid {}", rustix::process::getuid().as_raw()) } else { by }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, fs};
+
+    use clap::CommandFactory as _;
+
+    use super::Arguments;
+
+    #[test]
+    fn every_command_has_a_module_of_its_name_and_there_are_no_others() {
+        let modules: BTreeSet<String> = fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/commands"))
+            .unwrap()
+            .map(|entry| entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned())
+            .filter(|name| name != "mod" && name != "shared" && !name.starts_with('.'))
+            .collect();
+        let commands: BTreeSet<String> = Arguments::command()
+            .get_subcommands()
+            .map(|command| command.get_name().replace('-', "_"))
+            .collect();
+        assert_eq!(modules, commands);
+    }
 }

@@ -1,4 +1,4 @@
-//! `pack`: makes an archive of a release. No agent is asked.
+//! `pack`: creates a release archive. Works offline.
 
 use std::{
     fs::{self, File},
@@ -9,48 +9,48 @@ use std::{
 use api::Exit;
 use ports::{fault::Chain, store::NotARelease};
 
-use super::Context;
+use super::{Context, shared::shebangs};
 use crate::{
     args::Pack,
     failure::Failure,
-    render::{Archived, Meter},
+    render::{PackResult, ProgressMeter},
 };
 
-pub(super) fn pack(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
-    let unread = |error: io::Error| {
+pub(super) fn run(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
+    let read_error = |error: io::Error| {
         let next = "name a directory with an executable bin/serve, or bin/apply for a system";
         Failure::new(Exit::Rejected, format!("pack {}: {error}", args.dir.display()), Some(next))
     };
-    let root = args.dir.canonicalize().map_err(unread)?;
+    let root = args.dir.canonicalize().map_err(read_error)?;
     let (folder, name) = match &args.to {
-        Some(to) if !to.is_dir() => (around(to), to.file_name()),
+        Some(to) if !to.is_dir() => (parent_dir(to), to.file_name()),
         to => (to.clone().unwrap_or_default(), None),
     };
-    let written = |path: &Path| {
+    let write_error = |path: &Path| {
         let path = path.display().to_string();
         move |error: io::Error| Failure::new(Exit::Failed, format!("write {path}: {error}"), None)
     };
-    if here(&folder).canonicalize().map_err(written(&folder))?.starts_with(&root) {
+    if or_current_dir(&folder).canonicalize().map_err(write_error(&folder))?.starts_with(&root) {
         let text = "pack: the archive would be inside the directory being packed";
         return Err(Failure::new(Exit::Usage, text, Some("choose a path outside it with --to FILE")));
     }
-    // It is not known by its name before it is whole.
+    // Write to a temporary name, so that a partial archive never has the final one.
     let draft = folder.join(format!(".{}.{}.new", stem(&root), std::process::id()));
-    let file = File::create(&draft).map_err(written(&draft))?;
-    let mut meter = Meter::begin();
-    let packed = directory::pack(&root, BufWriter::new(file), |so_far| meter.show("packed", so_far));
+    let file = File::create(&draft).map_err(write_error(&draft))?;
+    let mut meter = ProgressMeter::begin();
+    let packed = dirstore::pack(&root, BufWriter::new(file), |so_far| meter.show("packed", so_far));
     drop(meter);
     let done = packed.map_err(failure).and_then(|packed| {
         let own = || format!("{}-{}.tar.zst", stem(&root), packed.sha256);
         let path = folder.join(name.map_or_else(|| own().into(), PathBuf::from));
-        fs::rename(&draft, &path).map_err(written(&path))?;
-        Ok(Archived { path, packed })
+        fs::rename(&draft, &path).map_err(write_error(&path))?;
+        Ok(PackResult { path, packed })
     });
     let archived = done.inspect_err(|_| {
-        // What went wrong first is the one to tell.
+        // Ignore a cleanup error, and report the original one.
         let _ = fs::remove_file(&draft);
     })?;
-    super::scripts::warn(&root);
+    shebangs::warn(&root);
     context.printer.packed(&archived);
     Ok(Exit::Done.code())
 }
@@ -64,16 +64,15 @@ fn failure(error: NotARelease) -> Failure {
     }
 }
 
-/// The folder that a file is to lie in.
-fn around(file: &Path) -> PathBuf {
+fn parent_dir(file: &Path) -> PathBuf {
     file.parent().map(Path::to_owned).unwrap_or_default()
 }
 
-fn here(folder: &Path) -> &Path {
+fn or_current_dir(folder: &Path) -> &Path {
     if folder.as_os_str().is_empty() { Path::new(".") } else { folder }
 }
 
-/// The name of the directory, as it can stand in an address.
+/// The directory's name, made safe for use in a URL.
 fn stem(root: &Path) -> String {
     let name = root.file_name().unwrap_or_default().to_string_lossy();
     let plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);

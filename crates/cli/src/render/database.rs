@@ -1,16 +1,17 @@
-//! The schema floor, backups and contract of a service, for people.
+//! Text output for a service's schema floor, backups and contract.
 
 use std::fmt::Write as _;
 
 use api::v1::{Database, MigrationWord, PendingContract, StatusResponse};
 
 use super::{
-    lists,
+    migrations,
     paint::Paint,
+    stale,
     text::{seconds, tail},
 };
 
-/// One line for each fact that is known.
+/// One line each for the floor, partners, last backup and contract, if present.
 pub(crate) fn database_lines(database: &Database) -> Vec<String> {
     let Database { floor, raised_by, floor_backup, last_backup, partners, contract, .. } = database;
     let mut lines = Vec::new();
@@ -24,7 +25,9 @@ pub(crate) fn database_lines(database: &Database) -> Vec<String> {
         lines.push(format!("shares its database with {}", partners.join(", ")));
     }
     lines.extend(last_backup.iter().map(|name| format!("last backup: {name}")));
-    lines.extend(contract.iter().map(|contract| contract_line(contract) + &way_back(contract, *floor)));
+    lines.extend(
+        contract.iter().map(|contract| contract_line(contract) + &rollback_window_hint(contract, *floor)),
+    );
     lines
 }
 
@@ -34,7 +37,7 @@ fn is_waiting(contract: &PendingContract) -> bool {
 
 pub(crate) fn contract_line(contract: &PendingContract) -> String {
     let state = match contract.due_in_ms {
-        _ if !is_waiting(contract) => lists::program_state(contract.state.as_ref()),
+        _ if !is_waiting(contract) => migrations::program_state(contract.state.as_ref()),
         Some(0) => "due".to_owned(),
         Some(left) => format!("starts in {}", seconds(left)),
         None => "waits for your request".to_owned(),
@@ -42,7 +45,7 @@ pub(crate) fn contract_line(contract: &PendingContract) -> String {
     format!("bin/contract of {} (generation {}): {state}", contract.release, contract.generation)
 }
 
-fn way_back(contract: &PendingContract, floor: u32) -> String {
+fn rollback_window_hint(contract: &PendingContract, floor: u32) -> String {
     if !is_waiting(contract) || contract.due_in_ms == Some(0) {
         return String::new();
     }
@@ -79,7 +82,7 @@ fn succeeded(Database { contracted, .. }: &Database) -> Option<String> {
 }
 
 pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
-    let mut text = lists::stale(status, paint);
+    let mut text = stale::banner(status, paint);
     for service in &status.services {
         let release = service.completed.as_ref().map_or("not deployed yet".to_owned(), |it| {
             format!("last completed release: {}, generation {}", it.id, it.generation())

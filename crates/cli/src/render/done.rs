@@ -1,23 +1,23 @@
-//! What was done, on the word of an operator.
+//! The output of a successful mutating command.
 
 use model::{HostId, Revision, RolloutId, ServiceName};
 use serde_json::{Value, json};
 
 use super::paint::Paint;
 
-/// What was done, what stays as it is, and how to go on.
+/// A command's result, with details and a suggested next step.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Done {
-    /// As it is called on the command line: "hosts drain".
+    /// The command's name, such as "hosts drain".
     pub(crate) verb: &'static str,
     pub(crate) services: Vec<ServiceName>,
     pub(crate) revision: Option<Revision>,
     pub(crate) rollout: Option<RolloutId>,
-    /// The roll back that it caused.
+    /// The rollback that the command started.
     pub(crate) rollback: Option<RolloutId>,
     pub(crate) host: Option<HostId>,
     pub(crate) release: Option<String>,
-    pub(crate) says: Vec<String>,
+    pub(crate) details: Vec<String>,
     pub(crate) next: String,
 }
 
@@ -27,28 +27,28 @@ impl Done {
     }
 
     pub(crate) fn of(verb: &'static str, service: ServiceName, revision: Revision) -> Self {
-        Self::of_all(verb, vec![service], revision)
+        Self::for_services(verb, vec![service], revision)
     }
 
-    pub(crate) fn of_all(verb: &'static str, services: Vec<ServiceName>, revision: Revision) -> Self {
+    pub(crate) fn for_services(verb: &'static str, services: Vec<ServiceName>, revision: Revision) -> Self {
         Self { verb, services, revision: Some(revision), ..Self::default() }
     }
 
-    /// Adds a line; the first one says what was done.
+    /// Appends a line. The first line is the summary.
     #[must_use]
-    pub(crate) fn says(mut self, line: impl Into<String>) -> Self {
-        self.says.push(line.into());
+    pub(crate) fn line(mut self, line: impl Into<String>) -> Self {
+        self.details.push(line.into());
         self
     }
 
-    /// How to go on.
+    /// Sets the suggested next step.
     #[must_use]
     pub(crate) fn next(self, next: impl Into<String>) -> Self {
         Self { next: next.into(), ..self }
     }
 
     pub(super) fn text(&self, paint: Paint) -> String {
-        let mut lines = self.says.iter();
+        let mut lines = self.details.iter();
         let mut text = lines.next().cloned().unwrap_or_else(|| self.verb.to_owned());
         for line in lines {
             text.push_str("\n  ");
@@ -70,7 +70,7 @@ impl Done {
             "rollout": self.rollout.map(|rollout| rollout.to_string()),
             "rollback": self.rollback.map(|rollback| rollback.to_string()),
             "revision": self.revision,
-            "text": self.says,
+            "text": self.details,
             "next": self.next,
         })
     }

@@ -1,11 +1,11 @@
-//! Fleets that are known by name.
+//! The output of `fleets list`.
 
 use serde_json::{Value, json};
 
 use super::{paint::Paint, table::Table};
-use crate::{failure::Failure, fleets::Known};
+use crate::{failure::Failure, saved_fleets::SavedFleet};
 
-type Named = (Result<Known, Failure>, String);
+type Named = (Result<SavedFleet, Failure>, String);
 
 pub(super) fn text(fleets: &[Named], used: Option<&str>, paint: Paint) -> String {
     if fleets.is_empty() {

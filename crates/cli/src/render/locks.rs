@@ -1,20 +1,20 @@
-//! The locks of a service: who holds them, what the holder does, and what would free them.
+//! The output of `locks list`: each lock's holder, state and release condition.
 
 use api::{
-    Dated as _,
+    MaybeStale as _,
     v1::{Fence, Hold, HostPhase, MigrationWord, ServiceStatus, StatusResponse},
 };
 use serde_json::{Value, json};
 
 use super::{
     ids::short,
-    lists,
     paint::Paint,
+    stale,
     table::Table,
     text::{date, seconds},
 };
 
-/// One lock that is held.
+/// A held slot or migration lock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lock {
     pub(crate) service: String,
@@ -22,35 +22,33 @@ pub(crate) struct Lock {
     pub(crate) program: Option<String>,
     pub(crate) holder: String,
     pub(crate) fence: Fence,
-    /// What the holder goes to, or whose migration it runs.
+    /// The release that the holder is deploying or migrating.
     pub(crate) release: Option<String>,
     pub(crate) since_ms: Option<u64>,
-    /// What the holder does now, in words.
-    pub(crate) does: String,
-    /// How long the leader has not heard from the holder, when that is too long.
+    /// A description of the holder's current activity.
+    pub(crate) activity: String,
+    /// Time since the holder's last status report, if the holder is silent.
     pub(crate) silent_ms: Option<u64>,
-    /// What would free it.
+    /// The condition that releases the lock.
     pub(crate) ends_when: String,
 }
 
 impl Lock {
-    /// What it is, in two words at most.
     pub(super) fn kind(&self) -> &'static str {
         if self.program.is_some() { "migration" } else { "slot" }
     }
 
-    /// How it stands, as a sentence.
+    /// A one-line description, for the confirmation prompt.
     pub(crate) fn sentence(&self) -> String {
         let since = self.since_ms.map(|since| format!(" since {} UTC", date(since))).unwrap_or_default();
         let silent = match self.silent_ms {
             Some(silent) => format!("silent for {}", seconds(silent)),
             None => "reachable".to_owned(),
         };
-        format!("held by {}{since} (fence {}); {}; {silent}", self.holder, self.fence, self.does)
+        format!("held by {}{since} (fence {}); {}; {silent}", self.holder, self.fence, self.activity)
     }
 }
 
-/// The locks of a service that are held.
 pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
     let silent_ms = |host: &str| service.host(host).and_then(|found| found.silent_ms);
     let ends = |host: &str, otherwise: &str| {
@@ -64,8 +62,8 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
         fence: lock.fence.unwrap_or_default(),
         release: lock.release.as_ref().map(|release| release.id.clone()),
         since_ms: lock.granted_at_ms,
-        does: match lock.program_name() {
-            "bin/migrate" => migrates(service, &lock.host),
+        activity: match lock.program_name() {
+            "bin/migrate" => migration_activity(service, &lock.host),
             other => format!("running {other}"),
         },
         silent_ms: silent_ms(&lock.host),
@@ -81,7 +79,7 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
             fence: change.fence.unwrap_or_default(),
             release: change.to.as_ref().map(|to| to.id.clone()),
             since_ms: change.granted_at_ms,
-            does: format!("{}{}", super::system::step(host), since.unwrap_or_default()),
+            activity: format!("{}{}", super::system::step(host), since.unwrap_or_default()),
             silent_ms: host.silent_ms,
             ends_when: match change.phase() {
                 _ if change.for_system => "the host's system change ends".to_owned(),
@@ -95,14 +93,14 @@ pub(crate) fn locks_of(service: &ServiceStatus) -> Vec<Lock> {
     migration.chain(slots).collect()
 }
 
-/// The hold that says most about a holder.
+/// The most informative hold for a lock's holder.
 fn hold_of<'a>(holds: &'a [Hold], host: &str) -> Option<&'a Hold> {
     let of_host =
         |name: &&str| holds.iter().find(|hold| hold.name == **name && hold.host.as_deref() == Some(host));
     ["host_silent", "host_stuck", "migrating", "changing", "system_change"].iter().find_map(of_host)
 }
 
-fn migrates(service: &ServiceStatus, holder: &str) -> String {
+fn migration_activity(service: &ServiceStatus, holder: &str) -> String {
     let states = service.migrations.iter().filter_map(|known| known.state.as_ref());
     let mut running = states.filter(|state| state.word() == MigrationWord::Running);
     match running.find(|state| state.host.as_deref() == Some(holder)).map(|state| state.started) {
@@ -114,15 +112,15 @@ fn migrates(service: &ServiceStatus, holder: &str) -> String {
 
 pub(super) fn text(status: &StatusResponse, paint: Paint) -> String {
     let locks: Vec<Lock> = status.with_system().flat_map(locks_of).collect();
-    let stale = lists::stale(status, paint);
+    let stale = stale::banner(status, paint);
     if locks.is_empty() {
         return format!("{stale}no lock is held");
     }
     let mut table = Table::new(["service", "lock", "holder", "fence", "release", "since (UTC)", "state"]);
     for lock in &locks {
-        let does = match lock.silent_ms {
-            Some(silent) => paint.bad(&format!("{}, silent for {}", lock.does, seconds(silent))),
-            None => lock.does.clone(),
+        let activity = match lock.silent_ms {
+            Some(silent) => paint.bad(&format!("{}, silent for {}", lock.activity, seconds(silent))),
+            None => lock.activity.clone(),
         };
         let release = lock.release.as_deref().map_or_else(|| "none".to_owned(), short);
         let since = lock.since_ms.map_or_else(|| "-".to_owned(), date);
@@ -133,7 +131,7 @@ pub(super) fn text(status: &StatusResponse, paint: Paint) -> String {
             lock.fence.to_string(),
             release,
             since,
-            does,
+            activity,
         ]);
         table.note(&format!("until {}", lock.ends_when));
     }
@@ -150,7 +148,7 @@ pub(super) fn json(status: &StatusResponse) -> Value {
             "fence": lock.fence,
             "release": lock.release,
             "since_ms": lock.since_ms,
-            "does": lock.does,
+            "does": lock.activity,
             "silent_ms": lock.silent_ms,
             "ends_when": lock.ends_when,
         })

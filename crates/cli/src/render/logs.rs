@@ -1,9 +1,9 @@
-//! What programs wrote: a label before each line tells whose it is.
+//! The output of `logs`. Each line is prefixed with its origin.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use api::{
-    Attempt, LogSpot, Waits,
+    Attempt, LogKey, WaitNotice,
     v1::{LogGap, LogHost, LogLine, LogLines, LogStream},
     word,
 };
@@ -18,20 +18,16 @@ use super::{
     paint::{Paint, pad},
 };
 
-/// Columns of a time.
-const TIME: usize = 24;
-/// Columns of a release's name.
-const RELEASE: usize = 12;
-/// Columns of an attempt's number.
-const ATTEMPT: usize = 4;
-/// Columns of what kind of output it is.
-const KIND: usize = 8;
+const TIME_WIDTH: usize = 24;
+const RELEASE_WIDTH: usize = 12;
+const ATTEMPT_WIDTH: usize = 4;
+const KIND_WIDTH: usize = 8;
 
-/// How wide hosts' names have been so far, so that lines stand below each other; and which hosts have several instances.
+/// Layout state that keeps labels aligned: the widest host name so far, and the hosts with several instances.
 #[derive(Debug, Default)]
 pub(super) struct Columns {
     host: usize,
-    several: BTreeSet<String>,
+    multi_instance: BTreeSet<String>,
     shows_times: bool,
 }
 
@@ -46,17 +42,17 @@ impl Printer {
         self.columns.shows_times = true;
     }
 
-    pub(crate) fn log_lines(&mut self, service: &ServiceName, of: &LogLines) {
+    pub(crate) fn log_lines(&mut self, service: &ServiceName, batch: &LogLines) {
         let mut text = String::new();
         if self.json {
-            for line in log_lines(service.as_str(), of) {
+            for line in log_lines(service.as_str(), batch) {
                 let _ = writeln!(text, "{line}");
             }
         } else {
-            let label = self.columns.label(service, of, self.paint);
-            for line in &of.lines {
+            let label = self.columns.label(service, batch, self.paint);
+            for line in &batch.lines {
                 let time = self.columns.time(line.at_ms, line.estimated, self.paint);
-                let _ = writeln!(text, "{time}{label} {}", line_text(line, of.restored, self.paint));
+                let _ = writeln!(text, "{time}{label} {}", line_text(line, batch.restored, self.paint));
             }
         }
         self.write(text.trim_end_matches('\n'));
@@ -66,21 +62,21 @@ impl Printer {
         let text = if self.json {
             log_gap(service.as_str(), gap).to_string()
         } else {
-            let spot = gap.from.clone().unwrap_or_default().spot();
+            let log_key = gap.from.clone().unwrap_or_default().log_key();
             let time = self.columns.time(None, false, self.paint);
-            format!("{time}{service} {} {}", self.columns.host(&spot), self.paint.bad(&gap_text(gap)))
+            format!("{time}{service} {} {}", self.columns.host(&log_key), self.paint.bad(&gap_text(gap)))
         };
         self.write(&text);
     }
 
-    /// Where output stands on a host.
+    /// Records whether the host runs several instances.
     pub(crate) fn log_places(&mut self, host: &LogHost) {
-        if host.places.iter().any(|place| 0 < place.instance % LogSpot::BESIDE) {
-            self.columns.several.insert(host.host.clone());
+        if host.places.iter().any(|place| 0 < place.instance % LogKey::BESIDE) {
+            self.columns.multi_instance.insert(host.host.clone());
         }
     }
 
-    /// A host is not reached, or is again. Beside the lines, as it is none of them.
+    /// Reports a change in a host's reachability. Text goes to stderr, to keep it separate from the log lines.
     pub(crate) fn log_host(&mut self, service: &ServiceName, host: &LogHost, follow: bool) {
         if self.json {
             let reason = (!host.reached).then_some(&host.reason);
@@ -109,10 +105,10 @@ impl Printer {
         eprintln!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason);
     }
 
-    /// No agent answers at present. Beside the lines, too.
-    pub(crate) fn log_waits(&mut self, waits: &Waits) {
+    /// Reports that no agent is responding. Text goes to stderr.
+    pub(crate) fn log_unavailable(&mut self, waits: &WaitNotice) {
         if self.json {
-            return self.nobody_says(waits);
+            return self.status_unavailable(waits);
         }
         eprintln!("({})", waits.reason);
     }
@@ -133,8 +129,8 @@ impl Printer {
         );
     }
 
-    /// Names the range as it was understood, which reveals a mistaken time zone.
-    pub(crate) fn log_nothing(
+    /// Reports that no line matched. Includes the parsed time range, which reveals a mistaken time zone.
+    pub(crate) fn log_no_match(
         &mut self,
         service: &ServiceName,
         since_ms: Option<u64>,
@@ -159,16 +155,16 @@ impl Columns {
         if !self.shows_times {
             return String::new();
         }
-        let time = pad(&at_ms.map_or_else(|| "-".to_owned(), timestamp), TIME);
+        let time = pad(&at_ms.map_or_else(|| "-".to_owned(), timestamp), TIME_WIDTH);
         format!("{}{} ", paint.faint(&time), if estimated { "~" } else { "" })
     }
 
     /// "web h1       dir-86f0b2eb #3   serve    │", with an instance as "h1/2".
-    fn label(&mut self, service: &ServiceName, of: &LogLines, paint: Paint) -> String {
-        let release = of.release.as_deref().map_or_else(|| "?".to_owned(), short);
-        let kind = if of.restored { "restored".to_owned() } else { word::<LogStream>(of.stream) };
-        let kind = pad(of.task.as_ref().unwrap_or(&kind), KIND);
-        let painted = match (of.restored, of.stream()) {
+    fn label(&mut self, service: &ServiceName, batch: &LogLines, paint: Paint) -> String {
+        let release = batch.release.as_deref().map_or_else(|| "?".to_owned(), short);
+        let kind = if batch.restored { "restored".to_owned() } else { word::<LogStream>(batch.stream) };
+        let kind = pad(batch.task.as_ref().unwrap_or(&kind), KIND_WIDTH);
+        let painted = match (batch.restored, batch.stream()) {
             (true, _) => paint.busy(&kind),
             (false, LogStream::Migrate) => paint.strong(&kind),
             (false, _) => paint.faint(&kind),
@@ -176,19 +172,23 @@ impl Columns {
         format!(
             "{} {} {} {painted} {}",
             paint.faint(service.as_str()),
-            self.host(&of.spot()),
-            paint.faint(&format!("{} {}", pad(&release, RELEASE), pad(&format!("#{}", of.attempt), ATTEMPT))),
+            self.host(&batch.log_key()),
+            paint.faint(&format!(
+                "{} {}",
+                pad(&release, RELEASE_WIDTH),
+                pad(&format!("#{}", batch.attempt), ATTEMPT_WIDTH)
+            )),
             paint.faint("│")
         )
     }
 
-    fn host(&mut self, spot: &LogSpot) -> String {
-        let several = self.several.contains(&spot.host);
-        let name = match (spot.instance.checked_sub(LogSpot::BESIDE), several) {
-            (None, false) => spot.host.clone(),
-            (None, true) => format!("{}/{}", spot.host, spot.instance),
-            (Some(_), false) => format!("{}/b", spot.host),
-            (Some(instance), true) => format!("{}/b{instance}", spot.host),
+    fn host(&mut self, log_key: &LogKey) -> String {
+        let multi_instance = self.multi_instance.contains(&log_key.host);
+        let name = match (log_key.instance.checked_sub(LogKey::BESIDE), multi_instance) {
+            (None, false) => log_key.host.clone(),
+            (None, true) => format!("{}/{}", log_key.host, log_key.instance),
+            (Some(_), false) => format!("{}/b", log_key.host),
+            (Some(instance), true) => format!("{}/b{instance}", log_key.host),
         };
         self.host = self.host.max(name.len());
         pad(&name, self.host)
@@ -247,7 +247,7 @@ mod tests {
         assert_eq!(columns.label(&web, &source(false), plain), "web h1 dir-01234567 #3   serve    │");
         let mut other = source(true);
         (other.host, other.instance) = ("host-2".into(), 4);
-        columns.several.insert(other.host.clone());
+        columns.multi_instance.insert(other.host.clone());
         assert_eq!(columns.label(&web, &other, plain), "web host-2/4 dir-01234567 #3   restored │");
         (other.restored, other.stream, other.release) = (false, LogStream::Migrate.into(), None);
         assert_eq!(columns.label(&web, &other, plain), "web host-2/4 ?            #3   migrate  │");
@@ -271,13 +271,13 @@ mod tests {
         assert_eq!(neutral("windows\r"), "windows");
         assert_eq!(neutral("\u{9b}2J a\u{202e}b\u{2028}"), "<U+009B>2J a<U+202E>b<U+2028>");
         let coloured = LogLines { lines: vec![line("\x1b[31m"), line("b")], ..source(false) };
-        let said: Vec<_> = log_lines("web", &coloured).iter().map(|line| line["text"].clone()).collect();
-        assert_eq!(said, ["\x1b[31m", "b"], "programs get what was written");
+        let texts: Vec<_> = log_lines("web", &coloured).iter().map(|line| line["text"].clone()).collect();
+        assert_eq!(texts, ["\x1b[31m", "b"], "programs get what was written");
     }
 
     #[test]
     fn a_gap_says_what_is_missing() {
-        let place = |attempt, offset| LogPlace::at(&source(false).spot(), attempt, offset);
+        let place = |attempt, offset| LogPlace::at(&source(false).log_key(), attempt, offset);
         let gap = |from, to, lost_bytes| LogGap { from: Some(from), to: Some(to), lost_bytes };
         let known = gap(place(3, 10), place(3, 90), Some(80));
         assert_eq!(gap_text(&known), "(gap: 80 bytes of serve #3 are no longer kept)");

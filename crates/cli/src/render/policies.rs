@@ -1,11 +1,11 @@
-//! A policy as the file that makes it.
+//! Renders a policy as TOML, and the difference between two policies.
 
 mod tables;
 
 use std::{fmt::Write as _, time::Duration};
 
 use api::{
-    Dated as _, Texts as _,
+    MaybeStale as _, Texts as _,
     v1::{HostOrder, MigratePer, OnFailure, Policy, StatusResponse},
     word,
 };
@@ -25,7 +25,7 @@ impl Printer {
     }
 }
 
-/// The policies of the services: one is a file as it is; several have their services' names before them.
+/// Renders each policy below a comment with its service's name. For one service, the output is a valid policy file.
 fn files(status: &StatusResponse) -> String {
     let mut text = String::new();
     if let Some(stale) = status.why_stale() {
@@ -38,14 +38,14 @@ fn files(status: &StatusResponse) -> String {
     }
     // With the system's policy added, the output of a one-service fleet would no longer be a policy file.
     for service in status.with_system().filter(|it| !it.is_system() || status.services.is_empty()) {
-        let _ = writeln!(text, "# the policy of {}\n{}", service.service, file(&service.whole_policy()));
+        let _ = writeln!(text, "# the policy of {}\n{}", service.service, file(&service.effective_policy()));
     }
     text
 }
 
-/// What is another in the second policy, key by key.
+/// One line for each key that differs.
 pub(crate) fn changes(before: &Policy, after: &Policy) -> Vec<String> {
-    // A policy from a status has been through this filter.
+    // A policy from a status is already sanitized, so sanitize both before comparing.
     let [before, after] = [before, after].map(|policy| {
         let mut policy = policy.clone();
         policy.neutralize();
@@ -57,7 +57,7 @@ pub(crate) fn changes(before: &Policy, after: &Policy) -> Vec<String> {
     pairs.map(|((key, before), (_, after))| format!("{key}: {before} → {after}")).chain(tables).collect()
 }
 
-/// Each key as the file has it, below which table it may stand.
+/// The policy's dotted keys and their TOML values.
 fn keys(policy: &Policy) -> Vec<(String, String)> {
     let (mut table, mut keys) = (String::new(), Vec::new());
     for line in fixed_keys(policy).lines() {
@@ -70,7 +70,7 @@ fn keys(policy: &Policy) -> Vec<(String, String)> {
     keys
 }
 
-/// The whole policy, every key with its value, as `policy set` takes it.
+/// The complete policy, in the format that `policy set` accepts.
 fn file(policy: &Policy) -> String {
     fixed_keys(policy) + &tables::text(policy)
 }
@@ -81,7 +81,7 @@ fn time(ms: Option<u64>) -> String {
 
 /// The keys that every policy has, one per line.
 fn fixed_keys(policy: &Policy) -> String {
-    // An agent gives every key but `wave`.
+    // Agents set every count except `wave`.
     let count = Option::<u32>::unwrap_or_default;
     let hosts = |percent: Option<u32>, number: Option<u32>| {
         percent.map(|percent| format!("\"{percent}%\"")).or(number.map(|number| number.to_string()))
@@ -106,7 +106,7 @@ fn fixed_keys(policy: &Policy) -> String {
     let _ = writeln!(text, "rollback_parallel = {}", count(policy.rollback_parallel));
     let _ = writeln!(text, "settle = {}", time(policy.settle_ms));
     let _ = writeln!(text, "stop_grace = {}", time(policy.stop_grace_ms));
-    // Older command lines refuse these keys, so they are written only where they matter.
+    // Older CLIs reject these keys, so they are commented out if they have the default value.
     text.push_str(if policy.beside == Some(false) { "beside = false\n" } else { "# beside = true\n" });
     text.push_str(if policy.order() == HostOrder::Zone {
         "order = \"zone\"\n"
@@ -178,10 +178,10 @@ mod tests {
             model::Policy { wave: NonZeroU32::new(3), soak: Duration::from_millis(300), ..before.clone() };
         after.deadlines.healthy = Duration::from_secs(20);
         let soak = humantime::format_duration(before.soak);
-        let told = changes(&before.clone().into(), &after.clone().into());
-        assert_eq!(told[0], "wave: all remaining hosts → 3");
-        assert_eq!(told[1], format!("soak: \"{soak}\" → \"300ms\""));
-        assert!(told[2].starts_with("deadlines.healthy: ") && told.len() == 3, "{told:?}");
+        let rendered = changes(&before.clone().into(), &after.clone().into());
+        assert_eq!(rendered[0], "wave: all remaining hosts → 3");
+        assert_eq!(rendered[1], format!("soak: \"{soak}\" → \"300ms\""));
+        assert!(rendered[2].starts_with("deadlines.healthy: ") && rendered.len() == 3, "{rendered:?}");
         let after = after.into();
         assert!(changes(&after, &after).is_empty());
     }

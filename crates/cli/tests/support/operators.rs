@@ -1,12 +1,12 @@
-//! Agents that operators ask something of, and what came of it.
+//! Scripted agents and assertions for operator commands.
 
 use api::{
     Operation,
-    fake::{FakeAgent, Operated, Script},
+    fake::{FakeAgent, OperatorRequest, Script},
     v1::StatusResponse,
 };
 
-use super::{Said, fleet};
+use super::{Output, fleet};
 
 /// An agent whose fleet is in the middle of a rollout.
 pub(crate) async fn agent() -> FakeAgent {
@@ -19,21 +19,23 @@ pub(crate) async fn agent() -> FakeAgent {
     FakeAgent::start(script).await
 }
 
-/// An agent that answers these, one after the other, and then the last one again.
-pub(crate) async fn with(statuses: Vec<StatusResponse>) -> FakeAgent {
+/// An agent that returns these statuses in order, and then repeats the last one.
+pub(crate) async fn agent_with_statuses(statuses: Vec<StatusResponse>) -> FakeAgent {
     let last = statuses.last().cloned().expect("a status");
     let statuses = statuses.into();
     FakeAgent::start(Script { statuses, status: Some(Ok(last)), ..Script::default() }).await
 }
 
-/// What operators asked of it, but for what has an answer of its own.
-pub(crate) fn asked(agent: &FakeAgent) -> Vec<Operation> {
-    let plain = |asked: &Operated| if let Operated::Operation(it) = asked { Some(it.clone()) } else { None };
+/// The `Operation`s that the agent received. Excludes calls that have their own response type.
+pub(crate) fn operations(agent: &FakeAgent) -> Vec<Operation> {
+    let plain = |asked: &OperatorRequest| {
+        if let OperatorRequest::Operation(it) = asked { Some(it.clone()) } else { None }
+    };
     agent.script().operated.iter().filter_map(plain).collect()
 }
 
-pub(crate) fn contains(said: &Said, words: &[&str]) {
+pub(crate) fn assert_contains(output: &Output, words: &[&str]) {
     for word in words {
-        assert!(said.out.contains(word), "{word:?} is not in:\n{}{}", said.out, said.err);
+        assert!(output.out.contains(word), "{word:?} is not in:\n{}{}", output.out, output.err);
     }
 }

@@ -1,4 +1,4 @@
-//! What the files say of one service.
+//! Parses a `[service.NAME]` table.
 
 use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 
@@ -60,10 +60,10 @@ pub(crate) enum ProbeKind {
     Command,
 }
 
-/// How many instances a service may have on one host. Each of them is a keeper and a process.
+/// The allowed number of instances per host. Each instance costs a keeper and a process.
 pub(crate) const INSTANCES: std::ops::RangeInclusive<u16> = 1..=64;
 
-/// Smallest and largest limit of a service's output, in bytes: room for what `status` shows, and for a disk.
+/// The minimum fits the output tail that `status` shows. The maximum bounds disk usage.
 const LOG_LIMIT_BYTES: std::ops::RangeInclusive<u64> = 64 * 1024..=16 * 1024 * 1024 * 1024;
 
 pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
@@ -90,10 +90,10 @@ pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
     fragment
 }
 
-/// Names of services.
+/// Parses a list of distinct service names.
 pub(crate) fn names(value: &Value) -> Result<Vec<ServiceName>, String> {
-    let right = "must be a list of services, such as [\"db-proxy\"]";
-    let Value::Array(names) = value else { return Err(format!("{right}, not {}", kind(value))) };
+    let expected = "must be a list of services, such as [\"db-proxy\"]";
+    let Value::Array(names) = value else { return Err(format!("{expected}, not {}", kind(value))) };
     let named = |value: &Value| name::<ServiceName>(value).map_err(|problem| format!("{value}: {problem}"));
     let names: Vec<ServiceName> = names.iter().map(named).collect::<Result<_, _>>()?;
     let mut once = std::collections::BTreeSet::new();
@@ -126,7 +126,7 @@ fn secrets(section: &mut Section<'_>) -> BTreeMap<String, Secret> {
     variables(section, "secrets", |value| value.parse().map_err(|problem: InvalidSecret| problem.to_string()))
 }
 
-/// Variables of the service's environment, each with what is said of it.
+/// Parses a table of environment variables, using `read` for the values.
 fn variables<T>(
     section: &mut Section<'_>,
     key: &'static str,
@@ -134,20 +134,20 @@ fn variables<T>(
 ) -> BTreeMap<String, T> {
     let sink = section.sink();
     let mut variables = BTreeMap::new();
-    for (name, value, place) in section.texts(key) {
-        let fits = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
+    for (name, value, location) in section.texts(key) {
+        let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
             && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        if !fits {
+        if !is_valid {
             sink.at(
-                &place,
+                &location,
                 "a variable name may contain only letters, digits and `_`, and must not start with a digit",
             );
         } else if ["PORT", "NOTIFY_SOCKET"].contains(&name.as_str()) || name.starts_with("DEPLOYINATOR_") {
-            sink.at(&place, "is set by Deployinator itself");
+            sink.at(&location, "is set by Deployinator itself");
         } else {
             match read(&value) {
                 Ok(value) => drop(variables.insert(name, value)),
-                Err(problem) => sink.at(&place, problem),
+                Err(problem) => sink.at(&location, problem),
             }
         }
     }
@@ -172,36 +172,36 @@ fn probe(mut section: Section<'_>) -> ProbeFragment {
         command: section.read("command", command),
         timeout,
     };
-    if let Some((kind, _)) = fragment.kind.given() {
+    if let Some((kind, _)) = fragment.kind.present() {
         let kind = *kind;
-        only_for(kind, &mut fragment, &section);
+        reject_other_kinds_keys(kind, &mut fragment, &section);
     }
     section.finish(|_| None);
     fragment
 }
 
-/// Records the keys that mean nothing for a probe of this kind.
-fn only_for(kind: ProbeKind, fragment: &mut ProbeFragment, section: &Section<'_>) {
+/// Reports the keys that do not apply to this kind of probe.
+fn reject_other_kinds_keys(kind: ProbeKind, fragment: &mut ProbeFragment, section: &Section<'_>) {
     let sink = section.sink();
     let of = [
-        (ProbeKind::Http, "http", fragment.path.given().map(|(_, place)| place)),
-        (ProbeKind::Http, "http", fragment.status.given().map(|(_, place)| place)),
-        (ProbeKind::Grpc, "grpc", fragment.service.given().map(|(_, place)| place)),
-        (ProbeKind::Command, "command", fragment.command.given().map(|(_, place)| place)),
+        (ProbeKind::Http, "http", fragment.path.present().map(|(_, location)| location)),
+        (ProbeKind::Http, "http", fragment.status.present().map(|(_, location)| location)),
+        (ProbeKind::Grpc, "grpc", fragment.service.present().map(|(_, location)| location)),
+        (ProbeKind::Command, "command", fragment.command.present().map(|(_, location)| location)),
     ];
-    for (only, word, place) in of {
-        if let Some(place) = place.filter(|_| only != kind) {
-            sink.at(place, format!("applies only to kind = {word:?}"));
+    for (only, word, location) in of {
+        if let Some(location) = location.filter(|_| only != kind) {
+            sink.at(location, format!("applies only to kind = {word:?}"));
         }
     }
     if kind != ProbeKind::Http
         && let Some(header) = std::mem::take(&mut fragment.headers).into_keys().next()
     {
-        sink.at(section.place(), format!("headers, such as {header:?}, apply only to kind = \"http\""));
+        sink.at(section.location(), format!("headers, such as {header:?}, apply only to kind = \"http\""));
     }
 }
 
-/// A name such as `shop.v1.Cart`, as it stands in the health service's request.
+/// Parses the service name for a gRPC health check, such as `shop.v1.Cart`.
 fn health_service(value: &Value) -> Result<String, String> {
     let name = text(value)?;
     if name.bytes().all(|byte| byte.is_ascii_graphic()) {
@@ -221,18 +221,18 @@ fn path(value: &Value) -> Result<String, String> {
 fn headers(section: &mut Section<'_>) -> BTreeMap<String, String> {
     let sink = section.sink();
     let mut headers = BTreeMap::<String, String>::new();
-    for (name, value, place) in section.texts("headers") {
+    for (name, value, location) in section.texts("headers") {
         let is_token =
             name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte));
         let framing = ["connection", "content-length", "transfer-encoding"];
         if name.is_empty() || !is_token {
-            sink.at(&place, "is not a valid header name");
+            sink.at(&location, "is not a valid header name");
         } else if framing.iter().any(|taken| name.eq_ignore_ascii_case(taken)) {
-            sink.at(&place, "is set by the probe itself");
+            sink.at(&location, "is set by the probe itself");
         } else if headers.keys().any(|known| known.eq_ignore_ascii_case(&name)) {
-            sink.at(&place, "is a duplicate: header names are case-insensitive");
+            sink.at(&location, "is a duplicate: header names are case-insensitive");
         } else if !value.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') {
-            sink.at(&place, "must contain only printable ASCII");
+            sink.at(&location, "must contain only printable ASCII");
         } else {
             headers.insert(name, value);
         }

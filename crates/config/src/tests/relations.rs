@@ -1,4 +1,4 @@
-//! Keys that are right by themselves, and wrong together.
+//! Keys that are valid individually, but conflict with each other.
 
 use super::*;
 
@@ -28,14 +28,14 @@ fn plaintext_stays_on_loopback_unless_it_is_allowed() {
     ];
     let of_balancers = |problems: &[Problem]| {
         for (key, text) in balancers {
-            let told = problems.iter().any(|found| found.key == key && found.text.contains(text));
-            assert!(told, "{key}: {text}\nin {problems:#?}");
+            let is_reported = problems.iter().any(|found| found.key == key && found.text.contains(text));
+            assert!(is_reported, "{key}: {text}\nin {problems:#?}");
         }
     };
     assert_eq!(problems.len(), keys.len() + balancers.len(), "{problems:#?}");
     of_balancers(&problems);
 
-    // TLS protects what agents say to each other, and nothing else.
+    // TLS covers only the agents' connections, not those to balancers.
     let tls = format!("transport.tls = \"/tls\"\n{more}");
     let problems = read(&[("10.toml", EXAMPLE), ("20.toml", &tls)]).unwrap_err();
     assert_eq!(problems.len(), balancers.len(), "{problems:#?}");

@@ -44,7 +44,7 @@ pub struct HostStore {
 #[derive(Clone)]
 enum Kind {
     /// Releases are directories, or archives of them.
-    Directory(directory::Archives),
+    Directory(dirstore::Archives),
     /// Releases are Nix store paths.
     Nix(nixstore::Store),
 }
@@ -58,7 +58,7 @@ struct User {
     user: Option<String>,
     group: Option<String>,
     sources: Vec<String>,
-    /// The releases that it has run, or staged from one of its sources. The rest of the store belongs to other services.
+    /// The releases that the service has run, or staged from one of its sources. The rest belong to other services.
     own: Arc<Mutex<BTreeSet<ReleaseId>>>,
 }
 
@@ -112,10 +112,10 @@ impl HostStore {
             let kind = match store {
                 Store::Directory { keep_releases } => {
                     let store = match target {
-                        Target::Service => directory::Store::open(releases, *keep_releases),
-                        Target::System => directory::Store::for_system(releases, *keep_releases),
+                        Target::Service => dirstore::Store::open(releases, *keep_releases),
+                        Target::System => dirstore::Store::for_system(releases, *keep_releases),
                     };
-                    Kind::Directory(directory::Archives::new(store?, lookup.origin.clone()))
+                    Kind::Directory(dirstore::Archives::new(store?, lookup.origin.clone()))
                 }
                 Store::Nix(settings) => Kind::Nix(nixstore::Store::open(options(settings, target, nix))?),
             };
@@ -149,7 +149,7 @@ impl HostStore {
     /// The digest that people sign, for a release in either store.
     ///
     /// # Errors
-    /// It is a store path that this host does not have.
+    /// The release is a store path that this host does not have.
     pub async fn content_to_sign(&self, release: &ReleaseId) -> Result<String, Fault> {
         if release.as_str().starts_with("dir-") {
             return Ok(release.to_string());
@@ -251,7 +251,7 @@ impl ReleaseStore for HostStore {
         store.directories().check_migrates(release)?;
         let Some(user) = &self.user else { return Ok(()) };
         match user.uid().await {
-            Ok(uid) => store.directories().lend(&release.id, &user.service, uid).await,
+            Ok(uid) => store.directories().grant_access(&release.id, &user.service, uid).await,
             // The start looks up the account again, and reports the error.
             Err(_) => Ok(()),
         }
@@ -264,7 +264,7 @@ impl ReleaseStore for HostStore {
     async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
         match &self.kind {
             Kind::Directory(store) => store.content(release).await,
-            Kind::Nix(store) => Ok(directory::digest(store.hashes(release).await?.as_bytes())),
+            Kind::Nix(store) => Ok(dirstore::digest(store.hashes(release).await?.as_bytes())),
         }
     }
 

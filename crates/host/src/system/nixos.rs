@@ -26,8 +26,8 @@ pub(super) struct Manifest {
 /// Why this host would refuse a system that is in its store, as far as the files show.
 #[must_use]
 pub fn precheck(settings: &Settings, release: &ReleaseId) -> Option<String> {
-    // Not the release's source, which is no path after an upload.
-    let root = &Path::new(nixstore::USUAL_STORE).join(release.to_string());
+    // Do not use the release's source, which is not a path after an upload.
+    let root = &Path::new(nixstore::DEFAULT_STORE_DIR).join(release.to_string());
     let system = settings
         .system
         .as_ref()

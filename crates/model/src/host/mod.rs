@@ -1,85 +1,73 @@
-//! Changes one service on one host, and watches over it in between.
+//! The host machine: changes the release of one service on one host, and monitors the service between changes.
 //!
-//! Promise: P4's order in every change and on every way back; nothing is disturbed without a grant that the fleet has just
-//! confirmed; once begun, a change ends without any answer from the fleet; after a crash at any instruction it goes on from the
-//! [`Ledger`] and from what it observes, never from memory (P8).
-//! Absent on purpose: I/O, clocks, randomness, async. The agent calls [`Host::handle`] and carries out the [`Effect`]s.
+//! Guarantees:
+//! - Every change and every rollback takes its steps in the order of P4.
+//! - The service is disrupted only under a grant that the fleet has just confirmed.
+//! - A change that has begun finishes without any response from the fleet.
+//! - After a crash at any point, the machine resumes from the [`Ledger`] and from new observations (P8).
+//!
+//! Out of scope: I/O, clocks, randomness, async. The agent calls [`Host::handle`] and executes the [`Effect`]s.
 
-mod ahead;
-pub mod batches;
-mod call;
-mod changing;
-pub mod combine;
-pub mod effect;
-pub mod event;
-mod frozen;
-pub mod health;
-mod judging;
-pub mod ledger;
-mod life;
-mod migrating;
-mod monitors;
-mod outside;
-pub mod phase;
-mod registering;
-mod reports;
-mod restarts;
-mod retiring;
-mod seen;
-mod sides;
-pub mod sighting;
+mod beside;
+mod change;
+mod effect;
+mod event;
+mod instances;
+mod ledger;
+mod migration;
+mod observation;
+mod reporting;
+mod retries;
 mod staging;
-mod steady;
-mod suspension;
+mod steady_state;
 #[cfg(test)]
 mod tests;
-mod timing;
 
 use std::time::Duration;
 
-use ahead::Ahead;
-use call::{Call, Calls};
-use monitors::{Monitor, Monitors};
-use reports::Reports;
-use seen::{Seen, Wait};
-use staging::Staging;
+pub use self::{
+    beside::{Other, Retirement, Side, Sides},
+    change::{Phase, Presence, RevertReason, ServiceStatus, Step},
+    effect::Effect,
+    event::{Answer, Denied, Event, ObservedFault, PrestartResult, ProbeError, ReportId, Ticket},
+    instances::{Batches, Instances, merge_observations},
+    ledger::{Change, Freezes, Ledger, MigrationEntry, MigrationProgress, PendingReport, Stored},
+    observation::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth},
+    reporting::{Health, Instance, Probe, Sighting},
+};
+use self::{
+    change::{Prestart, Suspension},
+    instances::{Monitor, Monitors},
+    observation::{Observations, Wait},
+    reporting::Reports,
+    retries::{Call, Calls},
+    staging::Staging,
+    steady_state::Watch,
+};
+use crate::{Policy, Release, Revision, Timestamp, fleet::ServiceAssignment};
 
-pub use batches::Instances;
-pub use effect::Effect;
-pub use event::{Answer, Denied, Event, FaultSeen, Miss, Outlook, ReportId, Ticket};
-pub use health::Health;
-pub use ledger::{Ledger, Stored};
-pub use outside::{Exit, FaultKind, MigrationRun, Observation, Process, TargetHealth};
-pub use phase::{Phase, Step};
-pub use retiring::{Other, Retirement};
-pub use sides::{Side, Sides};
-pub use sighting::Sighting;
-pub use suspension::{Presence, ServiceStatus};
-
-use crate::{Policy, Release, Revision, Timestamp, fleet::assignment::ServiceAssignment};
-
-/// Most that is kept of a program's output in a report, in bytes.
+/// Maximum size of the program output attached to a report.
 pub const TAIL_LIMIT_BYTES: usize = 16 * 1024;
 
-/// Longest time between the proposal to begin a change and its acceptance; after that the fleet is asked again.
-pub const GRANT_FRESH: Duration = Duration::from_secs(3);
+/// Maximum time for the fleet to confirm a grant. After a slower response, the host requests confirmation again.
+pub const MAX_GRANT_AGE: Duration = Duration::from_secs(3);
 
-/// What the host's configuration says of the service.
+/// The service's settings from the host's configuration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Setup {
-    /// It is behind a balancer.
+    /// The service is behind a load balancer.
     pub headful: bool,
-    /// There is a probe.
+    /// The service has a health probe.
     pub probe: bool,
-    /// It is asked to say that it is ready.
-    pub asks_ready: bool,
-    /// How many instances it is to have from its next start on. At least 1.
+    /// The service must send a readiness notification.
+    pub notifies_ready: bool,
+    /// The number of instances from the next start on. At least 1.
     pub instances: u32,
-    /// How many instances a change may take out of service at a time; none: all.
+    /// How many instances a change may take out of service at a time. `None` means all.
     pub instances_at_once: Option<u32>,
     /// The first port of side B, if new releases are to start beside old ones.
     pub beside: Option<u16>,
-    /// Any number drawn by the caller: it spreads retries, so that hosts do not call in step.
+    /// A random seed for retry jitter.
     pub seed: u64,
 }
 
@@ -88,84 +76,82 @@ pub struct Setup {
 pub struct Host {
     setup: Setup,
     ledger: Ledger,
-    /// The ledger was changed, and is written before the next effect.
-    unsaved: bool,
+    /// The ledger has changed and must be persisted before the next effect.
+    dirty: bool,
     outbox: Vec<Effect>,
     last_ticket: u64,
-    /// When an event was handled last. What was due by then has been dealt with.
+    /// The time of the last event. All deadlines up to this time have been handled.
     at: Timestamp,
     assigned: Option<(Revision, ServiceAssignment)>,
-    seen: Seen,
+    seen: Observations,
     wait: Wait,
     other_wait: Wait,
     calls: Calls,
     monitors: Monitors,
     staging: Staging,
-    ahead: Ahead,
+    prestart: Prestart,
     reports: Reports,
-    watch: steady::Watch,
-    migration: migrating::Run,
-    suspension: suspension::Suspension,
+    watch: Watch,
+    migration: migration::Run,
+    suspension: Suspension,
 }
 
 impl Host {
-    /// A machine that remembers `ledger` (an empty one when there is none). Hand it [`Event::Booted`] next.
+    /// Creates a machine from the stored ledger, or from an empty one. The first event must be [`Event::Booted`].
     #[must_use]
     pub fn new(setup: Setup, ledger: Ledger) -> Self {
         Self {
             setup,
             ledger,
-            unsaved: false,
+            dirty: false,
             outbox: Vec::new(),
             last_ticket: 0,
             at: Timestamp::default(),
             assigned: None,
-            seen: Seen::default(),
+            seen: Observations::default(),
             wait: Wait::default(),
             other_wait: Wait::default(),
             calls: Calls::default(),
             monitors: Monitors::default(),
             staging: Staging::default(),
-            ahead: Ahead::default(),
+            prestart: Prestart::default(),
             reports: Reports::default(),
-            watch: steady::Watch::default(),
-            migration: migrating::Run::default(),
-            suspension: suspension::Suspension::default(),
+            watch: Watch::default(),
+            migration: migration::Run::default(),
+            suspension: Suspension::default(),
         }
     }
 
-    /// What it remembers.
     #[must_use]
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
 
-    /// What the host's configuration says.
     #[must_use]
     pub fn setup(&self) -> Setup {
         self.setup
     }
 
-    /// Takes note of what happened, and says what is to be done. What [`Effect::Persist`] comes before begins after it.
+    /// Handles an event and returns the effects to execute. [`Effect::Persist`] must finish before later effects begin.
     #[must_use]
     pub fn handle(&mut self, event: Event, now: Timestamp) -> Vec<Effect> {
         if self.was_frozen(now) {
-            self.thaw(now);
+            self.on_freeze(now);
         }
-        self.take(event, now);
+        self.dispatch(event, now);
         if self.seen.observed.is_some() {
-            self.go_on(now);
+            self.make_progress(now);
         }
-        self.call_out(now);
+        self.send_queries(now);
         self.stage(now);
-        self.look_ahead(now);
+        self.run_prestart_check(now);
         self.report(now);
         self.save();
         self.at = now;
         std::mem::take(&mut self.outbox)
     }
 
-    /// When [`Event::DeadlinePassed`] is to be handed in, if nothing happens before.
+    /// The time at which the caller must deliver [`Event::DeadlinePassed`], unless another event arrives first.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         let monitors = self.monitors.values().flat_map(Monitor::calls);
@@ -175,7 +161,7 @@ impl Host {
         calls.chain(self.retirement_deadline()).chain(steps).chain(others).filter(|due| self.at < *due).min()
     }
 
-    fn take(&mut self, event: Event, now: Timestamp) {
+    fn dispatch(&mut self, event: Event, now: Timestamp) {
         if self.answers_monitor(&event, now) {
             return;
         }
@@ -184,45 +170,45 @@ impl Host {
             Event::DeadlinePassed => {}
             Event::Suspend(fence) => self.request_suspension(fence),
             Event::Assigned { revision, assignment } => self.assign(revision, *assignment, now),
-            Event::ReportAnswered { id, answer, took } => self.report_answered(id, answer, took, now),
-            Event::ProcessChanged(observed) => self.news(observed, now),
-            Event::Observed { ticket, result } => self.observed(ticket, result, now),
+            Event::ReportAnswered { id, answer, took } => self.on_report_answered(id, answer, took, now),
+            Event::ProcessChanged(observed) => self.on_process_changed(observed, now),
+            Event::Observed { ticket, result } => self.on_observed(ticket, result, now),
             Event::StandingRead { ticket, result, .. } if self.calls.other_standing.answered(ticket) => {
-                self.other_standing_read(result, now);
+                self.on_other_standing_read(result, now);
             }
             Event::Left { ticket, result } if self.calls.other_act.answered(ticket) => {
-                self.other_left(result, now);
+                self.on_other_left(result, now);
             }
             Event::Stopped { ticket, result } if self.calls.other_act.answered(ticket) => {
-                self.other_stopped(result, now);
+                self.on_other_stopped(result, now);
             }
-            // Asked before the sides were swapped: the answer only lets the next call go out.
+            // The call was sent before the sides were swapped. Its response only unblocks the next call.
             Event::Joined { ticket, .. } | Event::Started { ticket, .. }
                 if self.calls.other_act.answered(ticket) => {}
-            Event::StandingRead { ticket, age, result } => self.standing_read(ticket, age, result, now),
-            Event::StagedRead { ticket, result } => self.staged_read(ticket, result, now),
-            Event::StageEnded { ticket, result } => self.stage_ended(ticket, result, now),
-            Event::Collected { ticket, result } => self.collected(ticket, result, now),
-            Event::LookedAhead { ticket, outlook } => self.looked_ahead(ticket, outlook, now),
-            Event::Left { ticket, result } => self.left(ticket, result, now),
-            Event::Joined { ticket, result } => self.joined(ticket, result, now),
-            Event::Stopped { ticket, result } => self.stopped(ticket, result, now),
-            Event::Started { ticket, result } => self.started(ticket, result, now),
-            Event::Kept { ticket, result } => self.kept(ticket, result, now),
-            Event::Probed { ticket, result } => self.probed(ticket, result, now),
-            Event::MigrateCalled { ticket, result } => self.migrate_called(ticket, result, now),
-            Event::MigrationStopped { ticket, result } => self.migration_stopped(ticket, result, now),
-            Event::TailRead { ticket, result } => self.tail_read(ticket, result),
+            Event::StandingRead { ticket, age, result } => self.on_standing_read(ticket, age, result, now),
+            Event::StagedRead { ticket, result } => self.on_staged_read(ticket, result, now),
+            Event::StageEnded { ticket, result } => self.on_stage_ended(ticket, result, now),
+            Event::Collected { ticket, result } => self.on_collected(ticket, result, now),
+            Event::PrestartChecked { ticket, outlook } => self.on_prestart_checked(ticket, outlook, now),
+            Event::Left { ticket, result } => self.on_left(ticket, result, now),
+            Event::Joined { ticket, result } => self.on_joined(ticket, result, now),
+            Event::Stopped { ticket, result } => self.on_stopped(ticket, result, now),
+            Event::Started { ticket, result } => self.on_started(ticket, result, now),
+            Event::Kept { ticket, result } => self.on_kept(ticket, result, now),
+            Event::Probed { ticket, result } => self.on_probed(ticket, result, now),
+            Event::MigrateCalled { ticket, result } => self.on_migrate_called(ticket, result, now),
+            Event::MigrationStopped { ticket, result } => self.on_migration_stopped(ticket, result, now),
+            Event::TailRead { ticket, result } => self.on_tail_read(ticket, result),
         }
     }
 
-    /// Asks what runs, before anything else. The balancer is asked by each step that needs it, so that what served before a
-    /// reboot is started without it.
+    /// Schedules the initial queries. The balancer is not among them, so a service can start after a reboot even if
+    /// the balancer is unreachable.
     fn boot(&mut self, now: Timestamp) {
         self.wait = Wait::new(now);
-        self.calls.observe.plan(now);
-        self.calls.query_staged.plan(now);
-        self.calls.look.plan(now);
+        self.calls.observe.schedule(now);
+        self.calls.query_staged.schedule(now);
+        self.calls.prestart.schedule(now);
     }
 
     fn assign(&mut self, revision: Revision, assignment: ServiceAssignment, now: Timestamp) {
@@ -231,47 +217,52 @@ impl Host {
         }
         let expected_overlap = self.expects_overlap();
         if self.ledger.policy != assignment.policy {
-            self.remember().policy = assignment.policy.clone();
+            self.ledger_mut().policy = assignment.policy.clone();
         }
-        if let (Some(mine), Some(theirs)) = (&self.ledger.change, &assignment.change)
-            && mine.fence == theirs.fence
-            // Once it goes back, it goes back: what it goes back to is not taken from under it.
-            && mine.phase.is_going()
-            && (mine.fallback, mine.park) != (theirs.fallback, theirs.park)
+        if let (Some(change), Some(grant)) = (&self.ledger.change, &assignment.change)
+            && change.fence == grant.fence
+            // The target of a rollback is fixed once the rollback has begun.
+            && change.phase.is_going()
+            && (change.fallback, change.park) != (grant.fallback, grant.park)
         {
-            let (fallback, park) = (theirs.fallback, theirs.park);
-            if let Some(mine) = &mut self.remember().change {
-                (mine.fallback, mine.park) = (fallback, park);
+            let (fallback, park) = (grant.fallback, grant.park);
+            if let Some(change) = &mut self.ledger_mut().change {
+                (change.fallback, change.park) = (fallback, park);
             }
         }
-        if let (Some(mine), Some(theirs)) = (&self.ledger.change, &assignment.change)
-            && mine.fence == theirs.fence
-            && theirs.to.is_none()
-            && mine.goal.is_some()
-            && mine.phase.has_started_nothing()
-            && let Some(mine) = &mut self.remember().change
+        if let (Some(change), Some(grant)) = (&self.ledger.change, &assignment.change)
+            && change.fence == grant.fence
+            && grant.to.is_none()
+            && change.goal.is_some()
+            && change.phase.is_before_start()
+            && let Some(change) = &mut self.ledger_mut().change
         {
-            mine.goal = None;
+            change.goal = None;
         }
-        if self.ledger.change.as_ref().is_some_and(|mine| mine.rests_for_nothing(revision, &assignment))
-            && let Some(mine) = &mut self.remember().change
+        let orphaned = self
+            .ledger
+            .change
+            .as_ref()
+            .filter(|change| change.is_parked_without_grant(revision, &assignment));
+        if let Some(way_back) = orphaned.map(|change| self.way_back(change))
+            && let Some(change) = &mut self.ledger_mut().change
         {
-            mine.park = false;
+            change.park = false;
             // Without a grant, the fleet cannot withdraw a quarantined release, so the host does (P6).
-            mine.goal.take_if(|_| !mine.fallback);
+            change.goal.take_if(|_| !way_back.restores());
         }
-        if self.asks_for_more(&assignment) {
-            self.calls.query_staged.plan(now);
+        if self.needs_store_refresh(&assignment) {
+            self.calls.query_staged.schedule(now);
         }
         self.note_signatures(&assignment, now);
         self.assigned = Some((revision, assignment));
         if expected_overlap != self.expects_overlap() {
-            self.look_afresh(now);
+            self.invalidate_prestart_check(now);
         }
     }
 
-    /// Whether it wants a release here that the one before did not, or one to be run: then the store is asked whether it has it still.
-    fn asks_for_more(&self, assignment: &ServiceAssignment) -> bool {
+    /// Whether the assignment has a new release to stage or different grants, so the store must be listed again.
+    fn needs_store_refresh(&self, assignment: &ServiceAssignment) -> bool {
         let Some((_, before)) = &self.assigned else { return true };
         let is_new = |release: &Release| !before.stage.contains(release);
         let grants = |of: &ServiceAssignment| {
@@ -281,28 +272,28 @@ impl Host {
         assignment.stage.iter().any(is_new) || grants(assignment) != grants(before)
     }
 
-    /// Goes on as far as it can without anything else happening.
-    fn go_on(&mut self, now: Timestamp) {
-        self.recover(now);
+    /// Advances the state as far as possible without another event.
+    fn make_progress(&mut self, now: Timestamp) {
+        self.update_soak_timer(now);
         self.follow_suspension(now);
         self.merge_for_maintenance(now);
-        // A change has at most a dozen steps, and none is passed twice in a moment.
+        // The bound is never reached: a change has at most a dozen steps, and takes none twice for one event.
         for _ in 0..32 {
             let Some(outcome) = self.judge(now) else { break };
             self.proceed(outcome, now);
         }
-        self.look_again(now);
+        self.request_final_check(now);
         self.checkpoint(now);
         self.read_tails();
         self.act(now);
         self.monitor(now);
         self.retire(now);
-        self.watch_over(now);
+        self.monitor_availability(now);
         self.migrate(now);
     }
 
-    /// Makes the calls that have no precondition.
-    fn call_out(&mut self, now: Timestamp) {
+    /// Sends the read-only calls that are due.
+    fn send_queries(&mut self, now: Timestamp) {
         if self.calls.observe.is_due(now) {
             let ticket = self.ticket();
             self.calls.observe.sent(ticket);
@@ -316,13 +307,13 @@ impl Host {
         if self.setup.headful && self.calls.standing.is_due(now) {
             let ticket = self.ticket();
             self.calls.standing.sent(ticket);
-            self.wait.reading = now;
+            self.wait.query_sent_at = now;
             self.emit_front(Effect::QueryStanding { ticket, age: self.standing_age(now) });
         }
         if self.setup.probe && self.calls.probe.is_due(now) {
             let ticket = self.ticket();
             self.calls.probe.sent(ticket);
-            self.wait.probing = now;
+            self.wait.probe_sent_at = now;
             self.emit_front(Effect::Probe { ticket });
         }
     }
@@ -336,15 +327,15 @@ impl Host {
         Ticket(self.last_ticket)
     }
 
-    /// The ledger, to be changed. It is written before the next effect, whichever that is.
-    fn remember(&mut self) -> &mut Ledger {
-        self.unsaved = true;
+    /// Returns the ledger for modification, and marks it to be persisted before the next effect.
+    fn ledger_mut(&mut self) -> &mut Ledger {
+        self.dirty = true;
         &mut self.ledger
     }
 
     fn save(&mut self) {
-        if self.unsaved {
-            self.unsaved = false;
+        if self.dirty {
+            self.dirty = false;
             self.outbox.push(Effect::Persist(Box::new(self.ledger.clone())));
         }
     }
@@ -359,15 +350,8 @@ impl Host {
     }
 }
 
-/// At most the last [`TAIL_LIMIT_BYTES`], from the start of a character.
-#[must_use]
-pub fn end_of(text: &str) -> &str {
-    let from = text.len().saturating_sub(TAIL_LIMIT_BYTES);
-    (from..=text.len()).find_map(|at| text.get(at..)).unwrap_or_default()
-}
-
-/// A duration for people: its two largest units.
-pub(crate) fn words(duration: Duration) -> String {
+/// Formats a duration with its two largest units.
+pub(crate) fn format_duration(duration: Duration) -> String {
     let ms = duration.as_millis();
     let (seconds, minutes, hours) = (ms / 1000, ms / 60_000, ms / 3_600_000);
     let two = |large: u128, unit: &str, small: u128, part: &str| {

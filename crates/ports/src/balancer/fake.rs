@@ -73,7 +73,7 @@ impl FakeBalancer {
     }
 
     /// Sets the drain time that the balancer reports, if any. Regardless of it, a drain ends when nothing is in flight.
-    pub fn say_drains_take(&self, drain: Option<Duration>) {
+    pub fn set_drain_time(&self, drain: Option<Duration>) {
         self.lock().drain = drain;
     }
 
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
     use crate::balancer::contract::{self, Fixture};
 
-    /// Nothing here ever waits, so one poll is enough.
+    /// The fake never blocks, so one poll is enough.
     fn finish<T>(future: impl Future<Output = T>) -> T {
         match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
             Poll::Ready(done) => done,

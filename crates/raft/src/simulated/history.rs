@@ -1,33 +1,32 @@
-//! Checks what clients saw: could one machine that does one thing at a time have answered so?
+//! Checks that the clients' history is linearizable.
 //!
-//! A list that only grows makes this exact and cheap. The place of an append is its place in the only possible order,
-//! and a reading of the first n commands stands right behind the n-th. What remains is to compare that order with the
-//! clients' clocks: a call that was answered before another one began must stand before it.
+//! With an append-only list, the check is exact and cheap. The list gives the order of appends, and a read of n entries
+//! comes right after the n-th append. It remains to check real-time order: a call that returned before another started
+//! must come first.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One call of a client. Times count what clients did.
+/// A client call. Its start and end are logical timestamps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Call {
-    pub(super) asked: u64,
-    pub(super) answered: u64,
-    pub(super) seen: Seen,
+    pub(super) started: u64,
+    pub(super) returned: u64,
+    pub(super) seen: Outcome,
 }
 
-/// How a call ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Seen {
-    /// The number was appended, as the so many-th.
+pub(super) enum Outcome {
+    /// The number was appended at this 1-based position.
     Appended { number: u64, place: usize },
-    /// It may have been appended, or may be still.
-    Open { number: u64 },
-    /// It was not taken, and must never be.
+    /// The append may have taken effect, or may do so later.
+    Unknown { number: u64 },
+    /// The append was rejected, and must never take effect.
     Refused { number: u64 },
-    /// So many commands were there, of which this was the last.
+    /// A read returned a list with this length and last element.
     Read { length: usize, last: Option<u64> },
 }
 
-/// Checks a run's calls against the list as it is in the end.
+/// Checks a run's calls against the final list.
 pub(super) fn check(calls: &[Call], list: &[u64]) -> Result<(), String> {
     let places: BTreeMap<u64, usize> = list.iter().zip(1..).map(|(number, place)| (*number, place)).collect();
     if places.len() != list.len() {
@@ -37,46 +36,46 @@ pub(super) fn check(calls: &[Call], list: &[u64]) -> Result<(), String> {
     }
     let mut ordered = Vec::new();
     for call in calls {
-        if let Some(stands) = stands(call, list, &places)? {
-            ordered.push((call, stands));
+        if let Some(rank) = rank(call, list, &places)? {
+            ordered.push((call, rank));
         }
     }
-    in_time(&ordered)
+    check_real_time_order(&ordered)
 }
 
-/// Where in the one order a call stands: appends at twice their place, readings right behind.
-fn stands(call: &Call, list: &[u64], places: &BTreeMap<u64, usize>) -> Result<Option<usize>, String> {
+/// A call's rank in the linearization: `2n` for the n-th append, and `2n + 1` for a read of n entries.
+fn rank(call: &Call, list: &[u64], places: &BTreeMap<u64, usize>) -> Result<Option<usize>, String> {
     match call.seen {
-        Seen::Appended { number, place } => match places.get(&number) {
+        Outcome::Appended { number, place } => match places.get(&number) {
             Some(found) if *found == place => Ok(Some(2 * place)),
             Some(found) => Err(format!("{call:?} stands at place {found} in the end")),
             None => Err(format!("acknowledged, and lost: {call:?}")),
         },
-        Seen::Open { number } => Ok(places.get(&number).map(|place| 2 * place)),
-        Seen::Refused { number } if places.contains_key(&number) => {
+        Outcome::Unknown { number } => Ok(places.get(&number).map(|place| 2 * place)),
+        Outcome::Refused { number } if places.contains_key(&number) => {
             Err(format!("refused for good, and applied: {call:?}"))
         }
-        Seen::Refused { .. } => Ok(None),
-        Seen::Read { length, last }
+        Outcome::Refused { .. } => Ok(None),
+        Outcome::Read { length, last }
             if length.checked_sub(1).map(|at| list.get(at)) != last.as_ref().map(Some) =>
         {
             Err(format!("nobody else saw such a list: {call:?}"))
         }
-        Seen::Read { length, .. } => Ok(Some(2 * length + 1)),
+        Outcome::Read { length, .. } => Ok(Some(2 * length + 1)),
     }
 }
 
-/// Whether nobody stands behind one who asked after he was answered.
-fn in_time(ordered: &[(&Call, usize)]) -> Result<(), String> {
-    let mut asked: Vec<_> = ordered.iter().collect();
-    asked.sort_by_key(|(call, _)| call.asked);
-    // Those who do not know their end bind nobody.
-    let mut answered: Vec<_> =
-        ordered.iter().filter(|(call, _)| !matches!(call.seen, Seen::Open { .. })).collect();
-    answered.sort_by_key(|(call, _)| call.answered);
-    let (mut ended, mut furthest) = (answered.into_iter().peekable(), None);
-    for (call, place) in asked {
-        while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.answered < call.asked) {
+/// Checks that no call is ordered before one that returned before it started.
+fn check_real_time_order(ordered: &[(&Call, usize)]) -> Result<(), String> {
+    let mut started: Vec<_> = ordered.iter().collect();
+    started.sort_by_key(|(call, _)| call.started);
+    // Calls with an unknown outcome do not constrain later calls.
+    let mut returned: Vec<_> =
+        ordered.iter().filter(|(call, _)| !matches!(call.seen, Outcome::Unknown { .. })).collect();
+    returned.sort_by_key(|(call, _)| call.returned);
+    let (mut ended, mut furthest) = (returned.into_iter().peekable(), None);
+    for (call, place) in started {
+        while let Some(earlier) = ended.next_if(|(earlier, _)| earlier.returned < call.started) {
             furthest = furthest.filter(|(_, place)| earlier.1 <= *place).or(Some(*earlier));
         }
         if let Some((earlier, _)) = furthest.filter(|(_, furthest)| place < furthest) {
@@ -92,16 +91,16 @@ fn in_time(ordered: &[(&Call, usize)]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn call(asked: u64, answered: u64, seen: Seen) -> Call {
-        Call { asked, answered, seen }
+    fn call(started: u64, returned: u64, seen: Outcome) -> Call {
+        Call { started, returned, seen }
     }
 
-    fn appended(number: u64, place: usize) -> Seen {
-        Seen::Appended { number, place }
+    fn appended(number: u64, place: usize) -> Outcome {
+        Outcome::Appended { number, place }
     }
 
-    fn read(length: usize, last: u64) -> Seen {
-        Seen::Read { length, last: Some(last) }
+    fn read(length: usize, last: u64) -> Outcome {
+        Outcome::Read { length, last: Some(last) }
     }
 
     #[test]
@@ -110,14 +109,14 @@ mod tests {
             call(1, 9, appended(7, 2)),
             call(2, 3, appended(5, 1)),
             call(4, 5, read(1, 5)),
-            // While 7 is under way, it may be there already.
+            // An append in flight may already be visible.
             call(6, 8, read(2, 7)),
-            call(10, 11, Seen::Open { number: 6 }),
-            call(10, 12, Seen::Refused { number: 4 }),
-            // What was left open takes effect whenever it likes.
+            call(10, 11, Outcome::Unknown { number: 6 }),
+            call(10, 12, Outcome::Refused { number: 4 }),
+            // An append with an unknown outcome may take effect at any later time.
             call(20, 21, read(2, 7)),
             call(22, 23, read(3, 6)),
-            call(0, 1, Seen::Read { length: 0, last: None }),
+            call(0, 1, Outcome::Read { length: 0, last: None }),
         ];
         assert_eq!(check(&calls, &[5, 7, 6]), Ok(()));
     }
@@ -128,26 +127,26 @@ mod tests {
             (vec![call(1, 2, appended(5, 1))], vec![], "lost"),
             (vec![call(1, 2, appended(5, 1))], vec![6, 5], "place 2"),
             (vec![], vec![5, 6, 5], "twice: [5]"),
-            (vec![call(1, 2, Seen::Refused { number: 5 })], vec![5], "refused"),
+            (vec![call(1, 2, Outcome::Refused { number: 5 })], vec![5], "refused"),
             (vec![call(1, 2, read(1, 6))], vec![5], "nobody else"),
             (vec![call(1, 2, read(2, 6))], vec![5], "nobody else"),
-            (vec![call(1, 2, Seen::Read { length: 1, last: None })], vec![5], "nobody else"),
-            // A reading that misses what was acknowledged before it began.
+            (vec![call(1, 2, Outcome::Read { length: 1, last: None })], vec![5], "nobody else"),
+            // A stale read.
             (
-                vec![call(1, 2, appended(5, 1)), call(3, 4, Seen::Read { length: 0, last: None })],
+                vec![call(1, 2, appended(5, 1)), call(3, 4, Outcome::Read { length: 0, last: None })],
                 vec![5],
                 "not lin",
             ),
-            // A reading that takes back what another one had shown.
+            // A read that returns less than an earlier read.
             (
                 vec![call(1, 9, appended(6, 2)), call(2, 3, read(2, 6)), call(4, 5, read(1, 5))],
                 vec![5, 6],
                 "not lin",
             ),
-            // Two appends in the other order.
+            // Two reordered appends.
             (vec![call(1, 2, appended(6, 2)), call(3, 4, appended(5, 1))], vec![5, 6], "not lin"),
-            // It took effect before it was asked for.
-            (vec![call(1, 2, read(1, 5)), call(3, 4, Seen::Open { number: 5 })], vec![5], "not lin"),
+            // An append that is visible before it was requested.
+            (vec![call(1, 2, read(1, 5)), call(3, 4, Outcome::Unknown { number: 5 })], vec![5], "not lin"),
         ] {
             let found = check(&calls, &list);
             assert!(found.as_ref().is_err_and(|found| found.contains(why)), "{why}: {calls:?} {found:?}");

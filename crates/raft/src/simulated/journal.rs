@@ -1,5 +1,5 @@
-//! The machine that is replicated here: a list that only grows. Each reply contains the command's place in the list, so
-//! the order in which commands took effect is known, and need not be searched for.
+//! The simulation's state machine: an append-only list. Each reply contains the command's position, so the checker does
+//! not have to search for an order.
 
 use std::{cell::RefCell, collections::BTreeMap};
 
@@ -8,14 +8,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::Machine;
 
-/// All that was appended, in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Journal {
     pub(super) entries: Vec<u64>,
     pub(super) newest: Revision,
 }
 
-/// Appends a number that no other command of the run has.
+/// Appends a number that is unique within the run.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct Append(pub(super) u64);
 
@@ -25,42 +24,44 @@ impl Machine for Journal {
 
     fn apply(&mut self, revision: Revision, Append(number): &Append) -> usize {
         if revision <= self.newest {
-            break_promise(format!("entry {revision} is applied after {}", self.newest));
+            record_violation(format!("entry {revision} is applied after {}", self.newest));
         }
         self.newest = revision;
         self.entries.push(*number);
         let before = APPLIED.with_borrow_mut(|applied| applied.commands.insert(revision, *number));
         if let Some(before) = before.filter(|before| before != number) {
-            break_promise(format!("entry {revision} is {number} here, and was {before} elsewhere or before"));
+            record_violation(format!(
+                "entry {revision} is {number} here, and was {before} elsewhere or before"
+            ));
         }
         self.entries.len()
     }
 }
 
-/// What all nodes of a run applied together. A run is one thread.
+/// The commands applied by any node. Thread-local, because each run uses one thread.
 #[derive(Default)]
 struct Applied {
     commands: BTreeMap<Revision, u64>,
-    broken: Option<String>,
+    violation: Option<String>,
 }
 
 thread_local! {
     static APPLIED: RefCell<Applied> = RefCell::default();
 }
 
-/// Begins a run.
+/// Resets the state for a new run.
 pub(super) fn begin() {
     APPLIED.take();
 }
 
-/// The first promise of consensus that was broken in this run.
-pub(super) fn broken() -> Option<String> {
-    APPLIED.with_borrow(|applied| applied.broken.clone())
+/// The first invariant violation of this run.
+pub(super) fn violation() -> Option<String> {
+    APPLIED.with_borrow(|applied| applied.violation.clone())
 }
 
-/// Takes note of a promise that was broken, unless another one was before.
-pub(super) fn break_promise(what: String) {
+/// Records an invariant violation. Only the first one is kept.
+pub(super) fn record_violation(what: String) {
     APPLIED.with_borrow_mut(|applied| {
-        applied.broken.get_or_insert(what);
+        applied.violation.get_or_insert(what);
     });
 }

@@ -1,6 +1,6 @@
 use super::*;
 
-/// A tree of plain files that looks like one of cgroups.
+/// A fake cgroup hierarchy made of regular files.
 struct Tree(tempfile::TempDir);
 
 impl Tree {
@@ -16,7 +16,7 @@ impl Tree {
         tree
     }
 
-    fn find(&self, own: &str) -> Result<Delegation, NoCgroups> {
+    fn find(&self, own: &str) -> Result<Delegation, CgroupError> {
         Delegation::at(self.0.path(), Path::new(own))
     }
 }
@@ -40,8 +40,8 @@ fn the_cgroup_above_the_agents_is_divided() {
     let found = tree.find("/system.slice/deployinatord.service/agent").unwrap();
     assert_eq!(found.base(), tree.0.path().join("system.slice/deployinatord.service"));
     found.enable().unwrap();
-    let handed_on = fs::read_to_string(found.base().join("cgroup.subtree_control")).unwrap();
-    assert_eq!(handed_on, "+memory +pids +cpu");
+    let enabled = fs::read_to_string(found.base().join("cgroup.subtree_control")).unwrap();
+    assert_eq!(enabled, "+memory +pids +cpu");
 }
 
 #[test]
@@ -60,7 +60,7 @@ fn what_was_not_handed_over_is_left_alone() {
     let tree = Tree::new(&[("", "cpu memory pids"), ("system.slice/deployinatord.service", "cpu")]);
     for own in ["/system.slice/deployinatord.service", "/"] {
         let error = tree.find(own).unwrap_err();
-        assert_eq!(error, NoCgroups::NotDelegated { path: own.into() });
+        assert_eq!(error, CgroupError::NotDelegated { path: own.into() });
         assert!(error.to_string().ends_with("with the systemd units of packaging/systemd"), "{error}");
     }
 }
@@ -69,7 +69,7 @@ fn what_was_not_handed_over_is_left_alone() {
 fn a_tree_without_controllers_is_of_no_use() {
     let tree = Tree::new(&[("", ""), ("agent", "")]);
     let error = tree.find("/agent").unwrap_err();
-    assert_eq!(error, NoCgroups::Bare { mount: tree.0.path().to_owned() });
+    assert_eq!(error, CgroupError::Bare { mount: tree.0.path().to_owned() });
 }
 
 #[test]
@@ -87,25 +87,25 @@ fn limits_that_cannot_be_kept_are_named_and_the_others_are_kept() {
     let (kept, lost) = enforceable(&limits, Ok(&part));
     assert_eq!(kept, Limits { cpu_weight: None, ..limits });
     assert_eq!(lost.unwrap(), "limits.cpu_weight is not enforced: there is no cpu controller");
-    let (kept, lost) = enforceable(&limits, Err(&NoCgroups::Missing));
+    let (kept, lost) = enforceable(&limits, Err(&CgroupError::Missing));
     assert_eq!(kept, Limits { cpu_weight: None, memory_bytes: None, ..limits });
-    let said =
+    let warning =
         "limits.memory_bytes and limits.cpu_weight are not enforced: this system does not have cgroup v2";
-    assert_eq!(lost.unwrap(), said);
-    assert_eq!(enforceable(&Limits::default(), Err(&NoCgroups::Missing)), (Limits::default(), None));
+    assert_eq!(lost.unwrap(), warning);
+    assert_eq!(enforceable(&Limits::default(), Err(&CgroupError::Missing)), (Limits::default(), None));
 }
 
 #[test]
 fn a_limit_of_one_process_leaves_the_keeper_room_to_start_it() {
     let dir = tempfile::tempdir().unwrap();
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
-    group.make(&Limits::default()).unwrap();
+    group.create(&Limits::default()).unwrap();
     let file = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path().join("pids.max");
     let empty = || fs::write(&file, "").unwrap();
     empty();
     let limits = Limits { processes: Some(1), ..Limits::default() };
-    // A plain directory with a file in it stays, as a cgroup does that somebody is in.
-    group.make(&limits).unwrap();
+    // A non-empty directory cannot be removed, just like a populated cgroup.
+    group.create(&limits).unwrap();
     let room: u64 = fs::read_to_string(&file).unwrap().parse().unwrap();
     assert!(2 <= room, "the keeper enters it, and its child is one more: {room}");
     empty();
@@ -117,7 +117,7 @@ fn a_limit_of_one_process_leaves_the_keeper_room_to_start_it() {
 fn a_group_is_removed_with_all_that_was_made_below_it() {
     let dir = tempfile::tempdir().unwrap();
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
-    group.make(&Limits::default()).unwrap();
+    group.create(&Limits::default()).unwrap();
     let own = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap().path();
     fs::create_dir_all(own.join("workers/one/deep")).unwrap();
     fs::create_dir_all(own.join("workers/two")).unwrap();
@@ -131,9 +131,9 @@ fn a_group_is_given_what_was_asked_and_freed_of_what_was_not() {
     let group = Group::new(dir.path(), Path::new("/state/web"), Writer::Service);
     let other = Group::new(dir.path(), Path::new("/state/web"), Writer::Migration);
     let limits = Limits { memory_bytes: Some(7), processes: Some(3), ..Limits::default() };
-    let missing = group.make(&limits).unwrap_err().to_string();
+    let missing = group.create(&limits).unwrap_err().to_string();
     assert!(missing.contains("memory.max: No such file"), "no limit is passed over: {missing}");
-    other.make(&Limits::default()).unwrap();
+    other.create(&Limits::default()).unwrap();
     let mut made: Vec<PathBuf> =
         fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
     made.sort();
@@ -148,8 +148,8 @@ fn a_group_is_given_what_was_asked_and_freed_of_what_was_not() {
         [read("memory.max"), read("memory.swap.max"), read("pids.max"), read("cpu.weight")],
         ["7", "0", "3", "100"]
     );
-    assert!(group.counts() && !other.counts());
+    assert!(group.limits_pids() && !other.limits_pids());
     fs::write(serve.join("memory.events"), "low 0\nhigh 0\nmax 9\noom 2\noom_kill 2\n").unwrap();
-    assert_eq!((group.killed_for_memory(), other.killed_for_memory()), (2, 0));
-    assert!(group.reached_its_memory() && !other.reached_its_memory());
+    assert_eq!((group.oom_kills(), other.oom_kills()), (2, 0));
+    assert!(group.hit_memory_limit() && !other.hit_memory_limit());
 }

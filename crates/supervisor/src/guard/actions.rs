@@ -117,7 +117,7 @@ impl<'a> Actions<'a> {
         }
         let restarted = match unit.get("LoadState") {
             "loaded" => {
-                // This resets the start limit. It fails if systemd has unloaded the unit, which then has no limit to reset.
+                // Reset the start limit. This fails harmlessly if systemd has unloaded the unit.
                 let _ = self.tools.run("systemctl", &["reset-failed", AGENT_UNIT]);
                 self.tools
                     .systemctl(&["restart", "--no-block", AGENT_UNIT])
@@ -143,7 +143,7 @@ impl<'a> Actions<'a> {
             return;
         }
         self.last_reboot_request = Some(Instant::now());
-        let returns_to_old = self.prepare_way_back(trial);
+        let returns_to_old = self.prepare_rollback_boot(trial);
         if !is_saved && !returns_to_old {
             return log(
                 "not rebooting until the record is written, because the reboot could repeat for ever",
@@ -160,7 +160,7 @@ impl<'a> Actions<'a> {
     }
 
     /// Returns whether the reboot is known to lead from another NixOS system to the old one.
-    fn prepare_way_back(&self, trial: &Trial) -> bool {
+    fn prepare_rollback_boot(&self, trial: &Trial) -> bool {
         let (Some((failed, _)), Some(old), Method::Switch | Method::TrialBoot) =
             (&trial.fault, &trial.plan.old, trial.plan.method)
         else {
@@ -191,7 +191,7 @@ fn send(pid: u32, signal: Signal) {
     }
 }
 
-/// Reboots without systemd. A file system that hangs only delays it.
+/// Reboots without systemd. The sync has a timeout, so a hung file system cannot prevent the reboot.
 fn force_reboot() -> io::Result<()> {
     let (done, synced) = mpsc::channel();
     log_failure(thread::Builder::new().spawn(move || {

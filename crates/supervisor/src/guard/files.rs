@@ -1,4 +1,4 @@
-//! The record, the signal and the lock.
+//! The files that the guard and the agent share: the trial record, the signal file and the lock.
 
 use std::{
     fs::{self, File, OpenOptions, TryLockError},
@@ -44,14 +44,14 @@ fn parse(bytes: &[u8]) -> io::Result<Trial> {
 pub(super) fn create_record(dir: &Path, trial: &Trial) -> io::Result<()> {
     remove(&dir.join(SIGNAL))?;
     let content = padded(trial)?;
-    replace(&dir.join(SPARE), &content, durable::PRIVATE)?;
-    replace(&dir.join(RECORD), &content, durable::PRIVATE)
+    replace(&dir.join(SPARE), &content, atomicfile::PRIVATE)?;
+    replace(&dir.join(RECORD), &content, atomicfile::PRIVATE)
 }
 
 /// Replaces the record. This works on a full disk too, unless the file system copies on write.
 pub(super) fn write_trial(dir: &Path, trial: &Trial) -> io::Result<()> {
     let content = padded(trial)?;
-    replace(&dir.join(RECORD), &content, durable::PRIVATE)
+    replace(&dir.join(RECORD), &content, atomicfile::PRIVATE)
         .or_else(|error| write_through_spare(dir, &content).map_err(|_| error))
 }
 
@@ -59,7 +59,7 @@ fn write_through_spare(dir: &Path, content: &[u8]) -> io::Result<()> {
     let spare = dir.join(SPARE);
     overwrite(&spare, content)?;
     renameat_with(CWD, &spare, CWD, dir.join(RECORD), RenameFlags::EXCHANGE)?;
-    durable::sync_parent(&spare)
+    atomicfile::sync_parent(&spare)
 }
 
 fn padded(trial: &Trial) -> io::Result<Vec<u8>> {
@@ -68,17 +68,18 @@ fn padded(trial: &Trial) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Answers the step on which the guard waits.
+/// Reports the result of the step that the guard is waiting for.
 ///
 /// # Errors
 /// The file cannot be written.
 pub fn write_signal(dir: &Path, signal: &Signal) -> io::Result<()> {
     let (path, content) = (dir.join(SIGNAL), serde_json::to_vec(signal)?);
     // On a full disk, the previous signal's block is reused.
-    replace(&path, &content, durable::PRIVATE).or_else(|error| overwrite(&path, &content).map_err(|_| error))
+    replace(&path, &content, atomicfile::PRIVATE)
+        .or_else(|error| overwrite(&path, &content).map_err(|_| error))
 }
 
-/// An unreadable signal counts as none, so the step ends at its deadline.
+/// An unreadable signal is ignored, so the step times out.
 pub(super) fn read_signal(dir: &Path) -> Option<Signal> {
     serde_json::from_slice(&fs::read(dir.join(SIGNAL)).ok()?).ok()
 }
@@ -87,7 +88,7 @@ pub(super) fn read_signal(dir: &Path) -> Option<Signal> {
 pub(super) fn open_lock(dir: &Path) -> io::Result<File> {
     let path = dir.join(LOCK);
     File::open(&path)
-        .or_else(|_| OpenOptions::new().append(true).create(true).mode(durable::PRIVATE).open(&path))
+        .or_else(|_| OpenOptions::new().append(true).create(true).mode(atomicfile::PRIVATE).open(&path))
         .map_err(cannot("open", &path))
 }
 
@@ -99,10 +100,10 @@ pub fn is_running(dir: &Path) -> bool {
 }
 
 pub(super) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    durable::replace(path, content, mode).map_err(cannot("write", path))
+    atomicfile::replace(path, content, mode).map_err(cannot("write", path))
 }
 
-/// Writes into the blocks that a file already has.
+/// Overwrites a file in place, reusing its blocks.
 pub(super) fn overwrite(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     file.write_all(content)?;

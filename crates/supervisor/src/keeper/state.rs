@@ -1,4 +1,4 @@
-//! The keeper's state: what is on disk, what runs, and what it tells of both.
+//! The keeper's state: the record, the running processes, and the observation published to clients.
 
 use std::{
     collections::BTreeSet,
@@ -21,37 +21,39 @@ use tokio::{
 
 use super::{
     KeeperError,
-    desk::ClientCount,
-    held::HeldSocket,
-    lane::ProcessSlot,
+    held_socket::HeldSocket,
     notify::{self, NotifyMessage, NotifySocket},
-    output::{Alarm, Growth},
+    output::{Growth, LogWatcher},
+    server::ClientCount,
+    slot::ProcessSlot,
 };
 use crate::{
     cgroup::Group,
     logs::{Logs, Writer},
-    processes::{self, Head, Identity, Stat},
+    processes::{self, GroupLeader, Identity, Stat},
     protocol::{Reply, Request},
     record::{Record, RecordError, RecordFile, Run, Stage},
 };
 
-/// Log limit until a client says another one, in bytes.
+/// The log size limit until a client sets one.
 const LOG_LIMIT_BYTES: u64 = 8 << 20;
 
-/// What can happen, beside signals and time.
+/// An input to the event loop, other than a signal or a timer.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// A client asked.
-    Asked(Request, oneshot::Sender<Reply>),
-    /// A program wrote, after a time of quiet.
-    Wrote,
-    /// An adopted process ended.
+    Request(Request, oneshot::Sender<Reply>),
+    /// A program wrote output after being idle.
+    LogWritten,
+    /// An adopted process exited.
     Ended(Writer, Identity),
-    /// A process spoke of the service; `done` is dropped once that was acted on.
-    Said { pid: u32, word: NotifyMessage, done: oneshot::Sender<()> },
+    /// An `sd_notify` message arrived. `done` is dropped once it has been handled.
+    Notified {
+        pid: u32,
+        notification: NotifyMessage,
+        done: oneshot::Sender<()>,
+    },
 }
 
-/// The keeper.
 #[derive(Debug)]
 pub(super) struct Keeper {
     pub(super) dir: PathBuf,
@@ -60,28 +62,28 @@ pub(super) struct Keeper {
     pub(super) service: ProcessSlot,
     pub(super) migration: ProcessSlot,
     pub(super) socket: HeldSocket,
-    /// Who waits for everything to be stopped.
-    pub(super) quitting: Vec<oneshot::Sender<Reply>>,
-    pub(super) leaving: bool,
-    /// The last write failed, and is tried again.
+    /// The clients that are waiting for a `Quit` to finish.
+    pub(super) quit_waiters: Vec<oneshot::Sender<Reply>>,
+    pub(super) exiting: bool,
+    /// The last write of the record failed, and must be retried.
     pub(super) unsaved: bool,
-    /// Since when nothing ran and nobody was here.
+    /// The time of the last event or client connection.
     pub(super) idle_since: Instant,
     pub(super) clients: ClientCount,
     pub(super) logs_due: Instant,
-    /// When to record the time of new output; `None` while all programs are quiet.
+    /// When to next record the time of new output; `None` while all programs are idle.
     pub(super) times_due: Option<Instant>,
     pub(super) growth: Growth,
-    /// Wakes the keeper when a quiet program writes; none where the system has no more of them.
-    pub(super) alarm: Option<Alarm>,
-    /// Where the service speaks of itself, if it is to.
-    pub(super) ears: Option<NotifySocket>,
-    /// When the name that an adopted service speaks to is tried again.
-    pub(super) listen_again: Option<Instant>,
-    /// When the service's status was told last.
-    pub(super) told: Instant,
-    /// When a newer one is told.
-    pub(super) tell_at: Option<Instant>,
+    /// Wakes the keeper when an idle program writes. `None` if inotify is unavailable.
+    pub(super) log_watcher: Option<LogWatcher>,
+    /// Present if the service uses `sd_notify`.
+    pub(super) notify_socket: Option<NotifySocket>,
+    /// When to retry binding an adopted service's notify socket.
+    pub(super) rebind_at: Option<Instant>,
+    /// When the service's status was last published.
+    pub(super) status_published_at: Instant,
+    /// When to publish a pending status update.
+    pub(super) publish_status_at: Option<Instant>,
     file: RecordFile,
     log_limit: Arc<AtomicU64>,
     pub(super) events: mpsc::Sender<Event>,
@@ -89,7 +91,7 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Reads what the last keeper knew, and adopts what it left.
+    /// Loads the record, and adopts the previous keeper's processes.
     pub(super) async fn open(
         dir: &Path,
         events: mpsc::Sender<Event>,
@@ -100,7 +102,7 @@ impl Keeper {
         let file = RecordFile::new(dir);
         let boot = processes::boot_id().map_err(KeeperError::Adopt)?;
         let mut record = file.load()?.unwrap_or_else(|| Record::new(boot.clone()));
-        // Numbers go on, also when the record was lost: whoever reads logs keeps its place by them.
+        // Attempt numbers must keep growing even if the record was lost, because log readers use them as cursors.
         record.attempts = record.attempts.max(logs.newest().map_err(unusable)?);
         if record.boot != boot {
             let socket = record.service.as_ref().and_then(|service| service.said.socket.as_deref());
@@ -108,7 +110,7 @@ impl Keeper {
             after_reboot(&mut record, boot);
         }
         let now = Instant::now();
-        let alarm = Alarm::new(logs.dir(), &events)
+        let log_watcher = LogWatcher::new(logs.dir(), &events)
             .inspect_err(|error| tracing::warn!(%error, "failed to watch the logs; polling them instead"))
             .ok();
         let mut keeper = Self {
@@ -119,19 +121,19 @@ impl Keeper {
             service: ProcessSlot::new(),
             migration: ProcessSlot::new(),
             socket: HeldSocket::default(),
-            quitting: Vec::new(),
-            leaving: false,
+            quit_waiters: Vec::new(),
+            exiting: false,
             unsaved: false,
             idle_since: now,
             clients,
             logs_due: now,
             times_due: None,
             growth: Growth::new(now),
-            alarm,
-            ears: None,
-            listen_again: None,
-            told: now,
-            tell_at: None,
+            log_watcher,
+            notify_socket: None,
+            rebind_at: None,
+            status_published_at: now,
+            publish_status_at: None,
             file,
             log_limit: Arc::new(AtomicU64::new(LOG_LIMIT_BYTES)),
             events,
@@ -140,15 +142,15 @@ impl Keeper {
             keeper.adopt(writer).await.map_err(KeeperError::Adopt)?;
         }
         if keeper.record.service.as_ref().is_some_and(|s| s.keep && matches!(s.run.stage, Stage::Ended(_))) {
-            keeper.service.plan_restart(now);
+            keeper.service.schedule_restart(now);
         }
-        keeper.listen_again_to();
-        // Without a record it changes nothing and migrates nothing, but it can still bring back what served.
+        keeper.resume_notify();
+        // A failed write is not fatal: the keeper then rejects starts and migrations, but can still rescue the service.
         keeper.publish();
         Ok(keeper)
     }
 
-    /// Takes over what runs by the record, or writes down that its end was not seen.
+    /// Adopts the recorded process if it is running, and otherwise records an unknown exit.
     async fn adopt(&mut self, writer: Writer) -> io::Result<()> {
         let known = match self.run(writer.other()).map(|run| &run.stage) {
             Some(Stage::Running(identity)) => Some(*identity),
@@ -162,21 +164,21 @@ impl Keeper {
                 processes::find_started(&processes::all()?, session, ticks, known)
             }
         };
-        let vigil = match found {
-            Some(identity) => self.vigil(writer, identity)?,
+        let exit_watcher = match found {
+            Some(identity) => self.watch_exit(writer, identity)?,
             None => None,
         };
-        self.lane_mut(writer).identity = found;
-        let stage = match (found, vigil) {
-            (Some(identity), Some(vigil)) => {
+        self.slot_mut(writer).identity = found;
+        let stage = match (found, exit_watcher) {
+            (Some(identity), Some(exit_watcher)) => {
                 tracing::info!(pid = identity.pid, "adopted");
-                self.lane_mut(writer).output = self.logs.open_newest(writer);
+                self.slot_mut(writer).output = self.logs.open_newest(writer);
                 self.start_recording(writer);
-                self.lane_mut(writer).up(identity, Some(vigil));
+                self.slot_mut(writer).set_running(identity, Some(exit_watcher));
                 Stage::Running(identity)
             }
             _ => {
-                if let Err(error) = self.sweep(writer).await {
+                if let Err(error) = self.kill_remaining(writer).await {
                     tracing::warn!(%error, "failed to clean up leftover processes");
                 }
                 Stage::Ended(Exit::Unknown)
@@ -186,16 +188,16 @@ impl Keeper {
         Ok(())
     }
 
-    /// Waits for the end of a process that is not our child; none when it is gone already.
-    fn vigil(&self, writer: Writer, identity: Identity) -> io::Result<Option<JoinHandle<()>>> {
+    /// Spawns a task that waits for a non-child process to exit. Returns `None` if it has already exited.
+    fn watch_exit(&self, writer: Writer, identity: Identity) -> io::Result<Option<JoinHandle<()>>> {
         let Some(pid) = Pid::from_raw(identity.pid.cast_signed()) else { return Ok(None) };
-        // Without flags, which older kernels refuse. It is only waited for.
+        // Older kernels reject flags, and polling does not need any.
         let fd = match rustix::process::pidfd_open(pid, PidfdFlags::empty()) {
             Ok(fd) => fd,
             Err(rustix::io::Errno::SRCH) => return Ok(None),
             Err(e) => return Err(e.into()),
         };
-        // Looked at after the pidfd was opened: what it holds now cannot become another process.
+        // Check after opening the pidfd, to avoid a race with pid reuse.
         if !processes::is_alive(identity)? {
             return Ok(None);
         }
@@ -225,35 +227,35 @@ impl Keeper {
         }
     }
 
-    pub(super) fn lane(&self, writer: Writer) -> &ProcessSlot {
+    pub(super) fn slot(&self, writer: Writer) -> &ProcessSlot {
         match writer {
             Writer::Service => &self.service,
             Writer::Migration => &self.migration,
         }
     }
 
-    pub(super) fn lane_mut(&mut self, writer: Writer) -> &mut ProcessSlot {
+    pub(super) fn slot_mut(&mut self, writer: Writer) -> &mut ProcessSlot {
         match writer {
             Writer::Service => &mut self.service,
             Writer::Migration => &mut self.migration,
         }
     }
 
-    pub(super) fn head(&self, writer: Writer) -> Option<Head<'_>> {
-        let (run, lane) = (self.run(writer)?, self.lane(writer));
-        let environment = lane.environment.as_ref().unwrap_or(&run.launch.environment);
-        Some(Head { identity: lane.identity?, environment })
+    pub(super) fn leader(&self, writer: Writer) -> Option<GroupLeader<'_>> {
+        let (run, slot) = (self.run(writer)?, self.slot(writer));
+        let environment = slot.environment.as_ref().unwrap_or(&run.launch.environment);
+        Some(GroupLeader { identity: slot.identity?, environment })
     }
 
-    /// All that lives of the program that was started last.
+    /// All live processes of the most recently started program.
     pub(super) fn members(&self, writer: Writer) -> io::Result<Vec<Stat>> {
-        let Some(head) = self.head(writer) else { return Ok(Vec::new()) };
+        let Some(leader) = self.leader(writer) else { return Ok(Vec::new()) };
         let other = writer.other();
-        let beside = if self.lane(other).is_busy() { self.head(other) } else { None };
-        // Orphans fall to the keeper that started the program.
-        let near = if self.lane(writer).owned { processes::descendants()? } else { processes::all()? };
-        let mut members = processes::members(&near, head, beside, std::process::id());
-        // A cgroup knows also those whom nobody else can tell: orphans from the time of an earlier keeper.
+        let beside = if self.slot(other).is_busy() { self.leader(other) } else { None };
+        // Orphans are reparented only to the keeper that started the program.
+        let candidates = if self.slot(writer).owned { processes::descendants()? } else { processes::all()? };
+        let mut members = processes::members(&candidates, leader, beside, std::process::id());
+        // Only the cgroup can identify processes that were orphaned under a previous keeper.
         let mut inside = self.cgroup(writer).map_or_else(BTreeSet::new, |group| group.pids());
         for known in members.iter().map(|member| member.pid).chain([std::process::id()]) {
             inside.remove(&known);
@@ -264,39 +266,39 @@ impl Keeper {
         Ok(members)
     }
 
-    /// The cgroup of what was started last, if it was to have one.
+    /// The cgroup of the latest run, if one is configured.
     pub(super) fn cgroup(&self, writer: Writer) -> Option<Group> {
         let base = self.run(writer)?.launch.manner.cgroup.as_ref()?;
         Some(Group::new(base, &self.dir, writer))
     }
 
-    /// Signals all that lives of the program. Returns whether there was anything.
+    /// Signals all live processes of the program. Returns whether there were any.
     pub(super) fn signal(&self, writer: Writer, what: Signal) -> io::Result<bool> {
         let members = self.members(writer)?;
-        if let Some(identity) = self.lane(writer).identity {
+        if let Some(identity) = self.slot(writer).identity {
             processes::signal_all(&members, identity, what)?;
         }
         Ok(!members.is_empty())
     }
 
-    /// Writes the record; durable when this returns. What could not be written is tried again by [`Keeper::tick`].
+    /// Writes the record durably. [`Keeper::tick`] retries a failed write.
     pub(super) fn save(&mut self) -> Result<(), RecordError> {
         let saved = self.file.save(&self.record);
         self.unsaved = saved.is_err();
         saved
     }
 
-    /// Counts a change, writes it, and tells all who wait.
+    /// Increments the change counter, saves the record and notifies waiting clients.
     pub(super) fn publish(&mut self) {
         self.record.change += 1;
-        self.record.forget_environments();
+        self.record.clear_finished_environments();
         if let Err(error) = self.save() {
             tracing::error!(error = %ports::fault::Chain(&error), "failed to record a change");
         }
-        self.tell();
+        self.notify_clients();
     }
 
-    fn tell(&self) {
+    fn notify_clients(&self) {
         self.observed.send_replace(self.observation());
     }
 
@@ -304,7 +306,7 @@ impl Keeper {
         observe(&self.record)
     }
 
-    /// The answer to most requests.
+    /// A reply with the current observation.
     pub(super) fn observed(&self) -> Reply {
         Reply::Observed(Box::new(self.observation()))
     }
@@ -322,7 +324,7 @@ impl Keeper {
     }
 }
 
-/// A boot ends every process, and none of the pids means anything now.
+/// Clears the recorded processes, whose pids are meaningless after a reboot.
 fn after_reboot(record: &mut Record, boot: String) {
     record.boot = boot;
     record.service = None;
@@ -333,7 +335,7 @@ fn after_reboot(record: &mut Record, boot: String) {
     }
 }
 
-/// What the record says, in the port's words.
+/// Converts the record to an [`Observation`].
 fn observe(record: &Record) -> Observation {
     let process = match &record.service {
         None => Process::Stopped,
@@ -341,7 +343,7 @@ fn observe(record: &Record) -> Observation {
             let (release, fence) = (service.run.launch.release.clone(), service.run.launch.fence);
             let restarts = service.restarts;
             match &service.run.stage {
-                // Never seen from outside: a start is one act, and an adoption ends it.
+                // Clients never see this stage: both a start and an adoption replace it before publishing.
                 Stage::Begun { .. } => Process::Stopped,
                 Stage::Running(identity) => Process::Running {
                     release,

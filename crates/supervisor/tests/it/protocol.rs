@@ -1,4 +1,4 @@
-//! What is refused at the door.
+//! Protocol compatibility, and errors at the keeper's startup.
 
 use std::{
     fs,
@@ -26,9 +26,9 @@ async fn a_client_of_an_unknown_version_is_refused_before_it_is_read() {
     ] {
         let mut stream = UnixStream::connect(world.dir().join("keeper.sock")).unwrap();
         writeln!(stream, "{hello}").unwrap();
-        let mut said = String::new();
-        BufReader::new(stream).read_line(&mut said).unwrap();
-        assert_eq!(said, answer);
+        let mut message = String::new();
+        BufReader::new(stream).read_line(&mut message).unwrap();
+        assert_eq!(message, answer);
     }
 }
 
@@ -45,16 +45,16 @@ async fn a_keeper_of_an_unknown_version_is_a_permanent_fault() {
         hello
     });
     let refused = world.client.observe().await.unwrap_err();
-    let said = Chain(&refused).to_string();
+    let message = Chain(&refused).to_string();
     assert!(
         matches!(&refused, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
-        "{said}"
+        "{message}"
     );
-    assert!(said.contains("the keeper speaks version 9, this program speaks 1"), "{said}");
+    assert!(message.contains("the keeper speaks version 9, this program speaks 1"), "{message}");
     assert!(keeper.join().unwrap().starts_with(r#"{"version":1,"#));
 }
 
-/// A keeper of the build that knew nothing of manners, with something running or not: it tells what it was asked, until it retires.
+/// A fake keeper that does not support exec options. Its thread returns the requests that it received.
 fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>> {
     let socket = world.dir().join("keeper.sock");
     fs::create_dir_all(world.dir()).unwrap();
@@ -78,7 +78,7 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
                 word if known.contains(&word) => {
                     r#"{"observed":{"change":1,"process":"stopped","migration":null,"fence":null}}"#
                 }
-                // As serde has it, of an enumeration that lacks the word.
+                // The reply to a variant that serde does not recognize.
                 _ => {
                     r#"{"fault":{"permanent":true,"attempted":"understand the request","problem":"unknown variant"}}"#
                 }
@@ -94,8 +94,8 @@ fn old_keeper(world: &World, busy: bool) -> std::thread::JoinHandle<Vec<String>>
     })
 }
 
-/// Ends an old keeper that stays, and says what it was asked.
-fn dismiss(world: &World, keeper: std::thread::JoinHandle<Vec<String>>) -> Vec<String> {
+/// Stops a fake keeper, and returns the requests that it received.
+fn stop_old_keeper(world: &World, keeper: std::thread::JoinHandle<Vec<String>>) -> Vec<String> {
     let mut stream = UnixStream::connect(world.dir().join("keeper.sock")).unwrap();
     writeln!(stream, "that is all").unwrap();
     keeper.join().unwrap()
@@ -108,7 +108,7 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
     let plain = world.launch(5, "a", &serve);
     let mut limited = plain.clone();
     limited.manner.limits.open_files = Some(100);
-    // Told from another by the file that it runs, which here is that of this test.
+    // Keepers are compared by executable. The fake keeper's executable is this test binary.
     let of = |program: &str| {
         KeeperClient::new(supervisor::Options {
             program: Some(program.into()),
@@ -117,22 +117,22 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
     };
     let client = of("/bin/sh");
 
-    // Something runs, so that it stays: what it knows it does, and the rest it refuses.
+    // A busy keeper is not replaced. It serves the requests that it supports, and rejects the others.
     let old = old_keeper(&world, true);
     client.migrate(&plain).await.unwrap();
     let refused = client.migrate(&limited).await.unwrap_err();
-    let said = Chain(&refused).to_string();
+    let message = Chain(&refused).to_string();
     assert!(
         matches!(&refused, SupervisorError::Fault(fault) if fault.kind == FaultKind::Permanent),
-        "{said}"
+        "{message}"
     );
-    assert!(said.contains("the keeper is from an earlier build"), "{said}");
-    assert!(said.ends_with("deployinator restart web"), "{said}");
-    let asked = dismiss(&world, old);
+    assert!(message.contains("the keeper is from an earlier build"), "{message}");
+    assert!(message.ends_with("deployinator restart web"), "{message}");
+    let asked = stop_old_keeper(&world, old);
     assert_eq!(asked, ["migrate", "observe", "retire", "migrate_in_manner", "retire"]);
     fs::remove_file(world.dir().join("keeper.sock")).unwrap();
 
-    // Nothing runs: a newer one takes its place, and does as it is told.
+    // An idle keeper is replaced, and the new one applies the options.
     let old = old_keeper(&world, false);
     let started = client.start(&limited).await.unwrap();
     assert_eq!(old.join().unwrap(), ["observe", "retire"]);
@@ -143,7 +143,7 @@ async fn a_keeper_that_knows_no_manner_refuses_one_and_is_replaced_at_the_next_s
     let socket = world.dir().join("keeper.sock");
     world::until("the keeper to be gone", || (!socket.exists()).then_some(())).await;
 
-    // Also when nobody could tell that its program is another one.
+    // An unsupported request triggers the replacement even if the executables match.
     let old = old_keeper(&world, false);
     of("/proc/self/exe").start(&limited).await.unwrap();
     assert_eq!(old.join().unwrap(), ["observe", "start_in_manner", "retire"]);
@@ -158,8 +158,8 @@ async fn a_damaged_record_is_refused_with_its_name() {
     let whole = fs::read(&record).unwrap();
     fs::write(&record, &whole[..whole.len() - 9]).unwrap();
     let refused = world.client.observe().await.unwrap_err();
-    let said = Chain(&refused).to_string();
-    assert!(said.contains(&format!("{}: is truncated", record.display())), "{said}");
+    let message = Chain(&refused).to_string();
+    assert!(message.contains(&format!("{}: is truncated", record.display())), "{message}");
     fs::write(&record, whole).unwrap();
     world.client.observe().await.unwrap();
 }
@@ -180,8 +180,8 @@ async fn a_directory_has_one_keeper() {
         .env(KEEPER_DIR, world.dir())
         .output()
         .unwrap();
-    let said = String::from_utf8_lossy(&second.stderr).into_owned();
-    assert!(!second.status.success() && said.contains("another keeper has locked"), "{said}");
+    let message = String::from_utf8_lossy(&second.stderr).into_owned();
+    assert!(!second.status.success() && message.contains("another keeper has locked"), "{message}");
     assert_eq!(world.keeper(), keeper);
 }
 
@@ -212,7 +212,10 @@ async fn a_keeper_that_cannot_be_run_is_said_at_once() {
     {
         let mut options = world::options(&world.dir());
         options.keeper_command = vec![command.into()];
-        let said = Chain(&KeeperClient::new(options).observe().await.unwrap_err()).to_string();
-        assert!(said.starts_with("observe through the keeper of web: ") && said.contains(why), "{said}");
+        let message = Chain(&KeeperClient::new(options).observe().await.unwrap_err()).to_string();
+        assert!(
+            message.starts_with("observe through the keeper of web: ") && message.contains(why),
+            "{message}"
+        );
     }
 }

@@ -1,4 +1,4 @@
-//! A keeper's program is replaced while the keeper runs.
+//! Upgrading the executable of a running keeper.
 
 use std::{
     ffi::OsString,
@@ -10,11 +10,11 @@ use std::{
 use ports::{Supervisor, supervisor::SupervisorError};
 use supervisor::{KeeperClient, Options};
 
-use crate::world::{self, GRACE, KEEPER_DIR, World, fence, lives, pid};
+use crate::world::{self, GRACE, KEEPER_DIR, World, fence, is_alive, pid};
 
-const RUNS: &str = "exec sleep 1000";
+const SLEEP_SCRIPT: &str = "exec sleep 1000";
 
-/// Puts the keeper's own program at a path, as an upgrade does: written beside it, and renamed over what was there.
+/// Installs the keeper binary with an atomic rename, as an upgrade does.
 fn install(world: &World) -> PathBuf {
     let path = world.root().join("bin/deployinatord-keeper");
     let new = path.with_extension("new");
@@ -24,7 +24,7 @@ fn install(world: &World) -> PathBuf {
     path
 }
 
-/// A client that wants the keeper at this path.
+/// Options for a client that expects the keeper binary at `program`.
 fn options(world: &World, program: &Path) -> Options {
     let mut mark = OsString::from(format!("{KEEPER_DIR}="));
     mark.push(world.dir());
@@ -45,14 +45,14 @@ fn runs_file(keeper: u32, path: &Path) -> bool {
 #[tokio::test]
 async fn a_keeper_whose_file_was_replaced_at_the_same_path_makes_room_at_the_next_start() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
     let client = KeeperClient::new(options(&world, &program));
     let serving = pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap());
     let old = world.keeper();
     assert!(runs_file(old, &program));
 
-    // The upgrade: the agent of the new release is a client of its own. Nothing happens to what runs.
+    // Upgrade the binary, and connect as the new agent would. The running service is unaffected.
     install(&world);
     let client = KeeperClient::new(options(&world, &program));
     assert!(!runs_file(old, &program));
@@ -67,7 +67,7 @@ async fn a_keeper_whose_file_was_replaced_at_the_same_path_makes_room_at_the_nex
     assert_ne!(new, old);
     assert!(runs_file(new, &program));
 
-    // And that was it: it is not replaced by itself.
+    // An up-to-date keeper is not replaced again.
     client.stop(fence(6), GRACE).await.unwrap();
     client.start(&world.launch(7, "a", &serve)).await.unwrap();
     assert_eq!(world.keeper(), new);
@@ -76,7 +76,7 @@ async fn a_keeper_whose_file_was_replaced_at_the_same_path_makes_room_at_the_nex
 #[tokio::test]
 async fn no_keeper_makes_room_for_a_program_that_is_not_there() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
     let client = KeeperClient::new(options(&world, &program));
     client.start(&world.launch(5, "a", &serve)).await.unwrap();
@@ -90,10 +90,10 @@ async fn no_keeper_makes_room_for_a_program_that_is_not_there() {
 #[tokio::test]
 async fn a_keeper_is_started_also_when_its_program_is_gone() {
     let world = World::new();
-    let serve = world.script("serve", RUNS);
+    let serve = world.script("serve", SLEEP_SCRIPT);
     let program = install(&world);
     let started = options(&world, &program);
-    // What takes the place gets the same arguments.
+    // The fallback executable gets the same arguments.
     let words: Vec<_> = started.keeper_command[..3].iter().map(|word| word.to_str().unwrap()).collect();
     let otherwise = world.script("otherwise", &format!("exec {} \"$@\"", words.join(" ")));
     let gone = world.root().join("gone");
@@ -107,11 +107,11 @@ async fn a_keeper_is_started_also_when_its_program_is_gone() {
     };
     let client = KeeperClient::new(options.clone());
     let serving = pid(&client.start(&world.launch(5, "a", &serve)).await.unwrap());
-    assert!(runs_file(world.keeper(), &program) && lives(serving));
+    assert!(runs_file(world.keeper(), &program) && is_alive(serving));
     client.shut_down(GRACE).await.unwrap();
 
     let refused = KeeperClient::new(Options { otherwise: None, ..options });
     let refused = refused.start(&world.launch(5, "a", &serve)).await.unwrap_err();
-    let said = ports::fault::Chain(&refused).to_string();
-    assert!(said.contains(&format!("run {}", world.root().join("gone").display())), "{said}");
+    let message = ports::fault::Chain(&refused).to_string();
+    assert!(message.contains(&format!("run {}", world.root().join("gone").display())), "{message}");
 }

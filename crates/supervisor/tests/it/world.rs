@@ -1,4 +1,4 @@
-//! A directory with a keeper in it, and programs to run. Everything that was started in it dies with it.
+//! The test fixture: a temporary directory with a keeper and scripts. Dropping it kills all of their processes.
 
 use std::{
     ffi::OsString,
@@ -17,14 +17,14 @@ use rustix::process::{Pid, Signal};
 use supervisor::{KeeperClient, Options};
 use tempfile::TempDir;
 
-/// Names the directory of a keeper to the process that is to be one.
+/// The variable that passes the directory to a spawned keeper.
 pub(crate) const KEEPER_DIR: &str = "SUPERVISOR_TEST_KEEPER_DIR";
-/// Names the world of an agent to the process that is to be one.
+/// The variable that passes the fixture's root to a spawned agent.
 pub(crate) const AGENT_DIR: &str = "SUPERVISOR_TEST_AGENT_DIR";
-/// By this every service of a world is found, wherever it fled.
+/// The variable that marks a fixture's processes, so that even daemonized ones can be found.
 const WORLD: &str = "SUPERVISOR_TEST_WORLD";
-/// Longest wait for anything.
-const LIMIT: Duration = Duration::from_secs(30);
+/// The timeout for every wait.
+const TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const GRACE: Duration = Duration::from_secs(20);
 pub(crate) const LOG_LIMIT_BYTES: u64 = 1 << 20;
 
@@ -49,11 +49,11 @@ impl World {
         keeper_dir(self.root())
     }
 
-    /// A shell script to run.
+    /// Writes an executable shell script, and returns its path.
     pub(crate) fn script(&self, name: &str, body: &str) -> PathBuf {
         let path = self.root().join(name);
         let text = format!("#!/bin/sh\n{body}\n");
-        // A shell reads its script while it runs: one that is there already is not written anew.
+        // Do not rewrite an identical script, because a running shell may still be reading it.
         if fs::read_to_string(&path).is_ok_and(|there| there == text) {
             return path;
         }
@@ -67,12 +67,12 @@ impl World {
         launch(self.root(), revision, release, program)
     }
 
-    /// Waits until the service is as wanted.
+    /// Waits until the service's state satisfies `wanted`.
     pub(crate) async fn process(&self, what: &str, wanted: impl Fn(&Process) -> bool) -> Observation {
         self.observation(what, |now| wanted(&now.process)).await
     }
 
-    /// Waits until what is observed is as wanted.
+    /// Waits until the observation satisfies `wanted`.
     pub(crate) async fn observation(&self, what: &str, wanted: impl Fn(&Observation) -> bool) -> Observation {
         let mut now = self.client.observe().await.unwrap();
         let wait = async {
@@ -80,8 +80,8 @@ impl World {
                 now = self.client.changed(now.change).await.unwrap();
             }
         };
-        let waited = tokio::time::timeout(LIMIT, wait).await;
-        assert!(waited.is_ok(), "deadline has elapsed: waited {LIMIT:?} for {what}; last seen: {now:?}");
+        let waited = tokio::time::timeout(TIMEOUT, wait).await;
+        assert!(waited.is_ok(), "deadline has elapsed: waited {TIMEOUT:?} for {what}; last seen: {now:?}");
         now
     }
 
@@ -101,9 +101,9 @@ impl World {
         keepers[0]
     }
 
-    /// The pids of all keepers, those among them that will give up.
+    /// The pids of all keepers, including those that will fail to get the lock.
     pub(crate) fn keepers(&self) -> Vec<u32> {
-        with_mark(&format!("{KEEPER_DIR}={}", self.dir().display()))
+        pids_with_env(&format!("{KEEPER_DIR}={}", self.dir().display()))
     }
 
     /// Kills the keeper, and waits until it is gone.
@@ -113,12 +113,12 @@ impl World {
         until_gone(keeper).await;
     }
 
-    /// All that runs as a program of this world.
+    /// The pids of all service and migration processes of this fixture.
     pub(crate) fn programs(&self) -> Vec<u32> {
-        with_mark(&format!("{WORLD}={}", self.root().display()))
+        pids_with_env(&format!("{WORLD}={}", self.root().display()))
     }
 
-    /// Waits until so many programs of this world have become `sleep`, which is when a shell has done what it should.
+    /// Waits until exactly `count` processes are running `sleep`, which shows that their scripts have finished the setup.
     pub(crate) async fn sleepers(&self, count: usize) -> Vec<u32> {
         let asleep =
             |pid: &u32| fs::read_to_string(format!("/proc/{pid}/comm")).is_ok_and(|name| name == "sleep\n");
@@ -135,12 +135,12 @@ impl Drop for World {
         let root = self.root().display();
         let marks =
             [format!("{KEEPER_DIR}={root}/"), format!("{AGENT_DIR}={root}"), format!("{WORLD}={root}")];
-        let until = Instant::now() + LIMIT;
-        let mut empty_looks = 0;
-        // A process in mid-exec has no environment for a moment, so one empty look proves nothing.
-        while empty_looks < 3 && Instant::now() < until {
-            let left: Vec<u32> = marks.iter().flat_map(|mark| with_mark(mark)).collect();
-            empty_looks = if left.is_empty() { empty_looks + 1 } else { 0 };
+        let until = Instant::now() + TIMEOUT;
+        let mut empty_scans = 0;
+        // A process briefly has no environment during an exec, so one empty scan is not conclusive.
+        while empty_scans < 3 && Instant::now() < until {
+            let left: Vec<u32> = marks.iter().flat_map(|mark| pids_with_env(mark)).collect();
+            empty_scans = if left.is_empty() { empty_scans + 1 } else { 0 };
             left.into_iter().for_each(|pid| kill(pid, Signal::KILL));
             std::thread::sleep(Duration::from_millis(5));
         }
@@ -149,7 +149,7 @@ impl Drop for World {
     }
 }
 
-/// Says that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
+/// Reports that a test cannot run on this machine. With `CI=true`, `cargo verify` counts that as a failure.
 pub(crate) fn skipped(why: &str) {
     eprintln!("skipped: {why}");
 }
@@ -158,7 +158,7 @@ pub(crate) fn fence(revision: u64) -> Fence {
     Fence { incarnation: Incarnation(1), revision: Revision(revision) }
 }
 
-/// Another client of the keeper of the world in `root`.
+/// Creates a client for the keeper of the fixture in `root`.
 pub(crate) fn client(root: &Path) -> KeeperClient {
     KeeperClient::new(options(&keeper_dir(root)))
 }
@@ -195,7 +195,7 @@ pub(crate) fn launch(root: &Path, revision: u64, release: &str, program: &Path) 
     }
 }
 
-/// The pid of a process that must run.
+/// The service's pid. Panics if the service is not running.
 pub(crate) fn pid(now: &Observation) -> u32 {
     match now.process {
         Process::Running { pid, .. } => pid,
@@ -203,24 +203,24 @@ pub(crate) fn pid(now: &Observation) -> u32 {
     }
 }
 
-/// Waits for a condition outside of any keeper.
-pub(crate) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + LIMIT;
+/// Polls a condition until it returns `Some`.
+pub(crate) async fn until<T>(what: &str, mut check: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return found;
         }
-        assert!(Instant::now() < deadline, "deadline has elapsed: waited {LIMIT:?} for {what}");
+        assert!(Instant::now() < deadline, "deadline has elapsed: waited {TIMEOUT:?} for {what}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
 pub(crate) async fn until_gone(pid: u32) {
-    until(&format!("process {pid} to be gone"), || (!lives(pid)).then_some(())).await;
+    until(&format!("process {pid} to be gone"), || (!is_alive(pid)).then_some(())).await;
 }
 
-/// Whether the process lives; a zombie does not.
-pub(crate) fn lives(pid: u32) -> bool {
+/// Whether the process exists and is not a zombie.
+pub(crate) fn is_alive(pid: u32) -> bool {
     fs::read_to_string(format!("/proc/{pid}/stat"))
         .is_ok_and(|stat| stat.rsplit_once(") ").is_some_and(|(_, rest)| !rest.starts_with(['Z', 'X'])))
 }
@@ -229,13 +229,13 @@ pub(crate) fn kill(pid: u32, signal: Signal) {
     let _ = rustix::process::kill_process(Pid::from_raw(pid.cast_signed()).unwrap(), signal);
 }
 
-/// Living processes with this at the start of an environment variable.
-fn with_mark(mark: &str) -> Vec<u32> {
+/// The live processes that have an environment entry starting with `mark`.
+fn pids_with_env(mark: &str) -> Vec<u32> {
     let marked = |pid: &u32| {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         environment.split(|&byte| byte == 0).any(|pair| pair.starts_with(mark.as_bytes()))
     };
     let pids =
         fs::read_dir("/proc").unwrap().flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-    pids.filter(marked).filter(|&pid| lives(pid)).collect()
+    pids.filter(marked).filter(|&pid| is_alive(pid)).collect()
 }

@@ -1,4 +1,4 @@
-//! Why a service waits, and the commands that help.
+//! Renders a service's holds, with suggested commands.
 
 use api::{
     format::{seconds, shortened, some_of},
@@ -36,7 +36,7 @@ pub(super) fn attention(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                     p.small.muted { "More help: " code { "deployinator explain " (quote(&group.first.name)) } }
                 }
             }
-            @for advice in &hosts { div.entry { (own(page, advice)) } }
+            @for advice in &hosts { div.entry { (trusted(page, advice)) } }
             (show_all(&id, limit, groups.len()))
             @if is_only_viewer(page, service) {
                 p.more { "You can only view " (service.service) ". Ask one of its operators to make changes." }
@@ -45,7 +45,7 @@ pub(super) fn attention(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     }
 }
 
-/// The holds that end by themselves.
+/// The holds that clear without intervention.
 pub(super) fn waits(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let groups: Vec<_> =
         hold_groups(&service.holds).into_iter().filter(|it| !it.first.waits_for_person()).collect();
@@ -66,8 +66,8 @@ pub(super) fn waits(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     }
 }
 
-/// Advice that is written in this program, and contains no text from the fleet except names.
-pub(super) fn own(page: &Page<'_>, advice: &str) -> Markup {
+/// Renders trusted advice. It must be hard-coded, and contain no text from the fleet except names.
+pub(super) fn trusted(page: &Page<'_>, advice: &str) -> Markup {
     suggestions(page, &command::split(advice, |_| true))
 }
 

@@ -3,10 +3,10 @@
 
 use api::{
     Call, Exit, Push,
-    calls::Repeat,
+    calls::Retry,
     refusal,
     v1::Warrant,
-    warrant::{LIFE, Signed},
+    warrant::{LIFETIME, Signed},
 };
 use model::{
     HostId, Release, Role, ServiceName,
@@ -40,7 +40,7 @@ pub(crate) fn apply(
     warrant: Option<&Warrant>,
 ) -> Result<(), Refusal> {
     // Until then there is no keyring, and some host still uses plaintext.
-    if !fleet.knows_keys() {
+    if !fleet.supports_keyring() {
         return Ok(());
     }
     let through = |identity, key| Subject { caller: Caller::agent(proposer), identity, key };
@@ -90,7 +90,11 @@ fn check(
     let signed_act =
         scope::with_rights(signed_act, |service| person.check(Role::Operator, Some(service)).is_ok());
     let caller = Caller { ticket: Some(signed.ticket), ..Caller::new(person.known_by, person.name) };
-    Ok(Checked { act: signed_act.asked_by(|| caller), identity: person.identity, key: Some(signed.key) })
+    Ok(Checked {
+        act: signed_act.with_default_caller(|| caller),
+        identity: person.identity,
+        key: Some(signed.key),
+    })
 }
 
 /// Authenticates a call that another agent forwarded. Returns the signed call and its signer.
@@ -117,8 +121,8 @@ pub(crate) fn forwarded(
         // After `UNAUTHENTICATED` a client tries its next agent, which may be this one. A recovery must never be
         // retried automatically.
         let code =
-            if call.rules().repeat == Repeat::Never { Code::PermissionDenied } else { Code::Unauthenticated };
-        refusal::asking(*advertise, refusal::status(code, Exit::Rejected, text, Some(&next)))
+            if call.rules().retry == Retry::Never { Code::PermissionDenied } else { Code::Unauthenticated };
+        refusal::with_redirect(*advertise, refusal::status(code, Exit::Rejected, text, Some(&next)))
     })
 }
 
@@ -130,7 +134,7 @@ fn signer(context: &Context, fleet: &Fleet, warrant: &Warrant) -> Result<(Signed
         return Err(format!("the call was signed for the fleet {:?}", signed.fleet));
     }
     // A leader with a wrong clock uses the time of the other hosts.
-    let now = context.leadership.setups(fleet).time(clock::wall());
+    let now = context.leadership.profiles(fleet).time(clock::wall());
     if !is_timely(signed.ticket.ends, now) {
         return Err(
             "the call was signed more than 5 minutes before or after the hosts' time: correct your clock"
@@ -143,7 +147,7 @@ fn signer(context: &Context, fleet: &Fleet, warrant: &Warrant) -> Result<(Signed
     }
     let identity =
         trust.credentials.certified(&warrant.certificates).map(Identity::Certified).or_else(|distrust| {
-            let known = fleet.keyring.keys.get(&signed.key).filter(|known| known.counts(now));
+            let known = fleet.keyring.keys.get(&signed.key).filter(|known| known.is_valid(now));
             let remedy = "if the key was proven while there was no leader, run the command again";
             known
                 .cloned()
@@ -177,7 +181,7 @@ fn check_unsigned(proposer: &HostId, is_voter: bool, act: &Act) -> Option<Checke
 
 /// The caller's clock may be ahead by as much as it may be behind.
 fn is_timely(ends: WallTime, now: WallTime) -> bool {
-    ends.0.checked_sub(now.0).is_some_and(|remaining| u128::from(remaining) <= 2 * LIFE.as_millis())
+    ends.0.checked_sub(now.0).is_some_and(|remaining| u128::from(remaining) <= 2 * LIFETIME.as_millis())
 }
 
 /// The release that a signed source resolves to. Only the agent that was called has read the source; hosts verify it

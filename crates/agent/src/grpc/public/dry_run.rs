@@ -18,15 +18,16 @@ use model::{
 use tonic::Status;
 
 use super::{
-    answers::system::without_previous_apply,
     dispatch::{Dispatcher, Incoming},
     forwarded::Forwarded,
-    routing::{Client, Source},
+    routing::Client,
 };
 use crate::{
-    context::Membership,
+    cluster::leadership::View,
     grpc::auth::{principal::Principal, scope},
-    leader::{View, gates::sight_window},
+    leader::gates::sight_window,
+    membership::handle::Membership,
+    status::{Source, system::without_previous_apply},
 };
 
 pub(crate) async fn push(
@@ -84,7 +85,7 @@ fn check_rights(
     let mut fleet = Fleet::clone(&membership.link.node().state().borrow());
     let command = Command { proposer: "preview".into(), sequence: 1, at: WallTime::default(), act };
     match fleet.apply(Revision(fleet.revision.0 + 1), &command) {
-        Reply::Refused(refused) => Err(refusal::refused_of(&push.service, &refused)),
+        Reply::Refused(refused) => Err(refusal::refused_for_service(&push.service, &refused)),
         _ => Ok(()),
     }
 }
@@ -120,14 +121,14 @@ async fn simulate(
         let Push { service, policy, options, .. } = &push;
         // The leader has read only the windows of stored policies.
         for window in policy.iter().flat_map(|it| &it.gates).filter_map(|gate| gate.window.as_ref()) {
-            sightings.see_window(window, sight_window(window), now);
+            sightings.record_window(window, sight_window(window), now);
         }
         let push = preview::Push { service, release: &release, policy: policy.as_ref(), options };
         preview_each(&snapshot, &sightings, now, push)
     });
     let simulated = match simulated.await {
         Ok(Ok(simulated)) => simulated,
-        Ok(Err(refused)) => return Err(refusal::refused_of(&service, &refused)),
+        Ok(Err(refused)) => return Err(refusal::refused_for_service(&service, &refused)),
         Err(error) => return Err(Status::internal(format!("cannot simulate the push: {error}"))),
     };
     let each = simulated.into_iter().map(|it| describe(it, membership.link.host(), &fleet, view, beside));
@@ -148,7 +149,7 @@ fn describe(
         revision: fleet.revision.0,
         holds: simulated.holds.into_iter().map(hold).collect(),
         gates: simulated.gates.into_iter().map(Into::into).collect(),
-        troubles: reasons(troubles(view, &service)),
+        troubles: reasons(host_problems(view, &service)),
         no_previous_apply: without_previous_apply(fleet, &service),
         ..simulated.ahead.into()
     };
@@ -206,7 +207,7 @@ fn hold((hold, ends_in): (Hold, Option<Duration>)) -> v1::Hold {
 }
 
 /// Problems that hosts report, such as an unreachable balancer or a failing probe.
-fn troubles(view: &View, service: &ServiceName) -> Vec<(HostId, String)> {
+fn host_problems(view: &View, service: &ServiceName) -> Vec<(HostId, String)> {
     let reported = view.hosts.iter().filter_map(|(host, (_, seen))| {
         let trouble = seen.get(service)?.trouble.clone()?;
         Some((host.clone(), trouble))

@@ -18,8 +18,10 @@ use super::{
     routing::Streamed,
     runs, streams,
 };
-use crate::cluster::forming::request::FormingRequest;
-use crate::grpc::auth::{principal::Principal, scope};
+use crate::{
+    grpc::auth::{principal::Principal, scope},
+    membership::forming::request::FormingRequest,
+};
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -98,7 +100,8 @@ impl Dispatcher {
         }
         // The leader checks the fleet level for other agents' proposals, but not for its own.
         let link = &self.membership()?.link;
-        let checked = if link.is_member() { link.node().state().borrow().check_knows_keys() } else { Ok(()) };
+        let checked =
+            if link.is_member() { link.node().state().borrow().check_supports_keyring() } else { Ok(()) };
         checked.map_err(|refused| refusal::refused(&refused))
     }
 
@@ -150,7 +153,7 @@ impl Dispatcher {
     ) -> Result<v1::ClusterBootstrapResponse, Status> {
         incoming.audit.announce();
         let v1::ClusterBootstrapRequest { without, by } = incoming.message.clone();
-        let by = api::asker(by)?;
+        let by = api::parse_operator(by)?;
         // If no host is left out, this only makes the agent query the others again, so it needs no reason.
         let by = if without.is_empty() { by } else { incoming.by(by)? };
         let parse_host = |host: &String| {

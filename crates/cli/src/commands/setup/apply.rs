@@ -2,7 +2,7 @@
 //! agents keeps running.
 
 use api::Exit;
-use durable::{PRIVATE, PUBLIC};
+use atomicfile::{PRIVATE, PUBLIC};
 
 use super::{
     files::{CONFIG_DIR, UNIT_DIR},
@@ -30,7 +30,7 @@ pub(super) fn stage(
     requests.push("try-programs", "");
     let hosts: Vec<_> = plans.iter().map(|plan| &plan.host).filter(|host| host.needs_programs()).collect();
     for (index, host) in hosts.iter().enumerate() {
-        printer.going(&format!(
+        printer.progress(&format!(
             "{}: copying the programs (host {} of {})",
             host.name(),
             index + 1,
@@ -87,7 +87,7 @@ pub(super) fn install(ssh: &Ssh, plan: &HostPlan, tls: &TlsFiles) -> Result<(), 
     Ok(())
 }
 
-/// Starts, reloads or restarts the agent, as needed. A restarted member of a working cluster is waited for.
+/// Starts, reloads or restarts the agent, as needed. Waits for a restarted cluster member to rejoin.
 pub(super) fn activate(ssh: &Ssh, plan: &HostPlan, is_member: bool) -> Result<(), Failure> {
     let socket = plan.settings.agent.state_dir.join("agent.sock").display().to_string();
     let requests = Requests::single("activate", if is_member { &socket } else { "" });

@@ -1,4 +1,4 @@
-//! `system pack`: adds an index of NixOS systems to the local Nix store. No agent is asked.
+//! `system pack`: adds an index of NixOS systems to the local Nix store. Does not contact an agent.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use nixstore::{Index, Member, Options, Store};
 use ports::{ReleaseStore as _, fault::Chain, store::Target};
 use tempfile::TempDir;
 
-use crate::{commands::source, failure::Failure};
+use crate::{commands::shared::source, failure::Failure};
 
 const BUILD_ADVICE: &str = "build each NixOS system on this machine, and name its store path or result link";
 
@@ -32,7 +32,8 @@ fn parse_member(text: &str) -> Result<(String, PathBuf), String> {
 /// Returns the store path of the index.
 pub(crate) async fn pack(args: &Args) -> Result<String, Failure> {
     let paths = store_paths(args)?;
-    let store_dir = paths.values().find_map(|path| path.parent()).unwrap_or(Path::new(nixstore::USUAL_STORE));
+    let store_dir =
+        paths.values().find_map(|path| path.parent()).unwrap_or(Path::new(nixstore::DEFAULT_STORE_DIR));
     let scratch = TempDir::with_prefix("deployinator-").map_err(|error| failed(&error))?;
     let options =
         Options { store_dir: store_dir.into(), target: Target::System, ..Options::of(scratch.path()) };
@@ -45,7 +46,7 @@ pub(crate) async fn pack(args: &Args) -> Result<String, Failure> {
             return Err(rejected(name, "an index cannot contain another index"));
         }
         let hashes = store.hashes(&release.id).await.map_err(|fault| failed(&fault))?;
-        let member = Member { path: release.source, digest: directory::digest(hashes.as_bytes()) };
+        let member = Member { path: release.source, digest: dirstore::digest(hashes.as_bytes()) };
         index.systems.insert(name.clone(), member);
     }
     store.add_index(&index).await.map_err(|fault| failed(&fault))

@@ -1,6 +1,7 @@
-//! The conditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner shows the same one as a hold.
+//! The conditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner shows the same
+//! one as a hold.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -8,8 +9,9 @@ use super::Task;
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Availability, Fleet, Freeze, Host, HostService, MigrationState, Migrations, PhaseKind, Purpose,
-        Refusal, Rollout, RolloutPhase, Service, context::ServiceContext,
+        Availability, HostService, MigrationState, Migrations, PhaseKind, Purpose, Refusal, Rollout,
+        RolloutPhase, Service,
+        view::{Named, View},
     },
 };
 
@@ -19,30 +21,15 @@ use crate::{
 pub enum Obstacle {
     /// A migration or contract would break a release that a host may run. Silent and excluded hosts count.
     #[error("{host} may still run {release} of {service}, which the schema change would break")]
-    OldRelease {
-        /// The host.
-        host: HostId,
-        /// The service.
-        service: ServiceName,
-        /// The release.
-        release: ReleaseId,
-    },
-    /// The release that a host should get is too old.
+    OldRelease { host: HostId, service: ServiceName, release: ReleaseId },
+    /// The target release is below the schema floor.
     #[error("{release} has schema generation {generation}, but the database needs at least {floor}")]
-    BelowFloor {
-        /// The release.
-        release: ReleaseId,
-        /// Its generation.
-        generation: u32,
-        /// The floor.
-        floor: u32,
-    },
+    BelowFloor { release: ReleaseId, generation: u32, floor: u32 },
     /// An earlier generation must be contracted first.
     #[error("bin/contract of schema generation {generation} has not succeeded yet")]
     ContractPending {
-        /// The service that runs it.
+        /// The service that runs the contract.
         service: ServiceName,
-        /// The generation.
         generation: u32,
     },
     /// Only hosts with `before_migrate` may change the schema.
@@ -55,14 +42,11 @@ pub enum Obstacle {
     },
     /// A service of the same push or database goes first.
     #[error("{service} goes first")]
-    OtherService {
-        /// That service.
-        service: ServiceName,
-    },
+    OtherService { service: ServiceName },
 }
 
 impl Obstacle {
-    /// The name of its hold.
+    /// The name of the corresponding hold.
     #[must_use]
     pub fn name(&self) -> &'static str {
         match self {
@@ -81,47 +65,15 @@ impl From<Obstacle> for Refusal {
     }
 }
 
-type Named<'a> = (&'a ServiceName, &'a Service);
-
-/// One service among all others, read-only.
-pub(crate) struct View<'a> {
-    name: &'a ServiceName,
-    service: &'a Service,
-    all: Vec<Named<'a>>,
-    hosts: &'a BTreeMap<HostId, Arc<Host>>,
-    pub(in crate::fleet) freeze: Option<&'a Freeze>,
-}
-
-impl Fleet {
-    pub(crate) fn view<'a>(&'a self, name: &'a ServiceName, service: &'a Service) -> View<'a> {
-        View {
-            name,
-            service,
-            all: self.services.iter().collect(),
-            hosts: &self.hosts,
-            freeze: self.freeze.as_ref(),
-        }
-    }
-}
-
-impl ServiceContext<'_> {
-    pub(in crate::fleet) fn view(&self) -> View<'_> {
-        let others = self.others.iter().map(|(name, service)| (*name, &**service));
-        let mut all: Vec<Named<'_>> = others.chain([(self.name, &*self.service)]).collect();
-        all.sort_by_key(|(name, _)| *name);
-        View { name: self.name, service: self.service, all, hosts: self.hosts, freeze: self.freeze }
-    }
-}
-
 impl HostService {
-    /// Whether it is drained and stopped. It then starts nothing by itself, even after a reboot.
+    /// Whether the service is drained and stopped on this host. It stays stopped across a reboot.
     pub(crate) fn is_parked(&self) -> bool {
         self.change
             .as_ref()
             .is_some_and(|change| change.purpose == Purpose::Park && change.phase == PhaseKind::Parked)
     }
 
-    /// The releases that it runs or may start without a new grant, with their generations.
+    /// The releases that the host runs or may start without a new grant, with their generations.
     fn may_run<'a>(&'a self, service: &'a Service) -> impl Iterator<Item = (&'a ReleaseId, u32)> {
         let changing = self.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
         let releases = self.current.iter().chain(changing).filter(|_| !self.is_parked());
@@ -132,27 +84,7 @@ impl HostService {
 }
 
 impl<'a> View<'a> {
-    pub(crate) fn named(&self, name: &ServiceName) -> Option<Named<'a>> {
-        self.all.iter().copied().find(|(other, _)| *other == name)
-    }
-
-    /// This service and its partners.
-    pub(crate) fn sharing(&self) -> impl Iterator<Item = Named<'a>> {
-        self.all
-            .iter()
-            .copied()
-            .filter(|(name, _)| *name == self.name || self.service.database.partners.contains(name))
-    }
-
-    pub(in crate::fleet) fn members(
-        &self,
-        name: &ServiceName,
-    ) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
-        let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
-        present.filter_map(move |(id, host)| Some((id, &**host.services.get(name)?)))
-    }
-
-    /// Fails if a host of `service` may run a release for whose generation `is_old` holds.
+    /// Fails if any host of `service` may run a generation that matches `is_old`.
     pub(super) fn check_hosts(
         &self,
         (name, service): Named<'_>,
@@ -223,27 +155,27 @@ impl<'a> View<'a> {
         self.sharing().map(|(name, _)| name).find(|name| self.has_backup_hosts(name))
     }
 
-    /// The open rollouts that stop and migrate together with `rollout`, including itself: those of the same push, and with downtime
-    /// also separate pushes of the same release to partners.
+    /// The open rollouts that stop and migrate together with `rollout`, including itself: those of the same push,
+    /// and with downtime also separate pushes of the same release to partners.
     pub(crate) fn companions(&self, rollout: &Rollout) -> Vec<&'a Rollout> {
         let id_of = |rollout: &Rollout| rollout.target.as_ref().map(|target| target.id.clone());
         // The gates of a partner's rollout are checked through this view too.
-        let partners = &self.named(&rollout.service).map_or(self.service, |(_, it)| it).database.partners;
+        let partners = &self.service_of(rollout).database.partners;
         let goes_together = |other: &&Rollout| {
             let is_same_push = other.id == rollout.id
                 && (other.service == rollout.service || rollout.joint.contains(&other.service));
             let both_stop = rollout.downtime.requested && other.downtime.requested;
-            is_same_push || both_stop && partners.contains(&other.service) && id_of(other) == id_of(rollout)
+            is_same_push || (both_stop && partners.contains(&other.service) && id_of(other) == id_of(rollout))
         };
         self.all.iter().filter_map(|(_, service)| service.active()).filter(goes_together).collect()
     }
 
     /// Fails until all companions have staged the release, and while one is paused or halted.
     fn check_companions(&self, rollout: &Rollout) -> Result<(), Obstacle> {
-        let is_going = |it: &Rollout| {
+        let is_running = |it: &Rollout| {
             matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling) && it.paused.is_none()
         };
-        let waiting = self.companions(rollout).into_iter().find(|it| !is_going(it));
+        let waiting = self.companions(rollout).into_iter().find(|it| !is_running(it));
         waiting.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
     }
 
@@ -287,19 +219,13 @@ impl<'a> View<'a> {
         let stops_for_it = service.active().is_some_and(|it| {
             it.downtime.requested && it.target.as_ref().is_some_and(|target| target.id == release.id)
         });
-        if name != self.name && (service.migration_lock.is_some() || stops_for_it && !has_downtime) {
+        if name != self.name && (service.migration_lock.is_some() || (stops_for_it && !has_downtime)) {
             return Err(Obstacle::OtherService { service: name.clone() });
         }
         if has_downtime && service.policy.downtime {
             self.check_hosts(named, |_, _| true)?;
         }
         self.check_service(named, release.tolerates())
-    }
-
-    /// Whether the rollout's hosts are stopped while this service or a partner migrates.
-    pub(in crate::fleet) fn is_down_for_migration(&self, rollout: &Rollout) -> bool {
-        let mut locks = self.sharing().filter_map(|(_, service)| service.migration_lock.as_ref());
-        rollout.downtime.stopped && locks.any(|lock| lock.task == Task::Migrate)
     }
 
     /// Fails until every host of this service has stopped.
@@ -351,12 +277,12 @@ impl Service {
     }
 
     /// Whether `schema set` has undone the migration of this completed release.
-    pub(crate) fn is_forgotten(&self, release: &Release) -> bool {
+    pub(crate) fn is_migration_undone(&self, release: &Release) -> bool {
         let is_undone = self.migrations.get(&release.id).is_some_and(|known| known.undone);
         (0 < release.generation() || is_undone) && self.will_migrate(release)
     }
 
-    /// A release that is in the history.
+    /// Looks up a release in the service's history.
     pub(in crate::fleet) fn release(&self, id: &ReleaseId) -> Option<&Release> {
         let targets = self.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
         self.completed.iter().chain(targets).find(|release| release.id == *id)

@@ -1,9 +1,9 @@
-//! P1 and the slots, at each grant.
+//! Every grant respects P1 and the slot limit.
 
 use super::*;
-use crate::notice::{Notice, Taker, asks};
+use crate::termination::{Initiator, Notice, requests};
 
-/// A fleet of `n` hosts that is about to change `h1`, with room for `limit`.
+/// A fleet that is about to change `h1`, with `max_unavailable` set to `limit`.
 fn rolling(hosts: u32, limit: u32) -> Lab {
     let mut lab = Lab::serving_with(hosts, policy(limit));
     lab.staged("b");
@@ -107,12 +107,12 @@ fn a_host_that_its_cloud_takes_away_leaves_although_all_slots_are_taken() {
     let mut lab = rolling(3, 1);
     lab.grant(1).unwrap();
     lab.begins(1);
-    let notice = Notice { taker: Taker::Group, reason: "it ends".into() };
-    for (service, by, request) in asks(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))) {
+    let notice = Notice { taker: Initiator::Group, reason: "it ends".into() };
+    for (service, by, request) in requests(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))) {
         assert_eq!(lab.apply(Act::Ask { service, by, request }), Reply::Done);
     }
     assert_eq!(lab.step(Step::Park { host: h(2) }), Ok(()));
-    assert_eq!(asks(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))), [], "once is enough");
+    assert_eq!(requests(Some(&notice), &h(2), &lab.fleet.assignment(&h(2))), [], "once is enough");
 }
 
 #[test]
@@ -135,8 +135,8 @@ fn a_slot_that_was_broken_does_not_bring_its_host_back() {
 
 #[test]
 fn a_roll_back_has_its_own_slots_but_the_same_budget() {
-    let roomy = Policy { rollback_parallel: 3.try_into().unwrap(), ..policy(2) };
-    let mut lab = Lab::serving_with(4, roomy);
+    let parallel_policy = Policy { rollback_parallel: 3.try_into().unwrap(), ..policy(2) };
+    let mut lab = Lab::serving_with(4, parallel_policy);
     lab.staged("b");
     lab.wave(&[1, 2, 3, 4]);
     for host in [1, 2, 3] {

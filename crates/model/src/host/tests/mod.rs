@@ -1,4 +1,4 @@
-//! The host machine against a world in virtual time, and its table by itself.
+//! Tests of the host machine against fakes in virtual time, and of its transition table in isolation.
 
 mod ahead;
 mod balancer;
@@ -27,6 +27,7 @@ mod unasked;
 mod unused;
 mod verdicts;
 mod waits;
+mod way_back;
 mod words;
 mod world;
 
@@ -37,16 +38,13 @@ use world::World;
 use super::{Host, Ledger, Setup};
 use crate::{
     Fence, Incarnation, Policy, Release, Revision,
-    fleet::{
-        assignment::{ChangeGrant, ServiceAssignment},
-        host::{Availability, PhaseKind},
-    },
+    fleet::{Availability, ChangeGrant, PhaseKind, ServiceAssignment},
 };
 
 const SETUP: Setup = Setup {
     headful: false,
     probe: false,
-    asks_ready: false,
+    notifies_ready: false,
     instances: 1,
     instances_at_once: None,
     beside: None,
@@ -68,8 +66,8 @@ fn release(id: &str) -> Release {
     Release { id: id.parse().unwrap(), source: format!("/releases/{id}"), migrates: true, schema: None }
 }
 
-/// What the fleet says to a host that has nothing to do.
-fn nothing(current: Option<&str>) -> ServiceAssignment {
+/// An assignment without grants or releases to stage.
+fn idle_assignment(current: Option<&str>) -> ServiceAssignment {
     ServiceAssignment {
         signatures: Default::default(),
         overlap: None,
@@ -103,16 +101,16 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
     }
 }
 
-/// A host that has `serving` in soaked service, in the balancer and running under fence 1.
+/// A steady, registered host that runs `serving` under fence 1.
 fn serving(setup: Setup, serving: Option<&str>) -> World {
     let ledger =
         Ledger { serving: serving.map(release), fence: serving.map(|_| fence(1)), ..Ledger::default() };
-    let mut world = World::new(setup, ledger, nothing(serving));
+    let mut world = World::new(setup, ledger, idle_assignment(serving));
     if let Some(id) = serving {
         world.is_running(id, fence(1));
     }
     world.boot();
     world.run(secs(2));
-    world.forget();
+    world.clear_history();
     world
 }

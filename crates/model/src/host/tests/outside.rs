@@ -1,16 +1,13 @@
-//! What the world does when it is asked: the supervisor, the balancer, the store and the fleet.
+//! Executes effects against the fake supervisor, balancer, store and fleet.
 
 use std::time::Duration;
 
-use super::{balancer::Place, world::World};
+use super::{balancer::Registration, world::World};
 use crate::{
     Fence, Release, ReleaseId,
-    fleet::{
-        command::Report,
-        host::{Availability, PhaseKind},
-    },
+    fleet::{Availability, PhaseKind, Report},
     host::{
-        Answer, Denied, Effect, Event, Exit, FaultKind, FaultSeen, MigrationRun, Observation, Process,
+        Answer, Denied, Effect, Event, Exit, FaultKind, MigrationRun, Observation, ObservedFault, Process,
         ReportId, Stored, TargetHealth,
     },
 };
@@ -19,35 +16,35 @@ impl World {
     pub(super) fn perform(&mut self, effect: Effect) {
         match effect {
             Effect::Persist(ledger) => {
-                // Through its format, as on a real disk.
+                // Round-trip through the on-disk format.
                 let text = serde_json::to_string(&Stored::from(*ledger)).unwrap();
                 self.disk = serde_json::from_str::<Stored>(&text).unwrap().into();
             }
             Effect::Log(text) => self.logs.push(text),
             Effect::Observe { ticket } => {
-                let result = self.supervisor_says();
+                let result = self.query_supervisor();
                 self.later(5, Event::Observed { ticket, result });
             }
             Effect::QueryStanding { ticket, age } => {
-                let (old, result) = match &self.told_others {
+                let (old, result) = match &self.cached_standing {
                     Some((at, standing)) if self.now.since(*at) < age => {
                         (self.now.since(*at), Ok(standing.clone()))
                     }
                     _ => {
                         self.standing_read += 1;
-                        (Duration::ZERO, self.balancer_says().map(|()| self.standing()))
+                        (Duration::ZERO, self.check_balancer_api().map(|()| self.standing()))
                     }
                 };
                 self.later(20, Event::StandingRead { ticket, age: old, result });
             }
             Effect::QueryStaged { ticket } => {
                 let text = "list the store: no such file".to_owned();
-                let gone = FaultSeen { kind: FaultKind::Transient, text };
+                let gone = ObservedFault { kind: FaultKind::Transient, text };
                 let result = if self.store_is_gone { Err(gone) } else { Ok(self.staged.clone()) };
                 self.later(5, Event::StagedRead { ticket, result });
             }
             Effect::Stage { ticket, release, preflight } => {
-                let usable = if preflight && self.setup.headful { self.balancer_says() } else { Ok(()) };
+                let usable = if preflight && self.setup.headful { self.check_balancer_api() } else { Ok(()) };
                 let result = usable.and_then(|()| self.stage(release));
                 self.later(400, Event::StageEnded { ticket, result });
             }
@@ -56,13 +53,13 @@ impl World {
                 self.staged.retain(|release| keep.contains(release));
                 self.later(5, Event::Collected { ticket, result: Ok(removed) });
             }
-            Effect::LookAhead { ticket, .. } => {
+            Effect::PrestartCheck { ticket, .. } => {
                 let outlook = self.outlook.clone();
-                self.later(self.look_ms, Event::LookedAhead { ticket, outlook });
+                self.later(self.prestart_check_ms, Event::PrestartChecked { ticket, outlook });
             }
             Effect::Leave { ticket, next } => {
                 self.next = next;
-                let result = self.leave().map(|()| self.told_drain);
+                let result = self.leave().map(|()| self.reported_drain);
                 self.later(20, Event::Left { ticket, result });
             }
             Effect::Join { ticket } => {
@@ -73,16 +70,16 @@ impl World {
         }
     }
 
-    fn supervisor_says(&self) -> Result<Observation, FaultSeen> {
+    fn query_supervisor(&self) -> Result<Observation, ObservedFault> {
         let text = "connect to the keeper of web: too many open files".to_owned();
-        let fault = FaultSeen { kind: FaultKind::Transient, text };
+        let fault = ObservedFault { kind: FaultKind::Transient, text };
         if self.supervisor_is_gone { Err(fault) } else { Ok(self.observed()) }
     }
 
     fn supervise(&mut self, effect: Effect) {
         match effect {
             Effect::Stop { ticket, .. } if self.supervisor_is_gone => {
-                let result = self.supervisor_says().map_err(Denied::Fault);
+                let result = self.query_supervisor().map_err(Denied::Fault);
                 self.later(50, Event::Stopped { ticket, result });
             }
             Effect::Stop { ticket, fence, .. } => {
@@ -94,7 +91,7 @@ impl World {
                 self.later(self.verify_ms, Event::Started { ticket, result });
             }
             Effect::KeepRunning { ticket, fence, keep } => {
-                let result = self.welcome(fence);
+                let result = self.check_fence(fence);
                 self.keep = keep;
                 self.restart_if_kept();
                 self.later(5, Event::Kept { ticket, result });
@@ -124,43 +121,43 @@ impl World {
         }
     }
 
-    fn stage(&mut self, release: Release) -> Result<(), FaultSeen> {
+    fn stage(&mut self, release: Release) -> Result<(), ObservedFault> {
         self.acts.push(format!("stage {}", release.id));
         if 0 < self.stage_faults {
             self.stage_faults -= 1;
             let text = format!("fetch: no route {}", self.stage_faults / 2);
-            return Err(FaultSeen { kind: FaultKind::Transient, text });
+            return Err(ObservedFault { kind: FaultKind::Transient, text });
         }
         self.staged.insert(release.id);
         Ok(())
     }
 
-    fn leave(&mut self) -> Result<(), FaultSeen> {
-        self.balancer_says()?;
+    fn leave(&mut self) -> Result<(), ObservedFault> {
+        self.check_balancer_api()?;
         if let Some(kind) = self.leave_fault {
-            return Err(FaultSeen { kind, text: "deregister: access denied".into() });
+            return Err(ObservedFault { kind, text: "deregister: access denied".into() });
         }
         self.acts.push("leave".into());
-        if let Place::Joined(_) = self.place {
-            self.place = Place::Left(self.now);
+        if let Registration::Joined(_) = self.registration {
+            self.registration = Registration::Left(self.now);
         }
         Ok(())
     }
 
-    fn join(&mut self) -> Result<(), FaultSeen> {
+    fn join(&mut self) -> Result<(), ObservedFault> {
         assert!(self.is_healthy() || self.setup.probe, "P4: joined without a process");
-        self.balancer_says()?;
+        self.check_balancer_api()?;
         self.acts.push("join".into());
-        if !matches!(self.place, Place::Joined(_)) {
+        if !matches!(self.registration, Registration::Joined(_)) {
             let old = self.host.sighting(self.now).phase == PhaseKind::Aborting;
-            // What joins again was never stopped; it is as good as it was.
+            // An abort rejoins with a process that was never stopped, so it needs no probe.
             assert!(old || self.is_healthy(), "P4: joined before the probe passed");
-            self.place = Place::Joined(self.now);
+            self.registration = Registration::Joined(self.now);
         }
         Ok(())
     }
 
-    fn welcome(&mut self, offered: Fence) -> Result<(), Denied> {
+    fn check_fence(&mut self, offered: Fence) -> Result<(), Denied> {
         match self.newest {
             Some(newest) if offered < newest => Err(Denied::Stale { newest }),
             _ => {
@@ -170,30 +167,30 @@ impl World {
         }
     }
 
-    /// Says no to `what`, if it is to, for this once.
+    /// Consumes and returns the injected error for an operation, if there is one.
     fn denial(&mut self, what: &str) -> Result<(), Denied> {
-        match self.denies.iter().position(|(denied, _)| *denied == what) {
-            Some(at) => Err(self.denies.remove(at).1),
+        match self.injected_errors.iter().position(|(denied, _)| *denied == what) {
+            Some(at) => Err(self.injected_errors.remove(at).1),
             None => Ok(()),
         }
     }
 
     fn stop(&mut self, fence: Fence) -> Result<Observation, Denied> {
         self.denial("stop")?;
-        self.welcome(fence)?;
+        self.check_fence(fence)?;
         if let Process::Running { .. } = self.process {
             let gone = matches!(self.standing(), TargetHealth::Absent);
             assert!(gone || !self.setup.headful, "P4: stopped while the balancer says {:?}", self.standing());
             self.acts.push("stop".into());
         }
         (self.process, self.keep) = (Process::Stopped, false);
-        self.news();
+        self.notify();
         Ok(self.observed())
     }
 
     fn start(&mut self, fence: Fence, id: ReleaseId) -> Result<Observation, Denied> {
         self.denial("start")?;
-        self.welcome(fence)?;
+        self.check_fence(fence)?;
         if let Process::Running { release, fence: under, .. } = &self.process {
             if (release, *under) == (&id, fence) {
                 return Ok(self.observed());
@@ -202,12 +199,12 @@ impl World {
         }
         if !self.staged.contains(&id) {
             let text = format!("verify {id}: it is not there");
-            return Err(Denied::Fault(FaultSeen { kind: FaultKind::Permanent, text }));
+            return Err(Denied::Fault(ObservedFault { kind: FaultKind::Permanent, text }));
         }
         self.acts.push(format!("start {id}"));
         self.keep = false;
         self.run_process(id, fence, 0);
-        self.news();
+        self.notify();
         Ok(self.observed())
     }
 
@@ -226,38 +223,38 @@ impl World {
         }
         self.acts.push(format!("migrate {id}"));
         self.migration = Some((id, MigrationRun::Running { fence, pid: 9 }));
-        self.news();
+        self.notify();
         Ok(())
     }
 
     pub(super) fn end_migration(&mut self, how: Exit) {
         if let Some((id, MigrationRun::Running { fence, .. })) = self.migration.clone() {
             self.migration = Some((id, MigrationRun::Ended { fence, exit: how }));
-            self.news();
+            self.notify();
         }
     }
 
     fn propose(&mut self, id: ReportId, report: Report) {
         let asks = matches!(&report, Report::Moved { to: PhaseKind::Draining, .. });
-        if self.cut_off {
+        if self.partitioned {
             return;
         }
         if self.fleet.is_some() {
-            return self.propose_in_earnest(id, report);
+            return self.propose_to_real_fleet(id, report);
         }
         let answer = if asks && self.refuses { Answer::Refused("no".into()) } else { Answer::Accepted };
         if answer == Answer::Accepted {
-            self.believe(&report);
+            self.apply_report(&report);
         }
         self.reports.push(report);
         self.proposed.push(id.0);
-        let took = self.slow_answer;
+        let took = self.fleet_latency;
         let ms = u64::try_from(took.as_millis()).unwrap();
         self.later(ms, Event::ReportAnswered { id, answer, took });
     }
 
-    /// What the fleet makes of a report.
-    fn believe(&mut self, report: &Report) {
+    /// Applies a report to the stub fleet's assignment.
+    fn apply_report(&mut self, report: &Report) {
         let granted = self.assignment.change.clone();
         let now = &mut self.assignment;
         match report {

@@ -1,14 +1,14 @@
-//! The service's process, as the world's supervisor runs it.
+//! The service's process under the fake supervisor.
 
 use std::time::Duration;
 
 use super::{
-    balancer::Place,
-    world::{Happening, World},
+    balancer::Registration,
+    world::{Scheduled, World},
 };
 use crate::{
     Fence, ReleaseId, Timestamp,
-    host::{Event, Exit, Miss, Observation, Process},
+    host::{Event, Exit, Observation, ProbeError, Process},
 };
 
 /// How a release behaves once it is started.
@@ -35,10 +35,11 @@ impl World {
         self.pid += 1;
         self.process = running(id.parse().unwrap(), under, self.pid, 0);
         (self.keep, self.newest, self.started) = (true, Some(under), Timestamp(0));
-        self.place = if self.setup.headful { Place::Joined(Timestamp(0)) } else { Place::Absent };
+        self.registration =
+            if self.setup.headful { Registration::Joined(Timestamp(0)) } else { Registration::Absent };
     }
 
-    /// The machine goes down and comes up: nothing runs, and nobody saw how it ended.
+    /// Reboots the host. The process is gone, with an unknown exit status.
     pub(super) fn reboot(&mut self) {
         if let Process::Running { release, fence, .. } = self.process.clone() {
             self.process = Process::Exited { release, fence, exit: Exit::Unknown, restarts: 0, note: None };
@@ -48,11 +49,11 @@ impl World {
         self.crash();
     }
 
-    /// The whole machine stands still for so long: its service does nothing meanwhile. The balancer finds it unhealthy, and for `ill` more.
-    pub(super) fn freeze(&mut self, length: Duration, ill: Duration) {
+    /// Freezes the host and its service for `length`. The balancer reports it as unhealthy for another `unhealthy_for`.
+    pub(super) fn freeze(&mut self, length: Duration, unhealthy_for: Duration) {
         self.now = self.now + length;
         self.started = self.started + length;
-        self.unhealthy_until = self.now + ill;
+        self.unhealthy_until = self.now + unhealthy_for;
     }
 
     pub(super) fn process_exits(&mut self, of: u32) {
@@ -63,7 +64,7 @@ impl World {
             self.process =
                 Process::Exited { release, fence, exit: Exit::Code(code), restarts, note: self.note.clone() };
             self.restart_if_kept();
-            self.news();
+            self.notify();
         }
     }
 
@@ -72,25 +73,25 @@ impl World {
             && of == self.pid
             && self.keep
         {
-            // What the store has lost cannot be started; it is tried again.
+            // A release that is missing from the store cannot start, so the keeper retries.
             match self.staged.contains(&release) {
                 true => self.run_process(release, fence, restarts + 1),
                 false => self.restart_if_kept(),
             }
-            self.news();
+            self.notify();
         }
     }
 
     pub(super) fn restart_if_kept(&mut self) {
         if self.keep && matches!(self.process, Process::Exited { .. }) {
             let pid = self.pid;
-            self.schedule(self.now + Duration::from_millis(500), Happening::Restart(pid));
+            self.schedule(self.now + Duration::from_millis(500), Scheduled::Restart(pid));
         }
     }
 
     pub(super) fn exit_now(&mut self) {
         let pid = self.pid;
-        self.schedule(self.now, Happening::Exit(pid));
+        self.schedule(self.now, Scheduled::Exit(pid));
     }
 
     pub(super) fn run_process(&mut self, release: ReleaseId, fence: Fence, restarts: u32) {
@@ -98,12 +99,12 @@ impl World {
         self.started = self.now;
         if let Some((after, _)) = self.behaviour(&release).exits {
             let pid = self.pid;
-            self.schedule(self.now + after, Happening::Exit(pid));
+            self.schedule(self.now + after, Scheduled::Exit(pid));
         }
         self.process = running(release, fence, self.pid, restarts);
     }
 
-    pub(super) fn news(&mut self) {
+    pub(super) fn notify(&mut self) {
         self.change += 1;
         let observed = self.observed();
         self.later(1, Event::ProcessChanged(observed));
@@ -140,11 +141,11 @@ impl World {
         }
     }
 
-    pub(super) fn probe(&self) -> Result<(), Miss> {
+    pub(super) fn probe(&self) -> Result<(), ProbeError> {
         match self.keeper_is_silent {
-            true => Err(Miss::Unasked("observe through the keeper of web: no answer".to_owned())),
+            true => Err(ProbeError::NotRun("observe through the keeper of web: no answer".to_owned())),
             false if self.is_healthy() => Ok(()),
-            false => Err(Miss::Service("connection refused".to_owned())),
+            false => Err(ProbeError::Service("connection refused".to_owned())),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What the store said may be of before: then it is asked once more.
+//! The store is listed again if it changed during a listing.
 
 use super::*;
 use crate::{
@@ -6,8 +6,8 @@ use crate::{
     host::{Effect, Event, Observation, Process, Ticket},
 };
 
-/// A host that serves nothing and has been told what runs (nothing) and what is staged.
-fn knows(staged: &[&str]) -> Host {
+/// A host without a running process that has received the list of staged releases.
+fn host_with_staged(staged: &[&str]) -> Host {
     let mut host = Host::new(BARE, Ledger::default());
     let effects = host.handle(Event::Booted, Timestamp(0));
     let process = Process::Stopped;
@@ -30,7 +30,7 @@ fn ids(ids: &[&str]) -> BTreeSet<ReleaseId> {
 
 fn wants(host: &mut Host, stage: &[&str]) -> Vec<Effect> {
     let stage = stage.iter().map(|id| release(id)).collect();
-    let assignment = Box::new(ServiceAssignment { stage, ..nothing(None) });
+    let assignment = Box::new(ServiceAssignment { stage, ..idle_assignment(None) });
     host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2))
 }
 
@@ -55,7 +55,7 @@ fn collecting(effects: &[Effect]) -> Option<Ticket> {
     })
 }
 
-/// The answer of before is dropped, the store is asked again, and that answer counts.
+/// Asserts that the stale response is dropped, and that the response to a second query is used.
 fn assert_asked_again(host: &mut Host, query: Ticket, before: &[&str], now: &[&str]) {
     let read = Event::StagedRead { ticket: query, result: Ok(ids(before)) };
     let effects = host.handle(read, Timestamp(9));
@@ -69,7 +69,7 @@ fn assert_asked_again(host: &mut Host, query: Ticket, before: &[&str], now: &[&s
 #[test]
 fn what_was_staged_while_the_store_was_asked_is_not_staged_again() {
     for more in [&["x"][..], &["x", "y"][..]] {
-        let mut host = knows(&[]);
+        let mut host = host_with_staged(&[]);
         let mut effects = wants(&mut host, more);
         let query = asked(&effects).expect("it asks what it has");
         for _ in more {
@@ -83,10 +83,10 @@ fn what_was_staged_while_the_store_was_asked_is_not_staged_again() {
 #[test]
 fn what_was_collected_while_the_store_was_asked_is_not_here() {
     for gone in [&["x"][..], &["x", "y"][..]] {
-        let mut host = knows(&["a", "x", "y"]);
+        let mut host = host_with_staged(&["a", "x", "y"]);
         let query = asked(&wants(&mut host, &[])).expect("it asks what it has");
         for id in gone {
-            host.calls.collect.plan(Timestamp(3));
+            host.calls.collect.schedule(Timestamp(3));
             let effects = host.handle(Event::DeadlinePassed, Timestamp(3));
             let ticket = collecting(&effects).expect("it collects");
             let result = Ok(vec![release(id).id]);
@@ -100,21 +100,21 @@ fn what_was_collected_while_the_store_was_asked_is_not_here() {
 #[test]
 fn a_new_signature_ends_the_pause_also_when_it_comes_during_an_attempt() {
     use crate::{
-        host::{FaultKind, FaultSeen},
+        host::{FaultKind, ObservedFault},
         signature::Signature,
     };
     let signed = |host: &mut Host, count| {
         let signature = Signature { content: "x".into(), armored: "".into() };
         let signatures = [(release("x").id, vec![signature; count])].into();
         let assignment =
-            Box::new(ServiceAssignment { stage: vec![release("x")], signatures, ..nothing(None) });
+            Box::new(ServiceAssignment { stage: vec![release("x")], signatures, ..idle_assignment(None) });
         staging(&host.handle(Event::Assigned { revision: Revision(1), assignment }, Timestamp(2)))
     };
     let fails = |host: &mut Host, ticket| {
-        let result = Err(FaultSeen { kind: FaultKind::Permanent, text: "too few".into() });
+        let result = Err(ObservedFault { kind: FaultKind::Permanent, text: "too few".into() });
         staging(&host.handle(Event::StageEnded { ticket, result }, Timestamp(2)))
     };
-    let host = &mut knows(&[]);
+    let host = &mut host_with_staged(&[]);
     let first = signed(host, 1).unwrap();
     assert_eq!((fails(host, first), signed(host, 1)), (None, None));
     let second = signed(host, 2).unwrap();

@@ -1,21 +1,20 @@
-//! A world for one host, in virtual time: a supervisor, a balancer, a store and a fleet that do as they are told.
+//! A test environment for one host in virtual time, with a fake supervisor, balancer, store and fleet.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use super::{balancer::Place, fence, grant, process::Behaviour};
+use super::{balancer::Registration, fence, grant, process::Behaviour};
 use crate::{
     Fence, ReleaseId, Revision, Timestamp,
-    fleet::{
-        assignment::{ChangeGrant, MigrationGrant, ServiceAssignment},
-        command::Report,
+    fleet::{ChangeGrant, MigrationGrant, Report, ServiceAssignment},
+    host::{
+        Denied, Event, FaultKind, Host, Ledger, MigrationRun, PrestartResult, Process, Setup, TargetHealth,
     },
-    host::{Denied, Event, FaultKind, Host, Ledger, MigrationRun, Outlook, Process, Setup, TargetHealth},
 };
 
-pub(super) enum Happening {
+pub(super) enum Scheduled {
     ToHost(u64, Box<Event>),
     Exit(u32),
     Restart(u32),
@@ -28,22 +27,22 @@ pub(super) struct World {
     pub(super) assignment: ServiceAssignment,
     pub(super) revision: u64,
     pub(super) setup: Setup,
-    pub(super) queue: BTreeMap<(Timestamp, u64), Happening>,
+    pub(super) queue: BTreeMap<(Timestamp, u64), Scheduled>,
     pub(super) counter: u64,
     pub(super) agent: u64,
     // The supervisor.
     pub(super) process: Process,
-    /// Where the service has several.
+    /// Empty unless the service has several instances.
     pub(super) instances: Vec<Process>,
     pub(super) started: Timestamp,
-    /// What the supervisor says of an exit besides.
+    /// The note that the supervisor attaches to an exit.
     pub(super) note: Option<String>,
     pub(super) keep: bool,
-    /// It cannot say whether the service is ready.
+    /// Probes cannot run, because the keeper does not respond.
     pub(super) keeper_is_silent: bool,
-    /// What it says no to, once each: start, stop, migrate, stop migration.
-    pub(super) denies: Vec<(&'static str, Denied)>,
-    /// It does not answer the agent at all.
+    /// Errors to inject once each, by operation: start, stop, migrate, stop migration.
+    pub(super) injected_errors: Vec<(&'static str, Denied)>,
+    /// Observe and stop calls fail.
     pub(super) supervisor_is_gone: bool,
     pub(super) newest: Option<Fence>,
     pub(super) change: u64,
@@ -51,53 +50,51 @@ pub(super) struct World {
     pub(super) migration: Option<(ReleaseId, MigrationRun)>,
     pub(super) behaviours: BTreeMap<String, Behaviour>,
     // The balancer.
-    pub(super) place: Place,
+    pub(super) registration: Registration,
     pub(super) drain: Duration,
-    /// How long it says that a drain takes.
-    pub(super) told_drain: Option<Duration>,
-    /// So often it was asked for the standing.
+    /// The drain time that the balancer reports.
+    pub(super) reported_drain: Option<Duration>,
+    /// The number of uncached health queries.
     pub(super) standing_read: u32,
-    /// When another host asked about all of them, and what it was told of this one.
-    pub(super) told_others: Option<(Timestamp, TargetHealth)>,
+    /// A cached response from another host's query, with its time.
+    pub(super) cached_standing: Option<(Timestamp, TargetHealth)>,
     pub(super) api_down_until: Timestamp,
-    /// What it says to every wish to leave.
+    /// The error to return for every deregistration.
     pub(super) leave_fault: Option<FaultKind>,
-    /// What was to be started next when it was last told to leave.
+    /// The `next` release of the last `Leave` effect.
     pub(super) next: Option<ReleaseId>,
-    /// It has not seen yet that the host goes on after it was frozen.
+    /// The balancer reports the target as unhealthy until this time, as after a freeze.
     pub(super) unhealthy_until: Timestamp,
-    /// It sends nothing here, whatever runs; afterwards it begins to check its health.
+    /// The target is unused until this time. Health checks begin afterwards.
     pub(super) unused_until: Timestamp,
     // The store and the fleet.
     pub(super) staged: BTreeSet<ReleaseId>,
     pub(super) stage_faults: u32,
-    /// What makes every start fail, and what the start of one release.
-    pub(super) outlook: Outlook,
-    /// It does not say what it has.
+    /// The result of prestart checks.
+    pub(super) outlook: PrestartResult,
+    /// Listing the store fails.
     pub(super) store_is_gone: bool,
-    /// So often a supervisor that is told to migrate says yes and forgets it.
+    /// The number of migrate calls that succeed without starting anything.
     pub(super) migrations_forgotten: u32,
-    pub(super) cut_off: bool,
-    pub(super) slow_answer: Duration,
-    /// What a probe takes.
+    pub(super) partitioned: bool,
+    pub(super) fleet_latency: Duration,
     pub(super) probe_ms: u64,
-    /// What a look ahead of a start takes.
-    pub(super) look_ms: u64,
-    /// What verifying and starting takes.
+    pub(super) prestart_check_ms: u64,
+    /// The duration of `VerifyAndStart`.
     pub(super) verify_ms: u64,
     pub(super) refuses: bool,
-    // What happened.
+    // Recorded activity.
     pub(super) acts: Vec<String>,
     pub(super) reports: Vec<Report>,
-    /// The names under which they were proposed.
+    /// The ids of `reports`.
     pub(super) proposed: Vec<u64>,
     pub(super) logs: Vec<String>,
     pub(super) effects: usize,
     pub(super) crash_at: Option<usize>,
-    /// And again after so many effects, not counting those that only look: there are as many of them as a wait is long.
+    /// Crash again after this many effects. Polls do not count, because their number depends on the length of a wait.
     pub(super) crash_every: Option<usize>,
-    /// The real fleet machine, where a test is about both; otherwise one that always says yes.
-    pub(super) fleet: Option<Box<super::together::Real>>,
+    /// The real fleet machine. If `None`, a stub responds to reports.
+    pub(super) fleet: Option<Box<super::together::RealFleet>>,
 }
 
 impl World {
@@ -119,18 +116,18 @@ impl World {
             note: None,
             keep: false,
             keeper_is_silent: false,
-            denies: vec![],
+            injected_errors: vec![],
             supervisor_is_gone: false,
             newest: None,
             change: 0,
             pid: 10,
             migration: None,
             behaviours: BTreeMap::new(),
-            place: Place::Absent,
+            registration: Registration::Absent,
             drain: Duration::from_secs(3),
-            told_drain: None,
+            reported_drain: None,
             standing_read: 0,
-            told_others: None,
+            cached_standing: None,
             api_down_until: Timestamp(0),
             leave_fault: None,
             next: None,
@@ -138,13 +135,13 @@ impl World {
             unused_until: Timestamp(0),
             staged,
             stage_faults: 0,
-            outlook: Outlook::default(),
+            outlook: PrestartResult::default(),
             store_is_gone: false,
             migrations_forgotten: 0,
-            cut_off: false,
-            slow_answer: Duration::from_millis(10),
+            partitioned: false,
+            fleet_latency: Duration::from_millis(10),
             probe_ms: 2,
-            look_ms: 5,
+            prestart_check_ms: 5,
             verify_ms: 10,
             refuses: false,
             acts: vec![],
@@ -158,13 +155,13 @@ impl World {
         }
     }
 
-    /// Starts the agent, and hands it the fleet's word a little later.
+    /// Starts the agent, and delivers its assignment shortly afterwards.
     pub(super) fn boot(&mut self) {
         self.feed(Event::Booted);
         self.assign();
     }
 
-    /// Kills the agent and starts it again. What it had asked for goes on; the answers are lost.
+    /// Kills and restarts the agent. Calls in flight take effect, but their responses are lost.
     pub(super) fn crash(&mut self) {
         self.agent += 1;
         self.host = Host::new(self.setup, self.disk.clone());
@@ -172,7 +169,7 @@ impl World {
     }
 
     pub(super) fn assign(&mut self) {
-        if self.cut_off {
+        if self.partitioned {
             return;
         }
         self.revision += 1;
@@ -185,7 +182,7 @@ impl World {
         self.assign();
     }
 
-    /// From one release to another, as the next grant.
+    /// Grants a change under fence 5.
     pub(super) fn change(&mut self, from: Option<&str>, to: Option<&str>) -> &mut Self {
         self.grant(grant(5, from, to));
         self
@@ -201,11 +198,11 @@ impl World {
         self.assign();
     }
 
-    pub(super) fn behaves(&mut self, id: &str, behaviour: Behaviour) {
+    pub(super) fn set_behaviour(&mut self, id: &str, behaviour: Behaviour) {
         self.behaviours.insert(id.to_owned(), behaviour);
     }
 
-    pub(super) fn forget(&mut self) {
+    pub(super) fn clear_history(&mut self) {
         self.acts.clear();
         self.reports.clear();
         self.effects = 0;
@@ -214,31 +211,31 @@ impl World {
     pub(super) fn later(&mut self, ms: u64, event: Event) {
         let at = self.now + Duration::from_millis(ms);
         let agent = self.agent;
-        self.schedule(at, Happening::ToHost(agent, Box::new(event)));
+        self.schedule(at, Scheduled::ToHost(agent, Box::new(event)));
     }
 
-    pub(super) fn schedule(&mut self, at: Timestamp, happening: Happening) {
+    pub(super) fn schedule(&mut self, at: Timestamp, scheduled: Scheduled) {
         self.counter += 1;
-        self.queue.insert((at, self.counter), happening);
+        self.queue.insert((at, self.counter), scheduled);
     }
 
-    /// Lets this much time pass.
+    /// Advances virtual time by `length`.
     pub(super) fn run(&mut self, length: Duration) {
         let end = self.now + length;
         self.run_while(length, |_| true);
         self.now = end;
     }
 
-    /// Lets time pass until `done`, for so long at most; says whether it came to that.
+    /// Advances time until `done` holds, for at most `length`. Returns whether it holds.
     pub(super) fn run_until(&mut self, length: Duration, done: impl Fn(&Self) -> bool) -> bool {
         self.run_while(length, |world| !done(world));
         done(self)
     }
 
-    pub(super) fn run_while(&mut self, length: Duration, goes_on: impl Fn(&Self) -> bool) {
+    pub(super) fn run_while(&mut self, length: Duration, condition: impl Fn(&Self) -> bool) {
         let end = self.now + length;
         let mut events_left = 200_000;
-        while goes_on(self) {
+        while condition(self) {
             let next = self.queue.first_key_value().map(|((at, _), _)| *at);
             let Some(at) = next.into_iter().chain(self.host.deadline()).min().filter(|at| *at <= end) else {
                 break;
@@ -251,20 +248,20 @@ impl World {
             );
             self.now = self.now.max(at);
             if next == Some(at) {
-                let (_, happening) = self.queue.pop_first().unwrap();
-                self.happen(happening);
+                let (_, scheduled) = self.queue.pop_first().unwrap();
+                self.deliver(scheduled);
             } else {
                 self.feed(Event::DeadlinePassed);
             }
         }
     }
 
-    pub(super) fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::ToHost(agent, event) if agent == self.agent => self.feed(*event),
-            Happening::ToHost(..) => {}
-            Happening::Exit(of) => self.process_exits(of),
-            Happening::Restart(of) => self.process_restarts(of),
+    pub(super) fn deliver(&mut self, scheduled: Scheduled) {
+        match scheduled {
+            Scheduled::ToHost(agent, event) if agent == self.agent => self.feed(*event),
+            Scheduled::ToHost(..) => {}
+            Scheduled::Exit(of) => self.process_exits(of),
+            Scheduled::Restart(of) => self.process_restarts(of),
         }
     }
 
@@ -275,22 +272,22 @@ impl World {
                 self.crash_at = self.crash_every.map(|every| self.effects + every);
                 return self.crash();
             }
-            let looks = matches!(
+            let is_poll = matches!(
                 effect,
                 crate::host::Effect::QueryStanding { .. } | crate::host::Effect::Probe { .. }
             );
-            self.effects += usize::from(self.crash_every.is_none() || !looks);
+            self.effects += usize::from(self.crash_every.is_none() || !is_poll);
             self.perform(effect);
         }
     }
 
     /// The names of the reports, in order.
-    pub(super) fn told(&self) -> Vec<String> {
+    pub(super) fn report_names(&self) -> Vec<String> {
         self.reports.iter().map(name).collect()
     }
 
-    pub(super) fn was_told(&self, what: &str) -> usize {
-        self.told().iter().filter(|told| *told == what).count()
+    pub(super) fn report_count(&self, what: &str) -> usize {
+        self.report_names().iter().filter(|told| *told == what).count()
     }
 }
 

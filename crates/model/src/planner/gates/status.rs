@@ -14,13 +14,11 @@ use crate::{
 /// A gate, an alarm or the freeze, as it applies to one rollout.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GateStatus {
-    /// Its name.
     pub name: String,
-    /// The point of a gate; `None` for an alarm and the freeze.
+    /// Where a gate applies; `None` for an alarm or the freeze.
     pub at: Option<GatePoint>,
-    /// Its state.
     pub state: GateState,
-    /// The state in a sentence.
+    /// A description of the state, for display.
     pub text: String,
 }
 
@@ -29,15 +27,13 @@ pub struct GateStatus {
 pub enum GateState {
     /// The gate's conditions are met.
     Open,
-    /// The gate holds the rollout, or would at its point.
+    /// The gate holds the rollout, or will once the rollout reaches it.
     Closed,
     /// The rollout is past the gate.
     Passed,
-    /// An operator has opened it for this rollout.
+    /// An operator has overridden the gate for this rollout.
     Overridden,
-    /// The alarm is quiet.
     Quiet,
-    /// The alarm is firing.
     Firing,
     /// The alarm cannot be read.
     Unknown,
@@ -90,7 +86,8 @@ pub fn gate_statuses(
 
 impl GateCheck<'_> {
     fn gate_state(&self, gate: &Gate) -> (GateState, String) {
-        let (advance, lacks_approvals) = (self.rollout.next_advance(), self.rollout.lacks_approvals(gate));
+        let (advance, lacks_approvals) =
+            (self.view().progress(self.rollout).next, self.rollout.lacks_approvals(gate));
         let approval = lacks_approvals.then(|| self.approval_wait(gate));
         let waits = approval.into_iter().chain(self.window_wait(gate).map(|(wait, _)| wait));
         let waits: Vec<String> = waits.map(|wait| wait.to_string()).collect();
@@ -108,7 +105,7 @@ impl GateCheck<'_> {
     fn alarm_state(&self, alarm: &Alarm) -> (GateState, String) {
         let (state, text) = match AlarmQuery::of(self.fleet, self.rollout, alarm) {
             _ if self.readings.is_preview => (GateState::NotAsked, "is read only during a rollout"),
-            None => match self.comparison_wait(alarm, self.rollout.next_advance()) {
+            None => match self.comparison_wait(alarm, self.view().progress(self.rollout).next) {
                 Some(wait) => return (GateState::Unknown, wait.to_string()),
                 None => (GateState::NotAsked, "is not read while its query lacks changed or unchanged hosts"),
             },

@@ -1,4 +1,4 @@
-//! A store that is used as openraft uses it, on a disk that remembers, and what it must hold after each act.
+//! Runs a random openraft-like workload on a recording disk, and tracks the expected state after each action.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use openraft::{
 use rand::{Rng, RngExt as _, SeedableRng as _, rngs::StdRng};
 use serde::{Deserialize, Serialize};
 
-use super::disk::{Disk, Op, Remains};
+use super::disk::{CrashImages, Disk, Op};
 use crate::{
     Machine, NodeId,
     store::{OpenError, Store, StoredSnapshot, open},
@@ -33,14 +33,14 @@ impl Machine for Note {
     }
 }
 
-/// All that a store shows.
+/// The observable content of a store.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct State {
     pub(super) vote: Option<Vote<Note>>,
     pub(super) entries: BTreeMap<u64, Entry<Note>>,
     pub(super) purged: Option<LogId<Note>>,
     pub(super) committed: Option<LogId<Note>>,
-    /// What the snapshot covers, and its content.
+    /// The snapshot's last log id and content.
     pub(super) snapshot: Option<(Option<LogId<Note>>, Vec<u8>)>,
 }
 
@@ -62,24 +62,24 @@ impl State {
     }
 }
 
-/// What was done to a disk, and what a store said meanwhile.
+/// The disk operations of a workload, with the expected states. Positions are indexes into `ops`.
 pub(super) struct History {
     pub(super) ops: Vec<Op>,
-    /// The file has its name: whatever happens from here on, it has to be opened.
-    pub(super) named: usize,
-    /// One after the other, each with the place on the disk before the act that led there.
+    /// The position at which the file's creation completed. From here on, it must open after any crash.
+    pub(super) created_at: usize,
+    /// The successive states, each with the position at which its action started.
     pub(super) states: Vec<(usize, State)>,
-    /// Which state was said to be durable, and the place on the disk then.
+    /// The index of each state that was acknowledged as durable, and the position at that time.
     acknowledged: Vec<(usize, usize)>,
-    /// What was done, in words, with the place before it.
-    pub(super) acts: Vec<(usize, &'static str)>,
+    /// The start position and name of each action.
+    pub(super) actions: Vec<(usize, &'static str)>,
 }
 
 impl History {
-    /// Which states may be there after a cut: those since the last one that was acknowledged, and none that was not begun.
+    /// The valid states after a crash at `cut`: from the last acknowledged one to the last started one.
     pub(super) fn allowed(&self, cut: usize) -> RangeInclusive<usize> {
         let least =
-            self.acknowledged.iter().filter(|(_, place)| *place <= cut).map(|(state, _)| *state).max();
+            self.acknowledged.iter().filter(|(_, position)| *position <= cut).map(|(state, _)| *state).max();
         let most = self.states.iter().rposition(|(begun, _)| *begun <= cut);
         least.unwrap_or(0)..=most.unwrap_or(0)
     }
@@ -97,13 +97,13 @@ fn log_id(term: u64, index: u64) -> LogId<Note> {
     LogId::<Note>::new(Vote::<Note>::new_committed(term, node()).leader_id().clone(), index)
 }
 
-/// Opens what is on a disk as an agent opens its file.
+/// Opens a store on `disk` through the production code path.
 pub(super) fn open(disk: &Disk) -> Result<Store, OpenError> {
     let opened = || open::builder().create_with_backend(disk.clone());
     Store::load::<Note>("a disk in memory".as_ref(), opened, &node(), &cluster())
 }
 
-/// All that openraft would read.
+/// Reads the store's whole content through openraft's traits.
 pub(super) async fn read(store: &mut Store) -> State {
     let entries = RaftLogReader::<Types<Note>>::try_get_log_entries(store, ..).await.unwrap();
     let snapshot = store.snapshot::<Note>().unwrap();
@@ -119,61 +119,60 @@ pub(super) async fn read(store: &mut Store) -> State {
     read
 }
 
-/// A store in use.
-struct Life {
+struct Workload {
     disk: Disk,
     store: Store,
-    chance: StdRng,
+    rng: StdRng,
     history: History,
 }
 
-/// Uses a store for so many acts.
-pub(super) async fn live(seed: u64, acts: usize) -> History {
+/// Performs `actions` random actions on a new store.
+pub(super) async fn run_workload(seed: u64, actions: usize) -> History {
     let disk = Disk::default();
     let database = open::builder().create_with_backend(disk.clone()).unwrap();
-    open::fill(&database, &node(), &cluster()).unwrap();
+    open::initialize(&database, &node(), &cluster()).unwrap();
     drop(database);
-    let named = disk.place();
+    let created_at = disk.position();
     let store = open(&disk).unwrap();
     let history = History {
         ops: Vec::new(),
-        named,
+        created_at,
         states: vec![(0, State::default())],
         acknowledged: Vec::new(),
-        acts: Vec::new(),
+        actions: Vec::new(),
     };
-    let mut life = Life { disk, store, chance: StdRng::seed_from_u64(seed), history };
-    if life.chance.random_bool(0.3) {
-        life.found();
+    let mut workload = Workload { disk, store, rng: StdRng::seed_from_u64(seed), history };
+    if workload.rng.random_bool(0.3) {
+        workload.found();
     }
-    for _ in 0..acts {
-        life.act().await;
+    for _ in 0..actions {
+        workload.action().await;
     }
-    life.store.close();
-    life.history.ops = life.disk.done();
-    life.history
+    workload.store.close();
+    workload.history.ops = workload.disk.done();
+    workload.history
 }
 
-impl Life {
+impl Workload {
     fn now(&self) -> State {
         self.history.states.last().expect("there is always one").1.clone()
     }
 
-    /// From here on, `next` may be what is there.
-    fn begin(&mut self, act: &'static str, next: State) {
-        let place = self.disk.place();
-        self.history.acts.push((place, act));
-        self.history.states.push((place, next));
+    /// Records that `next` is a valid state after a crash from now on.
+    fn begin(&mut self, action: &'static str, next: State) {
+        let position = self.disk.position();
+        self.history.actions.push((position, action));
+        self.history.states.push((position, next));
     }
 
-    /// From here on, it has to be there.
+    /// Records that the latest state must survive a crash from now on.
     fn acknowledge(&mut self) {
-        self.history.acknowledged.push((self.history.states.len() - 1, self.disk.place()));
+        self.history.acknowledged.push((self.history.states.len() - 1, self.disk.position()));
     }
 
-    async fn act(&mut self) {
+    async fn action(&mut self) {
         let now = self.now();
-        match self.chance.random_range(0..100) {
+        match self.rng.random_range(0..100) {
             0..10 => self.vote(now).await,
             10..25 => self.commit(now).await,
             25..35 => self.truncate(now).await,
@@ -187,16 +186,16 @@ impl Life {
     }
 
     fn text(&mut self) -> String {
-        let longest = [40, 40, 400, 4000, 12_000][self.chance.random_range(0..5)];
-        let length = self.chance.random_range(0..longest);
-        (0..length).map(|_| char::from(self.chance.random_range(b'a'..=b'z'))).collect()
+        let longest = [40, 40, 400, 4000, 12_000][self.rng.random_range(0..5)];
+        let length = self.rng.random_range(0..longest);
+        (0..length).map(|_| char::from(self.rng.random_range(b'a'..=b'z'))).collect()
     }
 
-    /// Told while the flush is held back is told too early: the place of the acknowledgement shows it.
+    /// Appends while flushes are blocked, so that a premature acknowledgement is recorded before the sync.
     async fn append(&mut self, mut now: State) {
         let term = now.last().map_or(1, |last| last.committed_leader_id().term).max(now.term());
         let entries: Vec<Entry<Note>> = (now.next()..)
-            .take(self.chance.random_range(1..5))
+            .take(self.rng.random_range(1..5))
             .map(|index| RawEntry {
                 log_id: log_id(term, index),
                 payload: EntryPayload::Normal(Proposal(self.text())),
@@ -205,15 +204,15 @@ impl Life {
         now.entries.extend(entries.iter().map(|entry| (entry.log_id.index(), entry.clone())));
         self.begin("append", now);
         self.disk.hold_flushes();
-        let (told, mut flushed) = Types::<Note>::oneshot();
-        let signal = IOFlushed::<Types<Note>>::signal(told);
+        let (sender, mut flushed) = Types::<Note>::oneshot();
+        let signal = IOFlushed::<Types<Note>>::signal(sender);
         RaftLogStorage::<Types<Note>>::append(&mut self.store, entries, signal).await.unwrap();
-        self.disk.until_held_back();
+        self.disk.wait_for_blocked_flush();
         let early = futures_util::FutureExt::now_or_never(&mut flushed).is_some();
         if early {
             self.acknowledge();
         }
-        self.disk.let_flushes_go();
+        self.disk.release_flushes();
         if early {
             self.store.sync().unwrap();
         } else {
@@ -223,9 +222,9 @@ impl Life {
     }
 
     async fn vote(&mut self, mut now: State) {
-        let term = now.term() + self.chance.random_range(1..3);
+        let term = now.term() + self.rng.random_range(1..3);
         let vote = match now.vote.take() {
-            // Won.
+            // The candidate wins the election.
             Some(vote) if !vote.is_committed() => Vote::<Note>::new_committed(vote.leader_id().term, node()),
             Some(_) | None => Vote::<Note>::new(term, node()),
         };
@@ -235,15 +234,15 @@ impl Life {
         self.acknowledge();
     }
 
-    /// An entry of the log from `from` on, drawn.
+    /// Picks a random log entry after `from`.
     fn pick(&mut self, now: &State, from: Option<&LogId<Note>>) -> Option<LogId<Note>> {
         let from = from.map_or(0, |from| from.index() + 1);
         let held: Range<u64> = from.max(*now.entries.first_key_value()?.0)..now.next();
-        let index = if held.is_empty() { return None } else { self.chance.random_range(held) };
+        let index = if held.is_empty() { return None } else { self.rng.random_range(held) };
         Some(now.entries[&index].log_id.clone())
     }
 
-    /// Never acknowledged: it may be behind.
+    /// Never acknowledged, because the commit mark is allowed to lag.
     async fn commit(&mut self, mut now: State) {
         let Some(committed) = self.pick(&now, now.committed.clone().as_ref()) else { return };
         now.committed = Some(committed.clone());
@@ -263,17 +262,17 @@ impl Life {
 
     fn snapshot(&mut self, covered: &LogId<Note>) -> StoredSnapshot<Note> {
         let state =
-            serde_json::to_vec(&(0..self.chance.random_range(1..6)).map(|_| self.text()).collect::<String>());
+            serde_json::to_vec(&(0..self.rng.random_range(1..6)).map(|_| self.text()).collect::<String>());
         let meta =
             SnapshotMeta::<Note> { last_log_id: Some(covered.clone()), ..SnapshotMeta::<Note>::default() };
         StoredSnapshot { meta, state: state.unwrap().into() }
     }
 
-    fn keep(&mut self, act: &'static str, mut now: State, snapshot: &StoredSnapshot<Note>) {
+    fn keep(&mut self, action: &'static str, mut now: State, snapshot: &StoredSnapshot<Note>) {
         if now.covered() <= snapshot.meta.last_log_id {
             now.snapshot = Some((snapshot.meta.last_log_id.clone(), snapshot.state.to_vec()));
         }
-        self.begin(act, now);
+        self.begin(action, now);
         self.store.save_snapshot(snapshot).unwrap();
         self.acknowledge();
     }
@@ -284,17 +283,17 @@ impl Life {
         self.keep("build a snapshot", now, &snapshot);
     }
 
-    /// One that covers less than the stored one: nothing changes.
+    /// Saves a snapshot that is older than the stored one, which must be a no-op.
     fn build_late(&mut self, now: State) {
         let Some(covered) = now.covered().filter(|covered| 0 < covered.index()) else { return };
         let snapshot = self.snapshot(&log_id(covered.committed_leader_id().term, covered.index() - 1));
         self.keep("build a snapshot late", now, &snapshot);
     }
 
-    /// A leader's, of what is not here yet. The log before it goes.
+    /// Installs a leader's snapshot that is ahead of the log, and purges the log.
     async fn install(&mut self, now: State) {
         let term = now.last().map_or(1, |last| last.committed_leader_id().term).max(now.term());
-        let covered = log_id(term, now.next() + self.chance.random_range(0..20));
+        let covered = log_id(term, now.next() + self.rng.random_range(0..20));
         let snapshot = self.snapshot(&covered);
         self.keep("install a snapshot", now, &snapshot);
         let now = self.now();
@@ -317,9 +316,9 @@ impl Life {
         self.acknowledge();
     }
 
-    /// What a cluster that is rebuilt begins with.
+    /// Initializes the store as a cluster rebuild does.
     fn found(&mut self) {
-        let (vote, last) = (Vote::<Note>::new(1, node()), log_id(1, self.chance.random_range(0..99)));
+        let (vote, last) = (Vote::<Note>::new(1, node()), log_id(1, self.rng.random_range(0..99)));
         let snapshot = self.snapshot(&last);
         let now = State {
             vote: Some(vote.clone()),
@@ -329,28 +328,28 @@ impl Life {
             ..State::default()
         };
         self.begin("found", now);
-        self.store.begin_with::<Note>(&snapshot, &vote, &last).unwrap();
+        self.store.init_from_snapshot::<Note>(&snapshot, &vote, &last).unwrap();
         self.acknowledge();
     }
 
-    /// The program stops, is killed, or loses its power, and is started again. What it is shown then must not go any more.
+    /// Reopens the store after a clean stop, a kill or a power loss. The recovered state counts as acknowledged.
     async fn interrupt(&mut self, now: State) {
-        let how = ["stop", "kill", "lose power"][self.chance.random_range(0..3)];
-        let allowed = self.history.allowed(self.disk.place());
+        let how = ["stop", "kill", "lose power"][self.rng.random_range(0..3)];
+        let allowed = self.history.allowed(self.disk.position());
         if how == "stop" {
             self.store.close();
         } else {
-            // Nothing more of it gets to the disk. The memory is never given back: that is what being killed is here.
+            // Simulate a kill by leaking the database, so that its destructor writes nothing.
             std::mem::forget(self.store.inner.database.write().unwrap().take());
         }
         if how == "lose power" {
             let ops = self.disk.done();
-            let mut remains = Remains::default();
-            ops.iter().for_each(|op| remains.then(op));
-            let left = remains.some(&mut self.chance);
+            let mut images = CrashImages::default();
+            ops.iter().for_each(|op| images.push(op));
+            let left = images.random_subset(&mut self.rng);
             self.disk.lose_power(left);
         }
-        let place = self.disk.place();
+        let position = self.disk.position();
         self.store = open(&self.disk).unwrap();
         let found = read(&mut self.store).await;
         if how == "stop" {
@@ -360,13 +359,12 @@ impl Life {
             self.history.states[allowed].iter().any(|(_, state)| *state == found),
             "after it was told to {how}"
         );
-        self.history.acts.push((place, how));
-        self.history.states.push((place, found));
+        self.history.actions.push((position, how));
+        self.history.states.push((position, found));
         self.acknowledge();
     }
 }
 
-/// A number for each seed and purpose.
-pub(super) fn chance(seed: u64) -> impl Rng {
+pub(super) fn rng(seed: u64) -> impl Rng {
     StdRng::seed_from_u64(seed)
 }

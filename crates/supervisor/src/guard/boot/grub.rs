@@ -25,7 +25,7 @@ pub(super) fn entries() -> io::Result<Vec<Entry>> {
 /// Entries are named by their titles, because a user's conditional entries shift the numbers.
 fn parse_menu(menu: &str) -> Vec<Entry> {
     let (mut entries, mut entry) = (Vec::new(), Entry::default());
-    // The open blocks. A function has no title.
+    // The stack of open blocks; `None` for a function.
     let mut titles: Vec<Option<String>> = Vec::new();
     for line in menu.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
         let (command, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
@@ -39,8 +39,12 @@ fn parse_menu(menu: &str) -> Vec<Entry> {
             }
             "initrd" => entry.files.extend(words.map(String::from)),
             "}" => {
-                entry.id =
-                    titles.iter().flatten().map(|it| it.replace('>', ">>")).collect::<Vec<_>>().join(">");
+                entry.id = titles
+                    .iter()
+                    .flatten()
+                    .map(|title| title.replace('>', ">>"))
+                    .collect::<Vec<_>>()
+                    .join(">");
                 entries.extend(Some(std::mem::take(&mut entry)).filter(|entry| entry.init.is_some()));
                 titles.pop();
             }
@@ -89,13 +93,13 @@ fn write_next_entry(path: &Path, id: Option<&str>) -> io::Result<()> {
     content.resize(size, b'#');
     // In place if possible: GRUB does not replay a file system's journal, and the disk may be full.
     if block.is_empty() {
-        durable::replace(path, &content, durable::PUBLIC)
+        atomicfile::replace(path, &content, atomicfile::PUBLIC)
     } else {
         files::overwrite(path, &content)
     }
 }
 
-/// GRUB clears the entry by writing to raw sectors, which it refuses where they have checksums, mirrors or a mapping.
+/// GRUB clears the entry by writing raw sectors, which it refuses to do on checksummed, mirrored or mapped storage.
 pub(super) fn check_writable() -> io::Result<()> {
     let dir = fs::canonicalize(DIR).map_err(cannot("find", DIR))?;
     let mounts = fs::read(MOUNTS).map_err(cannot("read", MOUNTS))?;

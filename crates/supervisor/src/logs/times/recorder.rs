@@ -1,4 +1,4 @@
-//! Writes the marks of one log, and keeps their file within its limit. It uses constant memory, and its failures affect only times.
+//! Writes the marks of one log, and limits the size of their file. Uses constant memory; failures affect only timestamps.
 
 use std::{
     fs::{self, File},
@@ -12,9 +12,9 @@ use super::{
     DRAFT_EXTENSION, EXTENSION,
     marks::{MARK_BYTES, Mark, MarkFile, Precision, TOLERANCE_MS},
 };
-use crate::logs::{cut, room};
+use crate::logs::{reserve, trim};
 
-/// The most that the marks of one log take. It bounds the time for which a rewrite blocks the keeper.
+/// The maximum size of a `.times` file. This bounds how long a rewrite blocks the keeper.
 const LIMIT_BYTES: u64 = 4 << 20;
 /// Disk space is reserved for this many marks, so that the first lines on a full disk still get times.
 const RESERVED_MARKS: u64 = 1024;
@@ -55,12 +55,12 @@ impl Recorder {
         });
     }
 
-    /// Moves the marks if a cut has just moved the log's tail to its front, as it does on a file system without holes.
-    pub(crate) fn follow_cut(&mut self, log_limit_bytes: u64) {
-        if let Ok(about) = self.log.metadata()
-            && about.len() < self.end
+    /// Shifts the marks if a trim has moved the log's tail to offset 0, which happens on file systems without holes.
+    pub(crate) fn adjust_after_trim(&mut self, log_limit_bytes: u64) {
+        if let Ok(metadata) = self.log.metadata()
+            && metadata.len() < self.end
         {
-            self.attempt(|this| this.rewrite(this.end - about.len(), log_limit_bytes));
+            self.attempt(|this| this.rewrite(this.end - metadata.len(), log_limit_bytes));
         }
     }
 
@@ -78,7 +78,7 @@ impl Recorder {
         self.failed_at = error.map(|_| Instant::now());
     }
 
-    /// Opens the file, and covers all that was written since its last mark with one mark.
+    /// Opens the file, and adds one mark for all output since the last mark.
     fn catch_up(&mut self) -> io::Result<()> {
         let mut marks = MarkFile::new(open(&self.path, false)?)?;
         let last = marks.last();
@@ -93,7 +93,7 @@ impl Recorder {
     /// Replaces the file with one that is at most three quarters full, and whose offsets are lower by `shift`.
     fn rewrite(&mut self, shift: u64, log_limit_bytes: u64) -> io::Result<()> {
         let Some(old) = &self.marks else { return Ok(()) };
-        let front = shift + cut::first(&self.log, self.end - shift)?;
+        let front = shift + trim::data_start(&self.log, self.end - shift)?;
         let draft = self.path.with_extension(DRAFT_EXTENSION);
         let write = || {
             let mut new = BufWriter::new(open(&draft, true)?);
@@ -126,7 +126,7 @@ fn append(marks: &mut MarkFile, last_end: u64, mark: Mark) -> io::Result<()> {
         marks.count = 0;
     }
     if marks.count.is_multiple_of(RESERVED_MARKS / 4) {
-        room::reserve(&marks.file, marks.count * MARK_BYTES, RESERVED_MARKS * MARK_BYTES)?;
+        reserve::preallocate(&marks.file, marks.count * MARK_BYTES, RESERVED_MARKS * MARK_BYTES)?;
     }
     marks.append(mark)
 }

@@ -1,7 +1,5 @@
 //! The `events` and `watch` streams. Events are numbered by revision, so a client can resume at another agent.
 
-mod advice;
-pub(crate) mod outcome;
 mod sender;
 
 use std::{sync::Arc, time::Duration};
@@ -20,13 +18,17 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::sender::{Gone, Sender};
 use super::{
-    answers::{find_service, service_name},
+    answers::service_name,
     dispatch::{Dispatcher, Incoming},
     refusals,
     routing::{Client, Streamed},
     staleness::stale,
 };
-use crate::{context::Membership, grpc::listener::stream_limits::Permit};
+use crate::{
+    context::stream_limits::Permit,
+    membership::handle::Membership,
+    status::{find_service, outcome},
+};
 
 /// How often a stream checks that its replica is still current.
 const REPLICA_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -253,18 +255,18 @@ async fn find_rollout(
     let known = find_service(&fleet, service)?;
     let found = match id {
         Some(id) => known.rollouts.get(&id).map(|rollout| rollout.id),
-        None => known.meant(),
+        None => known.default_rollout(),
     };
     found.ok_or_else(|| match id {
         Some(id) => refusals::no_such_rollout(service, id),
-        None => refusal::refused_of(service, &Refusal::NoRollout),
+        None => refusal::refused_for_service(service, &Refusal::NoRollout),
     })
 }
 
 struct Watcher {
     dispatcher: Dispatcher,
     membership: Arc<Membership>,
-    /// Several for a joint push, in its order.
+    /// A joint push has several services, in the order given.
     services: Vec<ServiceName>,
     rollout: RolloutId,
     to: Sender<v1::WatchResponse>,

@@ -35,7 +35,7 @@ pub(super) fn platform(host: &Host, programs: &[Program]) -> Result<(), Failure>
             "make it writable; on NixOS, use the NixOS module",
         ));
     }
-    // They would reject the configuration that setup writes.
+    // These versions would reject the configuration that setup writes.
     if let Some(version) = facts.version.as_ref().filter(|it| it.contains(" 0.1.") || it.contains(" 0.2.")) {
         return Err(refusal(
             host,
@@ -58,7 +58,8 @@ pub(super) fn platform(host: &Host, programs: &[Program]) -> Result<(), Failure>
 pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failure> {
     let (facts, fleet, name) = (&host.facts, planner.fleet, host.name());
     let is_ours = facts.ca.as_ref().zip(planner.ca).is_some_and(|(trusted, ours)| trusted.contains(ours));
-    if !is_ours && (facts.ca.is_some() || facts.has_state || facts.is_running || !host.is_new()) {
+    let has_agent = facts.ca.is_some() || facts.has_state || facts.is_running || !host.is_new();
+    if has_agent && !is_ours {
         let cause = format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
         let next = format!(
             "select its fleet with `--fleet NAME`; or to reuse the host, stop its services and its agent, and delete \
@@ -146,9 +147,9 @@ pub(super) fn settings(
 ) -> Result<Settings, Failure> {
     let settings = files.settings().map_err(|problems| invalid(host, &problems))?;
     let Settings { agent, cluster, .. } = &settings;
-    if host.is_new()
-        && (agent.host != host.name() || agent.advertise != address || cluster.bootstrap_expect != hosts)
-    {
+    let is_overridden =
+        agent.host != host.name() || agent.advertise != address || cluster.bootstrap_expect != hosts;
+    if host.is_new() && is_overridden {
         let cause = "one of your files would override its name, its address or cluster.bootstrap_expect";
         let next =
             format!("keep the name and address in {HOST_FILE}, and remove your cluster.bootstrap_expect");
@@ -186,7 +187,7 @@ pub(super) fn missing_accounts(host: &Host, settings: &Settings) -> Result<BTree
         let cause = if !is_portable {
             "the name is not valid for an account"
         } else if facts.groups.contains(user) {
-            // Joining it could grant privileges, as with `docker` or `admin`.
+            // Joining the group could grant privileges, as with `docker` or `admin`.
             "a group of that name exists"
         } else if !facts.has_useradd {
             "useradd is not installed"

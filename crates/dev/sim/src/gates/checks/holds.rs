@@ -37,7 +37,7 @@ impl Gates {
                 self.check_not_stranded(fleet, active, wait)?;
                 self.check_new_hosts(fleet, planning, plan, &hold.service)?;
                 let is_queued = service.next().is_some_and(|it| is_rollback(service, it))
-                    && !service.may_be_superseded()
+                    && !fleet.may_stage_next(&hold.service)
                     && service.migration_lock.is_none()
                     && plan.acts.is_empty();
                 require(!is_queued, "P19", || format!("a rollback is queued behind {}: {wait}", active.id))?;
@@ -100,7 +100,7 @@ impl Gates {
             return Ok(());
         }
         let adopts = steps(plan, name).any(|it| matches!(it, Step::Adopt { .. }));
-        require(!adopts || service.active().is_some_and(Rollout::is_deserted), "P7", || {
+        require(!adopts || service.active().is_some_and(Rollout::has_no_hosts), "P7", || {
             format!("a new host joins the held rollout of {name}")
         })?;
         let starts_host = |plan| {

@@ -2,13 +2,13 @@
 
 use std::{collections::VecDeque, time::Duration};
 
-use super::super::{fence, grant, nothing, process::running, release, secs};
+use super::super::{fence, grant, idle_assignment, process::running, release, secs};
 use crate::{
     Fence, ReleaseId, Revision, Timestamp,
-    fleet::{assignment::ServiceAssignment, command::Report},
+    fleet::{Report, ServiceAssignment},
     host::{
-        Answer, Effect, Event, Exit, Host, Ledger, Miss, Observation, Outlook, Process, Setup, Stored,
-        TargetHealth, combine,
+        Answer, Effect, Event, Exit, Host, Ledger, Observation, PrestartResult, ProbeError, Process, Setup,
+        Stored, TargetHealth, merge_observations,
     },
 };
 
@@ -22,9 +22,9 @@ pub(super) struct Instance {
     started: Timestamp,
     /// The releases that fail their probe here.
     pub(super) sick: Vec<&'static str>,
-    /// The present process fails its probes.
+    /// The current process fails its probes.
     pub(super) hangs: bool,
-    /// The end of its drain; none while it is registered.
+    /// The end of the drain, or `None` while the instance is registered.
     drained: Option<Timestamp>,
     pub(super) drain: Duration,
     pub(super) kept: bool,
@@ -34,7 +34,7 @@ pub(super) struct Rig {
     pub(super) host: Host,
     setup: Setup,
     pub(super) now: Timestamp,
-    /// The ledger as it is stored.
+    /// The serialized ledger.
     pub(super) disk: String,
     pub(super) assignment: ServiceAssignment,
     pub(super) instances: Vec<Instance>,
@@ -68,7 +68,7 @@ impl Rig {
             setup,
             now: Timestamp(1_000_000),
             disk: serde_json::to_string(&Stored::from(ledger)).unwrap(),
-            assignment: nothing(Some("a")),
+            assignment: idle_assignment(Some("a")),
             instances: (1..=3).map(instance).collect(),
             events: VecDeque::new(),
             changes: 10,
@@ -99,7 +99,7 @@ impl Rig {
         self.assign();
     }
 
-    /// Lets time pass until the condition holds.
+    /// Advances time until the condition holds.
     #[track_caller]
     pub(super) fn until(&mut self, holds: impl Fn(&Self) -> bool) -> &mut Self {
         let deadline = self.now + secs(3600);
@@ -158,7 +158,7 @@ impl Rig {
             instances: Vec::new(),
             beside: None,
         };
-        combine::observation(&self.instances.iter().map(of).collect::<Vec<_>>(), 3)
+        merge_observations(&self.instances.iter().map(of).collect::<Vec<_>>(), 3)
     }
 
     fn is_healthy(&self, number: usize) -> bool {
@@ -209,12 +209,17 @@ impl Rig {
             }
             Effect::Probe { ticket } => {
                 let passes = only.iter().all(|number| self.is_healthy(*number));
-                Event::Probed { ticket, result: passes.then_some(()).ok_or(Miss::Service("503".into())) }
+                Event::Probed {
+                    ticket,
+                    result: passes.then_some(()).ok_or(ProbeError::Service("503".into())),
+                }
             }
             Effect::QueryStaged { ticket } => {
                 Event::StagedRead { ticket, result: Ok(["a", "b", "c"].map(|id| release(id).id).into()) }
             }
-            Effect::LookAhead { ticket, .. } => Event::LookedAhead { ticket, outlook: Outlook::default() },
+            Effect::PrestartCheck { ticket, .. } => {
+                Event::PrestartChecked { ticket, outlook: PrestartResult::default() }
+            }
             Effect::Leave { ticket, .. } => Event::Left { ticket, result: Ok(None) },
             Effect::Join { ticket } => Event::Joined { ticket, result: Ok(()) },
             Effect::Stop { ticket, .. } => Event::Stopped { ticket, result: Ok(self.observe()) },

@@ -1,4 +1,4 @@
-//! P14, and pushes that are refused.
+//! The schema floor (P14), and the pushes that it refuses.
 
 use super::*;
 
@@ -167,7 +167,7 @@ fn a_failed_rollback_does_not_migrate_the_restored_database() {
 #[test]
 fn a_fleet_with_older_agents_refuses_every_database_feature() {
     let mut rig = Rig::new();
-    rig.play = Play::new();
+    rig.play = Harness::new();
     rig.play.apply(Act::Enrol(Enrolment { level: 2, ..enrolment(1, WEB, true) }));
     rig.run();
     for request in [
@@ -218,7 +218,7 @@ fn a_channel_retries_a_release_once_the_old_code_is_gone() {
     let mut rig = Rig::partners();
     rig.ask(WEB, push(schema(1, 0)));
     let found = crate::fleet::Found::Release { release: schema(2, 1), provenance: Default::default() };
-    let word = crate::fleet::ChannelWord { channel: "c".into(), before: None, mark: "2".into(), found };
+    let word = crate::fleet::ChannelReading { channel: "c".into(), before: None, mark: "2".into(), found };
     assert_eq!(rig.ask(WEB, Request::Follow(word.clone())), "");
     rig.ask(WORKER, push(schema(1, 0)));
     assert!(rig.ask(WEB, Request::Follow(word)).ends_with("h2 m2"));

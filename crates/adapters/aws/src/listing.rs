@@ -1,0 +1,308 @@
+//! Builds the host list from EC2 responses.
+//!
+//! Guarantees: a host that is missing from a response stays in the fleet. A terminated host stays terminated, although EC2
+//! forgets it within an hour.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
+
+use model::HostId;
+use ports::{Listed, ListedState};
+
+use crate::AddressKind;
+
+/// Maximum number of terminated hosts to track. The replicated state holds the durable record of hosts.
+const MAX_TERMINATED: usize = 4096;
+
+/// An instance in a `DescribeInstances` response.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct InstanceInfo {
+    pub id: String,
+    /// The state name, such as `running`.
+    pub state: String,
+    pub addresses: Addresses,
+    pub zone: Option<String>,
+    /// The first launch time, in Unix seconds.
+    pub launched_secs: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Addresses {
+    /// The primary private address.
+    pub private_ipv4: Option<IpAddr>,
+    pub public_ipv4: Option<IpAddr>,
+    /// The first IPv6 address.
+    pub ipv6: Option<IpAddr>,
+}
+
+impl Addresses {
+    #[must_use]
+    pub fn of(&self, kind: AddressKind) -> Option<IpAddr> {
+        match kind {
+            AddressKind::PrivateIpv4 => self.private_ipv4,
+            AddressKind::PublicIpv4 => self.public_ipv4,
+            AddressKind::Ipv6 => self.ipv6,
+        }
+    }
+}
+
+/// Picks the value for device index 0 from `(index, value)` pairs. EC2 lists interfaces in any order, and instance
+/// metadata gives the agent the address of interface 0.
+pub fn of_first_interface<T>(interfaces: impl IntoIterator<Item = (Option<i32>, Option<T>)>) -> Option<T> {
+    interfaces.into_iter().find(|(index, _)| *index == Some(0))?.1
+}
+
+/// Escapes backslashes in an EC2 filter value.
+#[must_use]
+pub fn escape_filter_value(value: &str) -> String {
+    value.replace('\\', r"\\")
+}
+
+/// The known state of the fleet's instances.
+#[derive(Debug)]
+pub struct Listing {
+    address: AddressKind,
+    port: u16,
+    /// The hosts in the latest response, oldest first.
+    hosts: Vec<Listed>,
+    terminated: BTreeMap<HostId, Listed>,
+    /// Hosts already reported as having no usable address.
+    unreachable: BTreeSet<HostId>,
+}
+
+/// The result of applying a response.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct ListingUpdate {
+    pub changed: bool,
+    /// New warnings to log.
+    pub warnings: Vec<String>,
+}
+
+impl Listing {
+    /// Creates an empty listing. `address` and `port` determine the agents' addresses.
+    #[must_use]
+    pub fn new(address: AddressKind, port: u16) -> Self {
+        let (hosts, terminated, unreachable) = Default::default();
+        Self { address, port, hosts, terminated, unreachable }
+    }
+
+    /// Present hosts, oldest first, followed by terminated hosts.
+    #[must_use]
+    pub fn all(&self) -> Vec<Listed> {
+        self.hosts.iter().chain(self.terminated.values()).cloned().collect()
+    }
+
+    /// The number of present hosts.
+    #[must_use]
+    pub fn present(&self) -> usize {
+        self.hosts.len()
+    }
+
+    /// The ids of present instances, grouped by zone.
+    #[must_use]
+    pub fn by_zone(&self) -> BTreeMap<String, Vec<String>> {
+        let mut zones: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        for listed in &self.hosts {
+            zones.entry(listed.zone.clone().unwrap_or_default()).or_default().push(listed.host.to_string());
+        }
+        zones
+    }
+
+    /// The subset of `hosts` known to be terminated.
+    #[must_use]
+    pub fn terminated_of(&self, hosts: &BTreeSet<HostId>) -> BTreeSet<HostId> {
+        hosts.iter().filter(|host| self.terminated.contains_key(*host)).cloned().collect()
+    }
+
+    /// Applies a complete response to the tag query.
+    pub fn apply(&mut self, response: Vec<InstanceInfo>) -> ListingUpdate {
+        let mut news = ListingUpdate::default();
+        let mut hosts = Vec::new();
+        let mut unreachable = BTreeSet::new();
+        for described in response {
+            let Ok(host) = described.id.parse::<HostId>() else { continue };
+            match described.state.as_str() {
+                "terminated" => news.changed |= self.mark_terminated(host, &described),
+                "pending" | "running" => match described.addresses.of(self.address) {
+                    Some(ip) => hosts.push(self.listed(host, ip, described)),
+                    None => {
+                        if !self.unreachable.contains(&host) {
+                            news.warnings.push(format!(
+                                "{host} has no {}, so it is not listed: give it one, or set inventory.address",
+                                self.address.display_name()
+                            ));
+                        }
+                        unreachable.insert(host);
+                    }
+                },
+                // The instance is down but may return. Omitting it does not remove it from the fleet.
+                _ => {}
+            }
+        }
+        hosts.sort_by(|a, b| (a.launched, &a.host).cmp(&(b.launched, &b.host)));
+        hosts.dedup_by(|a, b| a.host == b.host);
+        // Termination is final, even if a stale response lists the instance as running.
+        hosts.retain(|listed| !self.terminated.contains_key(&listed.host));
+        news.changed |= hosts != self.hosts;
+        (self.hosts, self.unreachable) = (hosts, unreachable);
+        news
+    }
+
+    /// Applies a response to a query by instance id, recording only terminations. The tag query can miss these, because
+    /// EC2 may drop a terminated instance's tags first.
+    pub fn apply_terminations(&mut self, response: &[InstanceInfo]) -> ListingUpdate {
+        let mut news = ListingUpdate::default();
+        for described in response.iter().filter(|described| described.state == "terminated") {
+            if let Ok(host) = described.id.parse() {
+                news.changed |= self.mark_terminated(host, described);
+            }
+        }
+        news
+    }
+
+    fn listed(&self, host: HostId, ip: IpAddr, described: InstanceInfo) -> Listed {
+        Listed {
+            host,
+            address: SocketAddr::new(ip, self.port),
+            zone: described.zone,
+            launched: described.launched_secs,
+            state: ListedState::Present,
+        }
+    }
+
+    /// Returns whether the termination was newly recorded.
+    fn mark_terminated(&mut self, host: HostId, described: &InstanceInfo) -> bool {
+        if self.terminated.contains_key(&host) || MAX_TERMINATED <= self.terminated.len() {
+            return false;
+        }
+        // A terminated instance has no address, so keep the last known one.
+        let last = self.hosts.iter().find(|listed| listed.host == host).map(|listed| listed.address);
+        let unspecified = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), self.port);
+        let listed = Listed {
+            host: host.clone(),
+            address: last.unwrap_or(unspecified),
+            zone: described.zone.clone(),
+            launched: described.launched_secs,
+            state: ListedState::Terminated,
+        };
+        self.hosts.retain(|listed| listed.host != host);
+        self.terminated.insert(host, listed);
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn instance(id: &str, state: &str, ip: &str, launched_secs: u64) -> InstanceInfo {
+        let private_ipv4 = ip.parse().ok();
+        let addresses = Addresses { private_ipv4, ..Addresses::default() };
+        InstanceInfo { id: id.into(), state: state.into(), addresses, zone: Some("a".into()), launched_secs }
+    }
+
+    fn listing() -> Listing {
+        Listing::new(AddressKind::PrivateIpv4, 7100)
+    }
+
+    fn names(listing: &Listing) -> Vec<(String, ListedState)> {
+        listing.all().into_iter().map(|listed| (listed.host.to_string(), listed.state)).collect()
+    }
+
+    fn host(name: &str) -> HostId {
+        name.parse().unwrap()
+    }
+
+    #[test]
+    fn the_ipv6_address_is_that_of_the_first_interface_in_whatever_order_they_come() {
+        let ip = |text: &str| text.parse::<IpAddr>().ok();
+        let (first, second) = ((Some(0), ip("fd00::1")), (Some(1), ip("fd00::2")));
+        assert_eq!(of_first_interface([second, first]), ip("fd00::1"));
+        assert_eq!(of_first_interface([second, (Some(0), None)]), None, "its agent knows of no other");
+        assert_eq!(of_first_interface([(None, ip("fd00::3"))]), None);
+    }
+
+    #[test]
+    fn who_is_there_is_listed_oldest_first_with_its_address() {
+        let mut listing = listing();
+        let news = listing.apply(vec![
+            instance("i-b", "running", "10.0.0.2", 20),
+            instance("i-a", "pending", "10.0.0.1", 20),
+            instance("i-c", "running", "10.0.0.3", 10),
+        ]);
+        assert!(news.changed && news.warnings.is_empty(), "{news:?}");
+        let all = listing.all();
+        let order: Vec<&str> = all.iter().map(|listed| listed.host.as_str()).collect();
+        assert_eq!(order, ["i-c", "i-a", "i-b"]);
+        assert_eq!(all[0].address, "10.0.0.3:7100".parse().unwrap());
+        assert_eq!((all[0].launched, all[0].zone.as_deref()), (10, Some("a")));
+    }
+
+    #[test]
+    fn only_terminated_is_a_fact() {
+        let mut listing = listing();
+        let states = ["running", "stopping", "stopped", "shutting-down", "terminated", "hibernated"];
+        let response = states.iter().map(|state| instance(&format!("i-{state}"), state, "10.0.0.1", 1));
+        listing.apply(response.collect());
+        let expected = [
+            ("i-running".to_owned(), ListedState::Present),
+            ("i-terminated".to_owned(), ListedState::Terminated),
+        ];
+        assert_eq!(names(&listing), expected);
+    }
+
+    #[test]
+    fn terminated_stays_when_ec2_has_forgotten_and_when_it_answers_from_the_past() {
+        let mut listing = listing();
+        listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]);
+        assert!(listing.apply(vec![instance("i-a", "terminated", "", 1)]).changed);
+        let gone = [("i-a".to_owned(), ListedState::Terminated)];
+        assert_eq!(names(&listing), gone);
+        assert_eq!(listing.all()[0].address, "10.0.0.1:7100".parse().unwrap(), "the last that it had");
+        assert!(!listing.apply(vec![]).changed, "forgotten");
+        assert_eq!(names(&listing), gone);
+        assert!(!listing.apply(vec![instance("i-a", "running", "10.0.0.1", 1)]).changed, "from the past");
+        assert_eq!(names(&listing), gone);
+    }
+
+    #[test]
+    fn tags_that_went_before_the_instance_hide_no_termination() {
+        let mut listing = listing();
+        listing.apply(vec![
+            instance("i-a", "running", "10.0.0.1", 1),
+            instance("i-b", "running", "10.0.0.2", 2),
+        ]);
+        listing.apply(vec![]);
+        assert_eq!(names(&listing), [], "not listed, and not terminated either");
+        let wanted = BTreeSet::from([host("i-a"), host("i-b")]);
+        assert_eq!(listing.terminated_of(&wanted), BTreeSet::new());
+        let states = [instance("i-a", "terminated", "", 1), instance("i-b", "running", "10.0.0.2", 2)];
+        assert!(listing.apply_terminations(&states).changed);
+        assert!(!listing.apply_terminations(&states).changed, "only once");
+        assert_eq!(listing.terminated_of(&wanted), BTreeSet::from([host("i-a")]));
+    }
+
+    #[test]
+    fn who_cannot_be_reached_is_not_listed_and_is_said_once() {
+        let mut listing = Listing::new(AddressKind::Ipv6, 7100);
+        let response = || vec![instance("i-a", "running", "10.0.0.1", 1)];
+        let news = listing.apply(response());
+        let warning = "i-a has no IPv6 address, so it is not listed: give it one, or set inventory.address";
+        assert_eq!(news.warnings, [warning]);
+        assert_eq!(listing.apply(response()), ListingUpdate::default());
+        listing.apply(vec![]);
+        assert_eq!(listing.apply(response()).warnings, [warning], "it was away");
+    }
+
+    #[test]
+    fn an_instance_that_comes_twice_is_one_host() {
+        let mut listing = listing();
+        listing.apply(vec![
+            instance("i-a", "running", "10.0.0.1", 1),
+            instance("i-a", "running", "10.0.0.1", 1),
+        ]);
+        assert_eq!(listing.all().len(), 1);
+    }
+}

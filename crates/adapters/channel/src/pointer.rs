@@ -1,0 +1,239 @@
+//! Parses a channel's content: a pointer to a release.
+
+use std::{collections::BTreeMap, fmt::Write as _};
+
+use model::{fleet::Provenance, text::NotText};
+use ports::channel::LIMIT_BYTES;
+use serde::{Deserialize, Deserializer};
+use serde_json::Value;
+use sha2::{Digest, Sha256};
+
+/// The length limits are the same as for a push.
+const SOURCE_LIMIT_BYTES: usize = 4096;
+const PROVENANCE_LIMIT_BYTES: usize = 512;
+
+/// The source and provenance of the release to deploy.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Pointer {
+    /// The release's location, in the form that `push` accepts.
+    pub source: String,
+    pub provenance: Provenance,
+}
+
+/// The reason why a channel's content is not a valid pointer.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidPointer {
+    #[error("it is longer than {LIMIT_BYTES} bytes; it must name only one release")]
+    TooLong,
+    #[error("it is empty; put a store path in it, or JSON with \"path\"")]
+    Empty,
+    /// The text encoding is not recognised.
+    #[error("it {0}")]
+    Encoding(NotText),
+    #[error("it has more than one line and is not JSON; put one store path in it, or JSON with \"path\"")]
+    MultipleLines,
+    /// The JSON is malformed or has the wrong shape.
+    #[error("its JSON cannot be read: {0}")]
+    Json(String),
+    #[error(
+        "it looks like the output of `nix build --json`, but does not list exactly one package with an output \"out\""
+    )]
+    NotOnePackage,
+    #[error("its path must be one line of at most {SOURCE_LIMIT_BYTES} bytes")]
+    Path,
+}
+
+/// The JSON form. Only `path` is validated. The other fields are labels, and unknown keys are ignored.
+#[derive(Deserialize)]
+struct JsonPointer {
+    path: String,
+    #[serde(default, deserialize_with = "label")]
+    git_rev: String,
+    #[serde(default, deserialize_with = "label")]
+    run: String,
+    #[serde(default, deserialize_with = "label")]
+    author: String,
+}
+
+/// Converts any JSON value to one truncated line. Scripts write `null` for unknown values, and numbers for run ids.
+fn label<'de, D: Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    let mut text = match Value::deserialize(from)? {
+        Value::Null => String::new(),
+        Value::String(text) => text.replace(char::is_control, " ").trim().to_owned(),
+        other => other.to_string().replace(char::is_control, " "),
+    };
+    text.truncate(text.floor_char_boundary(PROVENANCE_LIMIT_BYTES));
+    Ok(text)
+}
+
+/// The relevant part of one package in the output of `nix build --json`.
+#[derive(Deserialize)]
+struct NixBuildResult {
+    outputs: BTreeMap<String, String>,
+}
+
+impl Pointer {
+    /// Parses a single path, a JSON pointer object, or the output of `nix build --json`.
+    ///
+    /// # Errors
+    /// See [`InvalidPointer`].
+    pub fn read(content: &[u8]) -> Result<Self, InvalidPointer> {
+        if LIMIT_BYTES < content.len() {
+            return Err(InvalidPointer::TooLong);
+        }
+        let text = model::text::decode(content).map_err(InvalidPointer::Encoding)?;
+        let text = text.trim();
+        if text.is_empty() {
+            return Err(InvalidPointer::Empty);
+        }
+        let unreadable = |error: serde_json::Error| InvalidPointer::Json(error.to_string());
+        let pointer = if text.starts_with('{') {
+            let JsonPointer { path, git_rev, run, author } =
+                serde_json::from_str(text).map_err(unreadable)?;
+            Self { source: path, provenance: Provenance { git_rev, ci_run: run, author } }
+        } else if text.starts_with('[') {
+            let built: Vec<NixBuildResult> = serde_json::from_str(text).map_err(unreadable)?;
+            let [NixBuildResult { outputs }] = built.as_slice() else {
+                return Err(InvalidPointer::NotOnePackage);
+            };
+            let source = outputs.get("out").ok_or(InvalidPointer::NotOnePackage)?.clone();
+            Self { source, provenance: Provenance::default() }
+        } else if text.contains('\n') {
+            return Err(InvalidPointer::MultipleLines);
+        } else {
+            Self { source: text.to_owned(), provenance: Provenance::default() }
+        };
+        if pointer.source.is_empty() {
+            return Err(InvalidPointer::Empty);
+        }
+        if SOURCE_LIMIT_BYTES < pointer.source.len() || pointer.source.contains(char::is_control) {
+            return Err(InvalidPointer::Path);
+        }
+        Ok(pointer)
+    }
+}
+
+/// A fingerprint of a channel's content, ignoring leading and trailing whitespace.
+#[must_use]
+pub fn mark(content: &[u8]) -> String {
+    let digest = Sha256::digest(content.trim_ascii());
+    digest.iter().fold(String::new(), |mut text, byte| {
+        let _ = write!(text, "{byte:02x}");
+        text
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_empty_path_is_no_pointer() {
+        assert_eq!(Pointer::read(br#"{"path": ""}"#), Err(InvalidPointer::Empty));
+    }
+
+    #[test]
+    fn fuzzed_pointers_are_refused_or_are_one_bounded_line() {
+        let json = r#"{"path": "/nix/store/a-b", "git_rev": "ü\u001b", "run": [7], "author": null}"#;
+        let utf16: Vec<u8> = "\u{feff}/srv/1\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        let seeds = [
+            json.as_bytes(),
+            b"s3://b/k.tar.zst\n",
+            br#"[{"outputs": {"out": "/a"}}]"#,
+            br#"{"path": "a"}"#,
+            &utf16,
+        ];
+        ports::fuzz::Fuzzer::run(5000, |fuzzer| {
+            let seed = fuzzer.pick(&seeds);
+            let Ok(Pointer { source, provenance }) = Pointer::read(&fuzzer.mutate(seed)) else { return };
+            assert!((1..=SOURCE_LIMIT_BYTES).contains(&source.len()), "{source:?}");
+            let labels = [provenance.git_rev, provenance.ci_run, provenance.author];
+            assert!(labels.iter().all(|label| label.len() <= PROVENANCE_LIMIT_BYTES));
+            assert!(!(source + &labels.concat()).contains(char::is_control));
+        });
+    }
+
+    const PATH: &str = "/nix/store/mxgjd2a4zyan9szh09sv6kyxp21zyv6h-web-1.2";
+
+    #[test]
+    fn a_path_alone_is_enough() {
+        for content in [PATH.to_owned(), format!("{PATH}\n"), format!("  {PATH}\r\n\n")] {
+            let pointer = Pointer::read(content.as_bytes()).unwrap();
+            assert_eq!((pointer.source.as_str(), pointer.provenance.is_empty()), (PATH, true), "{content:?}");
+        }
+    }
+
+    #[test]
+    fn json_says_where_it_comes_from() {
+        let content =
+            format!(r#"{{"path": "{PATH}", "git_rev": "1a2b", "run": "https://ci/7", "author": "ann"}}"#);
+        let Pointer { source, provenance } = Pointer::read(content.as_bytes()).unwrap();
+        assert_eq!(
+            (source.as_str(), provenance.to_string().as_str()),
+            (PATH, "git 1a2b by ann, https://ci/7")
+        );
+        let content = format!(r#"{{"path": "{PATH}"}}"#);
+        assert!(Pointer::read(content.as_bytes()).unwrap().provenance.is_empty());
+    }
+
+    #[test]
+    fn a_pointer_is_the_same_however_it_was_saved() {
+        let content = format!("{{\"path\": \"{PATH}\",\r\n \"author\": null, \"run\": null}}\r\n");
+        let marked = format!("\u{feff}{content}");
+        let utf16: Vec<u8> = marked.encode_utf16().flat_map(u16::to_be_bytes).collect();
+        for content in [content.as_bytes(), marked.as_bytes(), &utf16, format!("\u{feff}{PATH}\n").as_bytes()]
+        {
+            let Pointer { source, provenance } = Pointer::read(content).unwrap();
+            assert_eq!((source.as_str(), provenance.is_empty()), (PATH, true), "{content:x?}");
+        }
+    }
+
+    #[test]
+    fn what_nix_build_prints_is_enough() {
+        let content =
+            format!(r#"[{{"drvPath": "/nix/store/x.drv", "outputs": {{"lib": "/l", "out": "{PATH}"}}}}]"#);
+        assert_eq!(Pointer::read(content.as_bytes()).unwrap().source, PATH);
+    }
+
+    #[test]
+    fn what_is_no_pointer_says_why() {
+        let why = |content: &[u8]| Pointer::read(content).unwrap_err();
+        assert_eq!(why(b""), InvalidPointer::Empty);
+        assert_eq!(why(b" \n"), InvalidPointer::Empty);
+        assert_eq!(why(b"/a\n/b\n"), InvalidPointer::MultipleLines);
+        assert_eq!(why(b"\xff\xfe"), InvalidPointer::Empty, "a byte-order mark alone");
+        assert!(why(b"/a\xff").to_string().contains("it must be UTF-8 text, but line 1"));
+        assert_eq!(why(&vec![b'a'; LIMIT_BYTES + 1]), InvalidPointer::TooLong);
+        for (content, words) in [
+            (r#"{"git_rev": "1"}"#, "missing field `path`"),
+            (r#"{"path": "#, "EOF"),
+            (r#"["/a"]"#, "invalid type"),
+            ("[]", "one package"),
+            (r#"[{"outputs": {"lib": "/a"}}]"#, "one package"),
+        ] {
+            assert!(
+                why(content.as_bytes()).to_string().contains(words),
+                "{content}: {}",
+                why(content.as_bytes())
+            );
+        }
+        assert_eq!(why(br#"{"path": "/a\n/b"}"#), InvalidPointer::Path);
+    }
+
+    #[test]
+    fn a_label_never_stops_a_release() {
+        let long = "é".repeat(300);
+        let content = format!(
+            r#"{{"path": "/a", "branch": "main", "author": "ann\tb\n", "run": 7, "git_rev": "{long}"}}"#
+        );
+        let Provenance { git_rev, ci_run, author } = Pointer::read(content.as_bytes()).unwrap().provenance;
+        assert_eq!((git_rev.len(), &*ci_run, &*author), (512, "7", "ann b"));
+    }
+
+    #[test]
+    fn what_says_the_same_has_the_same_mark() {
+        assert_eq!(mark(b"/a\n"), mark(b"/a"));
+        assert_ne!(mark(b"/a"), mark(b"/b"));
+        assert_eq!(mark(b"").len(), 64);
+    }
+}

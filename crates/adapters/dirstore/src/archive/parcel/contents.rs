@@ -1,0 +1,68 @@
+//! Finds the contents of a release's entries on disk.
+
+use std::{
+    ffi::OsString,
+    fs::{self, File},
+    os::unix::ffi::OsStringExt as _,
+    path::PathBuf,
+};
+
+use model::ReleaseId;
+
+use crate::{
+    error::StoreError,
+    listing::{FileHash, Listing, ListingEntry},
+    originals::Originals,
+    read,
+    release_dir::ReleaseDir,
+};
+
+/// A release on this machine.
+pub(super) struct Contents<'a> {
+    pub(super) root: PathBuf,
+    pub(super) listing: Listing,
+    /// The repair copies of a staged release. They come first, because its service may have changed files below `root`.
+    pub(super) originals: Option<&'a Originals>,
+}
+
+impl<'a> Contents<'a> {
+    pub(super) fn staged(release_dir: &'a ReleaseDir, id: &ReleaseId) -> Result<Self, StoreError> {
+        Ok(Self {
+            root: release_dir.root_of(id),
+            listing: release_dir.listing(id)?,
+            originals: Some(&release_dir.originals),
+        })
+    }
+
+    fn original(&self, listed: &ListingEntry) -> Option<PathBuf> {
+        Some(self.originals?.file(&listed.content)).filter(|copy| copy.exists())
+    }
+
+    /// Opens a file, and returns its length too.
+    pub(super) fn open(&self, listed: &ListingEntry) -> Result<(File, u64), StoreError> {
+        let path = self.original(listed).unwrap_or_else(|| self.root.join(&listed.path));
+        let (file, found) = read::open(&path)?;
+        if found.is_file() { Ok((file, found.len())) } else { Err(StoreError::ChangedDuringRead(path)) }
+    }
+
+    pub(super) fn link_target(&self, listed: &ListingEntry) -> Result<PathBuf, StoreError> {
+        let link = self.root.join(&listed.path);
+        let target = match self.original(listed) {
+            Some(copy) => fs::read(copy).map(|bytes| OsString::from_vec(bytes).into()),
+            None => fs::read_link(&link),
+        };
+        target.map_err(StoreError::io("read the link", link))
+    }
+
+    /// Checks the hash of the content that was read for an entry.
+    pub(super) fn check(&self, listed: &ListingEntry, found: FileHash) -> Result<(), StoreError> {
+        if found == listed.content {
+            return Ok(());
+        }
+        if let Some(originals) = self.originals {
+            // This removes a damaged copy, so the next attempt reads the staged file.
+            originals.has(listed)?;
+        }
+        Err(StoreError::ChangedDuringRead(self.root.join(&listed.path)))
+    }
+}

@@ -1,0 +1,103 @@
+//! Imports parcels into the store, and exports them from it.
+
+use std::io::{Read, Write};
+
+use model::ReleaseId;
+use ports::{
+    Fault, Parcels, ReleaseStore as _,
+    parcels::{ClosurePath, Extent, Imported, Missing},
+    store::NotARelease,
+};
+
+use super::{base_of, contents::Contents, decode::decode, encode::encode, refusal};
+use crate::{
+    Archives,
+    archive::fetches::{Fetched, TempFolder},
+    blocking,
+    error::StoreError,
+    summary::Summary,
+};
+
+#[ports::async_trait]
+impl Parcels for Archives {
+    async fn is_available(&self, release: &ReleaseId, source: &str) -> bool {
+        match self.fetches.finished(source) {
+            Some(fetched) => fetched.listing.id() == *release,
+            None => self.directories().resolve(source).await.is_ok_and(|found| found.id == *release),
+        }
+    }
+
+    async fn missing(
+        &self,
+        _release: &ReleaseId,
+        bases: &[ReleaseId],
+        closure: &[ClosurePath],
+    ) -> Result<Option<Missing>, NotARelease> {
+        if !closure.is_empty() {
+            return Ok(None);
+        }
+        let (release_dir, bases) = (self.directories().release_dir.clone(), bases.to_vec());
+        let find = move || {
+            let intact = bases
+                .iter()
+                .find_map(|base| release_dir.verify(base).and_then(|_| release_dir.listing(base)).ok());
+            Ok(intact.as_ref().map(base_of))
+        };
+        Ok(Some(Missing::Files(blocking("list the files of the last release", find).await?)))
+    }
+
+    async fn import(
+        &self,
+        release: &ReleaseId,
+        bases: &[ReleaseId],
+        parcel: Box<dyn Read + Send>,
+    ) -> Result<Imported, NotARelease> {
+        let (release_dir, id, bases) =
+            (self.directories().release_dir.clone(), release.clone(), bases.to_vec());
+        let folder = TempFolder(release_dir.unpack_dir(self.fetches.number()));
+        let unpack = move || {
+            let (listing, migrates) = decode(&release_dir, &bases, parcel, &folder.0)?;
+            if listing.id() != id {
+                return Err(StoreError::InvalidRelease(
+                    "the received files do not match the release id".into(),
+                ));
+            }
+            Ok(Fetched {
+                summary: Summary::read(&folder.0, migrates, release_dir.target),
+                folder,
+                listing,
+                bytes: 0,
+            })
+        };
+        let fetched = blocking("unpack the release", move || Ok(unpack())).await?;
+        let fetched = fetched.map_err(|error| refusal("unpack", release.as_str(), error))?;
+        let source = release.upload_source();
+        let imported =
+            Imported { release: fetched.summary.release(release.clone(), &source), suits_other_hosts: true };
+        self.fetches.keep(&source, fetched);
+        Ok(imported)
+    }
+
+    async fn export(
+        &self,
+        release: &ReleaseId,
+        extent: Extent,
+        to: Box<dyn Write + Send>,
+    ) -> Result<(), Fault> {
+        let (release_dir, id, unstaged) =
+            (self.directories().release_dir.clone(), release.clone(), self.fetches.all_finished());
+        let pack = move || {
+            let contents = Contents::staged(&release_dir, &id).or_else(|error| {
+                let fetched = unstaged.iter().find(|fetched| fetched.listing.id() == id).ok_or(error)?;
+                let (root, listing) = (fetched.folder.0.clone(), fetched.listing.clone());
+                Ok::<_, StoreError>(Contents { root, listing, originals: None })
+            })?;
+            let base = match extent {
+                Extent::Since(Some(base)) => release_dir.listing(&base).ok().as_ref().map(base_of),
+                Extent::Since(None) | Extent::Whole => None,
+            };
+            encode(&contents, base.as_ref(), to, &mut drop).map(drop)
+        };
+        blocking(&format!("pack {release}"), pack).await
+    }
+}

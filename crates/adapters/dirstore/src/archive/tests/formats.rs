@@ -1,0 +1,105 @@
+//! Gzip archives, single executables, and servers that alter their responses.
+
+use std::io::Write as _;
+
+use flate2::{Compression, write::GzEncoder};
+
+use super::*;
+
+fn gzip(bytes: &[u8]) -> Vec<u8> {
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
+    encoder.write_all(bytes).unwrap();
+    encoder.finish().unwrap()
+}
+
+fn tar_of(root: &Path) -> Vec<u8> {
+    zstd::decode_all(&*packed(root)).unwrap()
+}
+
+#[tokio::test]
+async fn a_gzip_archive_is_the_release_that_its_directory_is() {
+    let fixture = TestStore::new();
+    let root = fixture.release();
+    let (id, tar) = (fixture.resolve(root.to_str().unwrap()).await.id, tar_of(&root));
+    let in_members = tar.chunks(3000).flat_map(gzip).collect();
+    let padded = [gzip(&tar), vec![0; 10240]].concat();
+    for archive in [gzip(&tar), in_members, padded] {
+        assert_eq!(fixture.resolve(&fixture.origin.put(archive)).await.id, id);
+    }
+}
+
+#[tokio::test]
+async fn a_gzip_archive_is_held_to_its_checksum_its_digest_and_the_limits() {
+    let fixture = TestStore::new();
+    let root = fixture.release();
+    let whole = gzip(&tar_of(&root));
+    let mut wrong_checksum = whole.clone();
+    wrong_checksum[whole.len() - 8] ^= 1;
+    assert!(fixture.refusal(&fixture.origin.put(wrong_checksum)).await.starts_with("it is damaged"));
+    assert!(fixture.refusal(&fixture.origin.put(whole[..5000].to_vec())).await.contains("truncated"));
+
+    // Trailing data must not bypass the digest check.
+    let source = fixture.origin.put(whole.clone());
+    let swapped = [gzip(&tar_of(&fixture.release())), vec![0; 9 << 20]].concat();
+    fixture.origin.lock().archives.insert(source.clone(), swapped.into());
+    assert!(fixture.refusal(&source).await.starts_with("its SHA-256 is"));
+
+    fs::write(root.join("zeros"), vec![0; 16 << 20]).unwrap();
+    let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+    encoder.write_all(&tar_of(&root)).unwrap();
+    assert!(fixture.refusal(&fixture.origin.put(encoder.finish().unwrap())).await.contains("100 times"));
+    assert_eq!(fixture.unfinished(), [""; 0]);
+}
+
+#[tokio::test]
+async fn a_single_executable_becomes_bin_serve() {
+    let fixture = TestStore::new();
+    for program in [fs::read("/bin/sh").unwrap(), b"#!/bin/sh\nexec sleep 9\n".to_vec()] {
+        let root = fixture.release();
+        fs::remove_file(root.join("noise")).unwrap();
+        fs::write(root.join("bin/serve"), &program).unwrap();
+        // Deliver the magic bytes one at a time.
+        fixture.origin.lock().cuts = [1, 1, 1].into();
+        let release = fixture.resolve(&fixture.origin.put(program.clone())).await;
+        assert_eq!(
+            (&release.id, release.migrates),
+            (&fixture.resolve(root.to_str().unwrap()).await.id, false)
+        );
+        fixture.store.stage(&release, &Progress::ignored()).await.unwrap();
+        let serve = fixture.store.verify(&release.id).await.unwrap().join("bin/serve");
+        assert_eq!(fs::read(&serve).unwrap(), program);
+        assert_eq!(fs::metadata(&serve).unwrap().permissions().mode() & 0o777, 0o555);
+    }
+}
+
+#[tokio::test]
+async fn a_download_continues_at_a_mirror_with_another_tag() {
+    let fixture = TestStore::new();
+    let source = fixture.origin.put(packed(&fixture.release()));
+    fixture.origin.lock().has_mirrors = true;
+    fixture.origin.lock().cuts = [2500].into();
+    fixture.resolve(&source).await;
+    assert_eq!(fixture.origin.lock().offsets, [0, 2500]);
+}
+
+#[tokio::test]
+async fn a_replacement_of_the_same_size_is_found_by_the_digest() {
+    let fixture = TestStore::new();
+    let program = |filler| [&b"#!"[..], &[filler; 5000]].concat();
+    let source = fixture.origin.put(program(b'a'));
+    fixture.origin.lock().replacement = Some(program(b'b').into());
+    fixture.origin.lock().cuts = [2500].into();
+    assert!(fixture.refusal(&source).await.contains("replaced during the download"));
+}
+
+#[tokio::test]
+async fn an_encoding_is_named_only_if_the_content_is_wrong() {
+    let fixture = TestStore::new();
+    fixture.origin.lock().encoding = Some("gzip".into());
+    fixture.resolve(&fixture.origin.put(gzip(&tar_of(&fixture.release())))).await;
+    assert!(!fixture.refusal(&fixture.origin.put(gzip(b"no tar"))).await.contains("Content-Encoding"));
+    let archive = packed(&fixture.release());
+    let source = fixture.origin.put(archive.clone());
+    fixture.origin.lock().archives.insert(source.clone(), gzip(&archive).into());
+    assert!(fixture.refusal(&source).await.contains("Content-Encoding \"gzip\""));
+}

@@ -1,0 +1,62 @@
+//! Packing is reproducible.
+
+use super::*;
+
+/// Two copies of a release that differ in location, creation order and group permissions.
+fn twins(fixture: &TestStore) -> [PathBuf; 2] {
+    let make = |name: &str, paths: &[&str], mode: u32| {
+        let root = fixture.folder.path().join(name);
+        fs::create_dir_all(root.join("bin")).unwrap();
+        for path in paths {
+            fs::create_dir_all(root.join(path).parent().unwrap()).unwrap();
+            write(&root, path, "the same", mode);
+        }
+        write(&root, "bin/serve", "#!/bin/sh\n", mode | 0o111);
+        symlink("bin/serve", root.join("run")).unwrap();
+        root
+    };
+    let long = "share/".to_owned() + &"long/".repeat(30) + "name";
+    [make("one", &["a", "b/c", &long], 0o644), make("two", &[&long, "b/c", "a"], 0o664)]
+}
+
+#[tokio::test]
+async fn the_same_content_is_packed_to_the_same_bytes() {
+    let fixture = TestStore::new();
+    let [one, two] = twins(&fixture);
+    let later = fs::File::open(two.join("a")).unwrap();
+    later.set_modified(std::time::SystemTime::UNIX_EPOCH + Duration::from_secs(77)).unwrap();
+    assert_eq!(packed(&one), packed(&two));
+    write(&two, "a", "another", 0o644);
+    assert_ne!(packed(&one), packed(&two));
+}
+
+#[tokio::test]
+async fn an_archive_says_what_is_in_it_and_how_far_it_is() {
+    let fixture = TestStore::new();
+    let [root, _] = twins(&fixture);
+    let (mut archive, mut told) = (Vec::new(), StageProgress::default());
+    let said = pack(&root, &mut archive, |so_far| told = so_far).unwrap();
+    assert_eq!((told.bytes_done, told.bytes), (34, 34));
+    assert_eq!(said.bytes, archive.len() as u64);
+    assert_eq!(said.sha256, hex(&Sha256::digest(&archive).into()));
+    assert_eq!(said.release, fixture.resolve(root.to_str().unwrap()).await.id);
+    // The output is standard zstd, with the uncompressed size in its header.
+    let length = zstd::zstd_safe::get_frame_content_size(&archive).unwrap();
+    assert_eq!(length, Some(zstd::decode_all(&*archive).unwrap().len() as u64));
+}
+
+#[test]
+fn what_is_no_release_is_not_packed() {
+    let fixture = TestStore::new();
+    let root = fixture.release();
+    symlink("../../other", root.join("bin/other")).unwrap();
+    let Err(NotARelease::Invalid { problem, .. }) = pack(&root, Vec::new(), drop) else {
+        panic!("it was packed")
+    };
+    assert!(problem.contains("points outside the release"), "{problem}");
+    fs::remove_dir_all(root.join("bin")).unwrap();
+    let Err(NotARelease::Invalid { problem, .. }) = pack(&root, Vec::new(), drop) else {
+        panic!("it was packed")
+    };
+    assert!(problem.starts_with("has no bin/serve"), "{problem}");
+}

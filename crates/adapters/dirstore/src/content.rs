@@ -1,0 +1,146 @@
+//! The entries of a release, and the rules for its layout. No I/O.
+
+use std::{
+    cmp::Ordering,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+};
+
+use ports::store::Target;
+
+/// One file, directory or link below the release's root.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Entry {
+    /// Relative to the release's root.
+    pub(crate) path: PathBuf,
+    pub(crate) kind: Kind,
+    /// The permission bits for other users (the last octal digit of the mode).
+    pub(crate) others: u8,
+}
+
+impl Entry {
+    /// The owner's permission bits after staging. They never include write.
+    pub(crate) fn owner_bits(kind: &Kind) -> u8 {
+        match kind {
+            Kind::File { executable: false, .. } => 4,
+            Kind::File { executable: true, .. } | Kind::Directory | Kind::Link { .. } => 5,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Directory,
+    File { executable: bool, bytes: u64 },
+    Link { target: PathBuf },
+}
+
+/// The order for hashing and copying: bytewise by path, so a directory precedes its contents.
+pub(crate) fn order(one: &Path, other: &Path) -> Ordering {
+    one.as_os_str().as_bytes().cmp(other.as_os_str().as_bytes())
+}
+
+pub(crate) fn sort(entries: &mut [Entry]) {
+    entries.sort_unstable_by(|one, other| order(&one.path, &other.path));
+}
+
+/// The total size of all files.
+pub(crate) fn bytes(entries: &[Entry]) -> u64 {
+    entries.iter().fold(0, |sum, entry| match entry.kind {
+        Kind::File { bytes, .. } => sum.saturating_add(bytes),
+        Kind::Directory | Kind::Link { .. } => sum,
+    })
+}
+
+/// Validates the entry points, and returns whether the release has a migration.
+pub(crate) fn migrates(entries: &[Entry], target: Target) -> Result<bool, String> {
+    if program(entries, entry_point(target))? {
+        return Ok(target == Target::Service && program(entries, "bin/migrate")?);
+    }
+    let has = |path: &str| entries.iter().any(|entry| entry.path == Path::new(path));
+    let problem = match target {
+        Target::Service if has("bin/apply") => {
+            "has no bin/serve, but bin/apply: it is a system release, for `deployinator system push PATH`"
+        }
+        Target::Service => "has no bin/serve; a release is a directory with an executable file bin/serve",
+        Target::System if has("bin/serve") => {
+            "has no bin/apply, but bin/serve: it is a service's release, for `deployinator push`"
+        }
+        Target::System => {
+            "has no bin/apply; a script release is a directory with an executable file bin/apply"
+        }
+    };
+    Err(problem.into())
+}
+
+/// The program that every release must have.
+pub(crate) fn entry_point(target: Target) -> &'static str {
+    match target {
+        Target::Service => "bin/serve",
+        Target::System => "bin/apply",
+    }
+}
+
+/// Whether `path` exists. Fails if it exists but is not an executable file.
+fn program(entries: &[Entry], path: &str) -> Result<bool, String> {
+    let Some(entry) = entries.iter().find(|entry| entry.path == Path::new(path)) else { return Ok(false) };
+    match entry.kind {
+        Kind::File { executable: true, .. } => Ok(true),
+        Kind::File { executable: false, .. } => Err(format!("{path} is not executable; chmod +x it")),
+        Kind::Directory => Err(format!("{path} is a directory; it must be an executable file")),
+        Kind::Link { .. } => Err(format!("{path} is a symbolic link; it must be an executable file")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(path: &str, kind: Kind) -> Entry {
+        Entry { path: path.into(), kind, others: 5 }
+    }
+
+    fn file(path: &str, executable: bool) -> Entry {
+        entry(path, Kind::File { executable, bytes: 1 })
+    }
+
+    fn link(path: &str, target: &str) -> Entry {
+        entry(path, Kind::Link { target: target.into() })
+    }
+
+    fn with(more: Entry) -> Result<bool, String> {
+        migrates(&[file("bin/serve", true), more], Target::Service)
+    }
+
+    #[test]
+    fn a_release_has_an_executable_bin_serve() {
+        for (entries, problem) in [
+            (vec![], "has no bin/serve"),
+            (vec![file("serve", true)], "has no bin/serve"),
+            (vec![file("bin/serve", false)], "bin/serve is not executable"),
+            (vec![entry("bin/serve", Kind::Directory)], "bin/serve is a directory"),
+            (vec![link("bin/serve", "run")], "bin/serve is a symbolic link"),
+            (vec![link("bin", "sbin"), file("sbin/serve", true)], "has no bin/serve"),
+        ] {
+            let found = migrates(&entries, Target::Service).expect_err(problem);
+            assert!(found.starts_with(problem), "{found}, and not {problem}");
+        }
+    }
+
+    #[test]
+    fn bin_migrate_may_be_missing_but_not_broken() {
+        assert_eq!(with(file("bin/other", false)), Ok(false));
+        assert_eq!(with(file("bin/migrate", true)), Ok(true));
+        assert!(with(file("bin/migrate", false)).unwrap_err().starts_with("bin/migrate is not executable"));
+        assert!(
+            with(link("bin/migrate", "serve")).unwrap_err().starts_with("bin/migrate is a symbolic link")
+        );
+    }
+
+    #[test]
+    fn a_directory_comes_before_what_is_in_it() {
+        let mut entries = ["a/b", "a", "a-b", "a.b"].map(|path| file(path, false));
+        sort(&mut entries);
+        assert_eq!(entries.map(|entry| entry.path), ["a", "a-b", "a.b", "a/b"].map(PathBuf::from));
+    }
+}

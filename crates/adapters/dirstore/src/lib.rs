@@ -1,0 +1,220 @@
+//! A release store for directories and archives.
+//!
+//! A release is a directory with `bin/serve`. Its id is a hash of its content, independent of its location and packaging
+//! (see `archive`). Staging makes a read-only copy in a temporary directory, flushes and hashes it, and renames it to
+//! `ID`, so a staged release is always complete. The release is hashed again before every use, at a cost proportional
+//! to its size.
+//!
+//! A service that runs as root can write to its release. Added files are left alone, and modified files are restored
+//! before the next start (`repair`, `originals`). A file is never removed until its replacement is available.
+//!
+//! A release is limited to 100,000 entries and 8 GiB, and must leave 64 MiB of disk space free. `bin/serve` must be a
+//! regular file. See `links` for the symlink rules, and `uses` for private files and modification times.
+//!
+//! Out of scope:
+//! - Owners, times, extended attributes and permissions other than the executable bit are not part of the id.
+//! - Hashes are not cached, because a cache could miss a modified file.
+//! - Files are not hard-linked, because they would change with their source.
+//! - Immutable flags and read-only mounts would get in the way of older agents, and of deleting the state directory.
+
+mod archive;
+mod capabilities;
+mod content;
+mod error;
+mod limits;
+mod links;
+mod listing;
+mod order;
+mod originals;
+mod read;
+mod release_dir;
+mod repair;
+mod summary;
+mod uses;
+mod write;
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use model::{Release, ReleaseId, ServiceName};
+use ports::{
+    Fault, FaultKind, ReleaseStore,
+    store::{NotARelease, Progress, Target},
+};
+
+pub use archive::{Archive, Archives, LocalRelease, Packed, pack};
+pub use limits::Limits;
+pub use listing::digest;
+
+use crate::{error::StoreError, release_dir::ReleaseDir};
+
+/// A host's staged releases. Only one store may use a directory at a time.
+#[derive(Debug, Clone)]
+pub struct Store {
+    release_dir: Arc<ReleaseDir>,
+    /// Serializes staging and garbage collection.
+    write_lock: Arc<Mutex<()>>,
+}
+
+impl Store {
+    /// Opens or creates the store in `folder`, and removes leftovers of interrupted operations. The store retains
+    /// `keep_releases` releases and uses the default [`Limits`]. Blocking.
+    ///
+    /// # Errors
+    /// The directory cannot be created, read or cleaned.
+    pub fn open(folder: PathBuf, keep_releases: usize) -> Result<Self, Fault> {
+        Self::with_limits(folder, keep_releases, Limits::default())
+    }
+
+    /// Opens the store with custom limits.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn with_limits(folder: PathBuf, keep_releases: usize, limits: Limits) -> Result<Self, Fault> {
+        Self::open_shelf(folder, keep_releases, limits, Target::Service)
+    }
+
+    /// Opens a store of system releases, which have `bin/apply`. Only the agent can read them, because they may hold its configuration.
+    ///
+    /// # Errors
+    /// As [`Self::open`].
+    pub fn for_system(folder: PathBuf, keep_releases: usize) -> Result<Self, Fault> {
+        Self::open_shelf(folder, keep_releases, Limits::default(), Target::System)
+    }
+
+    fn open_shelf(
+        folder: PathBuf,
+        keep_releases: usize,
+        limits: Limits,
+        target: Target,
+    ) -> Result<Self, Fault> {
+        let attempted = format!("open the releases in {}", folder.display());
+        let release_dir = ReleaseDir::open(folder, keep_releases, limits, target)
+            .map_err(|error| error.into_fault(&attempted))?;
+        Ok(Self { release_dir: Arc::new(release_dir), write_lock: Arc::default() })
+    }
+
+    /// Gives the uid `user` read access to the release's private files, replacing the previous grant for `service`.
+    /// `None` means the agent's own user.
+    ///
+    /// # Errors
+    /// The ACLs cannot be set.
+    pub async fn grant_access(
+        &self,
+        release: &ReleaseId,
+        service: &ServiceName,
+        user: Option<u32>,
+    ) -> Result<(), Fault> {
+        let (release_dir, id, service) = (Arc::clone(&self.release_dir), release.clone(), service.clone());
+        let attempted = format!("let the service read the staged {release}");
+        blocking(&attempted, move || release_dir.grant_access(&id, &service, user)).await
+    }
+
+    /// Prepares a verified release for `service`: restores modified files, grants `user` access, and updates modification
+    /// times if the service last ran a different release (see `uses`).
+    ///
+    /// # Errors
+    /// A file cannot be restored, or access cannot be granted.
+    pub async fn begin(
+        &self,
+        release: &ReleaseId,
+        service: &ServiceName,
+        user: Option<u32>,
+    ) -> Result<(), Fault> {
+        let (release_dir, id, service) = (Arc::clone(&self.release_dir), release.clone(), service.clone());
+        let attempted = format!("prepare the staged {release}");
+        blocking(&attempted, move || release_dir.begin(&id, &service, user)).await
+    }
+
+    /// Checks `release.migrates`, which the agent that received the push supplied, so that no migration is skipped.
+    ///
+    /// # Errors
+    /// The staged release has an undeclared `bin/migrate`.
+    pub fn check_migrates(&self, release: &Release) -> Result<(), Fault> {
+        if release.migrates
+            || self.release_dir.target == Target::System
+            || !self.release_dir.root_of(&release.id).join("bin/migrate").exists()
+        {
+            return Ok(());
+        }
+        let why = "it has a bin/migrate, but was pushed as a release without one";
+        Err(Fault::new(FaultKind::Permanent, format!("stage {}", release.id), why))
+    }
+
+    /// Runs `work` on a blocking thread while holding the write lock.
+    async fn change<T: Send + 'static>(
+        &self,
+        attempted: String,
+        work: impl FnOnce(&ReleaseDir) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, Fault> {
+        let (release_dir, write_lock) = (Arc::clone(&self.release_dir), Arc::clone(&self.write_lock));
+        let exclusive = move || {
+            // Poisoning is harmless, because all state is read from disk.
+            let _guard = write_lock.lock().unwrap_or_else(PoisonError::into_inner);
+            work(&release_dir)
+        };
+        blocking(&attempted, exclusive).await
+    }
+}
+
+/// Runs `work` on a blocking thread. It runs to completion even if the caller is cancelled.
+async fn blocking<T: Send + 'static>(
+    attempted: &str,
+    work: impl FnOnce() -> Result<T, StoreError> + Send + 'static,
+) -> Result<T, Fault> {
+    match tokio::task::spawn_blocking(work).await {
+        Ok(done) => done.map_err(|error| error.into_fault(attempted)),
+        Err(ended) => Err(Fault::new(FaultKind::Transient, attempted, ended)),
+    }
+}
+
+#[ports::async_trait]
+impl ReleaseStore for Store {
+    async fn resolve(&self, source: &str) -> Result<Release, NotARelease> {
+        let program = content::entry_point(self.release_dir.target);
+        let invalid = |problem: String| NotARelease::Invalid {
+            source_name: source.to_owned(),
+            problem,
+            next: format!("push a directory that every host can read, with an executable {program}"),
+        };
+        if !Path::new(source).is_absolute() {
+            return Err(invalid("must be the absolute path of a directory".into()));
+        }
+        let (release_dir, path) = (Arc::clone(&self.release_dir), PathBuf::from(source));
+        let resolved = tokio::task::spawn_blocking(move || release_dir.resolve(&path)).await;
+        let attempted = || format!("resolve {source}");
+        match resolved {
+            Ok(Ok((id, summary))) => summary.release(id, source),
+            Ok(Err(StoreError::InvalidRelease(problem))) => Err(invalid(problem)),
+            Ok(Err(error)) => Err(error.into_fault(&attempted()).into()),
+            Err(ended) => Err(Fault::new(FaultKind::Transient, attempted(), ended).into()),
+        }
+    }
+
+    async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
+        let attempted = format!("stage {} from {}", release.id, release.source);
+        let (release, progress) = (release.clone(), progress.clone());
+        self.change(attempted, move |release_dir| release_dir.stage(&release, &progress)).await
+    }
+
+    async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
+        let (release_dir, release) = (Arc::clone(&self.release_dir), release.clone());
+        blocking(&format!("verify the staged {release}"), move || release_dir.verify(&release)).await
+    }
+
+    async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
+        let release_dir = Arc::clone(&self.release_dir);
+        blocking("list the staged releases", move || release_dir.staged()).await
+    }
+
+    async fn collect(&self, keep: &BTreeSet<ReleaseId>) -> Result<Vec<ReleaseId>, Fault> {
+        let keep = keep.clone();
+        self.change("collect old releases".into(), move |release_dir| release_dir.collect(&keep)).await
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,233 @@
+//! The list of a release's entries, from which its id is derived.
+//!
+//! The listing is stored with a staged release. The id is the hash of its encoding, so a wrong listing is detected, and
+//! any unlisted file is known to have been added after staging.
+
+use std::{
+    ffi::OsStr,
+    os::unix::ffi::OsStrExt,
+    path::{Path, PathBuf},
+};
+
+use model::ReleaseId;
+use sha2::{Digest, Sha256};
+
+use crate::content::{Entry, Kind};
+
+/// SHA-256 of a file's content or a link's target.
+pub(crate) type FileHash = [u8; 32];
+
+// Increment the version whenever the encoding changes, so that ids stay unambiguous.
+const HEADER: &[u8] = b"deployinator directory 1\n";
+
+/// A file, directory or link with its content hash.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ListingEntry {
+    pub(crate) path: PathBuf,
+    pub(crate) mark: EntryTag,
+    pub(crate) content: FileHash,
+    /// The permission bits for other users. Not part of the id.
+    pub(crate) others: u8,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u8)]
+pub(crate) enum EntryTag {
+    Directory = b'd',
+    File = b'f',
+    Program = b'x',
+    Link = b'l',
+}
+
+impl EntryTag {
+    const ALL: [Self; 4] = [Self::Directory, Self::File, Self::Program, Self::Link];
+
+    fn letter(self) -> u8 {
+        self as u8
+    }
+}
+
+impl ListingEntry {
+    /// `content` is the file's hash. It is ignored for directories and links.
+    pub(crate) fn new(entry: &Entry, content: FileHash) -> Self {
+        let (mark, content) = match &entry.kind {
+            Kind::Directory => (EntryTag::Directory, [0; 32]),
+            Kind::File { executable: false, .. } => (EntryTag::File, content),
+            Kind::File { executable: true, .. } => (EntryTag::Program, content),
+            Kind::Link { target } => (EntryTag::Link, hash_of(target)),
+        };
+        Self { path: entry.path.clone(), mark, content, others: entry.others }
+    }
+
+    /// The owner's permission bits.
+    pub(crate) fn owner_bits(&self) -> u8 {
+        if self.mark == EntryTag::File { 4 } else { 5 }
+    }
+
+    /// The mode after staging.
+    pub(crate) fn mode(&self) -> u32 {
+        u32::from(self.owner_bits()) << 6 | u32::from(self.others) << 3 | u32::from(self.others)
+    }
+
+    /// Whether the entry is not world-readable.
+    pub(crate) fn is_private(&self) -> bool {
+        self.mark != EntryTag::Link && self.others != self.owner_bits()
+    }
+}
+
+/// Hashes a link's target.
+pub(crate) fn hash_of(target: &Path) -> FileHash {
+    Sha256::digest(target.as_os_str().as_bytes()).into()
+}
+
+/// All entries of a release, sorted by path.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Listing(pub(crate) Vec<ListingEntry>);
+
+impl Listing {
+    fn text(&self) -> Vec<u8> {
+        let mut text = HEADER.to_vec();
+        for entry in &self.0 {
+            let path = entry.path.as_os_str().as_bytes();
+            text.push(entry.mark.letter());
+            text.extend((path.len() as u64).to_le_bytes());
+            text.extend(path);
+            text.extend(entry.content);
+        }
+        text
+    }
+
+    /// The regular files.
+    pub(crate) fn files(&self) -> impl Iterator<Item = &ListingEntry> {
+        self.0.iter().filter(|listed| matches!(listed.mark, EntryTag::File | EntryTag::Program))
+    }
+
+    /// The first 160 bits of the listing's SHA-256.
+    pub(crate) fn id(&self) -> ReleaseId {
+        id_of(&self.text())
+    }
+
+    /// The on-disk format: the length of the hashed encoding, that encoding, and one `others` byte per entry.
+    pub(crate) fn to_bytes(&self) -> Vec<u8> {
+        let text = self.text();
+        let mut bytes = (text.len() as u64).to_le_bytes().to_vec();
+        bytes.extend(text);
+        bytes.extend(self.0.iter().map(|entry| entry.others));
+        bytes
+    }
+
+    /// Parses the output of [`Self::to_bytes`]. Returns `None` if it is corrupt or belongs to another release.
+    pub(crate) fn read(bytes: &[u8], release: &ReleaseId) -> Option<Self> {
+        let (length, rest) = bytes.split_first_chunk()?;
+        let (text, others) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
+        if id_of(text) != *release {
+            return None;
+        }
+        let mut entries = Vec::with_capacity(others.len());
+        let mut left = text.strip_prefix(HEADER)?;
+        for others in others.iter().copied().filter(|others| *others <= 7) {
+            let (letter, rest) = left.split_first()?;
+            let (length, rest) = rest.split_first_chunk()?;
+            let (path, rest) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
+            let (content, rest) = rest.split_first_chunk()?;
+            let mark = EntryTag::ALL.into_iter().find(|mark| mark.letter() == *letter)?;
+            entries.push(ListingEntry {
+                path: OsStr::from_bytes(path).into(),
+                mark,
+                content: *content,
+                others,
+            });
+            left = rest;
+        }
+        left.is_empty().then_some(Self(entries))
+    }
+}
+
+/// The SHA-256 of a content listing, in hex.
+#[must_use]
+pub fn digest(list: &[u8]) -> String {
+    Sha256::digest(list).iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+fn id_of(text: &[u8]) -> ReleaseId {
+    format!("dir-{}", &digest(text)[..40]).parse().expect("hexadecimal digits make an id")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn entry(path: &str, kind: Kind) -> Entry {
+        Entry { path: path.into(), kind, others: 5 }
+    }
+
+    fn file(path: &str, executable: bool) -> Entry {
+        entry(path, Kind::File { executable, bytes: 1 })
+    }
+
+    fn link(path: &str, target: &str) -> Entry {
+        entry(path, Kind::Link { target: target.into() })
+    }
+
+    fn listing(entries: &[(Entry, FileHash)]) -> Listing {
+        Listing(entries.iter().map(|(entry, content)| ListingEntry::new(entry, *content)).collect())
+    }
+
+    fn id(entries: &[(Entry, FileHash)]) -> String {
+        listing(entries).id().to_string()
+    }
+
+    #[test]
+    fn everything_that_matters_makes_another_id() {
+        let base = [(file("a", false), [1; 32]), (file("b", false), [2; 32])];
+        let ids = [
+            id(&base),
+            id(&base[..1]),
+            id(&[(file("a", true), [1; 32]), (file("b", false), [2; 32])]),
+            id(&[(file("a", false), [2; 32]), (file("b", false), [1; 32])]),
+            id(&[(file("ab", false), [1; 32]), (file("b", false), [2; 32])]),
+            id(&[(entry("a", Kind::Directory), [1; 32]), (file("b", false), [2; 32])]),
+            id(&[(link("a", "x"), [1; 32]), (file("b", false), [2; 32])]),
+            id(&[(link("a", "y"), [1; 32]), (file("b", false), [2; 32])]),
+        ];
+        let different: std::collections::BTreeSet<&String> = ids.iter().collect();
+        assert_eq!(different.len(), ids.len(), "{ids:#?}");
+    }
+
+    fn golden() -> Listing {
+        let serve: FileHash = Sha256::digest(b"#!/bin/sh\n").into();
+        listing(&[
+            (entry("bin", Kind::Directory), [0; 32]),
+            (file("bin/serve", true), serve),
+            (link("run", "bin/serve"), [0; 32]),
+        ])
+    }
+
+    /// Ids are persisted, so this value must never change.
+    #[test]
+    fn an_id_means_what_it_always_meant() {
+        assert_eq!(golden().id().as_str(), "dir-fc2189ab3448af5004a721816d283fc3c7b908b0");
+    }
+
+    #[test]
+    fn a_list_is_read_as_it_was_written_and_never_as_that_of_another_release() {
+        let mut listing = golden();
+        listing.0[1].others = 0;
+        let (bytes, release) = (listing.to_bytes(), listing.id());
+        assert_eq!(Listing::read(&bytes, &release), Some(listing));
+        assert_eq!(Listing::read(&bytes, &Listing::default().id()), None);
+        for length in 0..bytes.len() {
+            assert_eq!(Listing::read(&bytes[..length], &release), None, "cut after {length} bytes");
+        }
+    }
+
+    #[test]
+    fn what_others_may_not_read_stays_so() {
+        for (executable, others, mode) in
+            [(false, 4, 0o444), (false, 0, 0o400), (true, 5, 0o555), (true, 0, 0o500)]
+        {
+            let listed = ListingEntry::new(&Entry { others, ..file("a", executable) }, [0; 32]);
+            assert_eq!((listed.mode(), listed.is_private()), (mode, others == 0));
+        }
+    }
+}

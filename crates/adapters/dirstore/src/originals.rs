@@ -1,0 +1,186 @@
+//! Repair data for staged releases: `lists/ID` holds a release's listing, and `files/HASH` a copy of each file.
+//!
+//! A service that runs as root or as the agent's user can modify its release, and the source may be gone by then. The
+//! listing distinguishes added files from staged ones, and the copies restore modified files. Copies are deduplicated
+//! across releases, and take no extra space on file systems with reflinks. If the disk is too full, a release is staged
+//! without copies and can only be repaired from its source.
+
+use std::{
+    collections::BTreeSet,
+    ffi::OsString,
+    fs::{self, DirBuilder, Permissions},
+    io::{self, ErrorKind},
+    os::unix::{
+        ffi::OsStringExt as _,
+        fs::{DirBuilderExt as _, PermissionsExt as _, symlink},
+    },
+    path::{Path, PathBuf},
+};
+
+use model::ReleaseId;
+
+use crate::{
+    capabilities,
+    error::StoreError,
+    listing::{EntryTag, FileHash, Listing, ListingEntry},
+    read, write,
+};
+
+#[derive(Debug)]
+pub(crate) struct Originals {
+    folder: PathBuf,
+}
+
+impl Originals {
+    /// The directory's name is not a valid release id. Its mode is 0700, because it holds copies of private files.
+    pub(crate) fn open(releases: &Path) -> Result<Self, StoreError> {
+        let folder = releases.join(".originals");
+        for below in ["lists", "files", "changed"] {
+            let below = folder.join(below);
+            DirBuilder::new()
+                .recursive(true)
+                .mode(0o700)
+                .create(&below)
+                .map_err(StoreError::io("create", below))?;
+        }
+        fs::set_permissions(&folder, Permissions::from_mode(0o700))
+            .map_err(StoreError::io("close", &folder))?;
+        Ok(Self { folder })
+    }
+
+    fn list(&self, release: &ReleaseId) -> PathBuf {
+        self.folder.join("lists").join(release.as_str())
+    }
+
+    /// The path of the copy with this content, which may not exist.
+    pub(crate) fn file(&self, content: &FileHash) -> PathBuf {
+        let name: String = content.iter().map(|byte| format!("{byte:02x}")).collect();
+        self.folder.join("files").join(name)
+    }
+
+    /// The stored listing. `None` if it is corrupt, or if an older agent staged the release.
+    pub(crate) fn listing(&self, release: &ReleaseId) -> Result<Option<Listing>, StoreError> {
+        let path = self.list(release);
+        match fs::read(&path) {
+            Ok(bytes) => Ok(Listing::read(&bytes, release)),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+            Err(error) => Err(StoreError::io("read", path)(error)),
+        }
+    }
+
+    /// Stores a release's listing.
+    pub(crate) fn record(&self, release: &ReleaseId, listing: &Listing) -> Result<(), StoreError> {
+        let path = self.list(release);
+        write::replace(&path, &listing.to_bytes())
+    }
+
+    /// The total size and number of files in `root` that have no copy yet.
+    pub(crate) fn missing(&self, root: &Path, listing: &Listing) -> (u64, usize) {
+        let missing = self
+            .without_copy(listing)
+            .filter_map(|listed| fs::symlink_metadata(root.join(&listed.path)).ok());
+        missing.fold((0, 0), |(bytes, count), found| (bytes + found.len(), count + 1))
+    }
+
+    fn without_copy<'a>(&'a self, listing: &'a Listing) -> impl Iterator<Item = &'a ListingEntry> {
+        listing
+            .0
+            .iter()
+            .filter(|listed| listed.mark != EntryTag::Directory && !self.file(&listed.content).exists())
+    }
+
+    /// Makes the missing copies. They are not flushed, because each is verified before use.
+    pub(crate) fn copy(&self, root: &Path, listing: &Listing) -> Result<(), StoreError> {
+        let temp_path = self.folder.join("copy");
+        for listed in self.without_copy(listing) {
+            let (from, to) = (root.join(&listed.path), self.file(&listed.content));
+            write::remove(&temp_path)?;
+            if listed.mark == EntryTag::Link {
+                let target = fs::read_link(&from).map_err(StoreError::io("read the link", from))?;
+                fs::write(&temp_path, target.into_os_string().into_encoded_bytes())
+                    .map_err(StoreError::io("write", &temp_path))?;
+            } else {
+                fs::copy(&from, &temp_path).map_err(StoreError::io("copy", &from))?;
+                capabilities::copy(&from, &temp_path)?;
+            }
+            // Discard the copy if the service has already modified the file.
+            if read::content(&temp_path)? == Some(listed.content) {
+                fs::rename(&temp_path, &to).map_err(StoreError::io("keep", to))?;
+            }
+        }
+        write::remove(&temp_path)
+    }
+
+    /// Deletes all copies.
+    pub(crate) fn make_room(&self) -> Result<(), StoreError> {
+        let files = self.folder.join("files");
+        names(&files)?.into_iter().try_for_each(|name| write::remove(&files.join(name)))
+    }
+
+    /// Whether an intact copy of the entry exists.
+    pub(crate) fn has(&self, listed: &ListingEntry) -> Result<bool, StoreError> {
+        let kept = self.file(&listed.content);
+        if listed.mark == EntryTag::Directory || read::content(&kept)? == Some(listed.content) {
+            return Ok(true);
+        }
+        // Remove a corrupt copy, for example one truncated by a crash, so that it can be made again.
+        write::remove(&kept)?;
+        Ok(false)
+    }
+
+    /// Recreates the entry at `to`, which must not exist.
+    pub(crate) fn put(&self, listed: &ListingEntry, to: &Path) -> Result<(), StoreError> {
+        let kept = self.file(&listed.content);
+        match listed.mark {
+            EntryTag::Directory => fs::create_dir(to).map_err(StoreError::io("create", to)),
+            EntryTag::Link => {
+                let target = fs::read(&kept).map_err(StoreError::io("read", kept))?;
+                symlink(OsString::from_vec(target), to).map_err(StoreError::io("create the link", to))
+            }
+            EntryTag::File | EntryTag::Program => write::put_file(&kept, listed, to),
+        }
+    }
+
+    /// The directory for a release's modified files. It is removed with the release.
+    pub(crate) fn aside(&self, release: &ReleaseId) -> PathBuf {
+        self.folder.join("changed").join(release.as_str())
+    }
+
+    /// The file that records which services use which releases.
+    pub(crate) fn uses(&self) -> PathBuf {
+        self.folder.join("uses.json")
+    }
+
+    /// Removes data that only deleted releases needed.
+    pub(crate) fn sweep(&self, on_disk: &BTreeSet<ReleaseId>) -> Result<(), StoreError> {
+        let mut needed = BTreeSet::new();
+        for name in names(&self.folder.join("lists"))? {
+            let release = name.to_str().and_then(|name| name.parse::<ReleaseId>().ok());
+            match release.filter(|release| on_disk.contains(release)) {
+                Some(release) => {
+                    let listing = self.listing(&release)?.unwrap_or_default();
+                    needed.extend(listing.0.iter().map(|listed| self.file(&listed.content)));
+                }
+                None => write::remove(&self.folder.join("lists").join(name))?,
+            }
+        }
+        for name in names(&self.folder.join("changed"))? {
+            if !name.to_str().is_some_and(|name| on_disk.iter().any(|release| release.as_str() == name)) {
+                write::remove(&self.folder.join("changed").join(name))?;
+            }
+        }
+        for name in names(&self.folder.join("files"))? {
+            let path = self.folder.join("files").join(name);
+            if !needed.contains(&path) {
+                write::remove(&path)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn names(folder: &Path) -> Result<Vec<OsString>, StoreError> {
+    let entries = fs::read_dir(folder).map_err(StoreError::io("list", folder))?;
+    let names = entries.map(|entry| entry.map(|entry| entry.file_name()));
+    names.collect::<io::Result<_>>().map_err(StoreError::io("list", folder))
+}

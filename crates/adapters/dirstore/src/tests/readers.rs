@@ -1,0 +1,106 @@
+//! Access to private files. Switching users needs root, so otherwise only the modes are checked.
+
+use std::{os::unix::process::CommandExt as _, process::Command};
+
+use model::ServiceName;
+
+use super::*;
+
+const WWW: u32 = 3_999_001;
+const API: u32 = 3_999_002;
+const STRANGER: u32 = 3_999_003;
+
+fn may_read(user: u32, path: &Path) -> bool {
+    let mut cat = Command::new("cat");
+    cat.arg(path).uid(user).gid(user).output().expect("cat is everywhere").status.success()
+}
+
+fn service(name: &str) -> ServiceName {
+    name.parse().expect("the test's own name")
+}
+
+/// Stages a release with a private file, directory and executable, and one public file.
+async fn with_secrets(fixture: &TestStore) -> (Release, PathBuf) {
+    let root = fixture.release();
+    fs::create_dir(root.join("keys")).unwrap();
+    write(&root, "keys/customer", "of the customer", 0o644);
+    fs::set_permissions(root.join("keys"), Permissions::from_mode(0o750)).unwrap();
+    write(&root, "master.key", "of the shop", 0o600);
+    write(&root, "bin/serve", "#!/bin/sh\n# password\n", 0o700);
+    write(&root, "page", "for all", 0o644);
+    fs::set_permissions(fixture.folder.path(), Permissions::from_mode(0o755)).unwrap();
+    fixture.staged(&root).await
+}
+
+const SECRETS: [&str; 3] = ["master.key", "keys/customer", "bin/serve"];
+
+#[tokio::test]
+async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else() {
+    let fixture = TestStore::new().await;
+    let (release, copy) = with_secrets(&fixture).await;
+    assert_eq!(
+        ["master.key", "keys", "bin/serve", "page"].map(|path| mode(&copy.join(path))),
+        [0o400, 0o500, 0o500, 0o444]
+    );
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: it needs root");
+    }
+    let check = |readers: &[u32], when: &str| {
+        for user in [WWW, API, STRANGER] {
+            for path in SECRETS {
+                assert_eq!(
+                    may_read(user, &copy.join(path)),
+                    readers.contains(&user),
+                    "{user}, {path}, {when}"
+                );
+            }
+            assert!(may_read(user, &copy.join("page")), "{user} {when}");
+        }
+    };
+    check(&[], "before any service uses it");
+    let grant_access = async |name, user| {
+        fixture.store.grant_access(&release.id, &service(name), user).await.expect("it is lent")
+    };
+    grant_access("web", Some(WWW)).await;
+    check(&[WWW], "when one does");
+    grant_access("api", Some(API)).await;
+    check(&[WWW, API], "when two do");
+    grant_access("web", Some(API)).await;
+    check(&[API], "when one has another account now");
+    grant_access("web", None).await;
+    grant_access("api", None).await;
+    check(&[], "when both run as the agent does");
+}
+
+#[tokio::test]
+async fn what_is_put_back_is_as_private_as_it_was() {
+    let fixture = TestStore::new().await;
+    let (release, copy) = with_secrets(&fixture).await;
+    fs::remove_file(copy.join("master.key")).unwrap();
+    fs::remove_dir_all(copy.join("keys")).unwrap();
+    fixture.begin(&release).await;
+    assert_eq!(["master.key", "keys", "page"].map(|path| mode(&copy.join(path))), [0o400, 0o500, 0o444]);
+    assert_eq!(mode(&fixture.releases().join(".originals")), 0o700, "its copy is private, too");
+}
+
+#[tokio::test]
+async fn file_capabilities_are_kept() {
+    if !rustix::process::geteuid().is_root() {
+        return eprintln!("skipped: it needs root");
+    }
+    let fixture = TestStore::new().await;
+    let root = fixture.release();
+    write(&root, "bin/web", "a program", 0o755);
+    let name = "security.capability";
+    let port_80 = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    rustix::fs::setxattr(root.join("bin/web"), name, &port_80, rustix::fs::XattrFlags::empty()).unwrap();
+    let (release, copy) = fixture.staged(&root).await;
+    let of = |path: &Path| {
+        let mut value = [0; 64];
+        rustix::fs::getxattr(path, name, &mut value).map(|length| value[..length].to_vec())
+    };
+    assert_eq!(of(&copy.join("bin/web")).unwrap(), port_80);
+    fs::remove_file(copy.join("bin/web")).unwrap();
+    fixture.begin(&release).await;
+    assert_eq!(of(&copy.join("bin/web")).unwrap(), port_80);
+}

@@ -1,0 +1,166 @@
+//! Tracks which users may read each release's private files, and which release each service last started.
+//!
+//! **Private files.** A file that was not world-readable in the source is owned by the agent after staging. An ACL
+//! (`acl(5)`) grants read access to the user of each service that runs the release. Those users cannot modify the file,
+//! and services with different users can share a release.
+//!
+//! **Modification times.** Web servers send a file's mtime as `Last-Modified`, and many return 304 to a client that has
+//! a later one. With preserved or fixed mtimes, caches would keep serving the bad page after a rollback. So when a
+//! service switches to a release, its files get the current time, at least one second later than any previous switch.
+//! Restarting the same release keeps the mtimes, so caches stay valid.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, Permissions},
+    io::ErrorKind,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+};
+
+use model::{ReleaseId, ServiceName};
+use rustix::{
+    fs::{AtFlags, CWD, Timespec, Timestamps, UTIME_OMIT, XattrFlags},
+    io::Errno,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    error::StoreError,
+    listing::{Listing, ListingEntry},
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub(crate) struct Uses {
+    /// The uid of each service that uses a release.
+    #[serde(default)]
+    readers: BTreeMap<ReleaseId, BTreeMap<ServiceName, u32>>,
+    #[serde(default)]
+    begun: BTreeMap<ServiceName, LastStart>,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct LastStart {
+    release: ReleaseId,
+    /// The mtime given to the release's files.
+    at_secs: i64,
+}
+
+impl Uses {
+    /// A corrupt file is treated as empty, because each service start rewrites its own entries.
+    pub(crate) fn read(path: &Path) -> Result<Self, StoreError> {
+        match fs::read(path) {
+            Ok(text) => Ok(serde_json::from_slice(&text).unwrap_or_default()),
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::default()),
+            Err(error) => Err(StoreError::io("read", path)(error)),
+        }
+    }
+
+    /// Skips fsync to keep starts fast. A journaling file system flushes the file with the keeper's record, which is written
+    /// next. On other file systems, a rollback right after a power loss may keep the old mtimes.
+    pub(crate) fn write(&self, path: &Path) -> Result<(), StoreError> {
+        let text = serde_json::to_vec(self).expect("names and numbers are JSON");
+        let temp_path = path.with_extension("new");
+        fs::write(&temp_path, text).map_err(StoreError::io("write", &temp_path))?;
+        fs::rename(temp_path, path).map_err(StoreError::io("replace", path))
+    }
+
+    /// Records that `service` runs the release as `user` (`None` for the agent's user). Returns all uids that may read it.
+    pub(crate) fn grant_access(
+        &mut self,
+        release: &ReleaseId,
+        service: &ServiceName,
+        user: Option<u32>,
+    ) -> BTreeSet<u32> {
+        let readers = self.readers.entry(release.clone()).or_default();
+        match user {
+            Some(user) => readers.insert(service.clone(), user),
+            None => readers.remove(service),
+        };
+        readers.values().copied().collect()
+    }
+
+    /// Records a start. Returns the new mtime in Unix seconds, or `None` if the service last ran the same release.
+    pub(crate) fn begin(&mut self, release: &ReleaseId, service: &ServiceName, now_secs: i64) -> Option<i64> {
+        if self.begun.get(service).is_some_and(|last| last.release == *release) {
+            return None;
+        }
+        let last = self.begun.values().map(|begun| begun.at_secs).max();
+        let at_secs = last.map_or(now_secs, |last| now_secs.max(last + 1));
+        self.begun.insert(service.clone(), LastStart { release: release.clone(), at_secs });
+        Some(at_secs)
+    }
+
+    /// Drops the readers of removed releases. Returns whether anything changed.
+    pub(crate) fn forget(&mut self, on_disk: &BTreeSet<ReleaseId>) -> bool {
+        let before = self.readers.len();
+        self.readers.retain(|release, _| on_disk.contains(release));
+        self.readers.len() < before
+    }
+}
+
+/// Restricts the release's private entries to `users`, root and the agent.
+pub(crate) fn grant(root: &Path, listing: &Listing, users: &BTreeSet<u32>) -> Result<(), StoreError> {
+    let own = rustix::process::geteuid().as_raw();
+    let users: Vec<u32> = users.iter().copied().filter(|user| *user != 0 && *user != own).collect();
+    listing.0.iter().filter(|listed| listed.is_private()).try_for_each(|listed| {
+        let path = root.join(&listed.path);
+        if users.is_empty() { clear_acl(&path, listed) } else { set_acl(&path, listed, &users) }
+    })
+}
+
+const ACL_XATTR: &str = "system.posix_acl_access";
+
+fn clear_acl(path: &Path, listed: &ListingEntry) -> Result<(), StoreError> {
+    match rustix::fs::lremovexattr(path, ACL_XATTR) {
+        Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => (),
+        Err(error) => return Err(StoreError::io("close", path)(error.into())),
+    }
+    fs::set_permissions(path, Permissions::from_mode(listed.mode())).map_err(StoreError::io("close", path))
+}
+
+fn set_acl(path: &Path, listed: &ListingEntry, users: &[u32]) -> Result<(), StoreError> {
+    rustix::fs::lsetxattr(path, ACL_XATTR, &encode_acl(listed, users), XattrFlags::empty()).map_err(|error| {
+        match error {
+            Errno::OPNOTSUPP => StoreError::AclUnsupported { path: path.to_owned(), user: users[0] },
+            error => StoreError::io("let the service read", path)(error.into()),
+        }
+    })
+}
+
+/// Encodes an ACL in Linux's xattr format: a version, then the tag, permissions and id of each entry.
+fn encode_acl(listed: &ListingEntry, users: &[u32]) -> Vec<u8> {
+    const OWNER: u16 = 1;
+    const USER: u16 = 2;
+    const GROUP: u16 = 4;
+    const MASK: u16 = 16;
+    const OTHERS: u16 = 32;
+    const UNDEFINED_ID: u32 = u32::MAX;
+    let (own, others) = (listed.owner_bits(), listed.others);
+    let mut entries = vec![(OWNER, own, UNDEFINED_ID)];
+    entries.extend(users.iter().map(|user| (USER, own, *user)));
+    entries.extend([
+        (GROUP, others, UNDEFINED_ID),
+        (MASK, own, UNDEFINED_ID),
+        (OTHERS, others, UNDEFINED_ID),
+    ]);
+    let mut list = 2_u32.to_le_bytes().to_vec();
+    for (kind, allowed, id) in entries {
+        list.extend(kind.to_le_bytes());
+        list.extend(u16::from(allowed).to_le_bytes());
+        list.extend(id.to_le_bytes());
+    }
+    list
+}
+
+/// Sets the mtime of the release's root and of all listed entries.
+pub(crate) fn set_mtimes(root: &Path, listing: &Listing, at_secs: i64) -> Result<(), StoreError> {
+    let times = Timestamps {
+        last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
+        last_modification: Timespec { tv_sec: at_secs, tv_nsec: 0 },
+    };
+    let paths = listing.0.iter().map(|listed| root.join(&listed.path));
+    paths.chain([root.to_owned()]).try_for_each(|path: PathBuf| {
+        rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)
+            .map_err(|error| StoreError::io("set the modification time of", path)(error.into()))
+    })
+}

@@ -1,0 +1,5 @@
+//! Tests the balancer over real sockets.
+
+mod contract;
+mod support;
+mod traffic;

@@ -1,0 +1,146 @@
+//! Tests through the Nix daemon, as a trusted and an untrusted user.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    process::{Child, Stdio},
+    time::{Duration, Instant},
+};
+
+use model::Release;
+use nixstore::{Options, Store};
+use ports::{FaultKind, ReleaseStore as _, fault::Chain, store::Progress};
+
+use crate::{
+    caches::{self, Behaviour},
+    nixery::{self, Nixery, Recipe},
+    staging::{related, staged},
+    world,
+};
+
+/// A Nix daemon that is killed on drop.
+pub(crate) struct Daemon(Child);
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Starts a daemon, and returns options that use it. Wrapper scripts set `NIX_REMOTE`, because all tests share the
+/// process environment. The daemon and its clients use the test's `nix.conf`.
+pub(crate) fn through_daemon(nixery: &Nixery, trusted: &str) -> (Daemon, Options) {
+    let socket = nixery.path("nix/var/nix/daemon-socket/socket");
+    let mut daemon = nixery.command("nix-daemon");
+    daemon.args(["--option", "trusted-users", trusted]);
+    let daemon = Daemon(daemon.stdin(Stdio::null()).stderr(Stdio::null()).spawn().expect("nix-daemon"));
+    let deadline = Instant::now() + Duration::from_secs(30);
+    while !socket.exists() {
+        assert!(Instant::now() < deadline, "deadline has elapsed: waited 30 s for the daemon's socket");
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    let bin = nixery.path("bin");
+    fs::create_dir_all(&bin).unwrap();
+    for program in ["nix", "nix-store"] {
+        let conf = nixery.path("etc");
+        let script = format!(
+            "#!/bin/sh\nNIX_CONF_DIR={} NIX_REMOTE=daemon exec /usr/bin/env {program} \"$@\"\n",
+            conf.display()
+        );
+        fs::write(bin.join(program), script).unwrap();
+        fs::set_permissions(bin.join(program), std::os::unix::fs::PermissionsExt::from_mode(0o755)).unwrap();
+    }
+    (daemon, Options { nix_bin: Some(bin), ..world::options(nixery) })
+}
+
+#[tokio::test]
+async fn all_of_it_works_through_a_daemon() {
+    let nixery = Nixery::new();
+    let (shared, one, two) = related(&nixery);
+    let (_daemon, options) = through_daemon(&nixery, "*");
+    let store = Store::open(options).unwrap();
+    let first = staged(&store, &one).await;
+    let second = staged(&store, &two).await;
+    nixery.run("nix-store", &["--gc"]);
+    store.verify(&first.id).await.expect("it is pinned");
+    nixery.tamper(&shared);
+    store.verify(&first.id).await.expect_err("what it needs was changed");
+    store.stage(&second, &Progress::ignored()).await.expect("it is fetched again");
+    store.verify(&first.id).await.expect("it is whole");
+    for _ in 0..world::KEEP {
+        staged(&store, &nixery.offer(&Recipe::default())).await;
+    }
+    let removed = store.collect(&BTreeSet::new()).await.unwrap();
+    assert_eq!(removed, [first.id, second.id]);
+    assert!(!nixery.is_valid(&one) && !nixery.is_valid(&shared));
+    let none = format!("{}/00000000000000000000000000000000-none", nixery.store_dir().display());
+    let text = format!("{:?}", store.resolve(&none).await.expect_err("it is nowhere"));
+    assert!(text.contains("is not in any cache that this host uses"), "{text}");
+}
+
+/// Simulates a non-root agent that takes its caches and keys from `nix.conf`.
+fn untrusted(nixery: &Nixery, cache: &str) -> (Daemon, Store) {
+    let conf = format!("substituters = {cache}\ntrusted-public-keys = {}\n", nixery.key);
+    fs::write(nixery.path("etc/nix.conf"), conf).unwrap();
+    let (daemon, options) = through_daemon(nixery, "nobody");
+    let options = Options { substituters: None, trusted_public_keys: None, ..options };
+    (daemon, Store::open(options).unwrap())
+}
+
+/// Expects staging to fail with a transient fault, and returns the message.
+async fn fault(store: &Store, release: &Release) -> String {
+    let fault = store.stage(release, &Progress::ignored()).await.expect_err("it was staged");
+    assert_eq!(fault.kind, FaultKind::Transient, "{}", Chain(&fault));
+    Chain(&fault).to_string()
+}
+
+#[tokio::test]
+async fn who_is_not_trusted_hears_what_is_wrong_and_not_that() {
+    let nixery = Nixery::new();
+    let cache = caches::start(Behaviour::Serves(nixery.path("cache")));
+    let (_daemon, store) = untrusted(&nixery, &cache);
+    let path = nixery.offer(&Recipe::default());
+    let release = store.resolve(&path).await.expect("it is in the cache");
+    let info = nixery.path(&format!("cache/{}.narinfo", nixery::hash(&path)));
+    let aside = nixery.path("aside");
+    fs::rename(&info, &aside).unwrap();
+    let text = fault(&store, &release).await;
+    assert!(text.contains("is not in any cache that this host uses"), "{text}");
+
+    // The daemon has cached the miss, and ignores an untrusted user's TTL override.
+    fs::rename(&aside, &info).unwrap();
+    let text = fault(&store, &release).await;
+    assert!(
+        text.contains("remembers a failed lookup for up to an hour") && text.contains("trusted-users"),
+        "{text}"
+    );
+    staged(&store, &nixery.offer(&Recipe::default())).await;
+}
+
+#[tokio::test]
+async fn only_the_trusted_can_have_damage_repaired() {
+    let nixery = Nixery::new();
+    let (_daemon, store) = untrusted(&nixery, &nixery.cache());
+    let path = nixery.offer(&Recipe::default());
+    let release = staged(&store, &path).await;
+    nixery.tamper(&path);
+    let fault = store.stage(&release, &Progress::ignored()).await.expect_err("it is damaged");
+    let text = Chain(&fault).to_string();
+    assert_eq!(fault.kind, FaultKind::Permanent, "{text}");
+    assert!(text.contains("trusted-users") && text.contains("nix-store --repair-path"), "{text}");
+    nixery.run("nix-store", &["--repair-path", &path, "--option", "substituters", &nixery.cache()]);
+    store.stage(&release, &Progress::ignored()).await.expect("it was repaired as told");
+}
+
+#[tokio::test]
+async fn a_daemon_that_is_away_is_no_damage() {
+    let nixery = Nixery::new();
+    let (daemon, options) = through_daemon(&nixery, "*");
+    let store = Store::open(options).unwrap();
+    let release = staged(&store, &nixery.offer(&Recipe::default())).await;
+    drop(daemon);
+    let fault = store.verify(&release.id).await.expect_err("there is no daemon");
+    assert_eq!(fault.kind, FaultKind::Transient, "{}", Chain(&fault));
+    assert!(store.staged().await.unwrap().contains(&release.id));
+}

@@ -1,0 +1,71 @@
+//! Probes the standard gRPC health service over a new plaintext connection.
+
+use std::{error::Error, io, net::SocketAddr, time::Duration};
+
+use ports::prober::ProbeFailure;
+use tokio::time;
+use tonic::{Code, Status, transport::Endpoint};
+use tonic_health::pb::{
+    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+};
+
+use crate::errors::{format_timeout, reason};
+
+/// Maximum number of characters to quote from the server's error message.
+const MESSAGE_LIMIT: usize = 200;
+
+/// Checks the health of `service`, or of the whole server if it is `None`.
+pub(crate) async fn check(
+    service: Option<&str>,
+    timeout: Duration,
+    address: SocketAddr,
+) -> Result<(), ProbeFailure> {
+    let deadline = time::Instant::now() + timeout;
+    let endpoint = Endpoint::from_shared(format!("http://{address}"));
+    let endpoint = endpoint.map_err(|error| ProbeFailure::Failed(format!("connect: {error}")))?;
+    let connected = time::timeout_at(deadline, endpoint.connect()).await;
+    let no_connection =
+        || ProbeFailure::Failed(format!("connect: no connection within {}", format_timeout(timeout)));
+    let channel = connected
+        .map_err(|_| no_connection())?
+        .map_err(|error| ProbeFailure::Failed(format!("connect: {}", cause(&error))))?;
+
+    let request = HealthCheckRequest { service: service.unwrap_or_default().to_owned() };
+    let mut client = HealthClient::new(channel);
+    let answered = time::timeout_at(deadline, client.check(request)).await;
+    let no_answer = || ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)));
+    let about =
+        service.map_or_else(|| "gRPC health".to_owned(), |service| format!("gRPC health of {service}"));
+    match answered.map_err(|_| no_answer())? {
+        Ok(answer) => match answer.into_inner().status() {
+            ServingStatus::Serving => Ok(()),
+            ServingStatus::NotServing => Err(ProbeFailure::Failed(format!("{about}: not serving"))),
+            ServingStatus::ServiceUnknown => Err(ProbeFailure::Failed(format!("{about}: no such service"))),
+            ServingStatus::Unknown => Err(ProbeFailure::Failed(format!("{about}: unknown"))),
+        },
+        Err(status) => Err(ProbeFailure::Failed(format!("{about}: {}", describe_status(&status)))),
+    }
+}
+
+fn describe_status(status: &Status) -> String {
+    match status.code() {
+        Code::NotFound => "no such service".to_owned(),
+        Code::Unimplemented => "the server does not offer grpc.health.v1.Health".to_owned(),
+        code => {
+            let message: String = status.message().chars().take(MESSAGE_LIMIT).collect();
+            if message.is_empty() { format!("{code:?}") } else { format!("{code:?}, {message}") }
+        }
+    }
+}
+
+/// Describes an error, preferring an I/O error in its source chain.
+fn cause(error: &(dyn Error + 'static)) -> String {
+    let mut at = Some(error);
+    while let Some(error) = at {
+        if let Some(error) = error.downcast_ref::<io::Error>() {
+            return reason(error);
+        }
+        at = error.source();
+    }
+    error.to_string()
+}

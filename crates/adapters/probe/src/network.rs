@@ -1,0 +1,207 @@
+//! Probes over HTTP and TCP.
+//!
+//! Each probe opens a new connection. The timeout includes the time to connect.
+
+use std::{collections::BTreeMap, future::poll_fn, io, net::SocketAddr, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderName, HeaderValue, Request, Response, Version, header};
+use http_body_util::{BodyExt, Empty};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use ports::prober::ProbeFailure;
+use tokio::{net::TcpStream, time};
+
+use crate::errors::{format_timeout, is_resource_exhaustion, reason};
+
+/// Maximum number of response headers; the same as curl's.
+const HEADERS_LIMIT: usize = 5000;
+/// Timeout for reading the body once the status is known. Servers log an error if a client disconnects mid-response.
+const BODY_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Probes by connecting.
+///
+/// # Errors
+/// The connection was not accepted in time.
+pub async fn tcp(timeout: Duration, address: SocketAddr) -> Result<(), ProbeFailure> {
+    let connected = time::timeout(timeout, connect(address)).await;
+    connected.unwrap_or_else(|_| Err(no_connection(timeout))).map(close)
+}
+
+/// Probes with a GET request.
+///
+/// # Errors
+/// The server did not respond with `status` in time.
+pub async fn http(
+    path: &str,
+    status: u16,
+    headers: &BTreeMap<String, String>,
+    timeout: Duration,
+    address: SocketAddr,
+) -> Result<(), ProbeFailure> {
+    let request = request(path, headers, address)?;
+    let answered = fetch_status(timeout, request, address).await?;
+    if answered == status {
+        return Ok(());
+    }
+    Err(ProbeFailure::Failed(format!("GET {path} answered {answered}")))
+}
+
+/// Connects, sends the request and returns the response status, all within `timeout`.
+async fn fetch_status(
+    timeout: Duration,
+    request: Request<Empty<Bytes>>,
+    address: SocketAddr,
+) -> Result<u16, ProbeFailure> {
+    let deadline = time::Instant::now() + timeout;
+    let connected = time::timeout_at(deadline, connect(address)).await;
+    let stream = connected.unwrap_or_else(|_| Err(no_connection(timeout)))?;
+    let answered = send(stream, request, deadline).await;
+    answered
+        .unwrap_or_else(|| Err(ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)))))
+}
+
+async fn connect(address: SocketAddr) -> Result<TcpStream, ProbeFailure> {
+    TcpStream::connect(address).await.map_err(|error| {
+        let words = format!("connect: {}", reason(&error));
+        if is_resource_exhaustion(&error) { ProbeFailure::NotRun(words) } else { ProbeFailure::Failed(words) }
+    })
+}
+
+/// Returns the response status, or `None` at the deadline. The body is read for a short time and discarded.
+async fn send(
+    stream: TcpStream,
+    request: Request<Empty<Bytes>>,
+    deadline: time::Instant,
+) -> Option<Result<u16, ProbeFailure>> {
+    let label = format!("GET {}", request.uri());
+    let failed = |error: hyper::Error| ProbeFailure::Failed(format!("{label}: {}", describe(&error)));
+    let (mut sender, mut connection) = match client().handshake(TokioIo::new(stream)).await {
+        Ok(ready) => ready,
+        Err(error) => return Some(Err(failed(error))),
+    };
+    let exchange = async {
+        let response = match time::timeout_at(deadline, sender.send_request(request)).await.ok()? {
+            Ok(response) => response,
+            Err(error) => return Some((Err(failed(error)), false)),
+        };
+        let (status, closes) = (response.status().as_u16(), closes(&response));
+        let mut body = response.into_body();
+        let until = deadline.min(time::Instant::now() + BODY_TIMEOUT);
+        let _ = time::timeout_at(until, async { while let Some(Ok(_)) = body.frame().await {} }).await;
+        Some((Ok(status), closes))
+    };
+    let answered = {
+        // No automatic shutdown, because the code below decides which side closes first.
+        let traffic = poll_fn(|context| connection.poll_without_shutdown(context));
+        tokio::pin!(exchange);
+        tokio::select! {
+            biased;
+            answered = &mut exchange => answered,
+            // If the connection ends, the exchange ends too, with a more specific result.
+            _ = traffic => exchange.await,
+        }
+    };
+    let stream = connection.into_parts().io.into_inner();
+    if matches!(answered, Some((_, true))) {
+        let until = deadline.min(time::Instant::now() + BODY_TIMEOUT);
+        let _ = time::timeout_at(until, closed(&stream)).await;
+        // Reset even if the server has not closed yet, because its FIN may be in flight.
+        let _ = stream.set_zero_linger();
+    }
+    close(stream);
+    answered.map(|(status, _)| status)
+}
+
+/// A client that parses responses as leniently as curl.
+fn client() -> http1::Builder {
+    let mut client = http1::Builder::new();
+    client
+        .max_headers(HEADERS_LIMIT)
+        .allow_obsolete_multiline_headers_in_responses(true)
+        .allow_spaces_after_header_name_in_responses(true)
+        .ignore_invalid_headers_in_responses(true);
+    client
+}
+
+/// Whether the server closes the connection by itself.
+fn closes<B>(response: &Response<B>) -> bool {
+    let has_option = |word: &str| {
+        let lines = response.headers().get_all(header::CONNECTION).into_iter();
+        let mut words = lines.filter_map(|line| line.to_str().ok()).flat_map(|line| line.split(','));
+        words.any(|option| option.trim().eq_ignore_ascii_case(word))
+    };
+    has_option("close") || (response.version() == Version::HTTP_10 && !has_option("keep-alive"))
+}
+
+/// Waits until the server has closed its end.
+async fn closed(stream: &TcpStream) {
+    while stream.readable().await.is_ok() {
+        match stream.try_read(&mut [0; 4096]) {
+            Ok(0) => return,
+            Ok(_) => (),
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => (),
+            Err(_) => return,
+        }
+    }
+}
+
+/// Closes a connection without leaving the server's port in TIME_WAIT.
+///
+/// The side that closes first stays in TIME_WAIT for a minute, during which a server without SO_REUSEADDR cannot bind
+/// the port again. The prober therefore closes first, or resets the connection if the server has already closed.
+fn close(stream: TcpStream) {
+    for _ in 0..64 {
+        // Read directly from the socket, because the runtime may not have seen the readiness event yet.
+        match rustix::io::read(&stream, &mut [0; 4096]) {
+            Ok(0) => {
+                let _ = stream.set_zero_linger();
+                break;
+            }
+            // Discard unexpected data. Closing with unread data would reset the connection.
+            Ok(_) | Err(rustix::io::Errno::INTR) => (),
+            Err(_) => break,
+        }
+    }
+    drop(stream);
+}
+
+fn request(
+    path: &str,
+    headers: &BTreeMap<String, String>,
+    address: SocketAddr,
+) -> Result<Request<Empty<Bytes>>, ProbeFailure> {
+    let invalid = |error: &dyn std::fmt::Display| ProbeFailure::Failed(format!("GET {path}: {error}"));
+    if !path.starts_with('/') {
+        return Err(invalid(&"the path must start with `/`"));
+    }
+    let mut request = Request::get(path).body(Empty::new()).map_err(|error| invalid(&error))?;
+    let sent = request.headers_mut();
+    sent.insert(header::USER_AGENT, HeaderValue::from_static("deployinator-probe"));
+    let host = HeaderValue::try_from(address.to_string()).map_err(|error| invalid(&error))?;
+    sent.insert(header::HOST, host);
+    for (name, value) in headers {
+        let name = HeaderName::try_from(name).map_err(|error| invalid(&error))?;
+        let value = HeaderValue::try_from(value).map_err(|error| invalid(&error))?;
+        sent.insert(name, value);
+    }
+    Ok(request)
+}
+
+fn no_connection(timeout: Duration) -> ProbeFailure {
+    ProbeFailure::Failed(format!("connect: no connection within {}", format_timeout(timeout)))
+}
+
+fn describe(error: &hyper::Error) -> String {
+    if error.is_incomplete_message() || error.is_canceled() || error.is_closed() {
+        return "the connection was closed before a response".into();
+    }
+    if error.is_parse_too_large() {
+        return "the response header is too long".into();
+    }
+    if error.is_parse() {
+        return "the response is not HTTP".into();
+    }
+    let source = std::error::Error::source(error).and_then(|source| source.downcast_ref::<io::Error>());
+    source.map_or_else(|| error.to_string(), reason)
+}

@@ -1,0 +1,120 @@
+//! Connection shutdown. After a probe, the server can bind its port again and has seen no connection error.
+
+use tokio::net::TcpSocket;
+
+use super::*;
+
+/// When the server closes a connection.
+#[derive(Clone, Copy)]
+enum Closes {
+    /// After the client has closed.
+    Last,
+    /// Immediately after the response.
+    First,
+}
+
+/// Serves one connection and returns how it ended. Sends `parts`, after reading a request if `reads_request` is set.
+fn server(
+    listener: TcpListener,
+    reads_request: bool,
+    parts: &'static [&str],
+    ends: Closes,
+) -> JoinHandle<String> {
+    tokio::spawn(async move {
+        let (mut stream, _) = listener.accept().await.expect("a connection");
+        if reads_request {
+            read_request(&mut stream).await;
+        }
+        for part in parts {
+            if let Err(error) = stream.write_all(part.as_bytes()).await {
+                return format!("it was cut off: {error}");
+            }
+            // The delay puts each part in a separate packet.
+            time::sleep(Duration::from_millis(5)).await;
+        }
+        match ends {
+            Closes::First => "it closed first".to_owned(),
+            Closes::Last => match time::timeout(TEST_TIMEOUT, stream.read_u8())
+                .await
+                .expect("the client closes")
+            {
+                Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => "a clean end".to_owned(),
+                other => format!("{other:?}"),
+            },
+        }
+    })
+}
+
+/// Binds without SO_REUSEADDR, with a timeout well below the minute of TIME_WAIT.
+async fn listen_again(address: SocketAddr) {
+    let deadline = time::Instant::now() + TEST_TIMEOUT;
+    loop {
+        let socket = TcpSocket::new_v4().expect("a socket");
+        match socket.bind(address).and_then(|()| socket.listen(1)) {
+            Ok(_) => return,
+            Err(error) => {
+                assert!(time::Instant::now() < deadline, "deadline has elapsed: {address}: {error}");
+            }
+        }
+        time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
+async fn listener() -> (TcpListener, SocketAddr) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = listener.local_addr().expect("a bound address");
+    (listener, address)
+}
+
+#[tokio::test]
+async fn the_port_is_free_after_a_probe_whoever_closes_first() {
+    const KEPT: &[&str] = &["HTTP/1.1 200 OK\r\ncontent-length: 4\r\n", "\r\nwe", "ll"];
+    const OLD: &[&str] = &["HTTP/1.0 200 OK\r\n\r\n", "well"];
+    const CLOSED: &[&str] = &["HTTP/1.1 200 OK\r\nConnection: x, Close\r\ncontent-length: 4\r\n\r\n", "well"];
+    const NO_ANSWER: &[&str] = &["220 mail.example.org\r\n"];
+    let tcp = ProbeSpec::Tcp { timeout: TEST_TIMEOUT };
+    for (spec, parts, ends, passes, ended) in [
+        (http("/", TEST_TIMEOUT), KEPT, Closes::Last, true, "a clean end"),
+        (http("/", TEST_TIMEOUT), OLD, Closes::First, true, "it closed first"),
+        (http("/", TEST_TIMEOUT), CLOSED, Closes::First, true, "it closed first"),
+        (http("/", TEST_TIMEOUT), NO_ANSWER, Closes::First, false, "it closed first"),
+        (tcp.clone(), &[], Closes::Last, true, "a clean end"),
+        (tcp, &[], Closes::First, true, "it closed first"),
+    ] {
+        let (listener, address) = listener().await;
+        let server = server(listener, matches!(spec, ProbeSpec::Http { .. }), parts, ends);
+        let probed = probe(&spec, address).await;
+        assert_eq!(probed.is_ok(), passes, "{probed:?} after {parts:?}");
+        assert_eq!(server.await.expect("it ends"), ended, "after {parts:?}");
+        listen_again(address).await;
+    }
+}
+
+#[tokio::test]
+async fn the_port_is_free_after_a_probe_over_grpc() {
+    let (listener, address) = listener().await;
+    let (_reporter, service) = tonic_health::server::health_reporter();
+    let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener);
+    let serving = tonic::transport::Server::builder().add_service(service).serve_with_incoming(incoming);
+    let server = tokio::spawn(serving);
+    assert_eq!(probe(&ProbeSpec::Grpc { service: None, timeout: TEST_TIMEOUT }, address).await, Ok(()));
+    server.abort();
+    listen_again(address).await;
+}
+
+#[tokio::test]
+async fn a_header_is_read_as_curl_reads_it() {
+    let lines: String = (0..1000).map(|n| format!("Link: </{n}.css>; rel=preload\r\n")).collect();
+    let odd = "Space : x\r\nFolded: a\r\n b\r\nno colon\r\n";
+    let answer = format!("HTTP/1.1 200 OK\r\n{lines}{odd}content-length: 0\r\n\r\n");
+    let service = service(Some(answer.leak())).await;
+    assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_header_without_measure_is_called_one() {
+    let lines = "x: y\r\n".repeat(6000);
+    let service = service(Some(format!("HTTP/1.1 200 OK\r\n{lines}\r\n").leak())).await;
+    let refused = Err("GET /: the response header is too long".to_owned());
+    assert_eq!(probe(&http("/", TEST_TIMEOUT), service.address).await, refused);
+}

@@ -1,0 +1,79 @@
+//! Certificate expiry dates.
+
+use std::{
+    fmt,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, Error, KeyUsage};
+
+/// How long before an expiry the warnings begin.
+pub const WARNING_PERIOD: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+
+/// The end of a certificate's validity.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Expiry(pub SystemTime);
+
+/// The expiry dates of a set of credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Expiries {
+    /// The earliest expiry of the leaf and intermediate certificates.
+    pub certificate: Option<Expiry>,
+    /// The earliest expiry of a trusted CA.
+    pub ca: Option<Expiry>,
+}
+
+impl Expiry {
+    pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+        // webpki exposes `notAfter` only through the `CertExpired` error.
+        let never = UnixTime::since_unix_epoch(Duration::MAX);
+        let parsed = EndEntityCert::try_from(certificate).ok()?;
+        match parsed.verify_for_usage(
+            ALL_VERIFICATION_ALGS,
+            &[],
+            &[],
+            never,
+            KeyUsage::client_auth(),
+            None,
+            None,
+        ) {
+            Err(Error::CertExpired { not_after, .. }) => {
+                Some(Self(UNIX_EPOCH + Duration::from_secs(not_after.as_secs())))
+            }
+            _ => None,
+        }
+    }
+
+    /// The next expiry in a file of CAs. An expired CA beside a valid one was replaced, and is ignored.
+    pub(crate) fn of_cas(cas: &[CertificateDer<'_>]) -> Option<Self> {
+        let all = || cas.iter().filter_map(Self::of);
+        all().filter(|expiry| !expiry.has_passed()).min().or_else(|| all().max())
+    }
+
+    /// Whether the certificate has expired.
+    #[must_use]
+    pub fn has_passed(self) -> bool {
+        self.0 < SystemTime::now()
+    }
+
+    /// The day in UTC.
+    #[must_use]
+    pub fn date(self) -> String {
+        humantime::format_rfc3339_seconds(self.0).to_string().chars().take_while(|c| *c != 'T').collect()
+    }
+
+    /// Whether the expiry has passed or is within the warning period.
+    #[must_use]
+    pub fn is_near(self) -> bool {
+        self.0 < SystemTime::now() + WARNING_PERIOD
+    }
+}
+
+/// Formats as "expires at TIME" or "expired at TIME".
+impl fmt::Display for Expiry {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let at = humantime::format_rfc3339_seconds(self.0);
+        if self.has_passed() { write!(f, "expired at {at}") } else { write!(f, "expires at {at}") }
+    }
+}

@@ -1,0 +1,79 @@
+//! `abort`: aborts the active rollout, and by default rolls it back.
+
+use api::{
+    Operation,
+    v1::{AbortRequest, PartState, Rollout, RolloutWord},
+};
+use model::RolloutId;
+
+use super::{
+    Context, operator,
+    shared::{
+        follow::watch_command,
+        host_counts::{hosts_in_state, total_hosts},
+        witness,
+    },
+};
+use crate::{
+    args::{Abort, RolloutControl},
+    failure::Failure,
+    render::{Done, short},
+};
+
+pub(super) async fn run(context: &mut Context, args: Abort) -> Result<u8, Failure> {
+    let Abort { of: RolloutControl { service_arg, by }, leave } = args;
+    let service = context.service(service_arg.name()).await?;
+    let status = context.client.status(Some(&service)).await.ok();
+    // With two concurrent aborts, the second must not abort the rollback that the first started.
+    let basis = status.as_ref().and_then(|status| super::basis(status, &service));
+    let before = status.and_then(|status| super::into_service(status, &service)?.active);
+    let by = Some(operator(by).into());
+    let abort = Operation::Abort(AbortRequest { service: service.to_string(), by, leave, basis });
+    let revision = context.client.operate(abort).await?;
+    let now = context.try_status(&service).await;
+    let aborted = before.as_ref().map(|before| RolloutId(before.id));
+    let named = aborted.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
+    let rollback = now.as_ref().and_then(|now| now.active.as_ref()).filter(|active| active.is_rollback());
+    let mut done = Done::of("abort", service.clone(), revision);
+    done.rollout = aborted;
+    done.rollback = rollback.map(|rollback| RolloutId(rollback.id));
+    let (text, next) = if let Some(rollback) = rollback {
+        witness::remind(context, &service).await;
+        let none = if service.is_system() { "the original system" } else { "no release" };
+        let to = rollback.target.as_ref().map_or_else(|| none.to_owned(), |to| short(&to.id));
+        let left = total_hosts(rollback) - hosts_in_state(rollback, PartState::Changed);
+        let hosts = if left == 1 { "1 host".to_owned() } else { format!("{left} hosts") };
+        (
+            format!("aborted {named} of {service}: {} rolls {hosts} back to {to}", RolloutId(rollback.id)),
+            format!(
+                "follow it (exit code 1 if the rollback succeeds, 2 if it fails): `{}`",
+                watch_command(&service, aborted)
+            ),
+        )
+    } else if now.as_ref().is_some_and(|now| now.mixed) {
+        (
+            format!("aborted {named} of {service} without a rollback: hosts run different releases"),
+            "push the release that all hosts should run".to_owned(),
+        )
+    } else {
+        (
+            summary_without_rollback(&named, &service, before.as_ref()),
+            format!("review it: `deployinator history --service {service}`"),
+        )
+    };
+    done = done.line(text);
+    if let Some(before) = before.filter(|before| !before.joint.is_empty()) {
+        done = done.line(format!("this applies to all services of the push: {}", before.joint.join(", ")));
+    }
+    context.printer.done(&done.next(next));
+    Ok(0)
+}
+
+fn summary_without_rollback(named: &str, service: &model::ServiceName, before: Option<&Rollout>) -> String {
+    match before.map(Rollout::phase_word) {
+        Some(RolloutWord::Queued | RolloutWord::Staging | RolloutWord::Migrating) => {
+            format!("aborted {named} of {service}; no host was changed")
+        }
+        _ => format!("aborted {named} of {service}"),
+    }
+}

@@ -1,0 +1,105 @@
+//! `hosts exclude` and `hosts remove`. Both override safety checks, and require confirmation.
+
+use api::{
+    Operation,
+    v1::{HostPhase, RemoveHostRequest, RolloutWord, ServiceStatus, StatusResponse},
+};
+use model::{HostId, ServiceName};
+
+use super::{declared, for_each_service, join_names, services_and_system};
+use crate::{
+    args::{HostExclude, Remove},
+    commands::{Context, shared::confirm::Override},
+    failure::Failure,
+    render::Done,
+};
+
+const SYSTEM_HALTS: &str = "the system rollout halts";
+
+pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<u8, Failure> {
+    let HostExclude { host, service, confirmation } = args;
+    let (services, now) = services_and_system(context, &host, service).await?;
+    Override {
+        action: format!("exclude {host} from {}", join_names(&services)),
+        now,
+        assumes: format!("the service can do without {host}"),
+        risk: format!(
+            "rollouts skip {host}, and it does not count as unavailable, so more hosts than \
+             max_unavailable allows may be out of service at once"
+        ),
+    }
+    .confirm(confirmation.yes)?;
+    let revision =
+        for_each_service(context, &services, &confirmation.operator(), &host, Operation::ExcludeHost).await?;
+    let text = format!("{host} is excluded from {}: rollouts skip it", join_names(&services));
+    let next = format!("to undo this: `deployinator hosts include {host}`");
+    let done = Done::for_services("hosts exclude", services, revision).line(text).next(next);
+    context.printer.done(&Done { host: Some(host), ..done });
+    Ok(0)
+}
+
+pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Failure> {
+    let Remove { host, confirmation } = args;
+    let status = context.client.status(None).await.unwrap_or_default();
+    // A host without a service can be removed as well.
+    let mut now = declared(&status, &host, None, true).map(|(_, now)| now).unwrap_or_default();
+    let on_trial = effect_on_system(&status, &host);
+    now.extend(on_trial.map(|effect| format!("{host} is changing its system: if you remove it, {effect}")));
+    if is_reachable(context, &host).await {
+        now.push(format!(
+            "{host} is reachable: its agent is running, and will rejoin as a new host unless you stop it"
+        ));
+    }
+    Override {
+        action: format!("remove {host} from the fleet"),
+        now,
+        assumes: format!("{host} is permanently gone"),
+        risk: format!(
+            "its locks are released. If {host} is still running, it keeps serving, more hosts than \
+             max_unavailable allows may be out of service at once, and a migration may run twice"
+        ),
+    }
+    .confirm(confirmation.yes)?;
+    let removed = RemoveHostRequest { host: host.to_string(), by: Some(confirmation.operator().into()) };
+    let revision = context.client.operate(Operation::RemoveHost(removed)).await?;
+    let on_system = on_trial.or(has_system_halted(context, &status).await.then_some(SYSTEM_HALTS));
+    let effect = on_system.unwrap_or("rollouts continue without it");
+    let text = format!("{host} is removed: its locks are released, and {effect}");
+    let next = format!(
+        "stop its agent if it is still running; a new machine can reuse the name {host} with an empty \
+         state directory"
+    );
+    let mut done = Done::for_services("hosts remove", Vec::new(), revision).line(text).next(next);
+    if on_system.is_some() {
+        done = done.line("rollouts of services continue; for the system, see `deployinator system status`");
+    }
+    context.printer.done(&Done { host: Some(host), ..done });
+    Ok(0)
+}
+
+/// The effect of removing a host during its trial (P18); `None` for any other host.
+fn effect_on_system(status: &StatusResponse, host: &HostId) -> Option<&'static str> {
+    let system = status.system.as_ref()?;
+    let change = system.host(host.as_str())?.change.as_ref().filter(|it| it.phase() != HostPhase::Granted)?;
+    let (granted_by, active) = (change.rollout?, system.active.as_ref()?);
+    if active.is_rollback() {
+        (granted_by == active.id).then_some("the system's rollback fails")
+    } else {
+        Some(SYSTEM_HALTS)
+    }
+}
+
+/// Removing the only host that has passed its trial also halts a system rollout.
+async fn has_system_halted(context: &Context, before: &StatusResponse) -> bool {
+    let phase = |system: Option<&ServiceStatus>| Some(system?.active.as_ref()?.phase_word());
+    phase(before.system.as_ref()) == Some(RolloutWord::Rolling)
+        && phase(context.try_status(&ServiceName::system()).await.as_ref()) == Some(RolloutWord::Halted)
+}
+
+/// Whether the host's agent is known to be reporting to the leader.
+async fn is_reachable(context: &Context, host: &HostId) -> bool {
+    let Ok(cluster) = context.client.cluster().await else { return false };
+    let host = host.as_str();
+    let has_reported = cluster.hosts.iter().any(|entry| entry.host == host && entry.quiet_ms.is_some());
+    has_reported && !cluster.stale && cluster.silent.iter().all(|silent| silent != host)
+}

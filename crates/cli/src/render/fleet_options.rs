@@ -1,0 +1,40 @@
+//! Adds this invocation's `--fleet` or `--agent` to suggested commands, so that they reach the same fleet.
+
+use std::{borrow::Cow, sync::OnceLock};
+
+/// The prefix of a suggested command.
+const PROGRAM: &str = "`deployinator";
+
+/// The options that selected the fleet.
+static FLEET_OPTIONS: OnceLock<String> = OnceLock::new();
+
+/// Sets the options to insert into all suggested commands.
+pub(crate) fn set_fleet_options(options: String) {
+    // A process runs only one command, so the first value stays valid.
+    let _ = FLEET_OPTIONS.set(options);
+}
+
+pub(super) fn with_fleet_options(text: &str) -> Cow<'_, str> {
+    FLEET_OPTIONS.get().map_or(Cow::Borrowed(text), |options| insert_options(text, options).into())
+}
+
+/// Inserts `options` into each suggested command, except `ca` and `fleets`, which work offline.
+fn insert_options(text: &str, options: &str) -> String {
+    let named = text.replace(&format!("{PROGRAM} "), &format!("{PROGRAM} {options} "));
+    ["ca", "fleets"].iter().fold(named, |named, verb| {
+        named.replace(&format!("{PROGRAM} {options} {verb} "), &format!("{PROGRAM} {verb} "))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_suggested_command_names_the_fleet_and_the_name_of_the_program_does_not() {
+        let text = "deployinator: busy; `deployinator status web`, or `deployinator abort web`, not `deployinator ca new web`";
+        let output = super::insert_options(text, "--fleet test");
+        assert_eq!(
+            output,
+            "deployinator: busy; `deployinator --fleet test status web`, or `deployinator --fleet test abort web`, not `deployinator ca new web`"
+        );
+    }
+}

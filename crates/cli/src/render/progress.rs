@@ -1,0 +1,79 @@
+//! A progress meter. It writes to stderr, to keep stdout clean.
+
+use std::{
+    io::{IsTerminal as _, Write as _},
+    time::{Duration, Instant},
+};
+
+use model::StageProgress;
+
+/// Minimum time between updates. On a terminal, each update overwrites the previous one.
+const TERMINAL_INTERVAL: Duration = Duration::from_millis(200);
+const LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Shows the progress of an operation, unless it ends within the first interval.
+pub(crate) struct ProgressMeter {
+    on_terminal: bool,
+    last_update: Instant,
+}
+
+impl ProgressMeter {
+    pub(crate) fn begin() -> Self {
+        Self { on_terminal: std::io::stderr().is_terminal(), last_update: Instant::now() }
+    }
+
+    /// Shows byte progress. `done` is a verb such as "uploaded".
+    pub(crate) fn show(&mut self, done: &str, so_far: StageProgress) {
+        let bar = if self.on_terminal { bar(so_far) } else { String::new() };
+        self.show_message(&format!("{bar}{}", format_bytes(done, so_far)));
+    }
+
+    /// Shows a message without a progress bar.
+    pub(crate) fn show_message(&mut self, text: &str) {
+        if self.last_update.elapsed() < if self.on_terminal { TERMINAL_INTERVAL } else { LOG_INTERVAL } {
+            return;
+        }
+        self.last_update = Instant::now();
+        let text = if self.on_terminal { format!("\r\x1b[K{text}") } else { format!("{text}\n") };
+        write(&text);
+    }
+}
+
+impl Drop for ProgressMeter {
+    fn drop(&mut self) {
+        if self.on_terminal {
+            write("\r\x1b[K");
+        }
+    }
+}
+
+fn bar(StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
+    const WIDTH: usize = 24;
+    let filled = (bytes_done.min(bytes).saturating_mul(WIDTH as u64)).checked_div(bytes);
+    filled.map(|filled| format!("[{:WIDTH$}] ", "=".repeat(filled as usize))).unwrap_or_default()
+}
+
+fn format_bytes(done: &str, StageProgress { bytes_done, bytes, .. }: StageProgress) -> String {
+    let megabytes = |bytes: u64| bytes as f64 / 1e6;
+    let of = if bytes == 0 { String::new() } else { format!(" of {:.1}", megabytes(bytes)) };
+    format!("{done} {:.1}{of} MB", megabytes(bytes_done))
+}
+
+fn write(text: &str) {
+    let mut out = std::io::stderr().lock();
+    // There is nowhere to report a failed write.
+    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_not_known_is_left_out() {
+        let so_far = |bytes| StageProgress { bytes_done: 1_500_000, bytes, ..StageProgress::default() };
+        assert_eq!(format_bytes("packed", so_far(2_000_000)), "packed 1.5 of 2.0 MB");
+        assert_eq!(format_bytes("fetched", so_far(0)), "fetched 1.5 MB");
+        assert_eq!([3_000_000, 0].map(so_far).map(bar), ["[============            ] ", ""]);
+    }
+}

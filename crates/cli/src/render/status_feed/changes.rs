@@ -1,0 +1,165 @@
+//! Renders the difference between two statuses, ignoring timers.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt::Write as _,
+};
+
+use api::{
+    v1::{Hold, HostStatus, ServiceStatus, StatusResponse},
+    view::hold_groups,
+};
+
+use crate::render::{
+    health, holds, hosts,
+    status::{self, RenderOptions},
+};
+
+/// Clears the fields that change between queries even in an idle fleet.
+pub(super) fn comparable(status: &StatusResponse) -> StatusResponse {
+    let mut status =
+        StatusResponse { revision: 0, cursor: None, answered_by: String::new(), ..status.clone() };
+    status.services.iter_mut().chain(&mut status.system).for_each(clear_timers);
+    status
+}
+
+fn clear_timers(service: &mut ServiceStatus) {
+    for hold in &mut service.holds {
+        (hold.lasted_ms, hold.ends_in_ms) = (0, hold.ends_in_ms.and(Some(0)));
+    }
+    if let Some(contract) = service.database.as_mut().and_then(|database| database.contract.as_mut()) {
+        // Becoming due is a change.
+        contract.due_in_ms = contract.due_in_ms.map(|left| left.min(1));
+    }
+    for host in &mut service.hosts {
+        host.waits_for = without_durations(&host.waits_for);
+        host.trouble = without_durations(&host.trouble);
+        host.silent_ms = host.silent_ms.and(Some(0));
+        if let Some(change) = &mut host.change {
+            change.since_ms = 0;
+        }
+        if let Some(probe) = host.health.as_mut().and_then(|health| health.probe.as_mut()) {
+            probe.ago_ms = 0;
+        }
+    }
+}
+
+/// Removes countdowns from host messages, such as "up to 1m 5s left" or "retrying in 400ms".
+fn without_durations(text: &str) -> String {
+    let is_duration =
+        |word: &&str| humantime::parse_duration(word.trim_end_matches([',', ';', ':', ')'])).is_ok();
+    text.split(' ').filter(|word| !is_duration(word)).collect::<Vec<_>>().join(" ")
+}
+
+/// Empty if nothing has changed.
+pub(super) fn between(before: &StatusResponse, current: &StatusResponse, options: RenderOptions) -> String {
+    if before.stale && !current.stale {
+        return status::status(current, options);
+    }
+    let (old, new) = (comparable(before), comparable(current));
+    let header = |status| status::header(status, options) + &status::notices(status, options);
+    let mut text = if header(&old) == header(&new) { String::new() } else { header(current) };
+    // A stale status lacks holds and health, which must not read as if problems had ended.
+    if current.stale {
+        return text;
+    }
+    if old.freeze.is_some() && new.freeze.is_none() {
+        text.push_str("the freeze has ended\n");
+    }
+    for (new, current) in new.with_system().zip(current.with_system()) {
+        text += &match old.service(&new.service) {
+            Some(old) => Versions { old, new, current, options }.changes(),
+            None => status::service_section(current, options),
+        };
+    }
+    for gone in old.with_system().filter(|service| new.service(&service.service).is_none()) {
+        let _ = writeln!(text, "{}  removed", gone.service);
+    }
+    text
+}
+
+/// `old` and `new` are compared. `current` is `new` with its timers, and is printed.
+struct Versions<'a> {
+    old: &'a ServiceStatus,
+    new: &'a ServiceStatus,
+    current: &'a ServiceStatus,
+    options: RenderOptions,
+}
+
+impl Versions<'_> {
+    fn changes(&self) -> String {
+        let mut text = self.part(status::details);
+        self.hosts(&mut text);
+        self.holds(&mut text);
+        text += &self.part(status::advice);
+        let headline = status::headline(self.current, self.options.paint);
+        if text.is_empty() && headline == status::headline(self.old, self.options.paint) {
+            text
+        } else {
+            headline + &text
+        }
+    }
+
+    /// The new lines of one part of a service.
+    fn part(&self, render: fn(&ServiceStatus, RenderOptions, &mut String)) -> String {
+        let rendered = |service| {
+            let mut text = String::new();
+            render(service, self.options, &mut text);
+            text
+        };
+        let [old, new, current] = [self.old, self.new, self.current].map(rendered);
+        let pairs = new.lines().zip(current.split_inclusive('\n'));
+        pairs.filter(|(new, _)| !old.lines().any(|old| old == *new)).map(|(_, current)| current).collect()
+    }
+
+    fn hosts(&self, text: &mut String) {
+        let paint = self.options.paint;
+        let shown = |host: &HostStatus, service| {
+            (
+                hosts::host_line(host, service, paint),
+                health::line(host, true, paint),
+                host.last_failure.clone(),
+            )
+        };
+        let mut old: BTreeMap<_, _> =
+            self.old.hosts.iter().map(|host| (&host.host, shown(host, self.old))).collect();
+        let pairs = self.new.hosts.iter().zip(&self.current.hosts);
+        let changed = pairs.filter(|(new, _)| old.remove(&new.host) != Some(shown(new, self.new)));
+        let hosts = changed.map(|(_, current)| current.clone()).collect();
+        hosts::lines(&ServiceStatus { hosts, ..self.current.clone() }, self.options, text);
+        for host in old.keys() {
+            let _ = writeln!(text, "  {host}  removed");
+        }
+    }
+
+    fn holds(&self, text: &mut String) {
+        let mut ended = only_in(&self.old.holds, &self.new.holds, |hold| (&hold.name, &hold.host));
+        ended.retain(Hold::waits_for_person);
+        for group in hold_groups(&ended) {
+            let _ = writeln!(text, "  {} {}", self.options.paint.good("ended:"), holds::reason(&group));
+        }
+        let begun =
+            only_in(&self.current.holds, &self.old.holds, |hold| (&hold.text, hold.waits_for_person()));
+        holds::lines(&begun, RenderOptions { detailed: false, ..self.options }, text);
+    }
+}
+
+fn only_in<'a, K: Ord>(holds: &'a [Hold], others: &'a [Hold], key: impl Fn(&'a Hold) -> K) -> Vec<Hold> {
+    let known: BTreeSet<K> = others.iter().map(&key).collect();
+    holds.iter().filter(|hold| !known.contains(&key(hold))).cloned().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_countdown_is_not_a_change_but_another_number_is() {
+        for left in ["1m 5s", "59s", "1s 400ms", "250ms"] {
+            assert_eq!(
+                without_durations(&format!("status 503; retrying in {left}")),
+                "status 503; retrying in"
+            );
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! A host's instructions: the only part of the replicated state that the host acts on.
+
+mod derive;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Fence, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
+    fleet::{Availability, Operator, Order, Overlap, PhaseKind, Task},
+    signature::Signature,
+    system::SystemAssignment,
+};
+
+/// The instructions for one host.
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
+pub struct Assignment {
+    /// The revision that this was derived from. A host rejects an assignment older than the newest it has seen.
+    pub revision: Revision,
+    /// Whether the host is enrolled. If not, it must enrol again.
+    pub enrolled: bool,
+    /// The agent process that last enrolled the host; empty if the sender does not know. If this is not the current
+    /// process, a delayed enrolment has overwritten the current one, and the host enrols again.
+    #[serde(default)]
+    pub introduced_by: String,
+    /// The id of the host's state directory. The assignment does not apply to a host with the same name and another id.
+    #[serde(default)]
+    pub state: Option<String>,
+    /// Completed releases of the host's services that are not quarantined. Garbage collection removes these last.
+    /// Empty if sent by an older agent.
+    #[serde(default)]
+    pub completed: BTreeSet<ReleaseId>,
+    /// Releases to copy from other hosts in the background, so that they outlive those hosts. No rollout waits for them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub spares: Vec<(ServiceName, Release)>,
+    /// The services for which no `before_migrate` is recorded for this host. Always empty below fleet level 3.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub without_backup: BTreeSet<ServiceName>,
+    /// The non-zero schema floors of the host's services.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub floors: BTreeMap<ServiceName, u32>,
+    /// The fleet level, from level 3 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub level: u32,
+    /// Present if the fleet has recorded that the host takes system releases.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<SystemAssignment>,
+    /// One entry for each declared service, including `@system`.
+    pub services: BTreeMap<ServiceName, ServiceAssignment>,
+}
+
+/// The instructions for one service on one host.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ServiceAssignment {
+    /// Releases to stage.
+    pub stage: Vec<Release>,
+    /// Releases to protect from garbage collection. Covers all of the host's services, because they share one store.
+    pub keep: BTreeSet<ReleaseId>,
+    /// The migration to run, if this host has the lock for it.
+    pub migrate: Option<MigrationGrant>,
+    /// The change to make, if this host has a slot.
+    pub change: Option<ChangeGrant>,
+    /// A system change holds the service's slot.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held_by_system: bool,
+    /// The host's current release, as recorded by the fleet.
+    pub current: Option<Release>,
+    /// An operator has drained the host or stopped the service. The host may still be waiting for its slot.
+    #[serde(default)]
+    pub parked: bool,
+    /// The operator who drained the host. Older agents omit this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub parked_by: Option<Operator>,
+    /// The operator who excluded the host. Older agents omit this.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub excluded_by: Option<Operator>,
+    /// The host's availability, as recorded by the fleet.
+    pub availability: Availability,
+    /// The host's staged releases, as recorded by the fleet.
+    pub staged: BTreeSet<ReleaseId>,
+    /// The policy settings that apply to hosts, such as timeouts.
+    pub policy: Policy,
+    /// Signatures of the releases that are still to be staged here.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub signatures: BTreeMap<ReleaseId, Vec<Signature>>,
+    /// The host's overlap state, as recorded by the fleet. `None` if the fleet level does not support overlaps.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overlap: Option<Overlap>,
+}
+
+/// Permission to run a release's migration.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MigrationGrant {
+    pub fence: Fence,
+    pub release: Release,
+    /// Whether the host has reported that the program started.
+    pub started: bool,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub step: TaskStep,
+}
+
+/// A program to run under the migration lock, with its parameters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct TaskStep {
+    pub task: Task,
+    /// Whether the host's `before_migrate` has just succeeded. A host with that hook requires this to migrate or contract.
+    pub backed_up: bool,
+    /// For a backup: whether the program after it will raise the floor.
+    pub raises_floor: bool,
+}
+
+/// Permission to leave service for one change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeGrant {
+    pub fence: Fence,
+    pub rollout: Option<RolloutId>,
+    /// The target release. `None` stops the service.
+    pub to: Option<Release>,
+    /// The release to revert to on failure. `None` leaves the service down.
+    pub from: Option<Release>,
+    /// Whether `from` may be restarted. False if it is quarantined or below the schema floor.
+    pub fallback: bool,
+    /// Leave service, and stay out until this flag is cleared.
+    pub park: bool,
+    /// Revert any part of the change that has been made.
+    pub revert: bool,
+    /// The last reported phase.
+    pub phase: PhaseKind,
+    #[serde(default, skip_serializing_if = "Order::replaces")]
+    pub order: Order,
+    /// This is the service's first overlap on this port. The change completes only after the old process has exited.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub first_overlap: bool,
+}
+
+impl Assignment {
+    /// Whether the release is below the service's schema floor. A drained host can still have such a release.
+    #[must_use]
+    pub fn is_below_floor(&self, service: &ServiceName, release: &Release) -> bool {
+        self.floors.get(service).is_some_and(|floor| release.generation() < *floor)
+    }
+
+    /// Whether the release meets the floor. `None` for an idle service without a leader, whose floor may have risen.
+    #[must_use]
+    pub fn meets_floor(&self, service: &ServiceName, release: &Release, is_idle: bool) -> Option<bool> {
+        (self.enrolled || !is_idle).then(|| !self.is_below_floor(service, release))
+    }
+
+    /// Whether the host must enrol again, after agent process `by` enrolled it at revision `since`. True if the host is
+    /// unknown, or a delayed enrolment from an earlier process has won. Assignments older than `since` are ignored.
+    #[must_use]
+    pub fn needs_enrolment(&self, by: &str, since: Revision) -> bool {
+        let is_overwritten = !self.introduced_by.is_empty() && self.introduced_by != by;
+        since <= self.revision && (!self.enrolled || is_overwritten)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::super::{
+        Step,
+        tests::{Lab, h, id, web},
+    };
+    use super::*;
+
+    fn of(lab: &Lab) -> (BTreeSet<ReleaseId>, BTreeSet<ReleaseId>) {
+        let assignment = lab.fleet.assignment(&h(1));
+        (assignment.services[&web()].keep.clone(), assignment.completed)
+    }
+
+    #[test]
+    fn a_step_of_one_host_concerns_no_other() {
+        let mut lab = Lab::serving(3);
+        lab.staged("b");
+        lab.wave(&[1, 2, 3]);
+        let before = lab.fleet.clone();
+        lab.grant(2).unwrap();
+        lab.begins(2);
+        lab.enrol(4);
+        assert_eq!(lab.fleet.reassigned_since(&before), [&h(2), &h(4)].into());
+    }
+
+    #[test]
+    fn the_last_two_that_completed_are_kept_whatever_failed_since() {
+        let mut lab = Lab::serving(1);
+        lab.completes("b");
+        lab.completes("c");
+        for bad in ["x", "y"] {
+            lab.staged(bad);
+            lab.wave(&[1]);
+            lab.grant(1).unwrap();
+            lab.begins(1);
+            assert_eq!(of(&lab).0, [id("b"), id("c"), id(bad)].into(), "while {bad} is rolled out");
+            lab.fails(1);
+            lab.reverts(1);
+            let rollout = lab.active();
+            lab.step(Step::Complete { rollout }).unwrap();
+        }
+        let (keep, completed) = of(&lab);
+        assert!(keep.is_superset(&[id("b"), id("c")].into()) && !keep.contains(&id("x")), "{keep:?}");
+        assert_eq!(completed, [id("a"), id("b"), id("c")].into(), "what failed goes before them");
+    }
+
+    #[test]
+    fn what_one_service_collects_is_never_what_another_one_needs() {
+        let mut lab = Lab::serving(1);
+        let api: ServiceName = "api".parse().unwrap();
+        let mut fleet = lab.fleet.clone();
+        let service = fleet.services[&web()].clone();
+        fleet.services.insert(api.clone(), service);
+        let host = Arc::make_mut(fleet.hosts.get_mut(&h(1)).unwrap());
+        host.services.insert(api.clone(), host.services[&web()].clone());
+        lab.fleet = fleet;
+        for name in ["b", "c", "d"] {
+            lab.completes(name);
+        }
+        let keep = &lab.fleet.assignment(&h(1)).services[&web()].keep;
+        assert!(keep.contains(&id("a")), "api runs it: {keep:?}");
+        assert!(!keep.contains(&id("b")), "nobody does: {keep:?}");
+    }
+}

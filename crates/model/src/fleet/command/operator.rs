@@ -1,0 +1,109 @@
+//! The identity behind a request.
+
+use std::{fmt, net::IpAddr};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    HostId,
+    fleet::{Basis, Rights, Ticket},
+    termination::Initiator,
+};
+
+/// The person or job that made a request, and the reason given.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Operator {
+    /// The self-reported name of a person or CI job.
+    pub name: String,
+    /// May be empty, unless the request requires a reason.
+    pub reason: String,
+    /// The authenticated caller. Stored from fleet level 2 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub caller: Option<Box<Caller>>,
+    /// The request's precondition, if any. Present in the log, but not stored in the state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub basis: Option<Basis>,
+    /// The caller's rights over gates. Present in the log, but not stored in the state.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub rights: Rights,
+}
+
+impl Operator {
+    /// An operator with an unverified name.
+    #[must_use]
+    pub fn new(name: impl Into<String>, reason: impl Into<String>) -> Self {
+        Self {
+            name: name.into(),
+            reason: reason.into(),
+            caller: None,
+            basis: None,
+            rights: Rights::default(),
+        }
+    }
+
+    /// The verified caller, followed by the self-reported name if that differs.
+    #[must_use]
+    pub fn attribution(&self) -> String {
+        let typed = &self.name;
+        let Some(Caller { known_by, name, .. }) = self.caller.as_deref() else { return typed.clone() };
+        let verified = match known_by.as_str() {
+            // An agent is trusted to act for its cloud provider or a channel. Any other name is unverified.
+            "agent" if Initiator::of(self).is_some() || typed.starts_with("channel ") => {
+                return typed.clone();
+            }
+            "agent" => format!("the agent of {name}"),
+            "loopback" => format!("a user on {name}"),
+            _ => name.clone(),
+        };
+        if typed.is_empty() || *typed == verified { verified } else { format!("{verified} (as {typed})") }
+    }
+}
+
+/// The identity of a caller, as established by the agent that received the call.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Caller {
+    /// The authentication method. Unrecognized values are preserved and displayed unchanged.
+    pub known_by: String,
+    /// The name under that method.
+    pub name: String,
+    /// The ticket of a signed call. Present in the log, but not stored in the state.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ticket: Option<Ticket>,
+}
+
+impl Caller {
+    #[must_use]
+    pub fn new(known_by: &str, name: impl Into<String>) -> Self {
+        Self { known_by: known_by.into(), name: name.into(), ticket: None }
+    }
+
+    /// A program on this host.
+    #[must_use]
+    pub fn on(host: &HostId) -> Self {
+        Self::new("loopback", host.to_string())
+    }
+
+    /// An unauthenticated caller, identified only by its address.
+    #[must_use]
+    pub fn at(address: IpAddr) -> Self {
+        Self::new("address", address.to_string())
+    }
+
+    /// The host's agent, acting on its own behalf.
+    #[must_use]
+    pub fn agent(host: &HostId) -> Self {
+        Self::new("agent", host.to_string())
+    }
+}
+
+impl fmt::Display for Caller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { known_by, name, .. } = self;
+        match known_by.as_str() {
+            "loopback" => write!(f, "on {name}"),
+            "address" => write!(f, "from {name}"),
+            "agent" => write!(f, "the agent of {name}"),
+            _ => write!(f, "{known_by} {name}"),
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! The replicated record of each host, and the commands that change its membership and availability.
+
+mod availability;
+mod departure;
+pub(super) mod enrolment;
+mod exclusion;
+mod maintenance;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+    net::SocketAddr,
+};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Release, ReleaseId, Revision, ServiceName,
+    fleet::{Change, Evidence, Failure, Operator, Overlap},
+    system::SystemAssignment,
+};
+
+/// A summary of a host's configuration for one service, used to report differences between hosts.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Declaration {
+    /// Port of the service; 0 if it has none.
+    pub port: u16,
+    /// A description of the probe. `None` if a running process counts as healthy.
+    pub probe: Option<String>,
+    /// A description of the load balancer. `None` for a headless service.
+    pub balancer: Option<String>,
+    /// The address of the service's channel, if any. Hosts may temporarily disagree on it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub channel: Option<String>,
+    /// Whether the host has `before_migrate`. It is recorded from fleet level 3 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub backs_up: bool,
+}
+
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct Host {
+    /// The id of the host's state directory.
+    pub state: String,
+    /// The agent's listen address.
+    pub address: SocketAddr,
+    /// The host's failure domain.
+    pub zone: Option<String>,
+    /// The revision of the host's first enrolment.
+    pub enrolled: Revision,
+    /// The agent process that last enrolled the host.
+    #[serde(default)]
+    pub introduced_by: String,
+    /// The highest fleet level that the agent supports.
+    pub level: u32,
+    /// Set once the host is terminated or removed. The record remains as a tombstone.
+    pub departed: Option<Evidence>,
+    /// The declared services. Boxed, because a `BTreeMap` node allocates room for eleven values.
+    pub services: BTreeMap<ServiceName, Box<HostService>>,
+}
+
+/// One service on one host.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct HostService {
+    pub declaration: Declaration,
+    /// The release that last passed its soak here. `None` if the host runs no release.
+    pub current: Option<Release>,
+    /// The change in progress. The host holds a slot while this is set.
+    pub change: Option<Change>,
+    /// The last reported availability.
+    pub availability: Availability,
+    /// Whether the host has been in service. Only then does it count toward capacity (P1).
+    pub counted: bool,
+    /// The operator who excluded the host.
+    pub excluded: Option<Operator>,
+    /// The operator who drained the host.
+    pub parked: Option<Operator>,
+    pub staged: BTreeSet<ReleaseId>,
+    /// The last staging error, by release.
+    pub stage_trouble: BTreeMap<ReleaseId, String>,
+    /// The last release that failed here. It is not retried automatically.
+    pub failed: Option<(ReleaseId, Failure)>,
+    /// The number of consecutive changes abandoned because of infrastructure failures.
+    pub abandoned: u32,
+    /// The reason for the last abandoned change.
+    pub abandoned_reason: Option<String>,
+    /// The reason why the host is out of service.
+    pub out_reason: Option<String>,
+    /// The number of consecutive reverts caused by infrastructure failures. Each one restarts the service.
+    #[serde(default)]
+    pub setbacks: u32,
+    #[serde(default, skip_serializing_if = "Overlap::is_none")]
+    pub overlap: Overlap,
+    /// For `@system`: the host's state, and the terms of its last grant.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub system: Option<Box<SystemAssignment>>,
+}
+
+impl HostService {
+    /// The initial state of a newly declared service.
+    #[must_use]
+    pub fn new(declaration: Declaration) -> Self {
+        Self {
+            declaration,
+            current: None,
+            change: None,
+            availability: Availability::Out,
+            counted: false,
+            excluded: None,
+            parked: None,
+            staged: BTreeSet::new(),
+            stage_trouble: BTreeMap::new(),
+            failed: None,
+            abandoned: 0,
+            abandoned_reason: None,
+            out_reason: None,
+            setbacks: 0,
+            overlap: Overlap::default(),
+            system: None,
+        }
+    }
+
+    #[must_use]
+    pub fn current_id(&self) -> Option<&ReleaseId> {
+        self.current.as_ref().map(|release| &release.id)
+    }
+
+    /// Whether P1 counts this host.
+    #[must_use]
+    pub fn counts_toward_capacity(&self) -> bool {
+        self.counted && self.excluded.is_none()
+    }
+
+    /// Whether P1 treats the host as unavailable: it is not in service, or holds a slot.
+    #[must_use]
+    pub fn is_out(&self) -> bool {
+        self.availability != Availability::In || self.change.is_some()
+    }
+}
+
+/// Whether a host is in service. Silent and unknown count as out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Availability {
+    In,
+    Out,
+    /// The host is silent.
+    Unknown,
+}
+
+impl fmt::Display for Availability {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::In => "in",
+            Self::Out => "out",
+            Self::Unknown => "unknown",
+        })
+    }
+}

@@ -1,0 +1,169 @@
+//! Turns the content of a release channel into a push.
+//!
+//! Guarantees: each change of a channel is handled once, across polls and leader changes, so it never overrides a
+//! later request.
+//! Out of scope: polling the channel.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Release, ReleaseId, Revision,
+    fleet::{
+        EventKind, LEVEL_3, Operator, Provenance, PushOptions, Refusal, Reply, Rollout, RolloutKind,
+        context::ServiceContext, rollout::push::Push,
+    },
+};
+
+/// The number of channels tracked per service. Hosts can disagree on the channel during a configuration change.
+pub const CHANNELS_KEPT: usize = 4;
+
+/// A channel's last content, and the result of handling it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChannelState {
+    /// A fingerprint of the channel's content.
+    pub mark: String,
+    /// The revision that recorded this content.
+    pub at: Revision,
+    /// The release that the content names, if it could be resolved.
+    pub release: Option<ReleaseId>,
+    /// The reason why the release was not pushed.
+    pub refused: Option<String>,
+    /// The content may be retried, for example because its release is not published yet.
+    pub open: bool,
+    /// While `open` is set: the fingerprint of the last content that was fully handled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub answered: Option<String>,
+}
+
+/// The result of resolving a channel's content.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Found {
+    Release {
+        release: Release,
+        #[serde(default, skip_serializing_if = "Provenance::is_empty")]
+        provenance: Provenance,
+    },
+    /// The content does not name a usable release.
+    Unfit { reason: String },
+}
+
+/// The result of one poll of a channel.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+pub struct ChannelReading {
+    /// The channel's address.
+    pub channel: String,
+    /// The stored fingerprint at the time of the poll. If that has changed since, this reading is stale.
+    pub before: Option<String>,
+    /// A fingerprint of the channel's content.
+    pub mark: String,
+    pub found: Found,
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn follow_channel(
+        &mut self,
+        reading: &ChannelReading,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        let known = self.service.channels.get(&reading.channel);
+        let same = known.filter(|state| state.mark == reading.mark);
+        if let Some(state) = same {
+            let is_superseded = self.has_request_since(state.at);
+            if !state.open || matches!(reading.found, Found::Unfit { .. }) {
+                return Ok(Reply::Done);
+            }
+            if is_superseded {
+                // A newer request takes precedence over this content.
+                let reason = "something else was asked for before it could be pushed".to_owned();
+                self.refuse(reading, reason, false);
+                return Ok(Reply::Done);
+            }
+        } else if known.map(|state| &state.mark) != reading.before.as_ref() {
+            let text = |mark: Option<&String>| mark.cloned().unwrap_or_else(|| "nothing".to_owned());
+            return Err(Refusal::Outdated {
+                assumed: format!("{} said {}", reading.channel, text(reading.before.as_ref())),
+                actual: text(known.map(|state| &state.mark)),
+            });
+        }
+        let refused_before = same.and_then(|state| state.refused.clone());
+        let is_unchanged = known.is_some_and(|state| state.answered.as_ref() == Some(&reading.mark));
+        match &reading.found {
+            // The previous content is back, for example after an error page. Pushing it again could undo a rollback.
+            _ if is_unchanged => {
+                self.record_reading(reading, None, false);
+                self.touch();
+                Ok(Reply::Done)
+            }
+            Found::Release { release, provenance } => match self.push(&Push {
+                release,
+                policy: None,
+                provenance,
+                options: &PushOptions::default(),
+                by,
+            }) {
+                Ok(reply) => {
+                    self.record_reading(reading, None, false);
+                    Ok(reply)
+                }
+                // The incompatible release may be replaced soon, so keep retrying.
+                Err(refusal @ Refusal::NotTolerated { .. }) => {
+                    if refused_before != Some(refusal.to_string()) {
+                        self.refuse(reading, refusal.to_string(), true);
+                    }
+                    Ok(Reply::Done)
+                }
+                Err(
+                    refusal @ (Refusal::Quarantined { .. } | Refusal::BelowFloor { .. } | Refusal::NotNow(_)),
+                ) => {
+                    self.refuse(reading, refusal.to_string(), false);
+                    Ok(Reply::Done)
+                }
+                Err(refusal) => Err(refusal),
+            },
+            Found::Unfit { reason } => {
+                self.refuse(reading, reason.clone(), true);
+                Ok(Reply::Done)
+            }
+        }
+    }
+
+    /// Whether a rollout was requested after revision `at`. Automatic rollbacks do not count.
+    fn has_request_since(&self, at: Revision) -> bool {
+        let asked =
+            |rollout: &Rollout| !matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. });
+        self.service.rollouts.iter().any(|(id, rollout)| at.0 < id.0 && asked(rollout))
+    }
+
+    fn refuse(&mut self, reading: &ChannelReading, reason: String, open: bool) {
+        let channel = reading.channel.clone();
+        self.emit(None, None, EventKind::ChannelRefused { channel, reason: reason.clone() });
+        self.record_reading(reading, Some(reason), open);
+    }
+
+    /// Stores a reading, and evicts the least recently updated channels above the limit.
+    fn record_reading(&mut self, reading: &ChannelReading, refused: Option<String>, open: bool) {
+        let release = match &reading.found {
+            Found::Release { release, .. } => Some(release.id.clone()),
+            Found::Unfit { .. } => None,
+        };
+        let channels = &mut self.service.channels;
+        let before = channels.get(&reading.channel).filter(|_| open && LEVEL_3 <= self.level);
+        let answered =
+            before.and_then(|it| if it.open { it.answered.clone() } else { Some(it.mark.clone()) });
+        let state = ChannelState {
+            mark: reading.mark.clone(),
+            at: self.writer.revision,
+            release,
+            refused,
+            open,
+            answered,
+        };
+        channels.insert(reading.channel.clone(), state);
+        while CHANNELS_KEPT < channels.len() {
+            let oldest =
+                channels.iter().min_by_key(|(_, state)| state.at).map(|(channel, _)| channel.clone());
+            oldest.and_then(|oldest| channels.remove(&oldest));
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! Accepts or refuses a push.
+
+use serde::{Deserialize, Serialize};
+
+use super::admission::{Admission, Claim};
+use crate::{
+    Policy, Release, RolloutId, ServiceName,
+    fleet::{
+        Downtime, Operator, Provenance, Refusal, Reply, RolloutKind, context::ServiceContext,
+        database::per_host_refusal,
+    },
+    policy::MigratePer,
+};
+
+/// The options of a push that need fleet level 3.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct PushOptions {
+    /// Further services that get the release after the first, in this order.
+    pub also: Vec<ServiceName>,
+    /// Stop all hosts before the migration.
+    pub downtime: bool,
+}
+
+/// The arguments of a push.
+pub(in crate::fleet) struct Push<'a> {
+    pub(in crate::fleet) release: &'a Release,
+    pub(in crate::fleet) policy: Option<&'a Policy>,
+    pub(in crate::fleet) provenance: &'a Provenance,
+    pub(in crate::fleet) options: &'a PushOptions,
+    pub(in crate::fleet) by: &'a Operator,
+}
+
+impl ServiceContext<'_> {
+    /// Runs atomically, because the new policy is applied before the database checks, and a refusal must undo it.
+    pub(in crate::fleet) fn push(&mut self, push: &Push<'_>) -> Result<Reply, Refusal> {
+        self.atomically(|context| {
+            let names: Vec<ServiceName> =
+                [context.name].into_iter().chain(&push.options.also).cloned().collect();
+            for (at, name) in names.iter().enumerate() {
+                if names[..at].contains(name) {
+                    return Err(Refusal::NotNow(format!("{name} is named twice")));
+                }
+                context.switch_to(name, |context| context.prepare_push(push))??;
+            }
+            // One migration for several services means that they have one database.
+            for name in
+                push.options.also.iter().filter(|_| push.release.migrates || 0 < push.release.generation())
+            {
+                context.share_with(name)?;
+            }
+            match context.find_joinable(push, &names)? {
+                Some(rollout) => Ok(Reply::Joined(rollout)),
+                None => context.accept(push, &names).map(Reply::Accepted),
+            }
+        })
+    }
+
+    fn prepare_push(&mut self, Push { release, policy, options, by, .. }: &Push<'_>) -> Result<(), Refusal> {
+        self.start_if_restored(Some(release), by)?;
+        if self.members().next().is_none() {
+            return Err(Refusal::UnknownService { service: self.name.clone(), declared: Vec::new() });
+        }
+        if let Some(quarantine) = self.service.quarantine.get(&release.id) {
+            return Err(Refusal::Quarantined {
+                release: release.id.clone(),
+                reason: quarantine.reason.clone(),
+            });
+        }
+        if release.generation() < release.tolerates() {
+            return Err(Refusal::NotNow(format!(
+                "[schema] tolerates is {}, which is above generation {}",
+                release.tolerates(),
+                release.generation()
+            )));
+        }
+        if let Some(policy) = policy {
+            self.set_policy(policy, by)?;
+        }
+        let needs_one_migration =
+            0 < release.generation() || (release.migrates && !crate::is_default(*options));
+        if needs_one_migration
+            && [self.service.policy.migrate, self.service.migrates_per(release)].contains(&MigratePer::Host)
+        {
+            return Err(per_host_refusal(self.name));
+        }
+        Ok(())
+    }
+
+    /// Finds an existing rollout that this push can join.
+    fn find_joinable(
+        &mut self,
+        push: &Push<'_>,
+        names: &[ServiceName],
+    ) -> Result<Option<RolloutId>, Refusal> {
+        let mut found = Vec::new();
+        for name in names {
+            let moving = |context: &mut Self| {
+                context.check_floor(push.release).map(|()| context.existing_rollout_to(push.release))
+            };
+            found.push(self.switch_to(name, moving)??);
+        }
+        let Some(id) = found[0].filter(|_| found.iter().all(|other| *other == found[0])) else {
+            return Ok(None);
+        };
+        let target = self.service.rollouts.get(&id).and_then(|it| it.target.as_ref());
+        if push.release.schema.is_some() && target.is_some_and(|it| it.schema != push.release.schema) {
+            return Err(Refusal::NotNow(format!(
+                "{id} ignored this release's deployinator.toml; change the release so that it gets a new id, and push that"
+            )));
+        }
+        if push.options.downtime && self.rollout(id).is_ok_and(|open| !open.downtime.requested) {
+            return Err(Refusal::Busy {
+                rollout: id,
+                phase: "deploying this release without downtime".into(),
+            });
+        }
+        Ok(Some(id))
+    }
+
+    fn accept(&mut self, push: &Push<'_>, names: &[ServiceName]) -> Result<RolloutId, Refusal> {
+        let (view, release, forced) = (self.view(), push.release, push.options.downtime);
+        let will_migrate =
+            self.service.will_migrate(release) && self.service.migrates_per(release) == MigratePer::Fleet;
+        // A partner's policy counts too, or the first of two separate pushes would migrate while that partner serves.
+        let by_policy = view.sharing().any(|(_, it)| it.policy.downtime);
+        let downtime =
+            Downtime { requested: forced || (by_policy && will_migrate), forced, ..Downtime::default() };
+        self.check_no_contract_skipped(release)?;
+        if will_migrate || !release.migrates {
+            self.check_tolerated(release, if downtime.requested { names } else { &[] })?;
+        }
+        let (joint, claim) =
+            if names.len() == 1 { (&[][..], Claim::Push) } else { (names, Claim::JointPush) };
+        // Decide for all services first: replacing one rollout of a joint push changes the answer for the others.
+        let displaced =
+            names.iter().map(|name| self.switch_to(name, |context| context.displaced_by(claim))?);
+        let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;
+        let begin = |context: &mut Self, displaced| {
+            let id = context.enqueue(release.clone(), RolloutKind::Push, push.by);
+            let rollout = context.rollout_mut(id)?;
+            (rollout.provenance, rollout.downtime, rollout.joint) =
+                (push.provenance.clone(), downtime, joint.to_vec());
+            if let Some(older) = displaced {
+                context.supersede(older, id);
+            }
+            Ok::<_, Refusal>(id)
+        };
+        let id = begin(self, displaced[0])?;
+        for (name, displaced) in names.iter().zip(displaced).skip(1) {
+            self.switch_to(name, |context| begin(context, displaced))??;
+        }
+        Ok(id)
+    }
+
+    /// The active rollout, if a new push replaces it without staging first.
+    fn displaced_by(&self, claim: Claim) -> Result<Option<RolloutId>, Refusal> {
+        let Some(active) = self.service.active() else { return Ok(None) };
+        match self.view().admit(active, claim) {
+            Admission::Now => Ok(Some(active.id)),
+            Admission::AfterStaging | Admission::Queue => Ok(None),
+            Admission::Refuse(refusal) => Err(refusal),
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! The queue behind the active rollout. It holds one rollout, which waits for the active one or supersedes it.
+
+use super::admission::{Admission, Claim};
+use crate::{
+    Release, RolloutId,
+    fleet::{
+        EventKind, Fleet, LEVEL_3, Operator, Outcome, PartState, Refusal, RolloutKind, RolloutPhase,
+        context::{EventWriter, ServiceContext},
+    },
+};
+
+impl ServiceContext<'_> {
+    /// The rollout that already targets this release: queued, active, or completed with no host left to update.
+    pub(super) fn existing_rollout_to(&self, release: &Release) -> Option<RolloutId> {
+        let same = |other: Option<&Release>| other.is_some_and(|other| other.id == release.id);
+        let waiting = self.service.next().filter(|next| same(next.target.as_ref()));
+        if let Some(next) = waiting {
+            return Some(next.id);
+        }
+        let Some(active) = self.service.active() else {
+            let all_on_target = self.members().all(|(_, here)| {
+                (same(here.current.as_ref()) && !here.needs_repair(false)) || here.excluded.is_some()
+            });
+            let mut completed = self.service.rollouts.values().rev();
+            let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;
+            return (all_on_target
+                && !self.service.is_migration_undone(release)
+                && same(last.target.as_ref()))
+            .then_some(last.id);
+        };
+        let moving = !active.is_rollback() && self.service.next.is_none();
+        (moving && same(active.target.as_ref())).then_some(active.id)
+    }
+
+    /// Creates a rollout, which becomes active or is queued. A queued rollout replaces any older one in the queue, and
+    /// starts staging if it may supersede the active one.
+    pub(super) fn enqueue(&mut self, release: Release, kind: RolloutKind, by: &Operator) -> RolloutId {
+        let stages = self.view().may_stage_next();
+        let phase = if stages { RolloutPhase::Staging } else { RolloutPhase::Queued };
+        let id = self.begin(Some(release), kind, by, phase);
+        if self.service.active.is_none() {
+            self.service.active = Some(id);
+        } else if let Some(older) = self.service.next.replace(id) {
+            self.finish(older, &Outcome::Superseded { by: id });
+        }
+        id
+    }
+
+    /// Lets the queued rollout start staging once it may supersede the active one.
+    pub(in crate::fleet) fn start_staging_next(&mut self) {
+        let queued =
+            self.service.next().filter(|next| next.phase == RolloutPhase::Queued).map(|next| next.id);
+        if let Some(next) = queued.filter(|_| self.view().may_stage_next())
+            && let Ok(rollout) = self.rollout_mut(next)
+        {
+            rollout.phase = RolloutPhase::Staging;
+            // Restart the staging timeout. Time spent before the rollout was queued does not count.
+            rollout.elapsed.clear();
+            self.emit(Some(next), None, EventKind::RolloutMoved { phase: RolloutPhase::Staging });
+        }
+    }
+
+    /// Makes the queued rollout active, and recomputes its hosts and its previous release.
+    pub(super) fn promote_next(&mut self) {
+        let Some(id) = self.service.next.take() else { return };
+        self.service.active = Some(id);
+        let before = self.service.last_completed().cloned();
+        let Ok(rollout) = self.rollout(id) else { return };
+        let (target, kind, queued) =
+            (rollout.target.clone(), rollout.kind, rollout.phase == RolloutPhase::Queued);
+        let parts = self.initial_parts(target.as_ref(), kind);
+        if let Ok(rollout) = self.rollout_mut(id) {
+            rollout.before = before;
+            rollout.parts = parts;
+            if queued {
+                rollout.elapsed.clear();
+            }
+        }
+        if queued {
+            self.set_phase(id, RolloutPhase::Staging);
+        }
+        self.touch();
+    }
+
+    /// Ends the rollout `old`, and passes its stopped hosts on to `new`.
+    pub(super) fn supersede(&mut self, old: RolloutId, new: RolloutId) {
+        self.inherit_downtime(old, new);
+        self.finish(old, &Outcome::Superseded { by: new });
+    }
+
+    /// Replaces the active rollout with a newer, fully staged push. Changes in progress finish, and no others start.
+    pub(super) fn take_over(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        let active = self.service.active.ok_or(Refusal::NoRollout)?;
+        let current = self.rollout(active)?;
+        if self.service.next != Some(id) {
+            return Err(Refusal::Busy { rollout: active, phase: current.phase.to_string() });
+        }
+        self.check_claim(current, Claim::Staged)?;
+        // Add no hosts, because staging was checked only for the current ones. Recompute their states, since the old
+        // rollout may have changed them after the push.
+        self.service.next = None;
+        self.service.active = Some(id);
+        self.supersede(active, id);
+        self.reset_setbacks();
+        let rollout = self.rollout(id)?;
+        let mut now = self.initial_parts(rollout.target.as_ref(), rollout.kind);
+        let drops_absent = LEVEL_3 <= self.level;
+        for (host, part) in &mut self.rollout_mut(id)?.parts {
+            if let Some(now) = now.remove(host).filter(|_| part.state != PartState::Dropped) {
+                *part = now;
+            } else if drops_absent {
+                // An excluded or drained host may no longer run the release that it had at the push.
+                part.state = PartState::Dropped;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Fleet {
+    /// Keeps `rollback --to` from waiting behind a gated push. Runs after each command, because a freeze, a policy or a
+    /// `resume` can come later than the rollback.
+    pub(in crate::fleet) fn unblock_queued_rollbacks(&mut self, writer: &mut EventWriter) {
+        let blocked = self.services.iter().filter_map(|(name, service)| {
+            let (active, rollback) =
+                (service.active()?, service.next().filter(|next| service.is_exempt(next))?);
+            let admission = self.view(name, service).admit(active, Claim::QueuedRollback);
+            (admission == Admission::Now).then(|| (name.clone(), active.id, rollback.id))
+        });
+        for (name, active, rollback) in blocked.collect::<Vec<_>>() {
+            if let Ok(mut context) = self.context(&name, writer) {
+                context.supersede(active, rollback);
+            }
+        }
+    }
+}

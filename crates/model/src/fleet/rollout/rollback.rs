@@ -1,0 +1,92 @@
+//! Starts rollbacks: on request, or after a rollout has failed or was aborted.
+
+use std::sync::Arc;
+
+use crate::{
+    HostId, Release, RolloutId,
+    fleet::{
+        Host, LEVEL_3, Operator, Outcome, PartState, PhaseKind, Refusal, Reply, RolloutKind, RolloutPhase,
+        context::ServiceContext,
+    },
+};
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn request_rollback(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        if let Some(active) = self.service.active() {
+            let id = active.id;
+            // Aborting a manual rollback would roll forward again.
+            if active.is_rollback() || (LEVEL_3 <= self.level && active.kind == RolloutKind::Rollback) {
+                return Ok(Reply::Joined(id));
+            }
+            self.for_joint(id, |context| context.check_may_roll_back(id))?;
+            // Abort the queued push too, or it would start after this newer request.
+            if let Some(next) = self.service.next {
+                self.finish(next, &Outcome::Aborted);
+            }
+            self.abort(false, by)?;
+            return Ok(Reply::Accepted(self.service.active.unwrap_or(id)));
+        }
+        let present = self.service.last_completed().map(|release| release.id.clone());
+        let mut earlier = self.service.completed.iter().rev();
+        let fits = |release: &&Release| {
+            Some(&release.id) != present.as_ref() && !self.service.quarantine.contains_key(&release.id)
+        };
+        let release = earlier.find(fits).cloned().ok_or(Refusal::NothingBefore)?;
+        self.check_floor(&release)?;
+        Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Rollback, by)))
+    }
+
+    /// Starts the rollback of a failed or aborted rollout. It skips staging, because the previous release is pinned.
+    pub(in crate::fleet) fn roll_back(&mut self, id: RolloutId, aborted: bool, by: &Operator) {
+        self.revoke_unstarted(id);
+        let Ok(rollout) = self.rollout(id) else { return };
+        let before = rollout.before.clone();
+        self.request_reverts(id);
+        let kind = RolloutKind::RollbackOf { rollout: id, aborted };
+        let rollback = self.begin(before, kind, by, RolloutPhase::Rolling);
+        self.inherit_downtime(id, rollback);
+        self.set_phase(id, RolloutPhase::RollingBack { by: rollback });
+        self.service.active = Some(rollback);
+        if let Some(next) = self.service.next {
+            // A rollback is never superseded, so the queued push must wait.
+            self.set_phase(next, RolloutPhase::Queued);
+        }
+    }
+
+    /// Tells hosts with a change in progress for this rollout to revert.
+    fn request_reverts(&mut self, id: RolloutId) {
+        let name = self.name;
+        let busy = |record: &&mut Arc<Host>| {
+            let change = record.services.get(name).and_then(|here| here.change.as_ref());
+            change.is_some_and(|change| change.purpose.rollout() == Some(id))
+        };
+        for record in self.hosts.values_mut().filter(busy) {
+            let change = Arc::make_mut(record).services.get_mut(name).and_then(|here| here.change.as_mut());
+            if let Some(change) = change {
+                change.revert =
+                    !matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck | PhaseKind::Aborting);
+            }
+        }
+    }
+
+    /// Adds a host to the active rollback if it runs the bad release, or has a change in progress. Otherwise the rollback
+    /// would report success while that release still serves (P12). This covers hosts that are admitted or included, and
+    /// hosts that finished a change after their slot was broken.
+    pub(in crate::fleet) fn add_to_rollback(&mut self, host: &HostId) {
+        let Some(rollout) = self.service.active() else { return };
+        let takes_part = rollout.parts.get(host).is_some_and(|part| part.state != PartState::Dropped);
+        if takes_part || !matches!(rollout.kind, RolloutKind::RollbackOf { .. }) {
+            return;
+        }
+        let (id, kind, target) = (rollout.id, rollout.kind, rollout.target.clone());
+        let Some(part) = self.initial_parts(target.as_ref(), kind).remove(host) else { return };
+        let change = self.host(host).ok().and_then(|here| here.change.as_ref());
+        let has_slot = change.is_some_and(|change| change.purpose.rollout() == Some(id));
+        if LEVEL_3 <= self.level && has_slot && part.state == PartState::Pending {
+            // The host was excluded during its turn, which is still going on.
+            self.set_part(id, host, PartState::Changing);
+        } else if let Ok(rollout) = self.rollout_mut(id) {
+            rollout.parts.insert(host.clone(), part);
+        }
+    }
+}

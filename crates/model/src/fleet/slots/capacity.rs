@@ -1,0 +1,75 @@
+//! P1: counts unavailable hosts, and enforces `max_unavailable`.
+
+use crate::{
+    HostId,
+    fleet::{
+        Availability, PhaseKind, Refusal,
+        context::{ServiceContext, count},
+    },
+};
+
+impl ServiceContext<'_> {
+    /// P1: checks the slot limit and the budget. A host that is already out needs a slot but no budget, so that an
+    /// unhealthy fleet can be repaired. A silent host may still be serving, so it does need budget.
+    pub(in crate::fleet) fn check_budget(&self, host: &HostId, slots: u32) -> Result<(), Refusal> {
+        let here = self.host(host)?;
+        if !here.counts_toward_capacity() {
+            return Ok(());
+        }
+        if slots <= self.slots_taken() {
+            return Err(Refusal::NoFreeSlot { limit: slots });
+        }
+        let limit = self.max_unavailable();
+        let others = self
+            .members()
+            .filter(|(other, here)| *other != host && here.counts_toward_capacity() && here.is_out());
+        let out = count(others);
+        if here.availability != Availability::Out && limit <= out {
+            return Err(Refusal::Budget { out, limit });
+        }
+        Ok(())
+    }
+
+    /// P1: how many hosts may be out.
+    pub(in crate::fleet) fn max_unavailable(&self) -> u32 {
+        let policy = &self.service.policy;
+        // Counting is skipped where possible, because this runs for every grant.
+        if policy.max_unavailable_percent.is_none() {
+            return policy.max_unavailable.get();
+        }
+        policy.unavailable_limit(self.members().filter(|(_, here)| here.counts_toward_capacity()).count())
+    }
+
+    /// Called when a host stops counting toward capacity, which can lower a percentage limit.
+    pub(in crate::fleet) fn revoke_after_shrinking(&mut self) {
+        if self.service.policy.max_unavailable_percent.is_some() {
+            self.revoke_over_budget();
+        }
+    }
+
+    /// P1: the number of counted hosts that are out of service, silent, or hold a slot.
+    fn unavailable_count(&self) -> u32 {
+        count(self.members().filter(|(_, here)| here.counts_toward_capacity() && here.is_out()))
+    }
+
+    /// The number of slots held by counted hosts. A host that was never in service does not use up a slot.
+    fn slots_taken(&self) -> u32 {
+        count(self.members().filter(|(_, here)| here.counts_toward_capacity() && here.change.is_some()))
+    }
+
+    /// Revokes unstarted grants, newest first, until the service is within its budget. P1 must still hold when a change
+    /// starts, and other hosts may have failed since the grant. A host that is already out of service keeps its grant.
+    pub(in crate::fleet) fn revoke_over_budget(&mut self) {
+        while self.service.stopped.is_none() && self.max_unavailable() < self.unavailable_count() {
+            let granted = self
+                .members()
+                .filter(|(_, here)| here.counts_toward_capacity() && here.availability != Availability::Out);
+            let unstarted = granted.filter_map(|(host, here)| Some((host, here.change.as_ref()?)));
+            let unstarted = unstarted.filter(|(_, change)| change.phase == PhaseKind::Granted);
+            let unstarted = unstarted.filter(|(_, change)| !(change.is_stop() && self.service.is_stopping()));
+            let newest = unstarted.max_by_key(|(host, change)| (change.fence, *host));
+            let Some(host) = newest.map(|(host, _)| host.clone()) else { return };
+            self.revoke(&host);
+        }
+    }
+}

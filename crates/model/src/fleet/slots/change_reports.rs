@@ -1,0 +1,268 @@
+//! Applies a host's reports on the progress and the result of its change.
+
+use crate::{
+    Fence, HostId, RolloutId,
+    fleet::{
+        Availability, Cause, Change, EventKind, Failure, Halt, Halting, LEVEL_3, Order, PartState, PhaseKind,
+        Purpose, Refusal, RolloutPhase, Settled, context::ServiceContext,
+    },
+};
+
+/// A rollout halts after this many consecutive setbacks on one host.
+const MAX_SETBACKS: u32 = 5;
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn change_of(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+    ) -> Result<&mut Change, Refusal> {
+        let change = self.host_mut(host)?.change.as_mut();
+        let actual = change
+            .as_ref()
+            .map_or("no change is under way".into(), |change| format!("fence {}", change.fence));
+        change
+            .filter(|change| change.fence == fence && change.purpose != Purpose::System)
+            .ok_or(Refusal::Outdated { assumed: format!("fence {fence}"), actual })
+    }
+
+    pub(in crate::fleet) fn on_moved(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+        from: PhaseKind,
+        to: PhaseKind,
+        reason: Option<&String>,
+    ) -> Result<(), Refusal> {
+        let change = self.change_of(host, fence)?;
+        if change.phase != from
+            || !(is_valid_transition(from, to) || change.order.allows_extra_transition(from, to))
+        {
+            let (assumed, actual) = (format!("{from}, then {to}"), change.phase.to_string());
+            return Err(Refusal::Outdated { assumed, actual });
+        }
+        change.phase = to;
+        if to == PhaseKind::Draining {
+            (change.order, change.first_overlap) = (Order::Replace, false);
+        }
+        let rollout = change.purpose.rollout();
+        let here = self.host_mut(host)?;
+        here.availability = Availability::Out;
+        here.out_reason = Some(format!("{to}"));
+        // A retried report needs no second event.
+        if from != to {
+            self.emit(rollout, Some(host), EventKind::HostMoved { from, to, reason: reason.cloned() });
+        }
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn on_failed(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+        failure: &Failure,
+    ) -> Result<(), Refusal> {
+        let change = self.change_of(host, fence)?;
+        // An agent that was restarted may report the same failure again, which must not count twice.
+        if matches!(change.phase, PhaseKind::Granted | PhaseKind::Reverting | PhaseKind::Stuck) {
+            let (assumed, actual) = ("the change is going on".into(), change.phase.to_string());
+            return Err(Refusal::Outdated { assumed, actual });
+        }
+        change.phase = PhaseKind::Reverting;
+        let (to, purpose) = (change.to.clone(), change.purpose);
+        self.mark_port_unproven(host, failure.phase)?;
+        let here = self.host_mut(host)?;
+        here.availability = Availability::Out;
+        here.out_reason = Some(failure.reason.clone());
+        match (failure.cause, &to) {
+            (Cause::Release, Some(to)) => here.failed = Some((to.id.clone(), failure.clone())),
+            (Cause::Release, None) => (),
+            (Cause::Surroundings, _) => here.abandoned_reason = Some(failure.reason.clone()),
+        }
+        let release = to.as_ref().map(|release| release.id.clone());
+        self.emit(purpose.rollout(), Some(host), EventKind::HostFailed { release, failure: failure.clone() });
+        if let Purpose::Rollout(rollout) = purpose
+            && failure.cause == Cause::Release
+        {
+            self.count_failure(rollout, host, failure);
+        }
+        Ok(())
+    }
+
+    /// Ends the change and frees the slot.
+    pub(in crate::fleet) fn end_change(&mut self, host: &HostId, fence: Fence) -> Result<Change, Refusal> {
+        self.change_of(host, fence)?;
+        let here = self.host_mut(host)?;
+        here.change.take().ok_or(Refusal::NoRollout)
+    }
+
+    pub(in crate::fleet) fn on_changed(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+        let change = self.end_change(host, fence)?;
+        self.mark_port_proven(host, &change);
+        let has_completed = self.service.last_completed().is_some();
+        let here = self.host_mut(host)?;
+        here.current.clone_from(&change.to);
+        (here.abandoned, here.setbacks) = (0, 0);
+        here.failed = None;
+        // A host that a rollout leaves empty stops counting, or a failed first rollout could never be rolled back on all
+        // hosts. It still counts if it is empty after maintenance, or if a release has completed in the meantime.
+        here.counted &= here.current.is_some() || change.purpose.rollout().is_none() || has_completed;
+        if LEVEL_3 <= self.level && change.purpose == Purpose::Converge {
+            // A host that is admitted while its release is quarantined comes back without it.
+            self.reopen_part(host, change.to.as_ref());
+        }
+        let release = change.to.map(|release| release.id);
+        let availability = if release.is_some() { Availability::In } else { Availability::Out };
+        self.set_availability(host, availability);
+        if let Purpose::Rollout(rollout) = change.purpose {
+            self.set_part(rollout, host, PartState::Changed);
+        }
+        self.emit(
+            change.purpose.rollout(),
+            Some(host),
+            EventKind::HostSettled { release, end: Settled::Changed },
+        );
+        self.mark_changed_if_on_target(host);
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn on_reverted(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+        let change = self.end_change(host, fence)?;
+        let here = self.host_mut(host)?;
+        here.current.clone_from(&change.from);
+        let release = change.from.map(|release| release.id);
+        let availability = if release.is_some() { Availability::In } else { Availability::Out };
+        self.set_availability(host, availability);
+        self.emit(
+            change.purpose.rollout(),
+            Some(host),
+            EventKind::HostSettled { release, end: Settled::Reverted },
+        );
+        let increment = u32::from(!change.revert);
+        match change.purpose {
+            // The release was not at fault, so retry the host. Back off first, unless the revert was requested.
+            Purpose::Rollout(rollout) if self.part(rollout, host) == Some(PartState::Changing) => {
+                self.requeue_host(rollout, host);
+                let here = self.host_mut(host)?;
+                here.abandoned = here.abandoned.saturating_add(increment);
+                here.setbacks = here.setbacks.saturating_add(increment);
+                let limit = if change.order == Order::Trial { 1 } else { MAX_SETBACKS };
+                self.halt_after_setbacks(rollout, host, limit)?;
+            }
+            Purpose::Converge => {
+                let here = self.host_mut(host)?;
+                here.abandoned = here.abandoned.saturating_add(increment);
+            }
+            Purpose::Rollout(_) | Purpose::Park | Purpose::System => (),
+        }
+        self.mark_changed_if_on_target(host);
+        Ok(())
+    }
+
+    /// Halts after `limit` setbacks, because each one takes the host out of service. A rollback keeps retrying instead.
+    fn halt_after_setbacks(&mut self, id: RolloutId, host: &HostId, limit: u32) -> Result<(), Refusal> {
+        let is_rolling = self.service.active == Some(id)
+            && self.rollout(id)?.phase == RolloutPhase::Rolling
+            && !self.rollout(id)?.is_rollback();
+        let here = self.host_mut(host)?;
+        if !is_rolling || here.setbacks < limit {
+            return Ok(());
+        }
+        let times = std::mem::take(&mut here.setbacks);
+        let reason = here.abandoned_reason.clone().unwrap_or_default();
+        self.halt(id, Halting::Rolling, Halt::SetBack { host: host.clone(), times, reason });
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn on_stuck(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+        failure: &Failure,
+    ) -> Result<(), Refusal> {
+        let change = self.change_of(host, fence)?;
+        if matches!(change.phase, PhaseKind::Granted | PhaseKind::Stuck) {
+            let (assumed, actual) = ("the host goes back".into(), change.phase.to_string());
+            return Err(Refusal::Outdated { assumed, actual });
+        }
+        change.phase = PhaseKind::Stuck;
+        let (purpose, from) = (change.purpose, change.from.as_ref().map(|release| release.id.clone()));
+        let here = self.host_mut(host)?;
+        here.availability = Availability::Out;
+        here.out_reason = Some(failure.reason.clone());
+        self.emit(
+            purpose.rollout(),
+            Some(host),
+            EventKind::HostFailed { release: from, failure: failure.clone() },
+        );
+        // A rollback continues without the host. Any other rollout is left as it is: a failure of its release has already
+        // been counted, and a failed revert is not that release's fault.
+        for id in [purpose.rollout(), self.service.active].into_iter().flatten() {
+            if self.rollout(id).is_ok_and(|rollout| rollout.is_rollback()) {
+                self.set_part(id, host, PartState::Failed);
+            }
+        }
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn on_abandoned(
+        &mut self,
+        host: &HostId,
+        fence: Fence,
+        reason: &str,
+    ) -> Result<(), Refusal> {
+        let change = self.end_change(host, fence)?;
+        let here = self.host_mut(host)?;
+        here.abandoned = here.abandoned.saturating_add(1);
+        here.abandoned_reason = Some(reason.to_owned());
+        let release = change.from.map(|release| release.id);
+        // A host that started the change has rejoined, and one that declined it is unaffected. After a silence or a
+        // recovery this report may be stale, so wait for the host's next availability report.
+        let is_known = here.availability != Availability::Unknown;
+        if release.is_some() && change.phase != PhaseKind::Granted && is_known {
+            self.set_availability(host, Availability::In);
+        }
+        if let Purpose::Rollout(rollout) = change.purpose {
+            self.requeue_host(rollout, host);
+        }
+        let end = Settled::Abandoned { reason: reason.to_owned() };
+        self.emit(change.purpose.rollout(), Some(host), EventKind::HostSettled { release, end });
+        self.mark_changed_if_on_target(host);
+        Ok(())
+    }
+
+    pub(in crate::fleet) fn on_parked(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
+        let change = self.change_of(host, fence)?;
+        if change.purpose.rollout().is_some()
+            || matches!(change.phase, PhaseKind::Granted | PhaseKind::Parked)
+        {
+            let (assumed, actual) = ("the host leaves for maintenance".into(), change.phase.to_string());
+            return Err(Refusal::Outdated { assumed, actual });
+        }
+        change.phase = PhaseKind::Parked;
+        let release = change.from.as_ref().map(|release| release.id.clone());
+        let here = self.host_mut(host)?;
+        here.availability = Availability::Out;
+        here.out_reason = Some("out for maintenance".into());
+        self.emit(None, Some(host), EventKind::HostSettled { release, end: Settled::Parked });
+        Ok(())
+    }
+}
+
+/// Whether `to` may follow `from`. A host may skip phases that have no work.
+fn is_valid_transition(from: PhaseKind, to: PhaseKind) -> bool {
+    use PhaseKind::{
+        Aborting, Draining, Granted, Joining, Parked, Probing, Reverting, Soaking, Starting, Stopping, Stuck,
+    };
+    matches!(
+        (from, to),
+        (Granted | Draining, Draining)
+            | (Draining, Stopping | Aborting)
+            | (Stopping, Starting)
+            | (Starting, Probing | Soaking)
+            | (Probing, Joining | Soaking)
+            | (Joining, Soaking)
+            | (Parked, Starting)
+            | (Draining | Stopping | Starting | Probing | Joining | Soaking | Aborting | Stuck, Reverting)
+    )
+}

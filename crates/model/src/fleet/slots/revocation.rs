@@ -1,0 +1,50 @@
+//! Revokes grants whose changes have not started.
+
+use std::collections::BTreeSet;
+
+use crate::{
+    HostId, RolloutId, ServiceName,
+    fleet::{EventKind, PhaseKind, Purpose, Settled, context::ServiceContext},
+};
+
+impl ServiceContext<'_> {
+    /// Revokes the rollout's grants whose changes have not started.
+    pub(in crate::fleet) fn revoke_unstarted(&mut self, rollout: RolloutId) {
+        let stops = self.rollout(rollout).is_ok_and(|it| it.downtime.stopped);
+        let unstarted: Vec<HostId> = self
+            .members()
+            .filter(|(_, here)| {
+                here.change.as_ref().is_some_and(|change| {
+                    let is_stop = stops && change.is_stop();
+                    change.phase == PhaseKind::Granted
+                        && (is_stop || change.purpose.rollout() == Some(rollout))
+                })
+            })
+            .map(|(host, _)| host.clone())
+            .collect();
+        for host in unstarted {
+            self.revoke(&host);
+        }
+    }
+
+    /// Revokes the host's grant, unless its change has started.
+    pub(in crate::fleet) fn revoke(&mut self, host: &HostId) {
+        let Ok(here) = self.host_mut(host) else { return };
+        let Some(change) = here.change.take_if(|change| change.phase == PhaseKind::Granted) else { return };
+        if change.purpose == Purpose::System {
+            let _ = self.switch_to(&ServiceName::system(), |system| system.revoke(host));
+        }
+        self.free_services(host, &BTreeSet::new());
+        let rollout = change.purpose.rollout();
+        if let Some(rollout) = rollout {
+            self.requeue_host(rollout, host);
+        }
+        let release = change.from.map(|release| release.id);
+        let reason = "the grant was taken back before the change began".to_owned();
+        self.emit(
+            rollout,
+            Some(host),
+            EventKind::HostSettled { release, end: Settled::Abandoned { reason } },
+        );
+    }
+}

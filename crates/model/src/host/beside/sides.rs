@@ -1,0 +1,276 @@
+//! A service with two sides, each with its own ports, keepers and targets.
+//!
+//! A change's steps and steady-state monitoring always apply to the *front* side. An overlap makes the empty side the
+//! front and runs the usual steps there. A rollback swaps the sides again. `retirement` handles the other side.
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Fence, Release, Timestamp,
+    fleet::{Cause, ChangeGrant, Failure, Order, Overlap, PhaseKind},
+    host::{
+        Change, Effect, Host, Ledger, Observation, Other, Phase, Process, Retirement, RevertReason, Step,
+        change::{Outcome, WayBack},
+    },
+};
+
+/// One of a service's two sets of ports, keepers and targets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Side {
+    /// At `port`. Migrations always run here.
+    #[default]
+    A,
+    /// At `beside`.
+    B,
+}
+
+impl Side {
+    #[must_use]
+    pub fn other(self) -> Self {
+        match self {
+            Self::A => Self::B,
+            Self::B => Self::A,
+        }
+    }
+}
+
+/// The persistent state of the two sides while side B is in use.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Sides {
+    /// The first port of side B. Later configuration changes do not affect it.
+    pub port: u16,
+    /// The side that serves, or is about to.
+    pub front: Side,
+    pub other: Option<Other>,
+}
+
+impl Ledger {
+    /// The side that serves, or is about to.
+    #[must_use]
+    pub fn front(&self) -> Side {
+        self.sides.as_ref().map_or(Side::A, |sides| sides.front)
+    }
+
+    /// The release that remains on the other side.
+    #[must_use]
+    pub fn other(&self) -> Option<&Other> {
+        self.sides.as_ref()?.other.as_ref()
+    }
+}
+
+impl Change {
+    /// The phase that restarts a rejoining process if it fails its probe. Its successor may have removed a file that it needs.
+    pub(crate) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
+        self.rejoins
+            .filter(|_| matches!(outcome, Outcome::Failed(failure) if failure.cause == Cause::Release))?;
+        match &self.phase {
+            Phase::Going { step: Step::Probing } => Some(Phase::Going { step: Step::Leaving }),
+            Phase::Reverting { step: Step::Probing, why } => {
+                Some(Phase::Reverting { step: Step::Leaving, why: why.clone() })
+            }
+            _ => None,
+        }
+    }
+
+    /// Builds the current step's failure. A service that cannot run twice fails like a bad release, so a trial does not
+    /// blame the release before the soak.
+    pub(crate) fn failed(&self, cause: Cause, reason: String) -> Outcome {
+        let phase = self.kind_of(&self.phase);
+        let doubt = match phase {
+            _ if self.order != Order::Trial || cause != Cause::Release => None,
+            PhaseKind::Starting | PhaseKind::Probing => {
+                Some("the service may be unable to run twice on a host")
+            }
+            PhaseKind::Joining => Some("the balancer may be unable to reach the other port"),
+            _ => None,
+        };
+        let (cause, reason) = match doubt {
+            Some(doubt) => (
+                Cause::Surroundings,
+                format!("{reason}; {doubt} (a policy with beside = false stops it first)"),
+            ),
+            None => (cause, reason),
+        };
+        Outcome::Failed(Failure { phase, cause, reason, tail: "".into() })
+    }
+}
+
+impl Host {
+    /// Like [`Change::failed`], but does not blame a release that fails when the old process of a first overlap ends.
+    /// The release may have depended on a resource of that process.
+    pub(crate) fn failed(&self, change: &Change, cause: Cause, reason: String) -> Outcome {
+        if self.is_first_overlap() && self.is_other_ending() && cause == Cause::Release {
+            let doubt =
+                "it failed when the old process ended, and may depend on something that the first copy owns";
+            let reason = format!("{reason}; {doubt} (a policy with beside = false stops it first)");
+            return change.failed(Cause::Surroundings, reason);
+        }
+        change.failed(cause, reason)
+    }
+
+    /// Whether the other side's process is being stopped, or is gone.
+    pub(crate) fn is_other_ending(&self) -> bool {
+        self.ledger.other().is_none_or(|old| old.step == Retirement::Stopping)
+    }
+
+    /// The last observation of the front side.
+    pub(crate) fn front(&self) -> Option<&Observation> {
+        Some(self.seen.observed.as_ref()?.of(self.ledger.front()))
+    }
+
+    /// The last observation of the other side.
+    pub(crate) fn other_side(&self) -> Option<&Observation> {
+        Some(self.seen.observed.as_ref()?.of(self.ledger.front().other()))
+    }
+
+    /// Emits an effect for the processes that the current step applies to: the current batch, or the front side.
+    pub(crate) fn emit_front(&mut self, effect: Effect) {
+        let effect = match self.batch() {
+            Some(batch) => effect.only(batch.clone()),
+            None => effect.on(self.ledger.front()),
+        };
+        self.emit(effect);
+    }
+
+    /// The state of the sides to report to the fleet.
+    pub(crate) fn overlap(&self) -> Overlap {
+        let overlaps = self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces());
+        let reported = self.reported_overlap().and_then(|it| it.retiring.as_ref());
+        let retiring = self.ledger.other().filter(|other| match other.step {
+            Retirement::Serving => false,
+            // A release that failed may never have joined. If it outlives its change, it must still hold a migration (P14).
+            Retirement::Stopping => other.warm || !overlaps || reported == Some(&other.release),
+            _ => true,
+        });
+        Overlap {
+            port: self.setup.beside,
+            retiring: retiring.map(|other| other.release.clone()),
+            warm: retiring.is_some_and(|other| other.warm),
+        }
+    }
+
+    /// The fleet's view of the sides, or `None` if the fleet does not accept such reports.
+    pub(crate) fn reported_overlap(&self) -> Option<&Overlap> {
+        self.assigned.as_ref()?.1.overlap.as_ref()
+    }
+
+    /// Whether the next change is likely to start something on the other side, which is empty.
+    pub(crate) fn expects_overlap(&self) -> bool {
+        let may = self.setup.beside.is_some() && self.policy().beside && self.reported_overlap().is_some();
+        may && self.ledger.serving.is_some() && self.ledger.other().is_none()
+    }
+
+    /// The order that this host uses for a grant. A stuck or parked host has nothing to keep in service, so it never overlaps.
+    pub(crate) fn order_of(&self, grant: &ChangeGrant) -> Order {
+        let serves = self.ledger.change.is_none() && self.ledger.serving.is_some();
+        if serves && self.setup.beside.is_some() && self.policy().beside {
+            grant.order
+        } else {
+            Order::Replace
+        }
+    }
+
+    /// Whether the change cannot begin before the other side is empty.
+    pub(crate) fn awaits_free_side(&self, grant: &ChangeGrant) -> bool {
+        !self.order_of(grant).replaces()
+            && self.ledger.other().is_some()
+            && self.reusable_fence(grant).is_none()
+    }
+
+    /// The fence of a process of the grant's new release that can rejoin from the other side. A restart never reuses one.
+    pub(crate) fn reusable_fence(&self, grant: &ChangeGrant) -> Option<Fence> {
+        self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
+        self.fence_on_other_side(grant.to.as_ref().filter(|_| grant.to != grant.from)?)
+    }
+
+    /// The fence under which `release` runs on the other side.
+    pub(crate) fn fence_on_other_side(&self, wanted: &Release) -> Option<Fence> {
+        match &self.other_side()?.process {
+            Process::Running { release, fence, .. } if *release == wanted.id => Some(*fence),
+            _ => None,
+        }
+    }
+
+    /// Brings the other side to the front, at the beginning of a change that overlaps.
+    pub(crate) fn begin_overlap(&mut self, now: Timestamp) {
+        let (Some(port), Some(serving)) = (self.setup.beside, &self.ledger.serving) else { return };
+        let old = Other { release: serving.id.clone(), step: Retirement::Serving, warm: true };
+        self.ledger_mut().sides.get_or_insert(Sides { port, front: Side::A, other: None });
+        self.swap(old, now);
+    }
+
+    /// Swaps the old side back to the front if `next` reverses an overlap. Returns the phase in which that side continues.
+    pub(crate) fn reverse_overlap(&mut self, change: &Change, next: Phase, now: Timestamp) -> Phase {
+        let (Phase::Going { step }, Some(goal)) = (&change.phase, &change.goal) else {
+            return next;
+        };
+        if change.order.replaces() {
+            return next;
+        }
+        let way_back = self.way_back(change);
+        let (survivor, old_serves) = match way_back {
+            WayBack::StillServing(fence) => (Some(fence), true),
+            WayBack::Rejoin(fence) => (Some(fence), false),
+            WayBack::Restart => (None, false),
+            WayBack::Barred { survivor, serving } => (survivor, serving),
+            WayBack::Unlisted | WayBack::Empty => return next,
+        };
+        let next = match (next, survivor) {
+            (Phase::Reverting { why, .. }, Some(_)) => Phase::Reverting { step: Step::Probing, why },
+            (Phase::Reverting { why, .. }, None) => Phase::Reverting { step: Step::Leaving, why },
+            (Phase::Aborting { reason }, None) if way_back.restores() => {
+                Phase::Reverting { step: Step::Leaving, why: RevertReason::Abandoned { reason } }
+            }
+            (next @ Phase::Aborting { .. }, _) => next,
+            // The old release is out of service and must not return, so only the failed one can answer requests.
+            (Phase::Stuck { failure, .. }, _) if *step == Step::Soaking && !old_serves => {
+                Phase::Stuck { step: Step::Leaving, failure }
+            }
+            (next, _) => return next,
+        };
+        let step = match step {
+            Step::Stopping | Step::Starting | Step::Probing if change.rejoins.is_none() => {
+                Retirement::Stopping
+            }
+            // Keep the failed release registered, because degraded service is better than none.
+            Step::Joining | Step::Soaking if !old_serves => Retirement::Serving,
+            _ => Retirement::Leaving,
+        };
+        self.swap(Other { release: goal.id.clone(), step, warm: false }, now);
+        if let Some(change) = &mut self.ledger_mut().change {
+            change.rejoins = survivor.filter(|_| !matches!(next, Phase::Stuck { .. }));
+        }
+        next
+    }
+
+    fn swap(&mut self, other: Other, now: Timestamp) {
+        if let Some(sides) = &mut self.ledger_mut().sides {
+            (sides.front, sides.other) = (sides.front.other(), Some(other));
+        }
+        // A call in flight stays with its side, so that the next call there cannot overtake it.
+        std::mem::swap(&mut self.calls.act, &mut self.calls.other_act);
+        self.calls.keep.reset();
+        (self.seen.probe, self.seen.standing) = (None, None);
+        self.enter_retirement(now);
+    }
+
+    /// Whether a stop-first change must also wait for the other side to stop. If the releases may run side by side, a host
+    /// that is out of service does not wait for the old release's drain.
+    pub(crate) fn awaits_other(&self, change: &Change) -> bool {
+        let may_meet =
+            self.setup.beside.is_some() && self.policy().beside && change.goal.is_some() && !change.park;
+        change.order.replaces() && self.ledger.other().is_some_and(|other| !(may_meet && other.warm))
+    }
+
+    /// Moves the service back to `port` once `beside` is no longer configured and both sides are empty.
+    pub(crate) fn return_to_side_a(&mut self, change: &Change) {
+        if change.order.replaces()
+            && self.setup.beside.is_none()
+            && self.ledger.sides.is_some()
+            && self.ledger.other().is_none()
+        {
+            self.ledger_mut().sides = None;
+        }
+    }
+}

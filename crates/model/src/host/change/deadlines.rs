@@ -1,0 +1,99 @@
+//! The deadlines of a change's steps, and the intervals between its checks.
+
+use std::time::Duration;
+
+use crate::{
+    Timestamp,
+    host::{Host, Phase, Step},
+};
+
+/// How often a step's elapsed time is persisted.
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+const SOAK_PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum interval between balancer readings during a soak.
+const MAX_SOAK_POLL_INTERVAL: Duration = Duration::from_secs(2);
+const MIN_SOAK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// The target number of balancer readings per soak. A single one might be stale, from before the host deregistered.
+const POLLS_PER_SOAK: u32 = 4;
+/// Interval between balancer readings while a soaking host is recovering.
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+impl Host {
+    /// Persists the step's elapsed time, so that a restarted agent can resume from it.
+    pub(crate) fn checkpoint(&mut self, now: Timestamp) {
+        if self.checkpoint_due().is_some_and(|due| due <= now) {
+            self.wait.checkpoint = now;
+            let soaks = self.setup.headful && self.step() == Some(Step::Soaking);
+            // Persist only the soak time that a reading has confirmed, because it cannot be subtracted later.
+            let until = if soaks { self.wait.last_in_service() } else { now };
+            let elapsed = self.wait.elapsed(until);
+            if let Some(change) = &mut self.ledger_mut().change {
+                change.elapsed = elapsed;
+            }
+        }
+    }
+
+    fn checkpoint_due(&self) -> Option<Timestamp> {
+        let change = self.ledger.change.as_ref()?;
+        let timed = !matches!(change.phase, Phase::Parked | Phase::Stuck { .. });
+        (timed && !self.waits_for_registration()).then(|| self.wait.checkpoint + CHECKPOINT_INTERVAL)
+    }
+
+    /// The grace period plus the health deadline, which is the only available measure of how slow the service may be.
+    pub(crate) fn stop_limit(&self) -> Duration {
+        self.policy().stop_grace + self.policy().deadlines.healthy
+    }
+
+    pub(crate) fn has_elapsed(&self, limit: Duration, now: Timestamp) -> bool {
+        limit <= self.wait.elapsed(now)
+    }
+
+    /// The timeout or duration of the current step.
+    pub(crate) fn limit(&self) -> Option<Duration> {
+        let change = self.ledger.change.as_ref()?;
+        let deadlines = &self.policy().deadlines;
+        if matches!(change.phase, Phase::Stuck { .. }) {
+            let soaking = change.phase.step() == Some(Step::Soaking);
+            return soaking.then_some(self.policy().soak);
+        }
+        match change.phase.step() {
+            Some(Step::Checking | Step::Leaving) => Some(self.drain_limit()),
+            Some(Step::Settling) => Some(self.policy().settle),
+            Some(Step::Starting | Step::Probing) => Some(deadlines.healthy),
+            Some(Step::Joining) => Some(deadlines.join),
+            Some(Step::Soaking) => Some(self.policy().soak),
+            Some(Step::Stopping) => Some(self.stop_limit()),
+            Some(Step::Idle) => None,
+            None => matches!(change.phase, Phase::Aborting { .. }).then_some(deadlines.join),
+        }
+    }
+
+    /// The step's deadline, the timeout of a probe that cannot run, and the next checkpoint.
+    pub(crate) fn change_deadlines(&self) -> [Option<Timestamp>; 3] {
+        let limit = self.limit().map(|limit| self.wait.reaches(limit));
+        [limit, self.probe_error_deadline(), self.checkpoint_due()]
+    }
+
+    /// The interval until the next balancer reading. `None` selects adaptive polling.
+    pub(crate) fn standing_interval(&self) -> Option<Duration> {
+        match &self.ledger.change {
+            None => self.steady_standing_interval(),
+            Some(change) if change.phase.step() != Some(Step::Soaking) => None,
+            Some(_) if self.wait.frozen.needs_fast_polling() || 0 < self.wait.not_in_service => {
+                Some(RECOVERY_POLL_INTERVAL)
+            }
+            Some(_) if self.has_soaked(self.at) => Some(MAX_SOAK_POLL_INTERVAL),
+            Some(_) => Some(
+                (self.policy().soak / POLLS_PER_SOAK).clamp(MIN_SOAK_POLL_INTERVAL, MAX_SOAK_POLL_INTERVAL),
+            ),
+        }
+    }
+
+    pub(crate) fn probe_interval(&self, now: Timestamp) -> Duration {
+        match &self.ledger.change {
+            None => self.steady_probe_interval(now),
+            Some(change) if change.phase.step() == Some(Step::Soaking) => SOAK_PROBE_INTERVAL,
+            Some(_) => self.wait.poll(self.wait.probe_sent_at, now),
+        }
+    }
+}

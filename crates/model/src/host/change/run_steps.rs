@@ -1,0 +1,330 @@
+//! Runs a change: begins or resumes it, sends each step's call, and reports its progress.
+
+use std::time::Duration;
+
+use crate::{
+    Timestamp,
+    fleet::{ChangeGrant, PhaseKind, Report},
+    host::{
+        Change, Denied, Effect, Exit, FaultKind, Freezes, Host, Observation, Phase, Side, Step, Ticket,
+        change::{Conditions, Ending, Next, Outcome},
+        observation::{Denial, FreezeState, Liveness},
+        retries::{KEEPER_BACKOFF, STAGE_BACKOFF},
+    },
+};
+
+impl Host {
+    /// Begins a change whose grant was just confirmed. From here on, the change does not depend on the fleet.
+    pub(crate) fn begin(&mut self, grant: ChangeGrant, for_system: bool, now: Timestamp) {
+        // A registration can take effect late, so a host that has tried to join counts as registered regardless of what
+        // the balancer reports. A stuck host may have joined earlier.
+        let has_joined = match &self.ledger.change {
+            Some(Change { phase: Phase::Stuck { step, .. }, .. }) => Step::Starting <= *step,
+            Some(Change { phase: Phase::Aborting { .. }, .. }) => true,
+            Some(change) => change.phase.step().is_some_and(|step| step.first_undo_step() == Step::Leaving),
+            None => grant.from.is_some(),
+        };
+        let registered = self.setup.headful && (has_joined || self.calls.act.is_outstanding());
+        let order = self.order_of(&grant);
+        let rejoins = self.reusable_fence(&grant).filter(|_| !order.replaces());
+        if order.replaces() {
+            self.retire_leftover_side(now);
+        } else {
+            self.begin_overlap(now);
+        }
+        let phase = match rejoins {
+            Some(_) => Phase::Going { step: Step::Starting },
+            None => Phase::first(registered && order.replaces()),
+        };
+        let batches = self.plan_batches(&grant).filter(|_| order.replaces());
+        self.monitors.clear();
+        let ledger = self.ledger_mut();
+        ledger.fence = Some(grant.fence);
+        ledger.returning = false;
+        ledger.change = Some(Change {
+            fence: grant.fence,
+            goal: grant.to,
+            from: grant.from,
+            fallback: grant.fallback,
+            park: grant.park,
+            phase,
+            elapsed: Duration::ZERO,
+            drain_limit: None,
+            told: order.first(),
+            frozen: Freezes::default(),
+            order,
+            rejoins,
+            first_overlap: grant.first_overlap && !order.replaces(),
+            batches,
+            for_system,
+        });
+        match rejoins {
+            Some(_) => self.proceed(Outcome::Done, now),
+            None => self.enter_step(now),
+        }
+    }
+
+    /// Resumes after an agent restart, from the ledger and the observed processes.
+    pub(crate) fn resume(&mut self, now: Timestamp) {
+        self.resume_batches();
+        self.enter_step(now);
+        self.enter_retirement(now);
+        let Some(change) = &self.ledger.change else { return self.resume_steady(now) };
+        (self.wait.before, self.wait.drain_limit) = (change.elapsed, change.drain_limit);
+        self.wait.frozen = FreezeState::resumed(change.frozen, now);
+        let wanted = match &change.phase {
+            Phase::Aborting { .. } => change.from.as_ref().map(|release| (release, None)),
+            _ => self.target(change).map(|release| (release, change.required_fence())),
+        };
+        let liveness = wanted.map(|(release, fence)| self.liveness(&release.id, fence));
+        let exit_observed = matches!(liveness, Some(Liveness::Exited(Exit::Code(_) | Exit::Signal(_))));
+        let stuck = matches!(change.phase, Phase::Stuck { .. });
+        match (change.phase.step(), liveness) {
+            (Some(Step::Starting), Some(Liveness::Running)) => self.wait.acted_at = Some(now),
+            (Some(Step::Starting), Some(Liveness::Exited(_))) if exit_observed && !stuck => {
+                self.wait.acted_at = Some(now);
+            }
+            (
+                Some(Step::Probing | Step::Joining | Step::Soaking),
+                Some(Liveness::Missing | Liveness::Exited(_)),
+            ) if !exit_observed || stuck => {
+                self.proceed(Outcome::Gone, now);
+            }
+            (None, Some(Liveness::Missing | Liveness::Exited(_)))
+                if self.way_back(change).restores() && change.phase.kind() == PhaseKind::Aborting =>
+            {
+                self.proceed(self.missing_outcome(), now);
+            }
+            _ => {}
+        }
+    }
+
+    fn conditions(&self, change: &Change) -> Conditions {
+        Conditions {
+            headful: self.setup.headful,
+            park: change.park,
+            goal: change.goal.is_some(),
+            way_back: self.way_back(change),
+            touched: change.has_touched(),
+            pending: change.has_pending(),
+        }
+    }
+
+    /// Applies a step's outcome: enters the next phase, or ends the change.
+    pub(crate) fn proceed(&mut self, outcome: Outcome, now: Timestamp) {
+        let outcome = self.pause_rollback(&outcome, now).unwrap_or(outcome);
+        let Some(change) = self.ledger.change.clone() else { return };
+        let outcome = change.escalate(outcome, self.way_back(&change));
+        if change.for_system {
+            self.note_for_system(&outcome);
+        }
+        if (change.phase.step(), &outcome) == (Some(Step::Stopping), &Outcome::Done) {
+            self.return_to_side_a(&change);
+        }
+        if let Some(phase) = change.restart_after(&outcome) {
+            return self.move_to(phase, &change, Outcome::Gone, now);
+        }
+        match change.phase.after(outcome.clone(), self.conditions(&change)) {
+            Ok(Next::Phase(phase)) => {
+                let phase = self.route(&change, phase, &outcome, now);
+                self.move_to(phase, &change, outcome, now);
+            }
+            Ok(Next::End(ending)) => self.finish(ending, change, now),
+            Err(refusal) => self.log(refusal.to_string()),
+        }
+    }
+
+    fn move_to(&mut self, phase: Phase, change: &Change, outcome: Outcome, now: Timestamp) {
+        let (fence, kind) = (change.fence, change.kind_of(&phase));
+        let mut told = change.told;
+        let tail = Some((change.process_fence(), false));
+        let was_stuck = matches!(change.phase, Phase::Stuck { .. });
+        if let Outcome::Failed(failure) = outcome {
+            if change.phase.is_going() {
+                self.push_report(Report::Failed { fence, failure: failure.clone() }, tail, now);
+                told = PhaseKind::Reverting;
+            }
+            if kind == PhaseKind::Stuck && !was_stuck {
+                self.push_report(Report::Stuck { fence, failure }, tail, now);
+                told = PhaseKind::Stuck;
+            }
+        }
+        if kind == PhaseKind::Parked {
+            self.push_report(Report::Parked { fence }, None, now);
+            told = PhaseKind::Parked;
+        }
+        if should_report(told, kind) {
+            let reason = match &phase {
+                Phase::Aborting { reason } => Some(reason.clone()),
+                _ => None,
+            };
+            self.push_report(Report::Moved { fence, from: told, to: kind, reason }, None, now);
+            told = kind;
+        }
+        let phase = self.reverse_overlap(change, phase, now);
+        if let Some(change) = &mut self.ledger_mut().change {
+            change.rejoins.take_if(|_| phase.step() == Some(Step::Starting));
+            change.told = told;
+            change.enter(phase);
+        }
+        self.enter_step(now);
+    }
+
+    fn finish(&mut self, ending: Ending, change: Change, now: Timestamp) {
+        let (fence, way_back) = (change.fence, self.way_back(&change));
+        let ledger = self.ledger_mut();
+        ledger.change = None;
+        ledger.returning = false;
+        ledger.sides.take_if(|sides| sides.front == Side::A && sides.other.is_none());
+        let report = match ending {
+            Ending::Changed => {
+                ledger.serve(change.goal);
+                Report::Changed { fence }
+            }
+            Ending::Reverted => {
+                ledger.serving = change.from.filter(|_| way_back.restores());
+                Report::Reverted { fence }
+            }
+            Ending::Abandoned(reason) => {
+                // The host restarted the grant's old release. After a broken slot, that may differ from `ledger.serving`.
+                if matches!(change.phase, Phase::Reverting { .. }) && way_back.restores() {
+                    ledger.serving = change.from;
+                }
+                Report::Abandoned { fence, reason }
+            }
+        };
+        if !change.order.replaces() && self.reported_overlap() != Some(&self.overlap()) {
+            // Report this before the slot is released, so that the planner knows about the drain.
+            self.push_report(Report::Overlap(self.overlap()), None, now);
+        }
+        if !change.for_system {
+            self.push_report(report, None, now);
+            self.reports.ended(now);
+        }
+        self.calls.collect.schedule(now);
+        self.begin_watch(now);
+    }
+
+    /// Resets the per-step state and schedules the step's calls.
+    pub(crate) fn enter_step(&mut self, now: Timestamp) {
+        self.enter(now);
+        let Some(change) = &self.ledger.change else { return };
+        let stuck = matches!(change.phase, Phase::Stuck { .. });
+        match change.phase.step() {
+            Some(Step::Checking) => self.calls.standing.schedule(now),
+            // For a parked host, `next_action` returns `None`.
+            Some(Step::Leaving | Step::Stopping | Step::Starting | Step::Joining) | None => {
+                self.calls.act.schedule(now);
+            }
+            Some(Step::Probing) => self.calls.probe.schedule(now),
+            Some(Step::Soaking) => {
+                self.calls.probe.schedule(now);
+                self.calls.standing.schedule(now);
+            }
+            Some(Step::Settling | Step::Idle) => {}
+        }
+        if stuck && self.expected().is_some() {
+            self.calls.keep.schedule(now);
+        }
+    }
+
+    /// Sends the current step's leave, stop, start or join call when it is due.
+    pub(crate) fn act(&mut self, now: Timestamp) {
+        let starts =
+            self.ledger.change.as_ref().is_some_and(|change| change.phase.step() == Some(Step::Starting));
+        // Read the previous process's output first, because the next process logs under the same fence.
+        if !self.calls.act.is_due(now) || (starts && self.reads_tail(now)) {
+            return;
+        }
+        let ticket = self.ticket();
+        let Some(effect) = self.next_action(ticket) else { return self.calls.act.reset() };
+        self.calls.act.sent(ticket);
+        self.wait.denied = None;
+        self.emit_front(effect);
+    }
+
+    fn next_action(&self, ticket: Ticket) -> Option<Effect> {
+        let Some(change) = &self.ledger.change else { return self.returning_action(ticket) };
+        let fence = change.fence;
+        let headful = self.setup.headful;
+        match change.phase.step() {
+            Some(Step::Leaving) => {
+                // A host can stay parked for a long time, so its release is verified when it is admitted.
+                let next = self.target(change).filter(|_| !change.park).map(|release| release.id.clone());
+                headful.then_some(Effect::Leave { ticket, next })
+            }
+            Some(Step::Stopping) => {
+                let close_socket = change.park || self.target(change).is_none();
+                Some(Effect::Stop { ticket, fence, grace: self.policy().stop_grace, close_socket })
+            }
+            Some(Step::Starting) => {
+                Some(Effect::VerifyAndStart { ticket, fence, release: self.target(change)?.clone() })
+            }
+            Some(Step::Joining) => headful.then_some(Effect::Join { ticket }),
+            None if matches!(change.phase, Phase::Aborting { .. }) => {
+                headful.then_some(Effect::Join { ticket })
+            }
+            _ => None,
+        }
+    }
+
+    pub(crate) fn on_stopped(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
+        if !self.calls.act.answered(ticket) {
+            return;
+        }
+        match result {
+            Ok(observed) => {
+                self.record_observation(observed, now);
+                self.calls.act.succeeded();
+                self.wait.acted_at = Some(now);
+            }
+            Err(denied) => self.on_denied("stop", denied, now),
+        }
+    }
+
+    pub(crate) fn on_started(&mut self, ticket: Ticket, result: Result<Observation, Denied>, now: Timestamp) {
+        if !self.calls.act.answered(ticket) {
+            return;
+        }
+        match result {
+            Ok(observed) => {
+                self.record_observation(observed, now);
+                self.calls.act.succeeded();
+                if self.ledger.change.is_some() {
+                    self.wait.acted_at = Some(now);
+                } else {
+                    self.on_restarted(now);
+                }
+            }
+            Err(denied) => self.on_denied("start", denied, now),
+        }
+    }
+
+    /// Handles an error from the supervisor or the store. A permanent error fails the step; others are retried until its deadline.
+    fn on_denied(&mut self, operation: &str, denied: Denied, now: Timestamp) {
+        let (release, is_permanent, reason) = match denied {
+            Denied::Stale { newest } => {
+                (false, true, format!("{operation}: the supervisor has seen fence {newest}, which is newer"))
+            }
+            Denied::Occupied { text } => (false, true, format!("{operation}: {text}")),
+            Denied::Exec { text } => (true, true, text),
+            Denied::Fault(fault) => (false, fault.kind == FaultKind::Permanent, fault.text),
+        };
+        if is_permanent {
+            // The store may have lost the release.
+            self.calls.query_staged.schedule(now);
+            self.wait.denied = Some(Denial { release, reason: reason.clone() });
+        }
+        let backoff = if is_permanent { STAGE_BACKOFF } else { KEEPER_BACKOFF };
+        self.calls.act.failed(reason, now, backoff, self.setup.seed);
+    }
+}
+
+/// Whether to report a phase. Steps repeated after a reboot are not reported, because the fleet's phases only advance.
+fn should_report(told: PhaseKind, kind: PhaseKind) -> bool {
+    match (told, kind) {
+        (_, PhaseKind::Stuck | PhaseKind::Parked) => false,
+        (PhaseKind::Parked, _) | (PhaseKind::Aborting, PhaseKind::Reverting) => true,
+        (told, kind) => told < kind,
+    }
+}

@@ -1,0 +1,296 @@
+//! Changes the instances of a service a few at a time (`instances_at_once`).
+//!
+//! The steps of a change apply to the *current batch*. Where the table of phases would begin the soak, the next batch leaves
+//! instead. The soak comes last and covers all instances. A batch leaves only after the previous one is in service, in either
+//! direction. `monitors` watches the instances outside the batch. Once a rollback is stuck, each batch also soaks before the next leaves.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Timestamp,
+    fleet::{Cause, ChangeGrant},
+    host::{
+        Change, Exit, Host, Phase, Process, Step, TargetHealth,
+        change::{Outcome, WayBack},
+    },
+};
+
+/// A set of zero-based instance numbers.
+pub type Instances = BTreeSet<u32>;
+
+/// The progress of a change that takes instances in batches.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Batches {
+    /// The number of instances.
+    pub count: u32,
+    /// The maximum batch size. Fixed when the change begins; later configuration changes do not affect it.
+    pub size: u32,
+    /// The instances that the current step applies to.
+    pub current: Instances,
+    /// The instances that are still to be updated, or still to be rolled back.
+    pub pending: Instances,
+    /// The instances that may have lost their process of the old release. A rollback restarts these.
+    pub touched: Instances,
+}
+
+impl Batches {
+    pub(crate) fn all(&self) -> Instances {
+        (0..self.count).collect()
+    }
+
+    fn is_whole(&self) -> bool {
+        self.current == self.all()
+    }
+
+    /// The instances that have finished updating to the new release.
+    pub(crate) fn changed(&self) -> impl Iterator<Item = u32> {
+        self.touched.difference(&self.pending).copied().filter(|number| !self.current.contains(number))
+    }
+
+    /// Makes the next batch current. Unhealthy instances go first, so that a healthy one does not leave while they are out.
+    fn advance(&mut self, unhealthy: &Instances) {
+        let ordered = self.pending.intersection(unhealthy).chain(self.pending.difference(unhealthy));
+        self.current = ordered.take(self.size as usize).copied().collect();
+        self.pending = &self.pending - &self.current;
+    }
+
+    /// Makes one batch of all instances.
+    fn merge(&mut self) {
+        (self.current, self.pending) = (self.all(), Instances::new());
+    }
+}
+
+impl Change {
+    /// Whether an earlier batch was stopped, so that rejoining the balancer does not undo the change.
+    pub(crate) fn has_touched(&self) -> bool {
+        self.batches.as_ref().is_some_and(|batches| !batches.touched.is_empty())
+    }
+
+    /// Whether another batch follows in this update or rollback.
+    pub(crate) fn has_pending(&self) -> bool {
+        self.batches.as_ref().is_some_and(|batches| !batches.pending.is_empty())
+    }
+
+    /// Turns an abandoned drain into a failure if the new release was already started, because that needs a rollback.
+    pub(crate) fn escalate(&self, outcome: Outcome, way_back: WayBack) -> Outcome {
+        match outcome {
+            Outcome::GaveUp(reason) if self.has_touched() || self.must_finish_drain(way_back) => {
+                self.failed(Cause::Surroundings, reason)
+            }
+            outcome => outcome,
+        }
+    }
+
+    /// The current batch and its position, for `status`: `instance 1 (2 of 3)`.
+    pub(crate) fn describe_batch(&self) -> Option<String> {
+        let batches = self.batches.as_ref().filter(|it| !it.is_whole() && !it.current.is_empty())?;
+        let numbers = batches.current.iter().map(u32::to_string).collect::<Vec<_>>().join(", ");
+        let noun = if batches.current.len() == 1 { "instance" } else { "instances" };
+        let (count, pending) = (batches.count as usize, batches.pending.len());
+        Some(match self.phase.is_going() {
+            true => format!("{noun} {numbers} ({} of {count})", count - pending),
+            false if pending == 0 => format!("{noun} {numbers}"),
+            false => format!("{noun} {numbers} ({pending} more to roll back)"),
+        })
+    }
+}
+
+impl Host {
+    pub(crate) fn batches(&self) -> Option<&Batches> {
+        self.ledger.change.as_ref()?.batches.as_ref()
+    }
+
+    /// The instances that the current step applies to, or `None` if it applies to all.
+    pub(crate) fn batch(&self) -> Option<&Instances> {
+        self.batches().filter(|batches| !batches.is_whole()).map(|batches| &batches.current)
+    }
+
+    /// Whether the service has more instances than may change at once.
+    pub(crate) fn would_batch(&self) -> bool {
+        let is_limit = |size: u32| (size as usize) < self.processes().count();
+        self.ledger.sides.is_none() && self.setup.instances_at_once.is_some_and(is_limit)
+    }
+
+    /// Plans the batches of a new change. Returns `None` if all instances change together.
+    pub(crate) fn plan_batches(&mut self, grant: &ChangeGrant) -> Option<Batches> {
+        let (size, from) = self.setup.instances_at_once.zip(grant.from.as_ref())?;
+        let count = u32::try_from(self.processes().count()).ok()?;
+        if !self.would_batch() || grant.to.is_none() || grant.park || self.is_all_down() {
+            return None;
+        }
+        if count != self.setup.instances {
+            let wanted = self.setup.instances;
+            self.log(format!("the instances change together: their number goes from {count} to {wanted}"));
+            return None;
+        }
+        // A rollback that failed leaves instances on another release.
+        let touched = self.instances_where(|process| process.release().is_some_and(|id| *id != from.id));
+        let mut batches =
+            Batches { count, size, current: Instances::new(), pending: (0..count).collect(), touched };
+        batches.advance(&self.unhealthy_at_start());
+        Some(batches)
+    }
+
+    /// The instances known to be unhealthy when a change begins, including the batch on which a previous change got stuck.
+    fn unhealthy_at_start(&self) -> Instances {
+        self.unhealthy().into_iter().chain(self.batch().into_iter().flatten().copied()).collect()
+    }
+
+    /// Moves to the batch that `next` applies to. Returns the phase in which that batch continues.
+    pub(crate) fn route(&mut self, change: &Change, next: Phase, outcome: &Outcome, now: Timestamp) -> Phase {
+        let Some(mut batches) = change.batches.clone() else { return next };
+        let (before, after) = (change.phase.step(), next.step());
+        let restores = self.way_back(change).restores();
+        let is_batch_done =
+            *outcome == Outcome::Done && (Some(Step::Soaking) <= after || before == Some(Step::Soaking));
+        let step = match after {
+            _ if change.phase.is_going() && !next.is_going() => {
+                self.plan_rollback(change, &mut batches, after, now)
+            }
+            // An old release in a crash loop passes its probe after each restart.
+            Some(Step::Soaking) if change.is_stuck() && restores && change.has_pending() => after,
+            // The batch that `turn_back` spared has failed too.
+            Some(Step::Probing) if self.target(change).is_none() && matches!(outcome, Outcome::Failed(_)) => {
+                Some(Step::Checking)
+            }
+            _ if change.has_pending() && is_batch_done => {
+                batches.advance(&self.unhealthy());
+                Some(Step::Leaving)
+            }
+            // A soak would end the change as rolled back.
+            Some(Step::Soaking) if self.target(change).is_none() => Some(Step::Idle),
+            Some(Step::Soaking) => {
+                batches.merge();
+                after
+            }
+            _ if before == Some(Step::Soaking) && batches.is_whole() && !self.is_all_down() => {
+                // A rollback has failed its soak, or a process was lost. The healthy instances stay in service.
+                let unhealthy = self.unhealthy();
+                batches.pending = if unhealthy.is_empty() { [0].into() } else { unhealthy.clone() };
+                batches.advance(&unhealthy);
+                after
+            }
+            _ => after,
+        };
+        let was_stopped = before == Some(Step::Stopping) && step.is_none_or(|step| Step::Stopping < step);
+        // A start needs the whole batch stopped.
+        let is_occupied =
+            step == Some(Step::Starting) && !was_stopped && !batches.current.is_subset(&self.down());
+        if next.is_going() && step == Some(Step::Stopping) {
+            batches.touched.extend(&batches.current);
+        }
+        let next = next.at(if is_occupied { Some(Step::Leaving) } else { step });
+        // Once all instances are stopped, the change continues without batches.
+        let ends = batches.is_whole() && (was_stopped || next.step() == Some(Step::Starting));
+        self.set_batches((!ends).then_some(batches));
+        next
+    }
+
+    /// Plans the rollback. The batch that is out goes first, so that no further instance leaves meanwhile.
+    fn plan_rollback(
+        &self,
+        change: &Change,
+        batches: &mut Batches,
+        step: Option<Step>,
+        now: Timestamp,
+    ) -> Option<Step> {
+        if self.is_all_down() {
+            batches.merge();
+            return Some(Step::Leaving);
+        }
+        let (unhealthy, broken) = (self.unhealthy(), self.broken());
+        let restores = self.way_back(change).restores();
+        // Without a release to go back to, only the instances that failed are stopped.
+        batches.pending = if restores { &batches.touched | &broken } else { &batches.touched & &unhealthy };
+        if change.phase.step() == Some(Step::Soaking) {
+            batches.advance(&unhealthy);
+            return if batches.current.is_empty() { Some(Step::Idle) } else { step };
+        }
+        batches.pending = &batches.pending - &batches.current;
+        let only_left = batches.current.is_disjoint(&batches.touched);
+        // Without a fallback, an updated batch is spared if the failure is another instance's.
+        let is_spared = !restores
+            && Some(Step::Stopping) < change.phase.step()
+            && self.judge_changed(change, now).is_some();
+        if (only_left || is_spared) && batches.current.is_disjoint(&broken) {
+            Some(Step::Probing)
+        } else {
+            step
+        }
+    }
+
+    /// Fails a spared batch that does not come into service. A stuck change has no deadlines, and the pending instances wait for it.
+    pub(crate) fn judge_spared(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
+        let batch = self.batch().filter(|_| change.is_stuck() && !self.way_back(change).restores())?;
+        let deadlines = &self.policy().deadlines;
+        let is_unhealthy = matches!(self.seen.standing, Some(TargetHealth::Unhealthy { .. }));
+        let is_overdue = match change.phase.step()? {
+            Step::Probing => 0 < self.wait.probe_failures && self.has_elapsed(deadlines.healthy, now),
+            Step::Joining => is_unhealthy && self.has_elapsed(deadlines.join, now),
+            _ => return None,
+        };
+        let has_failed = is_overdue || !batch.is_disjoint(&self.down());
+        has_failed.then(|| change.failed(Cause::Release, "the batch did not come into service".to_owned()))
+    }
+
+    /// Before a rollback takes its next batch, returns to any restored instance that has failed, and returns that failure.
+    pub(crate) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
+        let change =
+            self.ledger.change.as_ref().filter(|it| self.way_back(it).restores() && it.has_pending())?;
+        let ends_turn = match change.phase {
+            Phase::Reverting { step, .. } => {
+                step == if self.setup.headful { Step::Joining } else { Step::Probing }
+            }
+            Phase::Stuck { step, .. } => step == Step::Soaking,
+            _ => false,
+        };
+        let mut batches = change.batches.clone().filter(|_| ends_turn && *outcome == Outcome::Done)?;
+        let restored = &(&batches.all() - &batches.pending) - &batches.current;
+        let (number, (cause, reason)) =
+            restored.into_iter().find_map(|number| Some((number, self.failure_of(number, now)?)))?;
+        let failed = change.failed(cause, format!("instance {number} failed during the rollback: {reason}"));
+        batches.current = [number].into();
+        self.set_batches(Some(batches));
+        Some(failed)
+    }
+
+    /// After a reboot no instance serves, so all of them continue together.
+    pub(crate) fn resume_batches(&mut self) {
+        let (Some(change), Some(batches)) = (&self.ledger.change, self.batches()) else { return };
+        let crashed = |process: &Process| matches!(process, Process::Exited { fence, exit, .. } if *fence == change.fence && *exit != Exit::Unknown);
+        let has_failed = change.phase.is_going() && !self.instances_where(crashed).is_empty();
+        let is_miscounted = self.processes().count() != batches.count as usize;
+        let has_rebooted = self.is_all_down() && !has_failed;
+        if self.batch().is_some() && (has_rebooted || is_miscounted) {
+            self.merge_batches();
+        }
+    }
+
+    /// Maintenance that is requested in the middle of a change stops all instances together.
+    pub(crate) fn merge_for_maintenance(&mut self, now: Timestamp) {
+        let stops_all =
+            |change: &Change| change.phase.is_before_start() && (change.park || change.goal.is_none());
+        if self.batch().is_some() && self.ledger.change.as_ref().is_some_and(stops_all) {
+            self.merge_batches();
+            self.enter_step(now);
+        }
+    }
+
+    fn merge_batches(&mut self) {
+        if let Some(change) = &mut self.ledger_mut().change {
+            change.batches.iter_mut().for_each(Batches::merge);
+            change.enter(change.phase.clone().at(Some(Step::Leaving)));
+        }
+    }
+
+    fn set_batches(&mut self, batches: Option<Batches>) {
+        if self.batches().map(|it| &it.current) != batches.as_ref().map(|it| &it.current) {
+            (self.seen.probe, self.seen.standing) = (None, None);
+        }
+        if let Some(change) = &mut self.ledger_mut().change {
+            change.batches = batches;
+        }
+    }
+}

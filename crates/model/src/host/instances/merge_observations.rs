@@ -1,0 +1,76 @@
+//! Merges the observations of several instances into one.
+//!
+//! The process is *running* if all run, *ready* if all are ready, and has *exited* as soon as one has. If some run and others are
+//! stopped, the fences tell why: under the newest fence a start is incomplete, and the process counts as *stopped*.
+
+use crate::{
+    Fence,
+    host::{Observation, Process},
+};
+
+/// Merges the observations of `all` keepers, of which the first `present` are in use.
+#[must_use]
+pub fn merge_observations(all: &[Observation], present: usize) -> Observation {
+    let fence = all.iter().filter_map(|one| one.fence).max();
+    // An instance beyond the count is unexpected, but is not hidden unless it is stopped.
+    let counts = |(number, one): &(usize, &Observation)| *number < present || one.process != Process::Stopped;
+    let parts: Vec<Process> =
+        all.iter().enumerate().filter(counts).map(|(_, one)| one.process.clone()).collect();
+    Observation {
+        // Summed over all possible instances, so that it never decreases when the count does.
+        change: all.iter().map(|one| one.change).sum(),
+        process: process(&parts, fence),
+        migration: all.first().and_then(|first| first.migration.clone()),
+        fence,
+        beside: None,
+        instances: if parts.len() > 1 { parts } else { Vec::new() },
+    }
+}
+
+fn process(parts: &[Process], newest: Option<Fence>) -> Process {
+    let restarted = parts.iter().map(restarts).sum();
+    let exited = parts.iter().find_map(|part| match part {
+        Process::Exited { release, fence, exit, note, .. } => Some(Process::Exited {
+            release: release.clone(),
+            fence: *fence,
+            exit: *exit,
+            restarts: restarted,
+            note: note.clone(),
+        }),
+        Process::Stopped | Process::Running { .. } => None,
+    });
+    if let Some(exited) = exited {
+        return exited;
+    }
+    let running: Vec<&Process> = parts.iter().filter(|part| part.is_running()).collect();
+    let oldest = running.iter().min_by_key(|part| part.started()).copied();
+    let Some(Process::Running { release, fence, pid, .. }) = oldest else { return Process::Stopped };
+    let is_starting = running.len() < parts.len()
+        && running.iter().all(|part| part.started() == Some((*fence, release)))
+        && newest == Some(*fence);
+    if is_starting {
+        return Process::Stopped;
+    }
+    let unready = running.iter().find(|part| !matches!(part, Process::Running { ready: true, .. }));
+    let reporter = unready.or(running.first());
+    let status = match reporter {
+        Some(Process::Running { status, .. }) => status.clone(),
+        _ => None,
+    };
+    Process::Running {
+        release: release.clone(),
+        fence: *fence,
+        pid: *pid,
+        restarts: restarted,
+        ready: unready.is_none(),
+        unheard: matches!(unready, Some(Process::Running { unheard: true, .. })),
+        status,
+    }
+}
+
+fn restarts(process: &Process) -> u32 {
+    match process {
+        Process::Running { restarts, .. } | Process::Exited { restarts, .. } => *restarts,
+        Process::Stopped => 0,
+    }
+}

@@ -1,0 +1,348 @@
+//! Records responses from the supervisor, the balancer and the probe, and schedules the next polls. Nothing here is persisted.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use crate::{
+    ReleaseId, Timestamp,
+    fleet::Cause,
+    host::{
+        Exit, Host, Observation, ObservedFault, ProbeError, Process, Step, TargetHealth, Ticket,
+        observation::{FreezeState, Liveness},
+        retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
+    },
+};
+
+/// The latest response from each source.
+#[derive(Debug, Default)]
+pub(crate) struct Observations {
+    /// The supervisor's last observation.
+    pub(crate) observed: Option<Observation>,
+    /// `observed` is the response to a call, rather than a notification, which may be stale.
+    pub(crate) confirmed: bool,
+    /// A response older than `observed` was discarded. The next response is accepted regardless.
+    discarded_stale: bool,
+    /// The completion time and result of the current process's last probe.
+    pub(crate) probe: Option<(Timestamp, Result<(), String>)>,
+    pub(crate) standing: Option<TargetHealth>,
+    /// The releases in the store.
+    pub(crate) staged: Option<BTreeSet<ReleaseId>>,
+}
+
+/// The timers and check results of the current step, or of the period between two changes.
+#[derive(Debug, Default)]
+pub(crate) struct Wait {
+    pub(crate) began: Timestamp,
+    /// The time already elapsed when the agent started.
+    pub(crate) before: Duration,
+    /// When the elapsed time was last persisted.
+    pub(crate) checkpoint: Timestamp,
+    /// When the step's leave, stop, start or join call succeeded.
+    pub(crate) acted_at: Option<Timestamp>,
+    /// The elapsed time by which the drain will be over, according to the balancer.
+    pub(crate) drain_limit: Option<Duration>,
+    /// The last balancer query succeeded.
+    pub(crate) standing_ok: bool,
+    /// The request time of the last in-service reading.
+    pub(crate) in_service_at: Option<Timestamp>,
+    /// The number of consecutive out-of-service readings.
+    pub(crate) not_in_service: u32,
+    /// The total number of out-of-service readings.
+    pub(crate) total_not_in_service: u32,
+    /// When the balancer last reported the target as unused.
+    pub(crate) unused_at: Option<Timestamp>,
+    /// The total number of balancer readings.
+    pub(crate) readings: u32,
+    /// The number of consecutive passed probes.
+    pub(crate) probe_passes: u32,
+    /// The number of consecutive failed probes.
+    pub(crate) probe_failures: u32,
+    pub(crate) probe_error: Option<String>,
+    /// When the old process of a first overlap ended.
+    pub(crate) alone_since: Option<Timestamp>,
+    /// The request time of the last successful reading. For a cached response, this is the time of the original request.
+    pub(crate) read_at: Option<Timestamp>,
+    /// The start time of the last completed probe.
+    pub(crate) probed_at: Option<Timestamp>,
+    /// The start time of the balancer query in flight.
+    pub(crate) query_sent_at: Timestamp,
+    /// The start time of the probe in flight.
+    pub(crate) probe_sent_at: Timestamp,
+    pub(crate) denied: Option<Denial>,
+    pub(crate) frozen: FreezeState,
+}
+
+/// A permanent error that ends a step.
+#[derive(Debug, Clone)]
+pub(crate) struct Denial {
+    /// The release caused the error.
+    pub(crate) release: bool,
+    pub(crate) reason: String,
+}
+
+/// A poll that returns within this time is cheap, so it runs twice as often. Also the minimum interval for such polls.
+const FAST_POLL_LATENCY: Duration = Duration::from_millis(1);
+/// Minimum interval for all other probes and balancer queries.
+pub(crate) const MIN_POLL_INTERVAL: Duration = Duration::from_millis(3);
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval is at least this multiple of the last poll's latency, to limit the load on a slow balancer or service.
+const LATENCY_FACTOR: u32 = 4;
+/// The interval is the elapsed time divided by this, which bounds the relative delay in noticing that a step is done.
+const ELAPSED_DIVISOR: u32 = 25;
+/// If a drain's end is known, the interval is the distance to its start or end, whichever is nearer, divided by this.
+/// Rare polls in the middle still detect an early end, and save the balancer's rate limit for the expected one.
+const DRAIN_DIVISOR: u32 = 4;
+
+impl Exit {
+    /// The cause of an unexpected exit. An unobserved exit, such as a power loss, does not count against the release.
+    pub(crate) fn cause(self) -> Cause {
+        match self {
+            Self::Code(_) | Self::Signal(_) => Cause::Release,
+            Self::Unknown => Cause::Surroundings,
+        }
+    }
+}
+
+impl TargetHealth {
+    /// The cause of being out of service. Only failed health checks count against the release.
+    pub(crate) fn cause(&self) -> Cause {
+        if matches!(self, Self::Unhealthy { .. }) { Cause::Release } else { Cause::Surroundings }
+    }
+}
+
+impl Wait {
+    pub(crate) fn new(now: Timestamp) -> Self {
+        Self { began: now, checkpoint: now, ..Self::default() }
+    }
+
+    pub(crate) fn elapsed(&self, now: Timestamp) -> Duration {
+        let until = self.frozen.soak_paused_at().map_or(now, |paused_at| paused_at.min(now));
+        self.before + until.since(self.began)
+    }
+
+    /// The time of the last in-service reading, or the start of the wait if that is later.
+    pub(crate) fn last_in_service(&self) -> Timestamp {
+        self.in_service_at.unwrap_or(self.began).max(self.began)
+    }
+
+    /// Excludes `gap` from the elapsed time.
+    pub(crate) fn skip(&mut self, gap: Duration) {
+        self.began = self.began + gap;
+        self.in_service_at = self.in_service_at.map(|good| good + gap);
+    }
+
+    /// The time at which the elapsed time reaches `length`.
+    pub(crate) fn reaches(&self, length: Duration) -> Timestamp {
+        self.began + length.saturating_sub(self.before)
+    }
+
+    /// Whether a check at `at` was made at least `length` into the wait. Only such a check can prove a timeout, and an
+    /// agent that was frozen past the deadline has none.
+    pub(crate) fn seen_after(&self, at: Option<Timestamp>, length: Duration) -> bool {
+        at.is_some_and(|at| length <= self.elapsed(at))
+    }
+
+    /// The delay before the next poll. It grows with the elapsed time, and shrinks near the known end of a drain.
+    pub(crate) fn poll(&self, sent_at: Timestamp, now: Timestamp) -> Duration {
+        let (latency, elapsed) = (now.since(sent_at), self.elapsed(now));
+        let interval = match self.drain_limit {
+            Some(end) => elapsed.min(elapsed.abs_diff(end)) / DRAIN_DIVISOR,
+            None => elapsed / ELAPSED_DIVISOR,
+        };
+        if latency <= FAST_POLL_LATENCY {
+            return (interval / 2).clamp(FAST_POLL_LATENCY, MAX_POLL_INTERVAL);
+        }
+        interval.max(latency * LATENCY_FACTOR).clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL)
+    }
+}
+
+impl Host {
+    pub(crate) fn on_observed(
+        &mut self,
+        ticket: Ticket,
+        result: Result<Observation, ObservedFault>,
+        now: Timestamp,
+    ) {
+        if !self.calls.observe.answered(ticket) {
+            return;
+        }
+        match result {
+            Ok(observed) => {
+                self.calls.observe.succeeded();
+                let first = self.seen.observed.is_none();
+                self.record_observation(observed, now);
+                if first {
+                    self.resume(now);
+                }
+            }
+            Err(fault) => self.calls.observe.failed(fault.text, now, KEEPER_BACKOFF, self.setup.seed),
+        }
+    }
+
+    /// Records an observation. If a newer one has already arrived, queries the supervisor again instead.
+    pub(crate) fn record_observation(&mut self, observed: Observation, now: Timestamp) {
+        let older = self.seen.observed.as_ref().is_some_and(|last| observed.change < last.change);
+        self.seen.discarded_stale = older && !self.seen.discarded_stale;
+        if self.seen.discarded_stale {
+            self.seen.confirmed = false;
+            return self.calls.observe.schedule(now);
+        }
+        let front = observed.of(self.ledger.front());
+        let ids = |of: Option<&Observation>| self.in_batch(of).filter_map(process_id).collect::<Vec<_>>();
+        let ready = |of: Option<&Observation>| self.in_batch(of).all(is_ready);
+        if ids(Some(front)) != ids(self.front()) {
+            // The process has changed, so earlier probe results no longer apply.
+            (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) = (0, 0, None);
+            self.seen.probe = None;
+            // A probe in flight also refers to the previous process.
+            if self.calls.probe.is_in_flight() {
+                self.calls.probe.supersede(now);
+                self.calls.probe.schedule(now);
+            }
+        } else if ready(Some(front)) != ready(self.front()) {
+            // Readiness has changed, so probe immediately.
+            self.calls.probe.advance(now);
+        }
+        self.seen.observed = Some(observed);
+        self.seen.confirmed = true;
+    }
+
+    /// Handles a supervisor notification. It is dropped if it is outdated or precedes the first observation.
+    pub(crate) fn on_process_changed(&mut self, observed: Observation, now: Timestamp) {
+        let Some(last) = &self.seen.observed else { return };
+        if observed.change < last.change {
+            return self.calls.observe.schedule(now);
+        }
+        self.record_observation(observed, now);
+        self.seen.confirmed = false;
+        if self.needs_confirmation() {
+            self.calls.observe.schedule(now);
+        }
+    }
+
+    /// Whether a notification shows an unexpected process state. It may be stale, so a direct query must confirm it.
+    fn needs_confirmation(&self) -> bool {
+        self.expected()
+            .is_some_and(|(release, fence)| self.liveness(&release, fence) == Liveness::Unconfirmed)
+            || self.updated_liveness().iter().any(|(_, liveness)| *liveness == Liveness::Unconfirmed)
+    }
+
+    pub(crate) fn on_standing_read(
+        &mut self,
+        ticket: Ticket,
+        age: Duration,
+        result: Result<TargetHealth, ObservedFault>,
+        now: Timestamp,
+    ) {
+        if !self.calls.standing.answered(ticket) {
+            return;
+        }
+        match result {
+            Ok(standing) => {
+                self.calls.standing.succeeded();
+                self.wait.standing_ok = true;
+                self.wait.read_at = Some(self.wait.query_sent_at - age);
+                self.wait.readings += 1;
+                let good = standing == TargetHealth::InService;
+                if good {
+                    self.wait.in_service_at = self.wait.read_at;
+                }
+                self.wait.not_in_service = if good { 0 } else { self.wait.not_in_service + 1 };
+                // Some balancers accept a target again only after its drain has ended.
+                let rejoins =
+                    self.ledger.change.as_ref().is_some_and(|change| {
+                        change.may_rejoin() && change.phase.step() == Some(Step::Joining)
+                    });
+                if matches!(standing, TargetHealth::Unused { .. })
+                    || (rejoins && standing == TargetHealth::Draining)
+                {
+                    self.wait.unused_at = Some(now);
+                }
+                self.seen.standing = Some(standing);
+                self.wait.total_not_in_service += u32::from(!good && !self.is_unused(now));
+                let interval = match self.standing_interval() {
+                    // Measure the interval from the original request of a cached response.
+                    Some(interval) => interval.saturating_sub(age),
+                    None => self.wait.poll(self.wait.query_sent_at, now),
+                };
+                self.calls.standing.schedule(now + interval);
+                self.repeat_if_ineffective(now);
+            }
+            Err(fault) => {
+                self.wait.standing_ok = false;
+                self.calls.standing.failed(fault.text, now, BALANCER_BACKOFF, self.setup.seed);
+            }
+        }
+    }
+
+    pub(crate) fn on_probed(&mut self, ticket: Ticket, result: Result<(), ProbeError>, now: Timestamp) {
+        if !self.calls.probe.answered(ticket) {
+            return;
+        }
+        let result = match result {
+            Ok(()) => Ok(()),
+            Err(ProbeError::Service(why)) => Err(why),
+            // The probe did not run, so it counts as neither a pass nor a failure.
+            Err(ProbeError::NotRun(why)) => {
+                return self.calls.probe.failed(why, now, KEEPER_BACKOFF, self.setup.seed);
+            }
+        };
+        self.calls.probe.succeeded();
+        self.wait.probed_at = Some(self.wait.probe_sent_at);
+        self.seen.probe = Some((now, result.clone()));
+        match result {
+            Ok(()) => {
+                (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) =
+                    (self.wait.probe_passes + 1, 0, None)
+            }
+            Err(why) => {
+                (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) =
+                    (0, self.wait.probe_failures + 1, Some(why));
+                self.probe_instances_now(now);
+            }
+        }
+        let interval = self.probe_interval(now);
+        self.calls.probe.schedule(now + interval);
+    }
+
+    /// Starts a new wait, discarding the previous one's results and calls. An earlier notification may now need confirmation.
+    pub(crate) fn enter(&mut self, now: Timestamp) {
+        self.wait = Wait { frozen: self.wait.frozen.carried(), ..Wait::new(now) };
+        self.calls.act.supersede(now);
+        self.calls.standing.reset();
+        self.calls.probe.reset();
+        if self.needs_confirmation() {
+            self.calls.observe.schedule(now);
+        }
+    }
+}
+
+/// Identifies a process by its pid and restart count.
+fn process_id(process: &Process) -> Option<(u32, u32)> {
+    match process {
+        Process::Running { pid, restarts, .. } => Some((*pid, *restarts)),
+        Process::Stopped | Process::Exited { .. } => None,
+    }
+}
+
+fn is_ready(process: &Process) -> bool {
+    matches!(process, Process::Running { ready: true, .. })
+}
+
+pub(crate) fn describe_exit(exit: Exit) -> String {
+    match exit {
+        Exit::Code(code) => format!("exited with code {code}"),
+        Exit::Signal(signal) => format!("was killed by signal {signal}"),
+        Exit::Unknown => "ended, and nobody saw how".to_owned(),
+    }
+}
+
+pub(crate) fn describe_standing(standing: &TargetHealth) -> String {
+    match standing {
+        TargetHealth::Absent => "absent".to_owned(),
+        TargetHealth::Initial => "initial".to_owned(),
+        TargetHealth::InService => "in service".to_owned(),
+        TargetHealth::Unhealthy { reason } => format!("unhealthy ({reason})"),
+        TargetHealth::Unused { reason } => format!("it gets no requests ({reason})"),
+        TargetHealth::Draining => "draining".to_owned(),
+    }
+}

@@ -1,0 +1,107 @@
+//! The service's health, as shown in status reports. The levels are, in rising order: up, ready, healthy, in service.
+
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Timestamp,
+    host::{
+        Host, Other, Process, Side,
+        observation::{describe_exit, describe_standing},
+    },
+};
+
+/// The health of a service on one host.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Health {
+    /// One entry for each instance that the service was started with. Empty until the supervisor has responded.
+    pub instances: Vec<Instance>,
+    /// The number of instances from the next start on, if it differs from the current number.
+    pub instances_wanted: Option<u32>,
+    /// Whether the service has signalled readiness. `None` if it need not do so, or is not running.
+    pub ready: Option<bool>,
+    /// The service's last `STATUS=` message.
+    pub status: Option<String>,
+    /// The last probe of the current processes, if any.
+    pub probe: Option<Probe>,
+    /// The last target health from the balancer. `None` before its first response, and for a headless service.
+    pub standing: Option<String>,
+    /// The first port of these processes, if they are on side B.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub beside: Option<u16>,
+    /// The release that remains on the other side.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other: Option<Other>,
+    /// The service keeps exiting, though it may be up at the moment.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub crash_loop: bool,
+}
+
+/// One process of a service.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Instance {
+    /// `None` if the process is not running.
+    pub pid: Option<u32>,
+    /// The number of restarts by the keeper.
+    pub restarts: u32,
+    /// A description of the exit, if it was unexpected.
+    pub ended: Option<String>,
+}
+
+/// The result of a probe.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Probe {
+    pub passed: bool,
+    /// The age of the result.
+    pub ago: Duration,
+    /// Empty if the probe passed.
+    pub reason: String,
+}
+
+impl Health {
+    /// The number of running instances.
+    #[must_use]
+    pub fn up(&self) -> usize {
+        self.instances.iter().filter(|instance| instance.pid.is_some()).count()
+    }
+}
+
+impl Host {
+    pub(crate) fn health(&self, now: Timestamp) -> Health {
+        let Some(observed) = self.front() else { return Health::default() };
+        let processes = observed.processes();
+        let wanted = self.setup.instances;
+        let (ready, status) = match &observed.process {
+            Process::Running { ready, status, .. } => (Some(*ready), status.clone()),
+            Process::Stopped | Process::Exited { .. } => (None, None),
+        };
+        Health {
+            crash_loop: self.watch.restarts.is_loop(now),
+            instances: processes.iter().map(instance).collect(),
+            instances_wanted: (wanted as usize != processes.len()).then_some(wanted),
+            ready: ready.filter(|_| self.setup.notifies_ready),
+            status,
+            probe: self.seen.probe.as_ref().map(|(at, result)| Probe {
+                passed: result.is_ok(),
+                ago: now.since(*at),
+                reason: result.clone().err().unwrap_or_default(),
+            }),
+            standing: self.seen.standing.as_ref().map(describe_standing),
+            beside: self.ledger.sides.as_ref().filter(|sides| sides.front == Side::B).map(|sides| sides.port),
+            other: self.ledger.other().cloned(),
+        }
+    }
+}
+
+fn instance(process: &Process) -> Instance {
+    match process {
+        Process::Stopped => Instance { pid: None, restarts: 0, ended: None },
+        Process::Running { pid, restarts, .. } => {
+            Instance { pid: Some(*pid), restarts: *restarts, ended: None }
+        }
+        Process::Exited { exit, restarts, .. } => {
+            Instance { pid: None, restarts: *restarts, ended: Some(describe_exit(*exit)) }
+        }
+    }
+}

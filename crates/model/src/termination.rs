@@ -1,0 +1,258 @@
+//! Decides how a host reacts to a termination notice from its cloud.
+//!
+//! Guarantees: the host drains immediately without waiting for a slot, because the termination would cut off its
+//! requests anyway. Operators' drains and exclusions are preserved. If the termination is cancelled, the host returns
+//! to service.
+//!
+//! Out of scope: local state. Decisions depend only on the current notice and assignment, so they survive an agent
+//! restart.
+
+use crate::{
+    HostId, ServiceName,
+    fleet::{Assignment, Operator, PhaseKind, Request},
+    host::TargetHealth,
+};
+
+/// The reason recorded when a termination is cancelled.
+const CANCELLED_REASON: &str = "the instance stays after all";
+
+/// The initiator of a termination.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Initiator {
+    /// The Auto Scaling group that the host belongs to.
+    Group,
+    /// EC2, when it reclaims a spot instance.
+    Spot,
+}
+
+impl Initiator {
+    /// The operator name used for its requests, as shown in `status` and events.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Group => "its Auto Scaling group",
+            Self::Spot => "a spot interruption",
+        }
+    }
+
+    /// The initiator behind a request; `None` for a real operator.
+    #[must_use]
+    pub fn of(by: &Operator) -> Option<Self> {
+        Self::named(&by.name)
+    }
+
+    /// The inverse of [`Self::name`].
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        [Self::Group, Self::Spot].into_iter().find(|taker| taker.name() == name)
+    }
+
+    fn operator(self, reason: &str) -> Operator {
+        Operator::new(self.name(), reason)
+    }
+}
+
+/// The cloud's notice that it is about to terminate the host.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Notice {
+    pub taker: Initiator,
+    /// A description for display.
+    pub reason: String,
+}
+
+/// The requests to send to the fleet, in order. With a notice they drain the host; without one they undo such a drain.
+#[must_use]
+pub fn requests(
+    notice: Option<&Notice>,
+    host: &HostId,
+    known: &Assignment,
+) -> Vec<(ServiceName, Operator, Request)> {
+    let mut requests = Vec::new();
+    let cloud = |by: &Option<Operator>| by.as_ref().and_then(Initiator::of);
+    for (service, here) in &known.services {
+        let mut ask = |by: Operator, request| requests.push((service.clone(), by, request));
+        let host = host.clone();
+        if let Some(Notice { taker, reason }) = notice {
+            // An assignment with `parked` but no `parked_by` comes from an older agent, which does not report
+            // exclusions either.
+            if here.excluded_by.is_none() && (!here.parked || here.parked_by.is_some()) {
+                // An excluded host does not count toward capacity, so it need not wait for a slot.
+                ask(taker.operator(reason), Request::Exclude { host: host.clone() });
+            }
+            if !here.parked {
+                ask(taker.operator(reason), Request::Drain { host });
+            }
+            continue;
+        }
+        if let Some(taker) = cloud(&here.excluded_by) {
+            ask(taker.operator(CANCELLED_REASON), Request::Include { host: host.clone() });
+        }
+        if let Some(taker) = cloud(&here.parked_by) {
+            ask(taker.operator(CANCELLED_REASON), Request::Admit { host });
+        }
+    }
+    requests
+}
+
+/// The state of one service on a terminating host.
+#[derive(Debug, Clone, Copy)]
+pub struct TerminatingService<'a> {
+    pub phase: PhaseKind,
+    /// The fleet has accepted the drain request, but has not had time to act on it.
+    pub is_asked: bool,
+    /// Whether the service is behind a load balancer.
+    pub headful: bool,
+    /// The target's health; `None` until the balancer has been queried.
+    pub standing: Option<&'a TargetHealth>,
+}
+
+/// The remaining work before the host may terminate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Remaining {
+    /// Terminating now would not cut off any request.
+    Nothing,
+    /// Wait for work that is already in progress.
+    Wait,
+    /// Query the balancer, then decide again.
+    AskBalancer,
+    /// Deregister directly, because the fleet is not draining the host.
+    Deregister,
+}
+
+impl TerminatingService<'_> {
+    /// The remaining work for this service.
+    #[must_use]
+    pub fn remaining(self) -> Remaining {
+        match (self.phase, self.standing) {
+            (PhaseKind::Parked, _) => Remaining::Nothing,
+            (PhaseKind::Draining | PhaseKind::Stopping, _) => Remaining::Wait,
+            (PhaseKind::Steady | PhaseKind::Granted, _) if self.is_asked => Remaining::Wait,
+            (PhaseKind::Steady | PhaseKind::Granted, _) if !self.headful => Remaining::Nothing,
+            // The service is drained after its current change.
+            _ if !self.headful => Remaining::Wait,
+            (_, None) => Remaining::AskBalancer,
+            // This also applies during a change, which may never finish. The host will not be registered again.
+            (_, Some(TargetHealth::Absent)) => Remaining::Nothing,
+            (_, Some(TargetHealth::Draining)) => Remaining::Wait,
+            // A granted change cannot start while the fleet is unreachable.
+            (PhaseKind::Steady | PhaseKind::Granted, Some(_)) => Remaining::Deregister,
+            (_, Some(_)) => Remaining::Wait,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fleet::{Availability, ServiceAssignment};
+
+    fn host() -> HostId {
+        "i-1".parse().unwrap()
+    }
+
+    fn terminated() -> Notice {
+        Notice { taker: Initiator::Group, reason: "it ends".into() }
+    }
+
+    fn by(name: &str) -> Option<Operator> {
+        Some(Operator::new(name, "because"))
+    }
+
+    /// An assignment with one service, excluded and drained by the given operators.
+    fn known(excluded_by: Option<Operator>, parked_by: Option<Operator>) -> Assignment {
+        let here = ServiceAssignment {
+            held_by_system: false,
+            overlap: None,
+            signatures: Default::default(),
+            stage: Vec::new(),
+            keep: Default::default(),
+            migrate: None,
+            change: None,
+            current: None,
+            parked: parked_by.is_some(),
+            parked_by,
+            excluded_by,
+            availability: Availability::In,
+            staged: Default::default(),
+            policy: Default::default(),
+        };
+        Assignment { services: [("web".parse().unwrap(), here)].into(), ..Assignment::default() }
+    }
+
+    /// The resulting requests, each with its operator's name.
+    fn asked(notice: Option<&Notice>, known: &Assignment) -> Vec<(Request, String)> {
+        requests(notice, &host(), known).into_iter().map(|(_, by, request)| (request, by.name)).collect()
+    }
+
+    #[test]
+    fn a_host_that_is_taken_away_leaves_without_a_slot_and_is_asked_for_once() {
+        let (host, group) = (host(), Initiator::Group.name());
+        let notice = terminated();
+        let exclude = (Request::Exclude { host: host.clone() }, group.to_owned());
+        let drain = (Request::Drain { host }, group.to_owned());
+        assert_eq!(asked(Some(&notice), &known(None, None)), [exclude.clone(), drain.clone()]);
+        assert_eq!(asked(Some(&notice), &known(by(group), None)), std::slice::from_ref(&drain));
+        assert_eq!(asked(Some(&notice), &known(by(group), by(group))), []);
+        // An operator's drain may be waiting for a slot, so the host must still be excluded.
+        assert_eq!(asked(Some(&notice), &known(None, by("ann"))), [exclude]);
+        assert_eq!(asked(Some(&notice), &known(by("ann"), None)), [drain]);
+    }
+
+    #[test]
+    fn an_older_agent_that_does_not_tell_who_asked_is_not_asked_again_and_again() {
+        let mut known = known(None, by("ann"));
+        known.services.values_mut().for_each(|here| here.parked_by = None);
+        assert_eq!(asked(Some(&terminated()), &known), []);
+        assert_eq!(asked(None, &known), []);
+    }
+
+    #[test]
+    fn a_host_that_stays_after_all_comes_back_unless_an_operator_wants_it_out() {
+        let (host, spot) = (host(), Initiator::Spot.name());
+        let include = (Request::Include { host: host.clone() }, spot.to_owned());
+        let admit = (Request::Admit { host }, spot.to_owned());
+        assert_eq!(asked(None, &known(by(spot), by(spot))), [include.clone(), admit]);
+        assert_eq!(asked(None, &known(by(spot), by("ann"))), [include]);
+        assert_eq!(asked(None, &known(by("ann"), by("ann"))), []);
+        assert_eq!(asked(None, &known(None, None)), []);
+    }
+
+    #[test]
+    fn a_host_may_go_when_nothing_of_it_gets_requests() {
+        use PhaseKind::{Draining, Granted, Joining, Parked, Soaking, Steady, Stopping};
+        let absent = TargetHealth::Absent;
+        let (draining, serves) = (TargetHealth::Draining, TargetHealth::InService);
+        let leaving =
+            |phase, is_asked, standing| TerminatingService { phase, is_asked, headful: true, standing };
+        for (phase, is_asked, standing, left) in [
+            (Parked, true, None, Remaining::Nothing),
+            (Draining, true, Some(&absent), Remaining::Wait),
+            // The process is shutting down, and may still have work to finish.
+            (Stopping, true, Some(&absent), Remaining::Wait),
+            (Steady, true, Some(&serves), Remaining::Wait),
+            // The fleet was unreachable.
+            (Steady, false, None, Remaining::AskBalancer),
+            (Steady, false, Some(&serves), Remaining::Deregister),
+            (Granted, true, Some(&serves), Remaining::Wait),
+            (Granted, false, Some(&serves), Remaining::Deregister),
+            (Steady, false, Some(&draining), Remaining::Wait),
+            (Steady, false, Some(&absent), Remaining::Nothing),
+            // In the middle of a rollout.
+            (Joining, true, Some(&absent), Remaining::Nothing),
+            (Soaking, true, Some(&serves), Remaining::Wait),
+            (Soaking, false, Some(&serves), Remaining::Wait),
+        ] {
+            let found = leaving(phase, is_asked, standing).remaining();
+            assert_eq!(found, left, "{phase}, asked: {is_asked}, {standing:?}");
+        }
+        for (phase, is_asked, left) in [
+            (Steady, true, Remaining::Wait),
+            (Steady, false, Remaining::Nothing),
+            (Soaking, true, Remaining::Wait),
+            (Parked, true, Remaining::Nothing),
+        ] {
+            let headless = TerminatingService { headful: false, ..leaving(phase, is_asked, None) };
+            assert_eq!(headless.remaining(), left, "{phase}, asked: {is_asked}, headless");
+        }
+    }
+}

@@ -1,0 +1,303 @@
+//! The keeper's request handlers.
+
+use std::{
+    io,
+    time::{Duration, Instant},
+};
+
+use model::Fence;
+use ports::{
+    fault::Chain,
+    supervisor::{KillMode, Launch, StopSignal},
+};
+use rustix::process::Signal;
+use tokio::sync::oneshot;
+
+use super::{held_socket::HeldSocket, state::Keeper};
+use crate::{
+    logs::Writer,
+    processes,
+    protocol::{Reply, Request},
+    record::{NotifyState, Run, Service, Stage},
+};
+
+/// The maximum grace period of a stop.
+const MAX_GRACE: Duration = Duration::from_secs(24 * 60 * 60);
+
+impl Keeper {
+    /// Handles a request. The reply to a stop is deferred until all processes have exited.
+    pub(super) async fn handle_request(&mut self, request: Request, reply: oneshot::Sender<Reply>) {
+        let answer = match request {
+            Request::Start(launch) | Request::StartInManner(launch) => self.start(*launch, false).await,
+            Request::Rescue(launch) => self.rescue(*launch).await,
+            Request::CloseSocket => {
+                self.socket = HeldSocket::default();
+                Ok(self.observed())
+            }
+            Request::KeepRunning { fence, keep } => self.keep_running(fence, keep),
+            Request::Migrate(launch) | Request::MigrateInManner(launch) => self.migrate(*launch).await,
+            Request::Stop { fence, grace } => return self.stop(Writer::Service, fence, grace, reply).await,
+            Request::StopMigration { fence, grace } => {
+                return self.stop(Writer::Migration, fence, grace, reply).await;
+            }
+            Request::Quit { grace } => return self.quit(grace, reply).await,
+            Request::Tail { fence, migration, limit } => {
+                let writer = if migration { Writer::Migration } else { Writer::Service };
+                let read = self.logs.tail(writer, fence, limit);
+                read.map(Reply::Tail).map_err(|e| Reply::fault(format!("read the log of {fence}"), &e))
+            }
+            Request::Retire => self.retire(),
+            // The connection task normally serves these itself.
+            Request::Observe | Request::Changed { .. } => Ok(self.observed()),
+        };
+        // A client that has disconnected will retry.
+        let _ = reply.send(answer.unwrap_or_else(|refusal| refusal));
+    }
+
+    /// Starts the release that was serving before a reboot. Does nothing if the record already has a service.
+    async fn rescue(&mut self, launch: Launch) -> Result<Reply, Reply> {
+        if self.record.service.is_some() {
+            return Ok(self.observed());
+        }
+        self.start(launch, true).await
+    }
+
+    async fn start(&mut self, mut launch: Launch, is_rescue: bool) -> Result<Reply, Reply> {
+        self.check_fence(Writer::Service, launch.fence)?;
+        self.check_not_exiting(&launch)?;
+        if let Some(same) = self.check_running(Writer::Service, &launch)? {
+            return Ok(same);
+        }
+        self.kill_remaining(Writer::Service)
+            .await
+            .map_err(|e| Reply::fault("clear what an earlier process left", &e))?;
+        self.service.reset_backoff();
+        // The fence is persisted with the run, before the program starts.
+        *self.newest_fence(Writer::Service) = Some(launch.fence);
+        let kill_mode = std::mem::take(&mut launch.manner.kill_mode);
+        let run = Run { launch, stage: Stage::Begun { session: 0, ticks: 0 } };
+        let before = self.record.service.replace(Service {
+            run,
+            keep: is_rescue,
+            restarts: 0,
+            said: NotifyState::default(),
+            note: None,
+            kill_mode,
+        });
+        let begun = self.start_run(Writer::Service);
+        if let Err(refusal) = &begun {
+            // A failed exec leaves the service stopped. Any other fault restores the previous state.
+            self.record.service = if matches!(refusal, Reply::Exec { .. }) { None } else { before };
+            if self.record.service.as_ref().is_some_and(|service| service.keep) {
+                self.service.schedule_restart(Instant::now());
+            }
+        }
+        self.publish();
+        begun.map(|_| self.observed())
+    }
+
+    async fn migrate(&mut self, launch: Launch) -> Result<Reply, Reply> {
+        self.check_fence(Writer::Migration, launch.fence)?;
+        if let Some(same) = self.check_running(Writer::Migration, &launch)? {
+            return Ok(same);
+        }
+        if let Some(last) = self.run(Writer::Migration).filter(|last| last.launch.fence == launch.fence) {
+            if last.launch.release == launch.release {
+                return Ok(self.observed());
+            }
+            return Err(Reply::Occupied { release: last.launch.release.clone(), fence: launch.fence });
+        }
+        self.check_not_exiting(&launch)?;
+        self.kill_remaining(Writer::Migration)
+            .await
+            .map_err(|e| Reply::fault("clear what an earlier process left", &e))?;
+        // The fence is persisted with the run, before the program starts.
+        *self.newest_fence(Writer::Migration) = Some(launch.fence);
+        let before = self.record.migrations.clone();
+        self.record.push_migration(Run { launch, stage: Stage::Begun { session: 0, ticks: 0 } });
+        let begun = self.start_run(Writer::Migration);
+        if begun.is_err() {
+            self.record.migrations = before;
+        }
+        self.publish();
+        begun.map(|_| self.observed())
+    }
+
+    fn keep_running(&mut self, fence: Fence, keep: bool) -> Result<Reply, Reply> {
+        self.check_fence(Writer::Service, fence)?;
+        let Some(service) = &mut self.record.service else {
+            self.accept_fence(Writer::Service, fence)?;
+            return Ok(self.observed());
+        };
+        let kept = std::mem::replace(&mut service.keep, keep);
+        let ended = matches!(service.run.stage, Stage::Ended(_));
+        if let Err(refusal) = self.accept_fence(Writer::Service, fence) {
+            if let Some(service) = &mut self.record.service {
+                service.keep = kept;
+            }
+            return Err(refusal);
+        }
+        if !keep {
+            self.service.restart_at = None;
+        } else if ended && self.service.restart_at.is_none() {
+            self.service.schedule_restart(Instant::now());
+        }
+        Ok(self.observed())
+    }
+
+    async fn stop(&mut self, writer: Writer, fence: Fence, grace: Duration, reply: oneshot::Sender<Reply>) {
+        let accepted = self.check_fence(writer, fence).and_then(|()| self.forbid_restart(writer, fence));
+        match accepted {
+            Ok(()) => self.stop_now(writer, grace, Some(reply)).await,
+            Err(refusal) => drop(reply.send(refusal)),
+        }
+    }
+
+    /// Persisted before the first signal, so that the next keeper does not restart the service if this one dies mid-stop.
+    fn forbid_restart(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
+        if writer == Writer::Service
+            && let Some(service) = &mut self.record.service
+        {
+            service.keep = false;
+            self.service.restart_at = None;
+        }
+        self.accept_fence(writer, fence)
+    }
+
+    /// Sends the stop signal, and schedules SIGKILL after `grace`. If a stop is in progress, the earlier deadline wins.
+    pub(super) async fn stop_now(
+        &mut self,
+        writer: Writer,
+        grace: Duration,
+        reply: Option<oneshot::Sender<Reply>>,
+    ) {
+        let deadline = Instant::now() + grace.min(MAX_GRACE);
+        let slot = self.slot_mut(writer);
+        if let Some(stopping) = &mut slot.stopping {
+            stopping.deadline = stopping.deadline.min(deadline);
+            stopping.waiting.extend(reply);
+            return;
+        }
+        if slot.alive {
+            slot.begin_stop(deadline, reply);
+            if let Err(error) = self.send_stop_signal(writer) {
+                tracing::warn!(%error, ?writer, "failed to send the stop signal");
+            }
+            return;
+        }
+        if let Err(error) = self.kill_remaining(writer).await {
+            send_reply(reply, Reply::fault("clear what an earlier process left", &error));
+            return;
+        }
+        if writer == Writer::Service && self.record.service.take().is_some() {
+            self.service.reset_backoff();
+            self.publish();
+        }
+        send_reply(reply, self.observed());
+    }
+
+    /// With `KillMode::Mixed`, signals only the main process while it is alive. Otherwise signals all remaining processes.
+    pub(super) fn send_stop_signal(&self, writer: Writer) -> io::Result<()> {
+        let signal =
+            self.run(writer).map_or(Signal::TERM, |run| signal_number(run.launch.manner.stop_signal));
+        let slot = self.slot(writer);
+        match slot.identity.filter(|_| slot.alive && self.kill_mode(writer) == KillMode::Mixed) {
+            Some(first) => processes::signal(first, signal),
+            None => self.signal(writer, signal).map(drop),
+        }
+    }
+
+    pub(super) fn kill_mode(&self, writer: Writer) -> KillMode {
+        match (writer, &self.record.service) {
+            (Writer::Service, Some(service)) => service.kill_mode,
+            (Writer::Service, None) | (Writer::Migration, _) => KillMode::default(),
+        }
+    }
+
+    async fn quit(&mut self, grace: Duration, reply: oneshot::Sender<Reply>) {
+        self.quit_waiters.push(reply);
+        if let Some(service) = &mut self.record.service {
+            service.keep = false;
+            self.service.restart_at = None;
+            if let Err(error) = self.save() {
+                tracing::error!(error = %Chain(&error), "record that the service is stopped");
+            }
+        }
+        self.stop_now(Writer::Service, grace, None).await;
+        self.stop_now(Writer::Migration, grace, None).await;
+    }
+
+    fn retire(&mut self) -> Result<Reply, Reply> {
+        for writer in [Writer::Service, Writer::Migration] {
+            if let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) {
+                return Err(Reply::Occupied { release: run.launch.release.clone(), fence: run.launch.fence });
+            }
+        }
+        self.exiting = true;
+        Ok(Reply::Leaving)
+    }
+
+    /// Returns the current state if this launch is already running, or `Occupied` if a different one is.
+    fn check_running(&self, writer: Writer, launch: &Launch) -> Result<Option<Reply>, Reply> {
+        let Some(run) = self.run(writer).filter(|_| self.slot(writer).is_busy()) else { return Ok(None) };
+        let same = (run.launch.fence, &run.launch.release) == (launch.fence, &launch.release);
+        if same && self.slot(writer).stopping.is_none() {
+            return Ok(Some(self.observed()));
+        }
+        Err(Reply::Occupied { release: run.launch.release.clone(), fence: run.launch.fence })
+    }
+
+    /// Refuses to start anything in a keeper that is about to exit.
+    fn check_not_exiting(&self, launch: &Launch) -> Result<(), Reply> {
+        if self.quit_waiters.is_empty() && !self.exiting {
+            return Ok(());
+        }
+        Err(Reply::fault(
+            format!("start {}", launch.program.display()),
+            &io::Error::other("the keeper is about to exit"),
+        ))
+    }
+
+    fn newest_fence(&mut self, writer: Writer) -> &mut Option<Fence> {
+        match writer {
+            Writer::Service => &mut self.record.fence,
+            Writer::Migration => &mut self.record.migration_fence,
+        }
+    }
+
+    /// Refuses a fence older than the newest.
+    fn check_fence(&mut self, writer: Writer, offered: Fence) -> Result<(), Reply> {
+        match *self.newest_fence(writer) {
+            Some(newest) if offered < newest => Err(Reply::Stale { offered, newest }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Persists `fence` as the newest one. Must be called before acting on the request.
+    fn accept_fence(&mut self, writer: Writer, fence: Fence) -> Result<(), Reply> {
+        let before = self.newest_fence(writer).replace(fence);
+        self.save().map_err(|error| {
+            *self.newest_fence(writer) = before;
+            Reply::fault(format!("accept fence {fence}"), &error)
+        })
+    }
+}
+
+pub(crate) fn signal_number(signal: StopSignal) -> Signal {
+    match signal {
+        StopSignal::Hup => Signal::HUP,
+        StopSignal::Int => Signal::INT,
+        StopSignal::Quit => Signal::QUIT,
+        StopSignal::Term => Signal::TERM,
+        StopSignal::Usr1 => Signal::USR1,
+        StopSignal::Usr2 => Signal::USR2,
+        StopSignal::Winch => Signal::WINCH,
+    }
+}
+
+/// Ignores send errors: a client that has disconnected will retry.
+fn send_reply(reply: Option<oneshot::Sender<Reply>>, with: Reply) {
+    if let Some(reply) = reply {
+        let _ = reply.send(with);
+    }
+}

@@ -1,0 +1,78 @@
+//! Preallocates disk space for logs. Many programs exit if they cannot write their output, and a disk that another
+//! process has filled should not take a service down.
+
+use std::{
+    fs::{File, OpenOptions},
+    io,
+    ops::RangeInclusive,
+    path::Path,
+};
+
+use rustix::{fs::FallocateFlags, io::Errno};
+
+use super::trim;
+
+/// The reserved space is the log size limit divided by this, clamped to [`RESERVE_BYTES`].
+const RESERVE_DIVISOR: u64 = 16;
+const RESERVE_BYTES: RangeInclusive<u64> = (64 << 10)..=(1 << 20);
+/// On a full disk, a log is not trimmed below this size.
+const MIN_LOG_BYTES: u64 = 64 << 10;
+
+/// Reserves space past the end of a log. If the disk is full, first drops the older half of the log.
+pub(super) fn ensure(path: &Path, limit_bytes: u64) -> io::Result<()> {
+    let file = OpenOptions::new().read(true).write(true).open(path)?;
+    let length = file.metadata()?.len();
+    let room = (limit_bytes / RESERVE_DIVISOR).clamp(*RESERVE_BYTES.start(), *RESERVE_BYTES.end());
+    if preallocate(&file, length, room)? {
+        return Ok(());
+    }
+    let held = length - trim::data_start(&file, length)?;
+    let left = trim::trim(path, held.max(2 * MIN_LOG_BYTES) - 1)?;
+    // Reserve only as much as was just freed.
+    preallocate(&file, length, held.saturating_sub(left).min(room))?;
+    Ok(())
+}
+
+/// Releases the reserved space of a finished log.
+pub(super) fn release(path: &Path) -> io::Result<()> {
+    let file = OpenOptions::new().write(true).open(path)?;
+    let before = file.metadata()?;
+    file.set_len(before.len())?;
+    // Readers use the mtime for output without a mark. If this fails, the later mtime is still a valid upper bound.
+    let _ = file.set_modified(before.modified()?);
+    Ok(())
+}
+
+/// Preallocates `bytes` past the end of the file. Returns false if the disk or the quota is full.
+pub(super) fn preallocate(file: &File, length: u64, bytes: u64) -> io::Result<bool> {
+    if bytes == 0 {
+        return Ok(true);
+    }
+    match rustix::fs::fallocate(file, FallocateFlags::KEEP_SIZE, length, bytes) {
+        // Lack of `fallocate` support is not an error.
+        Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL) => Ok(true),
+        Err(Errno::NOSPC | Errno::DQUOT) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{fs, os::unix::fs::MetadataExt as _};
+
+    use super::*;
+
+    #[test]
+    fn room_is_kept_behind_the_end_and_given_up_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        fs::write(&path, "one\n").unwrap();
+        ensure(&path, 16 << 20).unwrap();
+        let metadata = fs::metadata(&path).unwrap();
+        assert_eq!((metadata.len(), 1 << 20 <= metadata.blocks() * 512), (4, true));
+        release(&path).unwrap();
+        let metadata = fs::metadata(&path).unwrap();
+        assert_eq!((metadata.len(), metadata.blocks() * 512 < 64 << 10), (4, true));
+        assert_eq!(fs::read_to_string(&path).unwrap(), "one\n");
+    }
+}
