@@ -30,6 +30,18 @@ fn the_deepest_accepted_file_fits_on_the_stack() {
 }
 
 #[test]
+fn no_repeated_pattern_of_brackets_overflows_the_stack() {
+    const PIECES: [&str; 7] = ["{", "}", "[", "]", "a=", ",", "a."];
+    for number in 0..PIECES.len().pow(4) {
+        let pattern: String =
+            (0..4).map(|place| PIECES[number / PIECES.len().pow(place) % PIECES.len()]).collect();
+        if pattern.starts_with(['{', '[']) {
+            assert!(parse(format!("a={}", pattern.repeat(8000)).as_bytes()).is_err(), "{pattern}");
+        }
+    }
+}
+
+#[test]
 fn errors_name_the_cause_and_quote_no_value() {
     for (text, cause) in [
         ("\nA = hunter2", "line 2 is not valid TOML"),

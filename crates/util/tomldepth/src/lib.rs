@@ -3,50 +3,100 @@
 //! The `toml` crate limits brackets and the parts of a dotted key separately. Their product is enough to overflow the
 //! stack when the document is converted or dropped.
 
+use std::{cell::OnceCell, mem};
+
 use toml_parser::{
-    Source,
-    parser::{Event, EventKind, RecursionGuard, parse_document},
+    ErrorSink, ParseError, Source, Span,
+    lexer::TokenKind,
+    parser::{EventReceiver, parse_document},
 };
 
 /// The same as `serde_json`'s limit. A table header adds its own levels, which `toml` limits.
-pub const MAX_DEPTH: u32 = 128;
+const MAX_DEPTH: usize = 128;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("keys and values are nested more than {MAX_DEPTH} levels deep")]
-pub struct TooDeep {
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}")]
+pub struct Error {
     pub line: usize,
+    problem: String,
 }
 
-/// Measures the depth without building the document. Syntax errors are left to the parser.
-pub fn check(text: &str) -> Result<(), TooDeep> {
+/// Fails if parsing the document could nest too deeply.
+///
+/// The parser's error recovery escapes its own limits, so this also fails at the first syntax error, unless the
+/// document has too few brackets and dots to be deep.
+pub fn check(text: &str) -> Result<(), Error> {
     let tokens = Source::new(text).lex().into_vec();
-    let mut events: Vec<Event> = Vec::new();
-    parse_document(&tokens, &mut RecursionGuard::new(&mut events, MAX_DEPTH), &mut ());
+    let nests =
+        |kind| matches!(kind, TokenKind::Dot | TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket);
+    if tokens.iter().filter(|token| nests(token.kind())).count() < MAX_DEPTH {
+        return Ok(());
+    }
+    let first_error = OnceCell::new();
+    let mut depth = Depth { enclosing: Vec::new(), parts: 1, value: 0, first_error: &first_error };
+    parse_document(&tokens, &mut depth, &mut |error| drop(first_error.set(error)));
+    let Some(error) = first_error.get() else { return Ok(()) };
+    let offset = error.unexpected().or(error.context()).map_or(0, |span| span.start());
+    let line = 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
+    Err(Error { line, problem: error.description().to_owned() })
+}
 
-    // Each open bracket counts with its longest key so far, because error recovery can attach a value to an earlier key.
-    let mut enclosing: Vec<u32> = Vec::new();
-    let (mut longest_key, mut key) = (1, 1);
-    for event in events {
-        match event.kind() {
-            EventKind::KeySep => {
-                key += 1;
-                longest_key = longest_key.max(key);
-            }
-            EventKind::KeyValSep | EventKind::StdTableClose | EventKind::ArrayTableClose => key = 1,
-            EventKind::InlineTableOpen | EventKind::ArrayOpen => {
-                enclosing.push(std::mem::replace(&mut longest_key, 1))
-            }
-            EventKind::InlineTableClose | EventKind::ArrayClose => {
-                longest_key = enclosing.pop().unwrap_or(longest_key)
-            }
-            _ => continue,
-        }
-        if MAX_DEPTH < enclosing.iter().sum::<u32>() + longest_key {
-            let line = 1 + text.bytes().take(event.span().start()).filter(|byte| *byte == b'\n').count();
-            return Err(TooDeep { line });
+struct Depth<'a> {
+    /// The depth of each open array and inline table.
+    enclosing: Vec<usize>,
+    /// The number of parts in the key that is being read.
+    parts: usize,
+    /// The depth of the next value.
+    value: usize,
+    first_error: &'a OnceCell<ParseError>,
+}
+
+impl Depth<'_> {
+    fn set_value_depth(&mut self, depth: usize, span: Span, errors: &mut dyn ErrorSink) {
+        self.value = depth;
+        if MAX_DEPTH < depth {
+            let problem = format!("keys and values are nested more than {MAX_DEPTH} levels deep");
+            errors.report_error(ParseError::new(problem).with_unexpected(span));
         }
     }
-    Ok(())
+}
+
+impl EventReceiver for Depth<'_> {
+    fn key_sep(&mut self, _: Span, _: &mut dyn ErrorSink) {
+        self.parts += 1;
+    }
+
+    fn key_val_sep(&mut self, span: Span, errors: &mut dyn ErrorSink) {
+        let depth = self.enclosing.last().unwrap_or(&0) + mem::replace(&mut self.parts, 1);
+        self.set_value_depth(depth, span, errors);
+    }
+
+    fn std_table_close(&mut self, _: Span, _: &mut dyn ErrorSink) {
+        self.parts = 1;
+    }
+
+    fn array_table_close(&mut self, _: Span, _: &mut dyn ErrorSink) {
+        self.parts = 1;
+    }
+
+    /// On `false`, the parser skips the content without recursing.
+    fn array_open(&mut self, span: Span, errors: &mut dyn ErrorSink) -> bool {
+        self.enclosing.push(self.value);
+        self.set_value_depth(self.value + 1, span, errors);
+        self.first_error.get().is_none()
+    }
+
+    fn array_close(&mut self, _: Span, _: &mut dyn ErrorSink) {
+        self.value = self.enclosing.pop().unwrap_or(0);
+    }
+
+    fn inline_table_open(&mut self, span: Span, errors: &mut dyn ErrorSink) -> bool {
+        self.array_open(span, errors)
+    }
+
+    fn inline_table_close(&mut self, span: Span, errors: &mut dyn ErrorSink) {
+        self.array_close(span, errors);
+    }
 }
 
 #[cfg(test)]
@@ -60,10 +110,18 @@ mod tests {
 
     #[test]
     fn dotted_keys_and_brackets_add_up() {
-        assert_eq!(check(&nested(16, 7)), Ok(()));
-        assert_eq!(check(&nested(43, 2)), Err(TooDeep { line: 2 }));
-        assert_eq!(check(&nested(16, 7).replace('1', "[1]")), Err(TooDeep { line: 2 }));
-        assert_eq!(check(nested(78, 78).trim_end_matches('}')), Err(TooDeep { line: 2 }));
+        assert_eq!(check(&nested(16, 7).repeat(2)), Ok(()));
+        assert_eq!(check(&nested(43, 2)).unwrap_err().line, 2);
+        assert_eq!(check(&nested(16, 7).replace('1', "[1]")).unwrap_err().line, 2);
+        assert_eq!(check(nested(78, 78).trim_end_matches('}')).unwrap_err().line, 2);
+    }
+
+    #[test]
+    fn only_a_small_malformed_document_is_left_to_the_parser() {
+        for step in ["{{}a=", "{[]a="] {
+            assert_eq!(check(&format!("a={}", step.repeat(10))), Ok(()));
+            assert!(check(&format!("a={}", step.repeat(100_000))).is_err());
+        }
     }
 
     #[test]
