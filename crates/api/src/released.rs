@@ -1,4 +1,4 @@
-//! The API of each release is a part of today's: what a client was generated from goes on to mean the same.
+//! Checks that the current API is compatible with the API of each release.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -8,7 +8,7 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet, Servi
 /// The releases whose proto files are recorded, without comments. To add one: `RECORD_DESCRIPTORS=COMMIT cargo test -p api released`.
 const RELEASES: [&str; 3] = ["3e30d76", "bce44f1", "1e7fb97c"];
 
-/// Everything that somebody can rely on, by its place.
+/// The definitions that a client can rely on, by their path.
 type Facts = BTreeMap<String, String>;
 
 fn facts(set: &FileDescriptorSet) -> Facts {
@@ -53,7 +53,7 @@ fn of_service(within: &str, service: &ServiceDescriptorProto, facts: &mut Facts)
 /// Streaming calls between agents of 0.2.0. They were always optional: on `UNIMPLEMENTED` the caller uses the unary call.
 const OPTIONAL_CALLS: [&str; 3] = ["ExchangeEach", "ProposeEach", "SightEach"];
 
-/// What is gone of `old`, or means something else in `new`.
+/// The definitions of `old` that are missing or different in `new`.
 fn broken(old: &Facts, new: &Facts) -> Vec<String> {
     let changed = old.iter().filter(|(place, fact)| new.get(*place) != Some(fact));
     changed.map(|(place, fact)| format!("{place}: was {fact}, is {:?}", new.get(place))).collect()

@@ -262,7 +262,7 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
             MigrationWord::Failed if old.iter().any(|entry| entry.release == known.release) => (),
             MigrationWord::Succeeded | MigrationWord::NotNeeded | MigrationWord::Never => (),
             MigrationWord::Failed | MigrationWord::Unknown => {
-                line(&paint.bad(&migrations::migration_line(known)))
+                line(&paint.bad(&migrations::migration_line(known)));
             }
             MigrationWord::Running | MigrationWord::Unspecified => {
                 line(&paint.busy(&migrations::migration_line(known)));

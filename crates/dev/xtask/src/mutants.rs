@@ -5,6 +5,7 @@
 
 mod forming;
 mod plant;
+mod replay;
 
 use std::{
     collections::BTreeMap,
@@ -107,7 +108,7 @@ pub(crate) fn mutants(shell: &Shell, options: &Options) -> Result<ExitCode> {
     let wanted: Vec<&Mutant> = catalogue.mutant.iter().filter(|mutant| asked(&mutant.name)).collect();
     ensure!(!wanted.is_empty(), "no bug has {} in its name", options.only.join(" or "));
     let Some(binary) = built(shell, &catalogue)? else { return Ok(ExitCode::FAILURE) };
-    check_replay(shell, &binary, &wanted)?;
+    replay::check(shell, &binary, &wanted)?;
     let found = search(&binary, &wanted, options.seeds)?;
     let table = table(&wanted, &found, options.seeds);
     println!("{table}");
@@ -142,7 +143,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     if !formed.succeeded {
         return Ok(StepResult::Failed { report: formed.unseen });
     }
-    check_replay(shell, &binary, &wanted)?;
+    replay::check(shell, &binary, &wanted)?;
     let missed = missed(&wanted, &search(&binary, &wanted, SEEDS)?);
     if missed.is_empty() {
         let mut notes: Vec<String> = sim::summary(&formed.output).into_iter().collect();
@@ -150,19 +151,6 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         return Ok(StepResult::Passed { notes });
     }
     Ok(StepResult::Failed { report: format!("not caught within {SEEDS} seeds: {}", missed.join(", ")) })
-}
-
-/// The replay must pass without a bug, and fail with each one that is marked `replay`.
-fn check_replay(shell: &Shell, binary: &Path, wanted: &[&Mutant]) -> Result<()> {
-    let passes = |bug: &str| {
-        let output = sim::replay_command(shell, binary).env(SWITCH, bug).output();
-        output.map(|output| output.status.success()).context("start the replay")
-    };
-    ensure!(passes("")?, "the replay fails without a planted bug: run `cargo verify --only replay`");
-    for mutant in wanted.iter().filter(|mutant| mutant.replay) {
-        ensure!(!passes(&mutant.name)?, "the replay does not notice {}", mutant.name);
-    }
-    Ok(())
 }
 
 fn read(root: &Path) -> Result<Catalogue> {

@@ -178,7 +178,7 @@ impl Host {
         match liveness {
             Liveness::Running if !self.is_healthy() => {}
             Liveness::Running if self.setup.headful && self.wait.acted_at.is_none() => {
-                self.calls.act.schedule(now)
+                self.calls.act.schedule(now);
             }
             Liveness::Running if self.is_in_service() => self.ledger_mut().returning = false,
             Liveness::Running | Liveness::Exited(_) | Liveness::Unconfirmed => {}

@@ -54,7 +54,7 @@ impl Wires {
     /// Blocks traffic to a node, but not from it.
     pub fn block_inbound(&self, node: &NodeId) {
         self.inbound_blocked.send_modify(|inbound_blocked| {
-            assert!(inbound_blocked.insert(node.clone()), "{node} was deaf already")
+            assert!(inbound_blocked.insert(node.clone()), "{node} was deaf already");
         });
     }
 

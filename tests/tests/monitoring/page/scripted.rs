@@ -4,7 +4,7 @@ use std::time::UNIX_EPOCH;
 
 use anyhow::Result;
 use api::{
-    fake::{FakeAgent, Play, Script},
+    fake::{FakeAgent, Script, StreamStep},
     v1::{self, HostPhase, PartState, event::Detail, events_response::Item},
 };
 use demo::{fleet::Programs, page::Page};
@@ -72,7 +72,7 @@ fn rolling(began_ms: u64) -> v1::ServiceStatus {
 }
 
 /// Its events, without the first one.
-fn events(began_ms: u64) -> Vec<Play<Item>> {
+fn events(began_ms: u64) -> Vec<StreamStep<Item>> {
     let mut steps = Vec::new();
     for number in 0..UPDATED + AT_ONCE {
         let (start_ms, delay_ms) = (began_ms + number / AT_ONCE * TURN_MS, number * 7_919 % 15_000);
@@ -94,7 +94,7 @@ fn events(began_ms: u64) -> Vec<Play<Item>> {
         detail: Some(Detail::HostMoved(v1::HostMoved { to: to.into(), ..Default::default() })),
         ..Default::default()
     });
-    events.map(|event| Play::Say(Item::Event(event))).collect()
+    events.map(|event| StreamStep::Send(Item::Event(event))).collect()
 }
 
 async fn open(path: &str) -> Result<(FakeAgent, Page, Browser)> {

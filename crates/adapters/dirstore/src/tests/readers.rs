@@ -59,7 +59,7 @@ async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else
     };
     check(&[], "before any service uses it");
     let grant_access = async |name, user| {
-        fixture.store.grant_access(&release.id, &service(name), user).await.expect("it is lent")
+        fixture.store.grant_access(&release.id, &service(name), user).await.expect("it is lent");
     };
     grant_access("web", Some(WWW)).await;
     check(&[WWW], "when one does");

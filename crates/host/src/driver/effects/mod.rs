@@ -178,7 +178,7 @@ impl World {
             let port = crate::instances::address_of(self.address, number).port();
             match convert::readiness(process, str::to_owned) {
                 Err(ProbeError::Service(_)) => {
-                    responder.probed(port, Some("it has not sent READY=1".into())).await
+                    responder.probed(port, Some("it has not sent READY=1".into())).await;
                 }
                 Ok(()) if !probe_reports => responder.probed(port, None).await,
                 Ok(()) | Err(_) => (),

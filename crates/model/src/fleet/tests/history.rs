@@ -1,8 +1,8 @@
-//! An old log means for ever what it meant: entry by entry the same answers, and the same state at the end.
+//! Replays short logs of each fleet level. The simulator's recorded logs cover level 3 in depth.
 //!
-//! `history.golden` holds what this machine did at level 1, `history_N.golden` at level N: one entry and its reply a line, and the state in the last one. When a change of
-//! `apply` breaks this test, replicas of two releases would differ: gate the change, as ARCHITECTURE says under *Changing what apply
-//! does*. What no release has applied yet may be recorded anew: `cargo test -p model played_again -- --nocapture`, which prints it.
+//! `history.golden` is from level 1, and `history_N.golden` from level N. Each line has an entry and its reply; the last has
+//! the final state. If this test fails, replicas of two releases would diverge: see *Changing what apply does* in
+//! ARCHITECTURE. To record an unreleased level, run `cargo test -p model played_again -- --nocapture`.
 
 use std::cell::RefCell;
 
@@ -11,7 +11,7 @@ use super::{
     *,
 };
 
-/// By the level that it was written at.
+/// The logs, by fleet level.
 const GOLDEN: [(u32, &str); 3] = [
     (1, include_str!("history.golden")),
     (2, include_str!("history_2.golden")),
@@ -22,7 +22,7 @@ thread_local! {
     static RECORD: RefCell<Vec<(Command, Reply)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Takes note of an entry that was applied in this test.
+/// Records an entry that the current test has applied.
 pub(super) fn record(command: &Command, reply: &Reply) {
     RECORD.with_borrow_mut(|record| record.push((command.clone(), reply.clone())));
 }
@@ -31,7 +31,7 @@ fn line(value: &impl serde::Serialize) -> String {
     serde_json::to_string(value).unwrap()
 }
 
-/// Plays what was written, entry by entry; the state in the last line is what it owes.
+/// Replays a log, and checks each reply and the final state.
 fn play(history: &str) -> Fleet {
     let (log, state) = history.trim_end().rsplit_once('\n').unwrap();
     let mut fleet = Fleet::default();
@@ -52,7 +52,7 @@ fn the_log_of_an_earlier_release_has_the_same_answers_and_ends_in_the_same_state
     }
 }
 
-/// Everything that can be asked, at this level, with the answers and the state at the end.
+/// Sends every kind of command at this level. Returns the log and the final state.
 fn write(level: u32) -> (String, Fleet) {
     RECORD.take();
     let mut lab = rich();
@@ -61,7 +61,7 @@ fn write(level: u32) -> (String, Fleet) {
         // The outbox records the end of a rollout only while it has a target.
         lab.apply(super::outbox::subscribe("early"));
     }
-    // Whoever departs takes what follows with it.
+    // Departures go last, or later commands for those hosts would be refused.
     let (last, first): (Vec<Act>, Vec<Act>) =
         every_act().into_iter().partition(|act| matches!(act, Act::Depart { .. }));
     for act in first.into_iter().chain(last).filter(|act| !matches!(act, Act::RaiseLevel { .. })) {

@@ -122,7 +122,7 @@ impl Host {
                             Some(extend_streak(monitor.probe_failures.take(), why.clone()));
                     }
                     Err(ProbeError::NotRun(why)) => {
-                        monitor.probe.failed(why.clone(), now, KEEPER_BACKOFF, seed)
+                        monitor.probe.failed(why.clone(), now, KEEPER_BACKOFF, seed);
                     }
                 }
                 monitor.probe.schedule(now + PROBE_INTERVAL);

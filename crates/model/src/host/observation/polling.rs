@@ -292,7 +292,7 @@ impl Host {
         match result {
             Ok(()) => {
                 (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) =
-                    (self.wait.probe_passes + 1, 0, None)
+                    (self.wait.probe_passes + 1, 0, None);
             }
             Err(why) => {
                 (self.wait.probe_passes, self.wait.probe_failures, self.wait.probe_error) =

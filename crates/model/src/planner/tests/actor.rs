@@ -288,7 +288,7 @@ impl FakeHost {
             PhaseKind::Joining => self.enter(PhaseKind::Soaking, now),
             PhaseKind::Soaking => self.finish(Report::Changed { fence }, to),
             PhaseKind::Reverting if self.behaviour.stuck && from.is_some() => {
-                self.enter(PhaseKind::Stuck, now)
+                self.enter(PhaseKind::Stuck, now);
             }
             PhaseKind::Reverting | PhaseKind::Stuck => {
                 self.finish(Report::Reverted { fence }, from.filter(|_| fallback));
