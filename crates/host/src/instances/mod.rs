@@ -15,7 +15,7 @@
 //!
 //! - The probe passes if all pass.
 //! - The target is absent if all are, in service if all are, and never healthier than the worst.
-//! - [`model::host::combine`] merges the processes.
+//! - [`model::host::merge_observations`] merges the processes.
 //!
 //! If some instances run and others are stopped, an agent died between two calls. The fences tell which operation was
 //! interrupted, because a start carries the newest fence, and a stop either brings a newer one or rolls back that
