@@ -37,6 +37,31 @@ async fn commands_need_an_operator_of_the_service_and_are_audited() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_reload_ends_only_the_commands_of_a_person_who_has_lost_the_role() -> Result<()> {
+    let mut stage = Stage::headless(1, "[people]\nbob.role = 'operator'\neve.role = 'operator'\n")?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    stage.serve(&Recipe::good("one")).await?;
+    let open = |name| anyhow::Ok(shell(&stage, &[], "echo $$; exec cat").envs(stage.person(name)?).spawn()?);
+    let (mut bob, mut eve) = (open("bob")?, open("eve")?);
+    first_line(&mut bob).await?;
+    let pid = first_line(&mut eve).await?;
+
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)
+        .replace("eve.role = 'operator'", "eve.role = 'deployer'")?;
+    stage.fleet.signal(0, Signal::HUP)?;
+    exits(&pid).await?;
+    let output = timeout(PATIENCE, eve.wait_with_output()).await??;
+    assert!(
+        !output.status.success() && str::from_utf8(&output.stderr)?.contains("needs operator"),
+        "{output:?}"
+    );
+    bob.stdin.as_mut().context("its input")?.write_all(b"still open\n").await?;
+    assert_eq!(first_line(&mut bob).await?, "still open");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn signatures_disable_commands_unless_the_host_allows_them() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);

@@ -19,7 +19,7 @@ use super::{
     runs, streams,
 };
 use crate::{
-    grpc::auth::{principal::Principal, scope},
+    grpc::auth::{principal::Principal, revocation::RoleWatch, scope},
     membership::forming::request::FormingRequest,
 };
 
@@ -338,7 +338,9 @@ impl Deployinator for Dispatcher {
 
     async fn run(&self, request: Request<Streaming<v1::RunRequest>>) -> RpcResult<Self::RunStream> {
         let (request, input) = runs::split_start(request).await;
-        self.handle_for(Call::Run, request, |it| Some(&it.service), |it| runs::start(self, it, input)).await
+        let role = RoleWatch::new(Call::Run, &request);
+        self.handle_for(Call::Run, request, |it| Some(&it.service), |it| runs::start(self, it, input, role))
+            .await
     }
 
     async fn list_runs(&self, request: Request<v1::ListRunsRequest>) -> RpcResult<v1::ListRunsResponse> {
@@ -348,7 +350,8 @@ impl Deployinator for Dispatcher {
     type ReadRunStream = Streamed<v1::RunResponse>;
 
     async fn read_run(&self, request: Request<v1::ReadRunRequest>) -> RpcResult<Self::ReadRunStream> {
-        self.handle_for(Call::ReadRun, request, |it| Some(&it.service), |it| runs::read(self, it)).await
+        let role = RoleWatch::new(Call::ReadRun, &request);
+        self.handle_for(Call::ReadRun, request, |it| Some(&it.service), |it| runs::read(self, it, role)).await
     }
 
     async fn stop_run(&self, request: Request<v1::StopRunRequest>) -> RpcResult<v1::RunStatus> {

@@ -17,7 +17,7 @@ use super::{
     dispatch::{Dispatcher, Incoming},
     routing::Streamed,
 };
-use crate::services::Running;
+use crate::{grpc::auth::revocation::RoleWatch, services::Running};
 
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_COMMAND_BYTES: usize = 64 << 10;
@@ -42,6 +42,7 @@ pub(super) async fn start(
     dispatcher: &Dispatcher,
     incoming: Incoming<v1::RunStart>,
     input: Input,
+    role: RoleWatch,
 ) -> Result<Streamed<v1::RunResponse>, Status> {
     let Incoming { audit, caller, message: start, .. } = incoming;
     let context = dispatcher.context();
@@ -76,7 +77,7 @@ pub(super) async fn start(
     let task = tokio::spawn(async move {
         let started = host::runs::start(&running.world, &service, command).await;
         let (run, attachment) = started.map_err(|error| not_started(&service, &error))?;
-        Ok(Session::open(run, service, stop, |session| session.attend(attachment, input)))
+        Ok(Session::open(run, service, role, stop, |session| session.attend(attachment, input)))
     });
     task.await.map_err(|error| Status::internal(error.to_string()))?
 }
@@ -95,6 +96,7 @@ pub(super) async fn list(
 pub(super) async fn read(
     dispatcher: &Dispatcher,
     incoming: Incoming<v1::ReadRunRequest>,
+    role: RoleWatch,
 ) -> Result<Streamed<v1::RunResponse>, Status> {
     let v1::ReadRunRequest { service, run, follow } = incoming.message;
     incoming.audit.set_run(&service, &run, None);
@@ -107,7 +109,7 @@ pub(super) async fn read(
         ));
     }
     let permit = dispatcher.context().stream_limits.reader()?;
-    Ok(Session::open(run, service, dispatcher.context().stop.clone(), |session| async move {
+    Ok(Session::open(run, service, role, dispatcher.context().stop.clone(), |session| async move {
         let _permit = permit;
         session.replay(follow).await
     }))

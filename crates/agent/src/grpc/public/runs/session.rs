@@ -11,7 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
 use tonic::Status;
 
-use super::{Input, Streamed, unreadable};
+use super::{Input, RoleWatch, Streamed, unreadable};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A slow caller blocks the command, instead of filling the agent's memory.
@@ -25,19 +25,21 @@ pub(super) struct Session {
 }
 
 impl Session {
-    /// Runs `serve` until it returns, the caller disconnects, or the agent stops.
+    /// Runs `serve` until it returns, the caller disconnects or loses the role, or the agent stops.
     pub(super) fn open<F: Future<Output = io::Result<()>> + Send + 'static>(
         run: Run,
         service: ServiceName,
+        role: RoleWatch,
         stop: CancellationToken,
         serve: impl FnOnce(Self) -> F,
     ) -> Streamed<v1::RunResponse> {
         let (caller, responses) = mpsc::channel(QUEUED_CHUNKS);
-        let serving = serve(Self { run, service, caller: caller.clone() });
+        let serving = serve(Self { run, service: service.clone(), caller: caller.clone() });
         tokio::spawn(async move {
             let result = tokio::select! {
                 result = serving => result.map_err(|error| unreadable(&error)),
                 () = caller.closed() => Ok(()),
+                refusal = role.revoked(&service) => Err(refusal),
                 () = stop.cancelled() => Err(Status::unavailable("the agent is stopping")),
             };
             if let Err(status) = result {
