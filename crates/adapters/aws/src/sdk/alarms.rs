@@ -74,7 +74,17 @@ fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
     let lists = ["MetricAlarms", "CompositeAlarms"].into_iter().filter_map(|list| response[list].as_array());
     // The request has only the name, and the policy may mean another account's alarm of that name.
     let found = lists.flatten().find(|entry| entry["AlarmArn"] == alarm.arn);
+    let evaluation = found.and_then(|entry| entry["EvaluationState"].as_str());
     let reason = match found.map(|entry| entry["StateValue"].as_str()) {
+        _ if evaluation == Some("PARTIAL_DATA") => {
+            "CloudWatch has read only a part of the data; narrow the alarm's query"
+        }
+        _ if evaluation == Some("EVALUATION_ERROR") => {
+            "CloudWatch cannot evaluate the alarm; correct its configuration"
+        }
+        _ if evaluation == Some("EVALUATION_FAILURE") => {
+            "CloudWatch is temporarily unable to evaluate the alarm"
+        }
         Some(Some("OK")) => return AlarmReading::Quiet,
         Some(Some("ALARM")) => return AlarmReading::Firing,
         Some(Some("INSUFFICIENT_DATA")) => {
@@ -86,4 +96,22 @@ fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
         }
     };
     AlarmReading::Unknown { reason: reason.to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_alarm_that_was_not_fully_evaluated_is_unknown() {
+        let alarm: AlarmArn = "arn:aws:cloudwatch:eu-central-1:123456789012:alarm:web".parse().unwrap();
+        let read = |evaluation: Option<&str>| {
+            let entry = json!({ "AlarmArn": alarm.arn, "StateValue": "OK", "EvaluationState": evaluation });
+            reading(&alarm, &json!({ "MetricAlarms": [entry] }))
+        };
+        assert_eq!(read(None), AlarmReading::Quiet);
+        for evaluation in ["PARTIAL_DATA", "EVALUATION_ERROR", "EVALUATION_FAILURE"] {
+            assert!(matches!(read(Some(evaluation)), AlarmReading::Unknown { .. }), "{evaluation}");
+        }
+    }
 }

@@ -49,6 +49,9 @@ fn number(body: &[u8]) -> Result<f64, String> {
     let data = &response["data"];
     let result =
         data["result"].as_array().filter(|_| response["status"] == "success").ok_or(NOT_PROMETHEUS)?;
+    if is_partial(&response) {
+        return Err("the server warns that the result is incomplete; run the query there to see which data is missing".into());
+    }
     let value = match (data["resultType"].as_str(), &result[..]) {
         (Some("scalar"), [_time, value]) => value,
         (Some("vector"), [sample]) => &sample["value"][1],
@@ -67,6 +70,14 @@ fn number(body: &[u8]) -> Result<f64, String> {
         Some(number) => Ok(number),
         None => Err("the query returns a range, a histogram or text; it must return one number".into()),
     }
+}
+
+/// VictoriaMetrics sets `isPartial`. Prometheus and Thanos name an unreachable store in `warnings`, where they also put
+/// PromQL's remarks about the query itself.
+fn is_partial(response: &Value) -> bool {
+    let is_remark = |text: &str| text.contains("PromQL info") || text.contains("PromQL warning");
+    let mut warnings = response["warnings"].as_array().into_iter().flatten();
+    response["isPartial"] == true || warnings.any(|warning| !warning.as_str().is_some_and(is_remark))
 }
 
 /// Replaces `$changed` and `$unchanged` in `text`.
@@ -100,6 +111,21 @@ fn pattern(names: &[HostId], addresses: impl Iterator<Item = IpAddr>) -> String 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_incomplete_result_has_no_value() {
+        for (field, is_complete) in [
+            (r#""isPartial": false"#, true),
+            (r#""warnings": ["PromQL info: metric might not be a counter"]"#, true),
+            (r#""isPartial": true"#, false),
+            (r#""warnings": ["PromQL warning: a remark", "remote_read: connection refused"]"#, false),
+        ] {
+            let body = format!(
+                r#"{{"status": "success", "data": {{"resultType": "scalar", "result": [1, "0"]}}, {field}}}"#
+            );
+            assert_eq!(number(body.as_bytes()).is_ok(), is_complete, "{field}");
+        }
+    }
 
     #[test]
     fn a_pattern_has_names_and_addresses_as_literal_text() {
