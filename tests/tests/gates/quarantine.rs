@@ -58,3 +58,16 @@ async fn the_serving_release_is_quarantined_unless_the_waiting_one_is_named() ->
     done(&stage, &[0], &format!("rollback --from {third} --quarantine --reason same-defect")).await?;
     ends_with(&stage, &[], 0, &push_third, (5, "same-defect")).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deployer_is_refused_before_the_rollback_begins() -> Result<()> {
+    let mut stage = Stage::headless(1, "[people]\nci.role = 'deployer'\n")?;
+    let first = start(&mut stage).await?;
+    for name in ["second", "third"] {
+        done(&stage, &[0], &push(&stage, name, "--wait")?).await?;
+    }
+    let rollback = format!("rollback --to {first} --quarantine --reason wrong-prices");
+    ends_with(&stage, &stage.person("ci")?, 0, &rollback, (5, "needs operator")).await?;
+    assert_eq!(stage.history_at(0).await?.len(), 3);
+    Ok(())
+}

@@ -4,7 +4,7 @@
 //! The last completed release cannot be quarantined, so the CLI then waits for the rollback before it quarantines.
 
 use api::{Exit, v1::PushResponse};
-use model::{ServiceName, fleet::Operator};
+use model::{Role, ServiceName, fleet::Operator};
 
 use super::{
     plan::{Plan, ServiceView},
@@ -24,7 +24,24 @@ pub(super) async fn check(context: &Context, args: &Rollback) -> Result<(), Fail
     if !args.dry_run && args.by.reason.trim().is_empty() {
         return Err(Failure::new(Exit::Usage, "--quarantine needs a reason", Some("add --reason WHY")));
     }
-    fleet_level::require(context, Some("--quarantine")).await
+    fleet_level::require(context, Some("--quarantine")).await?;
+    if args.dry_run {
+        return Ok(());
+    }
+    // A deployer may roll back, so the fleet would refuse only the second of two requests.
+    let caller = context.client.who_am_i().await?;
+    if [Role::Operator, Role::Admin].iter().any(|role| role.as_str() == caller.role) {
+        return Ok(());
+    }
+    let text = format!(
+        "roll back with --quarantine: {} is known here as {}, and this needs operator; nothing was changed",
+        caller.name, caller.role
+    );
+    Err(Failure::new(
+        Exit::Rejected,
+        text,
+        Some("roll back without --quarantine, and ask an operator to add the quarantine"),
+    ))
 }
 
 /// Chooses the release to quarantine, and adds it to the printed plan.
