@@ -190,7 +190,9 @@ fn check_exempt_work(fleet: &Fleet, planning: &Planning<'_>) -> Verdict {
                 Step::StartWave { .. } | Step::Grant { .. } | Step::Complete { .. } => rolls_back(service),
                 _ => false,
             };
-            require(!is_exempt, "P19", || format!("a gate holds {step:?} of {name}"))?;
+            require(!is_exempt, "P19", || {
+                format!("a gate holds {step:?} of {name}; holds: {:?}", planning.plan(fleet).holds)
+            })?;
         }
     }
     Ok(())
