@@ -10,7 +10,7 @@ pub const GUTTER: char = '│';
 
 /// Length of the hash in a store path's name.
 const STORE_HASH: usize = 32;
-/// How much of that hash a short id keeps.
+/// The number of hash characters in a short id.
 const SHORT_STORE_HASH: usize = 6;
 
 /// Abbreviates a release id. For a store path, keeps the start of the hash and of the name.
@@ -33,7 +33,7 @@ fn system_name(name: &str) -> Option<&str> {
     Some(before_version.map_or(name, |(start, _)| start))
 }
 
-/// The part of a short id that is a prefix of the whole one.
+/// The part of a short id that is a prefix of the full id.
 #[must_use]
 pub fn prefix(short: &str) -> &str {
     short.split_once('-').map(|(hash, _)| hash).filter(|hash| hash.len() == SHORT_STORE_HASH).unwrap_or(short)
@@ -63,7 +63,7 @@ fn abbreviation(word: &str) -> Option<String> {
     is_cluster.then(|| without_long_uuid(word).to_owned())
 }
 
-/// Shortens the ids in a text. Paths, quoted input, a program's output and ids that would look alike stay whole.
+/// Abbreviates the ids in `text`, except in paths, quoted input and program output, or if the result would be ambiguous.
 #[must_use]
 pub fn shortened(text: &str) -> String {
     let ends_word = |c: char| c.is_whitespace() || "`,:;()\x1b".contains(c);

@@ -18,7 +18,8 @@ use tonic::{
 use crate::{Call, Invalid, warrant::first_message};
 
 const MAX_REQUEST_BYTES: usize = 256 << 10;
-/// A log request lists a position for each program on each host. Uploads list a closure, or carry a chunk.
+/// The size limit for log requests, which list a position per program and host, and for uploads, which carry a closure
+/// or a chunk.
 const MAX_LARGE_REQUEST_BYTES: usize = 4 << 20;
 /// Exceeds the number of hosts and positions that a log request may have.
 const MAX_FIELDS: usize = 40_000;

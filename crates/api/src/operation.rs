@@ -35,7 +35,7 @@ macro_rules! define {
                 }
             }
 
-            /// Reads the encoded request of a call.
+            /// Decodes the request of a call.
             pub(crate) fn decode(call: Call, request: &[u8]) -> Option<Self> {
                 match call {
                     $(Call::$call => prost::Message::decode(request).ok().map(Self::$call),)+

@@ -100,7 +100,7 @@ pub fn rejected(text: impl Into<String>, next: Option<&str>) -> Status {
     status(Code::FailedPrecondition, Exit::Rejected, text, next)
 }
 
-/// Adds the agent to ask instead.
+/// Adds the address of the agent that the client should call instead.
 #[must_use]
 pub fn with_redirect(agent: SocketAddr, mut status: Status) -> Status {
     if let Ok(address) = agent.to_string().parse() {

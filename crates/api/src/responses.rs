@@ -262,7 +262,7 @@ fn known_exit(code: u32) -> u8 {
 }
 
 impl v1::Operator {
-    /// The verified caller, followed by the typed name if that differs.
+    /// The verified caller, followed by the self-reported name if that differs.
     #[must_use]
     pub fn attribution(&self) -> String {
         let caller = self.caller.as_ref().map(|it| Box::new(Caller::new(&it.known_by, &it.name)));

@@ -1,4 +1,4 @@
-//! Summaries of a status. The command line, the web page, metrics and notifications share them, so they agree.
+//! Summaries of a status, shared by the CLI, the web page, metrics and notifications so that all show the same state.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::{
 /// The state of a service or a fleet. Worse states sort first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum State {
-    /// The status is stale, because no leader answers.
+    /// The status is stale, because no leader is reachable.
     Unknown,
     /// No host is in service.
     Down,
@@ -68,7 +68,7 @@ impl StatusResponse {
 }
 
 impl ServiceStatus {
-    /// Whether any of its holds needs a person. A stale status has no holds.
+    /// Whether any of the service's holds needs a person. A stale status has no holds.
     #[must_use]
     pub fn needs_person(&self) -> bool {
         self.holds.iter().any(Hold::waits_for_person)
@@ -85,7 +85,7 @@ impl Hold {
     /// Whether the hold needs a person. Unlike the field `needs_person`, this also works with agents before 0.3.0.
     #[must_use]
     pub fn waits_for_person(&self) -> bool {
-        // These are the holds of released agents, so the list never grows.
+        // Only older agents omit the field, so new holds need not be added to this list.
         self.needs_person.unwrap_or_else(|| match self.name.as_str() {
             "changing" | "leader_learning" | "migrating" | "queued" | "retiring" | "retry_later"
             | "staging" | "wave_soak" => false,

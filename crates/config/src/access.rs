@@ -29,7 +29,7 @@ pub struct HeaderFile {
     pub file: PathBuf,
 }
 
-/// `is_open_network` is true if the agent accepts plaintext from other machines.
+/// Parses the `access` table. `is_open_network` is true if the agent accepts plaintext from other machines.
 pub(crate) fn read(mut section: Section<'_>, is_open_network: bool) -> Option<Access> {
     let unlisted = section.read("unlisted", one_of([("viewer", true), ("none", false)]));
     let local = section.read("local_accounts", one_of([("all", true), ("root", false)]));

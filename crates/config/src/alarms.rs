@@ -91,7 +91,7 @@ impl Alarms {
     }
 }
 
-/// The error does not quote the URL, which may contain a credential.
+/// Validates an alarm's URL. The error does not quote the URL, which may contain a credential.
 pub(crate) fn check_url(url: &str) -> Result<(), &'static str> {
     // `Address` requires a path.
     if !matches!(format!("{url}/").parse(), Ok(Address::Http(_) | Address::Https(_))) {
@@ -112,7 +112,7 @@ pub(crate) fn check_base_url(url: &str) -> Result<(), &'static str> {
     check_url(url)
 }
 
-/// `refuses_plaintext` is true if `transport.insecure` is off.
+/// Parses the `alarms` table. `refuses_plaintext` is true if `transport.insecure` is off.
 pub(crate) fn read(mut section: Section<'_>, refuses_plaintext: bool) -> Option<Alarms> {
     let allow = section.read("allow", prefixes).or(Vec::new());
     let cloudwatch = section.read("cloudwatch", boolean).or(DEFAULTS.alarm_cloudwatch);

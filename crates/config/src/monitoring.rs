@@ -25,7 +25,7 @@ pub struct Metrics {
     pub listen: SocketAddr,
 }
 
-/// A receiver of notifications. Its URL and secret stay in their files, so settings can be printed.
+/// A receiver of notifications. Holds only the paths of its URL and secret, so that settings are safe to print.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notify {
     /// The file that contains the URL.
@@ -55,7 +55,7 @@ pub enum NotifyEvent {
     NeedsPerson,
     /// A rollout has ended.
     Ended,
-    /// No host of a service serves.
+    /// A service has no host in service.
     ServiceDown,
 }
 
@@ -106,7 +106,7 @@ pub(crate) fn resolve_metrics(
     listen.map(|listen| Metrics { listen }).optional()
 }
 
-/// Ignores the service's address, because its program may bind to all of them.
+/// Whether the service uses `port`. Ignores the IP address, because the program may bind to all addresses.
 fn uses_port(service: &Service, port: u16) -> bool {
     let mut sides = [service.address.port()].into_iter().chain(service.beside).filter(|first| *first != 0);
     sides.any(|first| port.checked_sub(first).is_some_and(|instance| instance < service.instances))
@@ -142,7 +142,7 @@ pub(crate) fn read_notify((name, mut section): (String, Section<'_>)) -> (String
     (name, fragment)
 }
 
-/// The error does not quote the value, which may be the secret itself.
+/// Parses the path of a file with a secret. The error does not quote the value, which may be the secret itself.
 fn file_with(content: &'static str) -> impl FnOnce(&Value) -> Result<PathBuf, String> {
     move |value| {
         absolute_path(value)

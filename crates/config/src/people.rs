@@ -22,7 +22,7 @@ use crate::{
 /// People and CI jobs, by name.
 pub type People = BTreeMap<String, Person>;
 
-/// A person or CI job with a role. A certificate issued to its name always authenticates it.
+/// A person or CI job with a role. A certificate issued to the person's name is always accepted as proof of identity.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Person {
     pub role: Role,

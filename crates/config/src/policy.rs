@@ -57,7 +57,7 @@ pub fn policy(text: &str, file: &str) -> Result<Policy, Vec<Problem>> {
         return sink.into_result(None);
     }
     let policy = read(Section::root(root, &sink));
-    // A misspelled key would otherwise be reported again, as a gate without a condition.
+    // Validate only if parsing succeeded, or a misspelled key would also be reported as a gate without a condition.
     if let Some(policy) = policy.as_ref().filter(|_| sink.is_empty()) {
         for (key, text) in policy.problems() {
             sink.add(Problem { file: file.to_owned(), line: None, key, text });

@@ -215,14 +215,14 @@ pub struct Service {
     pub programs: Programs,
     /// Additional environment variables. Never includes `PORT` or `DEPLOYINATOR_*`.
     pub environment: BTreeMap<String, String>,
-    /// Environment variables that are fetched from AWS before each start. The same names are reserved.
+    /// Environment variables that are fetched from AWS before each start. Never includes `PORT` or `DEPLOYINATOR_*`.
     pub secrets: BTreeMap<String, Secret>,
     /// Amount of output to keep per attempt.
     pub log_limit_bytes: u64,
 }
 
 impl Service {
-    /// Whether operators may run commands. A command is unsigned code, so `signatures` changes the default.
+    /// Whether operators may run one-off commands. Defaults to false if `signatures` is set, because commands are unsigned.
     #[must_use]
     pub fn allows_run(&self) -> bool {
         self.programs.run.unwrap_or(self.signatures.is_none())

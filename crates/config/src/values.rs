@@ -148,8 +148,8 @@ pub(crate) fn command(value: &Value) -> Result<Vec<String>, String> {
     Ok(words)
 }
 
-/// A command that the agent runs outside any release, so a relative path has no meaning. `~/` is expanded in its
-/// arguments too, as a shell would.
+/// Parses a command that the agent runs outside any release, where a relative path has no meaning. Also expands `~/` in
+/// the arguments, as a shell would.
 pub(crate) fn host_command(value: &Value) -> Result<Vec<String>, String> {
     let words = command(value)?;
     if words[0].contains('/') && !words[0].starts_with('/') {
@@ -158,7 +158,7 @@ pub(crate) fn host_command(value: &Value) -> Result<Vec<String>, String> {
     words.into_iter().map(|word| if word.starts_with("~/") { expand_home(&word) } else { Ok(word) }).collect()
 }
 
-/// The time limit of a [`host_command`].
+/// Parses the timeout of a [`host_command`].
 pub(crate) fn program_timeout(value: &Value) -> Result<Duration, String> {
     duration(Duration::from_millis(100)..=Duration::from_secs(60))(value)
 }

@@ -18,7 +18,7 @@ impl Backoff {
         self.first.saturating_mul(2_u32.saturating_pow(retries)).min(self.max)
     }
 
-    /// The next pause. Counts the retry in `retries`, which the caller resets after a success.
+    /// Returns the next pause and increments `retries`, which the caller resets after a success.
     #[must_use]
     pub fn next(self, retries: &mut u32) -> Duration {
         self.pause(std::mem::replace(retries, retries.saturating_add(1)))

@@ -1,7 +1,7 @@
 //! The two trees along which hosts distribute a release to each other.
 //!
-//! The receivers form a binary heap, once forwards and once backwards, and each tree carries half of the pieces. An inner host of
-//! one tree is a leaf of the other, so no host sends more than one copy.
+//! Each tree is a binary heap of the receivers, one in forward and one in reverse order, and carries half of the
+//! pieces. An inner host of one tree is a leaf of the other, so no host sends more than one copy.
 
 /// The number of trees. Piece `n` travels along tree `n % TREES`.
 pub const TREES: usize = 2;

@@ -92,7 +92,7 @@ impl Owner {
         if let Self::Host { host, .. } = self { Some(host) } else { None }
     }
 
-    /// A grouping key shared by all TLS keys that a single caller can get verified.
+    /// Identifies the host, IAM principal or token issuer. All keys that one caller can register have the same origin.
     #[must_use]
     pub fn origin(&self) -> (&str, &str) {
         match self {

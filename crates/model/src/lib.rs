@@ -34,7 +34,7 @@ pub use release::{Release, ReleaseId, Schema, StageProgress};
 pub use role::Role;
 pub use time::Timestamp;
 
-/// For serde: a field that older agents do not know is written only when it is used.
+/// Lets serde skip a field that has its default value, because older agents may not know the field.
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }

@@ -6,7 +6,7 @@ use std::{borrow::Cow, fmt::Write as _};
 const WORKFLOW_COMMANDS: [(&str, &str); 2] = [("##[", "## ["), ("##vso[", "## vso[")];
 /// A query parameter whose name contains one of these is taken to be a credential.
 const CREDENTIAL_WORDS: [&str; 8] = ["token", "key", "sig", "secret", "pass", "auth", "cred", "jwt"];
-/// Replaces a query with a credential. The result is still a valid address.
+/// The replacement for a query that contains a credential. The URL stays valid.
 const REDACTED: &str = "redacted";
 
 /// Escapes a line so that it cannot move the cursor, start another line or issue a workflow command. Control characters
@@ -29,7 +29,7 @@ pub fn neutral(text: &str) -> Cow<'_, str> {
     Cow::Owned(WORKFLOW_COMMANDS.iter().fold(shown, |shown, (command, inert)| shown.replace(command, inert)))
 }
 
-/// [`neutral`] for each line.
+/// Applies [`neutral`] to each line.
 #[must_use]
 pub fn neutral_lines(text: &str) -> String {
     text.split('\n').map(neutral).collect::<Vec<_>>().join("\n")
@@ -57,7 +57,7 @@ pub fn without_commands(output: &str) -> Cow<'_, str> {
     Cow::Owned(output.split_inclusive('\n').map(inert).collect())
 }
 
-/// Control characters, and those that change the direction of text or end its line.
+/// Whether `c` is a control character, changes the text direction, or ends a line.
 fn needs_escape(c: char) -> bool {
     let is_layout_control =
         matches!(c, '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');

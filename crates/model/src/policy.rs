@@ -47,8 +47,8 @@ pub struct Policy {
     /// When `bin/contract` runs.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub contract_after: ContractAfter,
-    /// A service whose database this one shares. Removing the key does not separate them. Setting it to this service's
-    /// own name does, unless another service's policy names this one.
+    /// A service whose database this one shares. Removing the key does not end the sharing. To end it, set the key to
+    /// this service's own name, which works only if no other service's policy names this one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub schema_of: Option<ServiceName>,
     /// Replaces `max_unavailable` with a share of the hosts that count toward capacity.

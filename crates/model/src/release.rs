@@ -92,15 +92,16 @@ pub struct Release {
     pub source: String,
     /// Whether the release has `bin/migrate`.
     pub migrates: bool,
-    /// Present if its `deployinator.toml` has any of our tables, which older agents would ignore. All zero without `[schema]`.
+    /// Present if the release's `deployinator.toml` has any Deployinator table, which older agents would ignore. All
+    /// fields are zero without `[schema]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<Schema>,
 }
 
-/// A release's relation to its database.
+/// The schema versions that a release uses and is compatible with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 pub struct Schema {
-    /// The generation of this code.
+    /// The schema generation that the release declares.
     pub generation: u32,
     /// The oldest generation that still works after `bin/migrate`.
     pub tolerates: u32,

@@ -26,7 +26,7 @@ pub enum Initiator {
 }
 
 impl Initiator {
-    /// The operator name used for its requests, as shown in `status` and events.
+    /// The operator name on this initiator's requests, as shown in `status` and events.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
@@ -35,7 +35,7 @@ impl Initiator {
         }
     }
 
-    /// The initiator behind a request; `None` for a real operator.
+    /// The initiator that made a request, or `None` if a real operator made it.
     #[must_use]
     pub fn of(by: &Operator) -> Option<Self> {
         Self::named(&by.name)

@@ -42,7 +42,7 @@ pub trait Balancer: Send + Sync + 'static {
     /// Checks that the target could be admitted and drained: its group exists and receives requests, and this host may
     /// query it. Changes nothing. The result depends neither on the port nor on whether the target is registered.
     async fn check(&self, target: &Target) -> Result<(), Fault>;
-    /// Why the balancer cannot tell the health of two targets on one host apart, with the fix. `None` if it can.
+    /// Why the balancer cannot track two targets on one host separately, and how to fix that. `None` if it can.
     async fn two_targets_obstacle(&self) -> Result<Option<String>, Fault> {
         Ok(None)
     }
@@ -52,7 +52,7 @@ pub trait Balancer: Send + Sync + 'static {
     }
 }
 
-/// Calls about whole target groups. The leader makes them for all hosts, because the hosts share a rate limit.
+/// Operations on whole target groups. The leader performs them for all hosts, because the hosts share a rate limit.
 #[async_trait]
 pub trait BalancerGroups: Send + Sync + 'static {
     /// A target's health in `group`, from a response that is at most `age` old, and that response's age. The target's
@@ -73,7 +73,7 @@ pub trait BalancerGroups: Send + Sync + 'static {
 pub struct Swept {
     /// The targets that were deregistered.
     pub deregistered: Vec<String>,
-    /// The targets that stay, because they are not unhealthy.
+    /// The targets that stay registered, because they are not unhealthy.
     pub remaining: Vec<String>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 
-/// Bytes that matter to most formats.
+/// Bytes that have a special meaning in most formats.
 const SPECIAL: &[u8] = b"\0\n\r\t \"'\\#;=/.:,[]{}07\x7f\x80\xc3\xff\xfe\xef\xbb\xbf";
 
 /// A source of random mutations.
@@ -38,7 +38,7 @@ impl Fuzzer {
         all[self.below(all.len())]
     }
 
-    /// A byte, most often a special one.
+    /// A random byte, usually from `SPECIAL`.
     pub fn byte(&mut self) -> u8 {
         if self.below(4) == 0 { self.below(256).to_le_bytes()[0] } else { self.pick(SPECIAL) }
     }

@@ -27,7 +27,7 @@ pub struct Listed {
 pub enum ListedState {
     /// The host should exist.
     Present,
-    /// The host is permanently gone. This is the only accepted evidence of that.
+    /// The host is permanently gone. Absence from the list does not imply this state.
     Terminated,
 }
 

@@ -23,7 +23,8 @@ pub struct Head {
     pub length: Option<u64>,
     /// The version tag that distinguishes archives at the same address, if the server provides one.
     pub tag: Option<String>,
-    /// The `Content-Encoding`. It is never decoded, because servers also give it to files that are stored compressed.
+    /// The `Content-Encoding` header. The body is never decoded, because servers also set this header on files that are
+    /// stored compressed.
     pub encoding: Option<String>,
 }
 

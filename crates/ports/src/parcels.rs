@@ -16,9 +16,9 @@ use crate::{
 pub struct ClosurePath {
     /// The full path.
     pub path: String,
-    /// The names of the keys that signed it.
+    /// The names of the keys that signed the path.
     pub signed_by: Vec<String>,
-    /// Whether its name is a hash of its content.
+    /// Whether the path's name is a hash of its content.
     pub is_content_addressed: bool,
 }
 
@@ -50,9 +50,10 @@ pub enum Extent {
 /// The result of an import.
 #[derive(Debug)]
 pub struct Imported {
-    /// The release as an upload, or why it cannot be pushed. An older agent may have accepted it, so it can still be staged.
+    /// The uploaded release, or why it cannot be pushed. Staging works in either case, because an older agent may have
+    /// accepted the push.
     pub release: Result<Release, NotARelease>,
-    /// Whether the same parcel is enough for the service's other hosts.
+    /// Whether this parcel also contains everything that the service's other hosts lack.
     pub suits_other_hosts: bool,
 }
 

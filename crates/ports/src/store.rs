@@ -49,7 +49,7 @@ pub enum NotARelease {
 pub struct Progress(Arc<dyn Fn(StageProgress) + Send + Sync>);
 
 impl Progress {
-    /// Calls `callback` with each update. It must not block.
+    /// Calls `callback` with each update. The callback must not block.
     pub fn new(callback: impl Fn(StageProgress) + Send + Sync + 'static) -> Self {
         Self(Arc::new(callback))
     }
@@ -93,13 +93,13 @@ pub trait ReleaseStore: Send + Sync + 'static {
     async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
         Ok(release.to_string())
     }
-    /// Prepares a release that was just verified to run, and undoes the changes to it that can be repaired. The service
-    /// must not be running this release on this host.
+    /// Prepares a just-verified release to run, and reverts any repairable modifications of its files. The service must
+    /// not be running this release on this host.
     async fn begin(&self, _release: &ReleaseId) -> Result<(), Fault> {
         Ok(())
     }
-    /// The staged releases. One that [`Self::verify`] found modified is omitted until it is staged again, so that
-    /// callers that need it notice.
+    /// The staged releases. A release that [`Self::verify`] found modified is omitted until it is staged again, so that
+    /// callers see it as missing.
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault>;
     /// Unpins and removes old releases, least recently staged first, until the store is within its limit. Never removes
     /// those in `keep`. Returns the removed releases.

@@ -33,7 +33,7 @@ pub enum SupervisorError {
     Occupied {
         /// The release that runs.
         release: ReleaseId,
-        /// The grant it was started under.
+        /// The fence under which the process was started.
         fence: Fence,
     },
     /// The program could not be started at all (missing, not executable, no such interpreter).
@@ -65,7 +65,7 @@ pub trait Supervisor: Send + Sync + 'static {
     /// [`KillMode`] selects which processes get the stop signal. Returns when the service is gone, or at once if it has
     /// no process.
     async fn stop(&self, fence: Fence, grace: Duration) -> Result<Observation, SupervisorError>;
-    /// Closes the held socket, if there is one. A running process keeps its own copy.
+    /// Closes the listening socket that the keeper holds, if any. A running process keeps its own descriptor.
     async fn close_socket(&self);
     /// Starts `bin/serve` and keeps it running, even if nothing can be written to disk. Does nothing if there is already a process.
     async fn rescue(&self, launch: &Launch) -> Result<Observation, SupervisorError>;

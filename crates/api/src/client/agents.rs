@@ -19,7 +19,7 @@ use crate::{MESSAGE_LIMIT_BYTES, Signing, v1::deployinator_client::DeployinatorC
 /// The interval between HTTP/2 pings on an idle connection.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Longer, because a pinned client cannot fail over to another agent.
+/// The keepalive timeout of a pinned client. Longer than usual, because such a client cannot fail over.
 const PINNED_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Time for both ends to verify identities with STS or a token issuer.

@@ -17,7 +17,7 @@ pub(super) trait Source {
     type Item;
 
     fn attempted(&self) -> String;
-    /// Whether the agents may reboot, or try out other roles, while the stream lasts.
+    /// Whether a system change may reboot the agents, or temporarily change their access rules, while the stream is open.
     fn spans_system_change(&self) -> bool {
         false
     }

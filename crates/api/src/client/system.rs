@@ -27,7 +27,7 @@ impl Client {
         self.call(CallInfo::change(Call::Reboot, "reboot the hosts".into(), history_of(SYSTEM)), call).await
     }
 
-    /// Calls the preferred agent as its witness, over a new connection. Returns its nonce, if it needs a witness.
+    /// Acts as a witness by calling the preferred agent over a new connection. Returns the agent's nonce if it needs a witness.
     ///
     /// # Errors
     /// Fails if the request is refused, or the agent is unreachable.

@@ -16,7 +16,7 @@ use crate::v1;
 
 const NAME_LIMIT_BYTES: usize = 64;
 
-/// Reads the gate that a request names. The fleet checks that it exists.
+/// Parses the gate name in a request. The fleet checks that the gate exists.
 pub(crate) fn gate_name(name: String) -> Result<String, Invalid> {
     check_length("gate", name, NAME_LIMIT_BYTES)
 }

@@ -87,7 +87,7 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
         Remedy::Remove(host) => (Call::RemoveHost, host.as_ref(), None, None),
         Remedy::FormWithout(host) => (Call::ClusterBootstrap, Some(host), None, None),
     };
-    // A contract or a gate may be that of a partner, and an exclusion may be from `@system`.
+    // A remedy can apply to another service: a partner's contract or gate, or an exclusion from `@system`.
     let service = match remedy {
         Remedy::Contract(other)
         | Remedy::Exclude(_, Some(other))

@@ -12,10 +12,10 @@ use crate::v1;
 /// Linux's `PATH_MAX`.
 const SOURCE_LIMIT_BYTES: usize = 4096;
 const NAME_LIMIT_BYTES: usize = 256;
-/// Applies to each provenance field.
+/// The maximum size of each provenance field.
 const PROVENANCE_LIMIT_BYTES: usize = 512;
 const REASON_LIMIT_BYTES: usize = 2048;
-/// A preview simulates the push once for each service.
+/// Limited because a preview simulates the push once for each service.
 const MAX_ADDITIONAL_SERVICES: usize = 31;
 
 /// A validated push request. The receiving agent resolves its source to a release.
@@ -143,7 +143,7 @@ impl TryFrom<v1::RollbackRequest> for Act {
     }
 }
 
-/// Reads the request of `RollbackAndQuarantine`. It is a call of its own, because an older agent would ignore a new field.
+/// Parses a `RollbackAndQuarantine` request. This is a separate call, because an older agent would ignore a new `Rollback` field.
 ///
 /// # Errors
 /// Fails if a field is invalid.

@@ -49,10 +49,10 @@ pub struct CheckBalancer {
     pub interval: Duration,
     /// The number of failed checks after which the balancer stops sending requests.
     pub fall: u32,
-    /// The number of passed checks after which it sends requests.
+    /// The number of passed checks after which the balancer starts sending requests.
     pub rise: u32,
     /// The longest wait for requests in flight.
     pub drain: Duration,
-    /// The networks whose checks count. Empty: this host only.
+    /// The networks that the balancer's checks come from. If empty, only checks from this host count.
     pub from: Vec<IpNet>,
 }

@@ -66,7 +66,7 @@ pub enum Said {
         /// The roster that the host has agreed to, or is withdrawing from.
         agreed: Option<ClusterId>,
     },
-    /// The host has a cluster, which the requester can join through it.
+    /// The host belongs to a cluster, and the requester can send it a join request.
     Group { cluster: ClusterId },
     /// The host agrees to the roster, and is now bound to it.
     Agreed { cluster: ClusterId },

@@ -33,7 +33,7 @@ impl Former {
         self.options.patience.is_some_and(|patience| self.is_silent_for(patience, host, now))
     }
 
-    /// Whether a host may have gone down since it responded. A roster with it could be neither started nor withdrawn.
+    /// Whether a host may have gone down since it responded. A roster that included it could be neither started nor withdrawn.
     pub(super) fn is_suspect(&self, host: &HostId, now: Timestamp) -> bool {
         self.options.patience.is_some_and(|patience| self.is_silent_for(patience / 2, host, now))
     }

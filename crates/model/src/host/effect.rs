@@ -57,7 +57,7 @@ pub enum Effect {
         fence: Fence,
         /// The time between SIGTERM and SIGKILL.
         grace: Duration,
-        /// No process follows, so clients must not wait at a held socket.
+        /// Close the listening socket, because no new process will accept its connections.
         close_socket: bool,
     },
     /// Verify the staged release, unless that was done during the drain, and start its `bin/serve`. The keeper does not

@@ -145,7 +145,7 @@ pub struct Change {
 
 impl Change {
     /// Whether the host is still parked although its slot was broken, the maintenance has ended, and it has no new grant.
-    /// An assignment from before the change proves none of this.
+    /// Always false for an assignment that predates the change.
     pub(super) fn is_parked_without_grant(&self, revision: Revision, assigned: &ServiceAssignment) -> bool {
         let newer = self.fence.revision <= revision;
         self.phase == Phase::Parked

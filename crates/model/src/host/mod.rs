@@ -248,7 +248,7 @@ impl Host {
             && let Some(change) = &mut self.ledger_mut().change
         {
             change.park = false;
-            // Without a grant, the fleet cannot withdraw a quarantined release, so the host does (P6).
+            // Without a grant, the fleet cannot withdraw a quarantined release, so the host clears the goal itself (P6).
             change.goal.take_if(|_| !way_back.restores());
         }
         if self.needs_store_refresh(&assignment) {
@@ -277,7 +277,7 @@ impl Host {
         self.update_soak_timer(now);
         self.follow_suspension(now);
         self.merge_for_maintenance(now);
-        // The bound is never reached: a change has at most a dozen steps, and takes none twice for one event.
+        // The bound is never reached: a change has at most a dozen steps, and one event never repeats a step.
         for _ in 0..32 {
             let Some(outcome) = self.judge(now) else { break };
             self.proceed(outcome, now);

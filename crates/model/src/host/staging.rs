@@ -156,7 +156,7 @@ impl Host {
         let mut keep = assigned.keep.clone();
         keep.extend(assigned.stage.iter().map(|release| release.id.clone()));
         keep.extend(self.ledger.other().map(|other| other.release.clone()));
-        // A rollback in batches that failed leaves instances on a release that the ledger may not name.
+        // After a failed batched rollback, instances may run a release that is not in the ledger.
         keep.extend(self.processes().filter_map(|(_, process)| Some(process.started()?.1.clone())));
         let change = self.ledger.change.iter().flat_map(|change| [&change.goal, &change.from]).flatten();
         let migration = self.ledger.migration.iter().map(|note| &note.release);

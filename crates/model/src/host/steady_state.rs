@@ -32,7 +32,7 @@ pub(super) struct Watch {
     pub(super) availability: Option<Availability>,
     /// The cause of the current availability, and its description.
     pub(super) why: Option<(Cause, String)>,
-    /// The host was reported unavailable, but a freeze excused the release.
+    /// The host was reported unavailable, but the failure was attributed to a freeze rather than the release.
     excused: bool,
     pub(super) restarts: Restarts,
 }

@@ -107,7 +107,8 @@ impl ServicePlanner<'_> {
         eligible.find(|(other, _)| !self.is_silent(other)).map_or(host, |(other, _)| other).clone()
     }
 
-    /// In a joint push, the first service migrates, or the first that can make the backup.
+    /// Checks that this service runs a joint push's migration. The first service does, or the first that can make a
+    /// required backup.
     pub(super) fn check_migrator(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let is_eligible = |it: &&Rollout| {
             it.phase == RolloutPhase::Migrating

@@ -22,7 +22,7 @@ pub struct Successors(pub(super) BTreeMap<ServiceName, (RolloutId, NextHosts)>);
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(super) struct NextHosts {
     pub(super) hosts: Vec<HostId>,
-    /// The hosts of their wave, if that wave has not started.
+    /// The hosts of the successors' wave, if that wave has not started.
     wave: Vec<HostId>,
 }
 

@@ -92,7 +92,7 @@ pub enum Why {
     RunningTask { host: HostId, task: Task },
     /// The contract or its backup has failed, or its result is unknown.
     ContractFailed { release: ReleaseId, reason: String },
-    /// Halted after a migration that the previous release may not survive.
+    /// Halted after a migration that may have broken the previous release.
     NoWayBack {
         reason: String,
         /// The previous release's generation, if it is below the floor.

@@ -28,7 +28,7 @@ impl ServicePlanner<'_> {
         let is_held = self.service.active().is_some_and(|active| self.is_held(active));
         let is_progressing = !(stalled || is_held);
         let lacks_fallback = is_down || self.service.last_completed().is_none();
-        // A rollout without hosts adopts even while held. Otherwise it would never reach its gate and report the hold.
+        // A rollout without hosts adopts joiners even while held. Otherwise it would never reach its gate and report the hold.
         let adopting_rollout =
             active.filter(|rollout| is_progressing || rollout.has_no_hosts() || lacks_fallback);
         for (host, here) in self.fleet.declaring(self.name) {

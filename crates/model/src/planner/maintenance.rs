@@ -8,7 +8,7 @@ use crate::{
     fleet::{Act, Fleet, HostService, LEVEL_3, Step},
 };
 
-/// Plans the drains of hosts that have to leave several services: each takes all of its slots, or none.
+/// Plans the drains that cover several services of a host. Each host gets all the slots that it needs, or none.
 pub(super) fn drain_hosts(fleet: &Fleet, planners: &mut [ServicePlanner]) -> Vec<Act> {
     let hosts: BTreeSet<HostId> = planners.iter().flat_map(|planner| planner.joint_drains.clone()).collect();
     let mut acts = Vec::new();

@@ -1,7 +1,7 @@
 //! Decides which holds need a person: those that no deadline and no work in progress will end.
 //!
-//! A hold that only waits for another rollout or service does not need one. If that one is blocked, its own hold does,
-//! so one cause raises one alert.
+//! A hold that only waits for another rollout or service does not need a person. If the other rollout is blocked, only
+//! its own hold is flagged, so that one cause raises one alert.
 
 use std::time::Duration;
 
@@ -60,7 +60,7 @@ impl ServicePlanner<'_> {
             Why::HostSilent { .. } => !has_deadline,
             Why::Staging { trouble, .. } => trouble.is_some() && !has_deadline,
             Why::RetryLater { host, .. } => self.keeps_failing(host),
-            // Each retry passes through these phases, and would otherwise reset an alert's timer.
+            // Each retry passes through these phases. Keep the flag set during them, so that an alert's timer is not reset.
             Why::Changing { host, phase } => {
                 matches!(phase, PhaseKind::Granted | PhaseKind::Draining | PhaseKind::Aborting)
                     && self.keeps_failing(host)
@@ -135,7 +135,7 @@ impl ServicePlanner<'_> {
         }
         let is_granted_now =
             name == self.name && self.budget.holders.iter().any(|(holder, _)| holder == host);
-        // A host that is already out needs no budget, so its wave updates it, which may repair it.
+        // An unavailable host needs no budget, so its wave can still update and possibly repair it.
         let is_in_wave = service
             .active()
             .and_then(|active| active.parts.get(host))
@@ -172,7 +172,7 @@ impl ServicePlanner<'_> {
         here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) || self.is_missing(host)
     }
 
-    /// Whether the host is silent, and no reboot of a system change explains it.
+    /// Whether the host is silent for a reason other than a reboot during a system change.
     fn is_missing(&self, host: &HostId) -> bool {
         let system = self.fleet.hosts.get(host).and_then(|record| record.system());
         self.is_silent(host)

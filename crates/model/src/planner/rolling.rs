@@ -99,7 +99,7 @@ impl ServicePlanner<'_> {
             _ => None,
         };
         let failed = failed.and_then(|failed| failed.target.as_ref());
-        // Reuse the canary of an earlier push, because the wave gates would apply to an additional one.
+        // Reuse the canary host of an earlier push, because the wave gates would apply to an additional canary.
         let reuses_canary =
             rollout.waves == 0 && self.service.policy.is_gated() && !self.service.is_exempt(rollout);
         hosts.sort_by_cached_key(|host| {
@@ -158,8 +158,8 @@ impl ServicePlanner<'_> {
         };
         let candidates = canaries.unwrap_or(candidates);
         let size = size.map_or(usize::MAX, |size| size as usize);
-        // Later waves wait for every host of this one. Unless it takes all remaining hosts, it must not include one
-        // that has not reported and may be down.
+        // Later waves wait for every host of this wave. Unless this is the last wave, it must not include a host that
+        // has not reported and may be down.
         let unheard = candidates.iter().find(|host| !self.sightings.heard(host)).copied();
         let heard = candidates.iter().filter(|host| self.sightings.heard(host)).count();
         if let Some(unheard) = unheard.filter(|_| heard < size && size < candidates.len()) {

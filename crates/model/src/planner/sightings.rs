@@ -78,7 +78,8 @@ impl Sightings {
         &self.voters
     }
 
-    /// The time until which the fleet level waits for voters to enrol. An older agent would stop at the entry that raises it.
+    /// The time until which raising the fleet level must wait for all voters to enrol. A voter with an older agent
+    /// would stop at that log entry.
     pub(super) fn awaits_voters(&self, fleet: &Fleet, now: Timestamp) -> Option<Timestamp> {
         let deadline = self.elected_at + self.silent_after;
         (now < deadline && self.voters.iter().any(|voter| !fleet.hosts.contains_key(voter)))
@@ -209,7 +210,7 @@ impl Sightings {
         heard.map_or(Duration::ZERO, |since| now.since((*since).max(self.elected_at)))
     }
 
-    /// The time until all of these hosts that have not reported count as silent; `None` if there is none to wait for.
+    /// The time until those of `hosts` that have not reported all count as silent, or `None` if no report is awaited.
     pub(super) fn first_report_wait<'a>(
         &self,
         hosts: impl IntoIterator<Item = &'a HostId>,

@@ -8,8 +8,8 @@ use crate::{
 };
 
 impl ServicePlanner<'_> {
-    /// Ends staging when every host has the release, or at the deadline without those that are silent. `may_end` is false while
-    /// the rollout waits behind another one.
+    /// Ends staging when every host has the release, or at the deadline by dropping the silent hosts. `may_end` is
+    /// false while the rollout waits behind another one.
     pub(super) fn stage(&mut self, rollout: &Rollout, may_end: bool) {
         let Some(target) = &rollout.target else { return };
         let participants = rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped);

@@ -53,7 +53,7 @@ impl ServicePlanner<'_> {
         is_new && can_take
     }
 
-    /// For `@system`: whether the host's services and the voters can spare the host now. Otherwise records a hold.
+    /// For `@system`: whether the services' capacity and the quorum allow taking the host down now. Otherwise records a hold.
     pub(super) fn may_take_host(
         &mut self,
         rollout: Option<&Rollout>,
@@ -103,7 +103,7 @@ impl ServicePlanner<'_> {
     fn check_voters(&self, host: &HostId) -> Result<(), SystemWait> {
         let voters = self.sightings.voters();
         if !voters.contains(host) {
-            // The trial needs a leader, and with fewer than three voters there is none while one of them changes.
+            // The trial needs a leader. With fewer than three voters, there is no quorum while a voter is changing.
             let needed = voters.iter().find(|voter| voters.len() < 3 && self.changes_system(voter));
             return needed.map_or(Ok(()), |voter| Err(SystemWait::Changing(voter.clone())));
         }
@@ -180,7 +180,7 @@ impl ServicePlanner<'_> {
         })
     }
 
-    /// Each system of an index has its own canary. Returns those of `hosts` that get the first unproven one.
+    /// Returns the `hosts` that get the first system that no host has passed yet. Each system of an index needs its own canary.
     pub(super) fn system_canaries<'h>(
         &self,
         rollout: &Rollout,

@@ -8,9 +8,9 @@ use super::{Policy, WAIT_LIMIT};
 
 /// The name by which `gate open` exempts a rollout from a freeze. No gate or alarm may have it.
 pub const FREEZE: &str = "freeze";
-/// In a query: the hosts that the rollout has changed.
+/// The query placeholder for the hosts that the rollout has updated.
 pub const CHANGED: &str = "$changed";
-/// In a query: the hosts that serve and wait for their turn.
+/// The query placeholder for the hosts that are in service and not updated yet.
 pub const UNCHANGED: &str = "$unchanged";
 /// The default of [`Alarm::lasting`].
 pub const DEFAULT_LASTING: Duration = Duration::from_secs(60);
@@ -30,7 +30,7 @@ pub struct Gate {
     pub at: GatePoint,
     /// The number of people who must approve the rollout.
     pub approvals: u32,
-    /// Whether the pusher and unauthenticated callers count too.
+    /// Whether approvals by the pusher and by unauthenticated callers count.
     pub self_approval: bool,
     /// The times at which the gate is open.
     pub window: Option<Window>,
@@ -175,7 +175,7 @@ impl Policy {
     }
 }
 
-/// Names appear in commands that people copy, so they need no quoting and cannot look like a flag.
+/// Validates a name. Names appear in commands that people copy, so they must not need quoting or look like a flag.
 fn name_problem(name: &str) -> Option<String> {
     if name == FREEZE {
         return Some("this name is reserved; choose another".into());

@@ -66,7 +66,7 @@ impl ActionResult {
 #[derive(Debug)]
 pub struct Guard {
     trial: Trial,
-    /// An earlier run may have performed the action of this step.
+    /// The step at which this run began. An earlier run may already have performed that step's action.
     first_step: u32,
     /// The host has booted since the agent was last restarted, so the confirmation gets more time.
     has_booted: bool,
@@ -261,7 +261,7 @@ impl Guard {
                 .filter(|_| self.is_nixos())
                 .unwrap_or_else(|| self.leave_damaged(fault.reason)),
             (Stage::RestoringBoot, fault) => {
-                // If the attempt failed on the new system, retry it on the old one.
+                // If restoring the boot default failed on the new system, retry on the old system.
                 let retries = std::mem::take(&mut self.trial.progress.committed) && fault.is_some();
                 self.trial.progress.boot_changed = retries;
                 if let Some(fault) = fault.filter(|_| !retries) {

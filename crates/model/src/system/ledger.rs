@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use super::End;
 use crate::{Fence, Release, ReleaseId, ServiceName};
 
-/// Enough for several superseded pushes between two completed ones.
+/// The number of earlier systems to remember. Allows for several superseded pushes between two completed ones.
 const HISTORY_KEPT: usize = 8;
 
 /// The durable state of a host's system machine.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Ledger {
-    /// The last release that was kept.
+    /// The last release that passed its trial.
     pub current: Option<Release>,
     /// This host's system in that release; `None` if the release does not name the host.
     pub system: Option<String>,
@@ -36,13 +36,13 @@ pub struct Change {
     pub fence: Fence,
     /// The target release.
     pub to: Option<Release>,
-    /// The services that were in service before. Only their failure counts against the system.
+    /// The services that were in service before the change. Only their failures count against the new system.
     pub required: BTreeSet<ServiceName>,
     /// The fleet level that the agent supported when the change began.
     pub level: u32,
     /// The result of the last attempt to confirm the new system.
     pub witness: Option<Result<(), String>>,
-    /// The old system did not work either.
+    /// The host was still unhealthy after reverting to the old system.
     pub was_stuck: bool,
     /// The policy's `soak`. A restarted agent has no policy until it finds a leader.
     pub soak: Duration,
@@ -55,7 +55,7 @@ impl Ledger {
         self.change.as_ref().map(|change| change.fence).or(self.ended.as_ref().map(|(fence, _)| *fence))
     }
 
-    /// The systems that must stay on the host.
+    /// The systems to protect from garbage collection.
     pub fn systems(&self) -> impl Iterator<Item = &String> {
         self.history.iter().map(|(_, system)| system).chain(&self.system)
     }
@@ -76,7 +76,7 @@ impl Ledger {
         recorded.or_else(earlier).map(|(_, system)| system)
     }
 
-    /// Records that the host has gone from the system `old` to `new`, for `release`.
+    /// Records that `release` has changed the host's system from `old` to `new`.
     pub(super) fn keep(&mut self, release: Option<Release>, old: Option<String>, new: Option<String>) {
         let before = std::mem::replace(&mut self.current, release).map(|release| release.id);
         self.history.retain(|(release, _)| *release != before);

@@ -64,7 +64,7 @@ impl Verdict {
 #[serde(default)]
 pub struct SystemState {
     pub kind: Kind,
-    /// The last release that the host kept.
+    /// The last release that passed its trial on the host.
     pub current: Option<Release>,
     /// The running system, if it is also the boot default.
     pub installed: Option<String>,

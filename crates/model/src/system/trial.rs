@@ -1,6 +1,7 @@
 //! The guard's record, and the agent's signal to the guard.
 //!
-//! The guard is the old system's program and the agent may be the new one's, so both formats are read across releases.
+//! The guard's binary comes from the old system and the agent's may come from the new one, so both formats must stay
+//! compatible across versions.
 
 use std::time::Duration;
 
@@ -8,9 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Fence, Policy, Timestamp, fleet::Assignment};
 
-/// The format of [`Trial`] and [`Signal`].
+/// The format version of [`Trial`] and [`Signal`].
 pub const FORMAT: u32 = 1;
-/// The guard's extra time beyond the services' own deadlines, whose failures are more informative.
+/// Added to the guard's deadlines, so that the services time out first and report a more specific error.
 const MARGIN: Duration = Duration::from_secs(10);
 
 /// How a trial changes the host.
@@ -49,20 +50,20 @@ impl Limits {
         let services =
             assigned.services.iter().filter(|(name, _)| !name.is_system()).map(|(_, it)| &it.policy);
         let leave = |it: &Policy| it.deadlines.drain + it.settle + it.stop_grace;
-        // A sum, because `after` can make services start one by one.
+        // Sum the times, because `after` can make services start one by one.
         let start: Duration = services.clone().map(|it| it.deadlines.healthy + it.deadlines.join).sum();
         let soak: Duration = assigned.services.values().map(|it| it.policy.soak).sum();
         let drain = services.map(leave).max().unwrap_or_default() + MARGIN;
         Self { activate, confirm, boot, drain, soak: start + soak + confirm + MARGIN }
     }
 
-    /// The time for an unreachable host to try the new system, go back, and reboot.
+    /// The time that an unreachable host needs to try the new system, revert, and reboot.
     pub(super) fn silence(&self) -> Duration {
         (self.activate + self.confirm + self.boot) * 2
     }
 }
 
-/// The fixed part of a trial.
+/// The parameters of a trial, which do not change after it is created.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Plan {
     /// How the host is changed.
@@ -126,9 +127,9 @@ pub enum Outcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Blame {
-    /// The new system, provided that the old one works.
+    /// The new system is at fault, provided that the old one works.
     Release,
-    /// Another or an unknown cause.
+    /// The cause is unknown, or is not the new system.
     Unknown,
     /// The fleet requested a revert.
     Asked,
@@ -230,10 +231,10 @@ impl Trial {
     }
 }
 
-/// The agent's answer to one waiting step.
+/// The agent's signal that ends a step in which the guard waits.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signal {
-    /// The trial.
+    /// The fence that identifies the trial.
     pub fence: Fence,
     /// See [`Trial::step`].
     pub step: u32,

@@ -72,7 +72,7 @@ impl FakeBalancer {
         self.lock().in_flight.insert(target.clone(), count);
     }
 
-    /// Sets the drain time that the balancer reports, if any. Regardless of it, a drain ends when nothing is in flight.
+    /// Sets the drain time that the balancer reports, if any. A drain still ends as soon as no request is in flight.
     pub fn set_drain_time(&self, drain: Option<Duration>) {
         self.lock().drain = drain;
     }

@@ -140,7 +140,7 @@ fn fault(attempted: &str, source: &str) -> SupervisorError {
     Fault::new(FaultKind::Transient, attempted, source).into()
 }
 
-/// At most `limit` bytes of the end, from the start of a line.
+/// Returns at most the last `limit` bytes of `text`, starting at a line boundary.
 fn end_of(text: &str, limit: usize) -> &str {
     if text.len() <= limit {
         return text;

@@ -25,7 +25,7 @@ pub struct Launch {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ExecOptions {
-    /// The program's arguments. They are an option so that an older keeper refuses them.
+    /// The program's arguments. They are among the options so that an older keeper refuses the launch instead of ignoring them.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub arguments: Vec<String>,
     /// When the program counts as ready. Services only.

@@ -80,7 +80,7 @@ fn release_command(value: &Value) -> Result<Vec<String>, String> {
     Err("the program must be a path relative to the release, without `..`, such as \"bin/worker\"".into())
 }
 
-/// A relative path or a `PATH` search could find a program of the release, which a push can replace.
+/// Parses a hook command. Its path must be absolute, or it could resolve to a program in the release, which a push can replace.
 fn hook(value: &Value) -> Result<Vec<String>, String> {
     if !command(value)?[0].starts_with('/') {
         return Err("the program must be an absolute path, such as \"/usr/local/bin/backup-db\"".into());

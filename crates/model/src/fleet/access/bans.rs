@@ -1,4 +1,4 @@
-//! The list of banned people, hosts and keys. It can only deny: roles stay in each host's files.
+//! The list of banned people, hosts and keys. The list only denies access; each host's configuration grants the roles.
 //!
 //! A ban releases no locks, because the banned host may still be working. The leader checks that a ban preserves the
 //! quorum, because this state does not include the voters.
@@ -117,7 +117,7 @@ impl Fleet {
         Reply::Done
     }
 
-    /// Adds bans that a backup is too old to contain.
+    /// Adds bans that were issued after the restored backup was taken.
     pub fn restore_bans(&mut self, bans: impl IntoIterator<Item = Ban>, record: &Banned) {
         for ban in bans {
             Arc::make_mut(&mut self.keyring).bans.entry(ban).or_insert_with(|| record.clone());

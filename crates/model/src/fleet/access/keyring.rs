@@ -1,4 +1,4 @@
-//! Caches the keys that a leader has verified, so that STS is called once per key and a running fleet does not need it.
+//! Caches the keys that a leader has verified, so that STS is called once per key and a running fleet does not depend on STS.
 //!
 //! Guarantees: only an enrolled host's current key can authorize its replacement. The key is revoked when the host departs.
 
@@ -118,7 +118,7 @@ impl Fleet {
             Some(None) if known.is_none() && self.keyring.of(host).next().is_some() => {
                 Err(Refusal::SecondKey { host: host.clone() })
             }
-            // Before a host has enrolled, `hosts remove` could not take its key away.
+            // Allow a second key before enrolment, because `hosts remove` could not revoke the first one yet.
             _ => Ok(()),
         }
     }

@@ -1,6 +1,6 @@
 //! Distributes release signatures to the hosts, which verify them.
 //!
-//! Guarantees: the number of signatures is bounded, and a caller or agent that submits many evicts its own first.
+//! Guarantees: the number of signatures is bounded. Eviction starts with those of the caller or agent that submitted the most.
 
 use std::{cmp::Reverse, collections::BTreeSet, sync::Arc};
 
@@ -22,7 +22,7 @@ pub const SIGNATURES_KEPT: usize = 3 * PEOPLE_LIMIT;
 pub struct Submitted {
     pub signature: Signature,
     pub caller: Option<Box<Caller>>,
-    /// The host whose agent proposed it.
+    /// The host whose agent proposed the signature.
     pub agent: String,
 }
 
@@ -82,7 +82,7 @@ impl ServiceContext<'_> {
     }
 }
 
-/// Evicts the oldest signature of the source with the most. The fleet cannot verify signatures, but knows their sources.
+/// Evicts the oldest signature of the submitter that has the most. The fleet cannot tell which signatures are valid.
 fn evict_if_full(kept: &mut Vec<Submitted>) {
     if kept.len() <= SIGNATURES_KEPT {
         return;

@@ -37,7 +37,7 @@ impl Tickets {
     /// Checks that the ticket is unused. `what` names its kind in the error message.
     ///
     /// # Errors
-    /// The ticket was already used, or is too old to tell.
+    /// The ticket was already used, or is so old that its record may have been evicted.
     pub fn check(&self, what: &str, ticket: &Ticket) -> Result<(), Refusal> {
         if ticket.ends <= self.forgotten || self.used.contains(ticket) {
             return Err(Refusal::NotAllowed(format!("this {what} was used before, and counts only once")));

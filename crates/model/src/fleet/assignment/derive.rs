@@ -102,7 +102,7 @@ impl Fleet {
         for (name, here) in services {
             let Some(service) = self.services.get(name).filter(|_| LEVEL_3 <= self.level) else { continue };
             let wanted = service.wanted();
-            // A new host first fetches the release that it must serve.
+            // Assign no rollback targets to a new host until it has staged the release that it must serve.
             let earlier =
                 rollback_targets(service).rev().take(COMPLETED_IN_USE).filter(|_| !here.staged.is_empty());
             let releases = queued_upload(service).into_iter().chain(earlier);
@@ -145,7 +145,7 @@ impl Fleet {
                 step,
             }
         });
-        // A service that is admitted during a system change stays down until that is over.
+        // A service that is admitted during a system change stays down until the change ends.
         let is_system_changing = !name.is_system() && self.hosts.get(host)?.system_change().is_some();
         let change = here.change.as_ref().filter(|_| !here.is_held_by_system()).map(|change| ChangeGrant {
             fence: change.fence,

@@ -16,7 +16,7 @@ use crate::{
 /// The instructions for one host.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct Assignment {
-    /// The revision that this was derived from. A host rejects an assignment older than the newest it has seen.
+    /// The fleet revision of this assignment. A host rejects an assignment older than the newest it has seen.
     pub revision: Revision,
     /// Whether the host is enrolled. If not, it must enrol again.
     pub enrolled: bool,
@@ -106,7 +106,7 @@ pub struct TaskStep {
     pub task: Task,
     /// Whether the host's `before_migrate` has just succeeded. A host with that hook requires this to migrate or contract.
     pub backed_up: bool,
-    /// For a backup: whether the program after it will raise the floor.
+    /// For a backup: whether the migration or contract that follows will raise the floor.
     pub raises_floor: bool,
 }
 
@@ -141,7 +141,8 @@ impl Assignment {
         self.floors.get(service).is_some_and(|floor| release.generation() < *floor)
     }
 
-    /// Whether the release meets the floor. `None` for an idle service without a leader, whose floor may have risen.
+    /// Whether the release meets the floor. `None` if the service is idle and the host is not enrolled, because the
+    /// floor may have risen without the host's knowledge.
     #[must_use]
     pub fn meets_floor(&self, service: &ServiceName, release: &Release, is_idle: bool) -> Option<bool> {
         (self.enrolled || !is_idle).then(|| !self.is_below_floor(service, release))

@@ -96,7 +96,7 @@ impl Act {
 }
 
 impl Fleet {
-    /// Checks that all agents can read this act. Call this before appending it, because it would stop an older voter.
+    /// Checks that all agents can read this act. Call this before appending the act, because an unreadable entry stops a voter.
     ///
     /// # Errors
     /// The fleet's level is too low; names the hosts to upgrade.

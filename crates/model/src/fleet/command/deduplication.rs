@@ -9,7 +9,7 @@ use crate::{
     fleet::{Command, Refusal, Reply},
 };
 
-/// The number of cached replies per proposer. Must exceed the number of proposals that one has in flight.
+/// The number of cached replies per proposer. Must exceed the number of proposals that a proposer has in flight.
 const REPLIES_KEPT: usize = 128;
 /// The number of tracked proposers. Allows for several restarts of each agent in a large fleet.
 const PROPOSERS_KEPT: usize = 512;

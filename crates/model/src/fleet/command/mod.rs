@@ -97,7 +97,7 @@ pub enum Act {
         required: bool,
         by: Operator,
     },
-    /// An operator holds all rollouts and contracts.
+    /// An operator freezes the fleet, which blocks rollouts and contracts.
     Freeze {
         by: Operator,
     },
@@ -117,7 +117,7 @@ pub enum Act {
 }
 
 impl Act {
-    /// The operator behind this act, if any.
+    /// The operator who requested this act, if any.
     #[must_use]
     pub fn by(&self) -> Option<&Operator> {
         match self {

@@ -1,4 +1,4 @@
-//! The identity behind a request.
+//! Identifies the person or job that made a request.
 
 use std::{fmt, net::IpAddr};
 
@@ -64,7 +64,7 @@ impl Operator {
 pub struct Caller {
     /// The authentication method. Unrecognized values are preserved and displayed unchanged.
     pub known_by: String,
-    /// The name under that method.
+    /// The caller's name, as established by the authentication method.
     pub name: String,
     /// The ticket of a signed call. Present in the log, but not stored in the state.
     #[serde(default, skip_serializing_if = "Option::is_none")]

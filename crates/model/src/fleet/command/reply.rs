@@ -30,7 +30,7 @@ pub enum Refusal {
         release: ReleaseId,
         generation: u32,
         floor: u32,
-        /// The backup from before the floor last rose.
+        /// The backup taken before the floor was last raised.
         backup: Option<String>,
     },
     /// The pushed release's migration would break a running release.
@@ -38,9 +38,9 @@ pub enum Refusal {
         "its migration needs schema generation {tolerates} or later, but {host} runs the older {running} of {service}"
     )]
     NotTolerated {
-        /// The oldest generation that survives the migration.
+        /// The oldest generation that still works after the migration.
         tolerates: u32,
-        /// A host with older code.
+        /// A host that runs an older generation.
         host: HostId,
         service: ServiceName,
         /// The release that the host runs.

@@ -90,7 +90,7 @@ pub enum Request {
     SetSchema {
         /// The new floor.
         generation: u32,
-        /// Releases up to that generation whose migrations the database lacks.
+        /// Releases at or below `generation` whose migrations the database lacks.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         undo: Vec<ReleaseId>,
         /// The database has the migrations of higher generations, and lacks only their contracts.
@@ -115,9 +115,9 @@ pub enum Request {
     Quarantine {
         release: ReleaseId,
     },
-    /// Roll back, and quarantine the release that the hosts leave.
+    /// Roll back, and quarantine the release that is rolled back.
     RollbackAndQuarantine,
-    /// Pass a signature on to the hosts.
+    /// Distribute a release signature to the hosts.
     Sign {
         release: ReleaseId,
         signature: Signature,

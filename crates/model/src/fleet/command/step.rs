@@ -25,7 +25,8 @@ pub enum Step {
     },
     /// Give a host the migration lock for the waiting `bin/contract`.
     GrantContract { host: HostId },
-    /// The start gates are open, but the first wave follows the canary of an earlier push and is held as a later wave.
+    /// Record that the start gates were passed, without starting a wave. Used if the first wave extends an earlier
+    /// push's canary, and so must also wait for the wave gates.
     PassStart { rollout: RolloutId },
     /// End the staging phase.
     EndStaging {

@@ -14,7 +14,7 @@ use crate::{
 /// A `bin/contract` that has not succeeded yet.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Contract {
-    /// The last completed release of its generation that has the program.
+    /// The last completed release of this generation that has `bin/contract`.
     pub release: Release,
     /// The rollout whose completion started the wait.
     pub rollout: RolloutId,
@@ -39,8 +39,8 @@ impl Contract {
 }
 
 impl ServiceContext<'_> {
-    /// Schedules the contract of a release that has just completed. An older generation cancels one, and a release
-    /// without the program withdraws one that waits.
+    /// Schedules the contract of a release that has just completed. Cancels the existing contract if the release has an
+    /// older generation, or if the release has no `bin/contract` and that contract has not been granted yet.
     pub(in crate::fleet) fn schedule_contract(&mut self, rollout: RolloutId, release: &Release) {
         let generation = release.generation();
         let is_waiting = |it: &Contract| it.state == MigrationState::Never;
@@ -83,7 +83,7 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// Refuses a higher generation that would skip a contract which is not scheduled. A scheduled one only delays it.
+    /// Refuses a release whose generation would skip an unscheduled contract. A scheduled contract only delays the rollout.
     pub(in crate::fleet) fn check_no_contract_skipped(&self, release: &Release) -> Result<(), Refusal> {
         let newest = self.service.active().map_or(self.service.last_completed(), |it| it.target.as_ref());
         let skipped = newest.filter(|it| {
@@ -178,8 +178,8 @@ impl ServiceContext<'_> {
         result
     }
 
-    /// Applies an operator's verdict to a contract of `release` that has failed or whose result is unknown. `None`
-    /// if there is none.
+    /// Applies an operator's verdict to a contract of `release` that has failed or whose result is unknown. Returns
+    /// `None` if there is no such contract.
     pub(in crate::fleet) fn resolve_contract(
         &mut self,
         release: &ReleaseId,
@@ -197,7 +197,7 @@ impl ServiceContext<'_> {
             .release
             .generation();
         let view = self.view();
-        // After a failed backup the floor has not risen, so older code may be back.
+        // A failed backup does not raise the floor, so hosts may be running an older generation again.
         if verdict == Verdict::Succeeded
             && let Err(obstacle) = view.sharing().try_for_each(|named| view.check_service(named, generation))
         {

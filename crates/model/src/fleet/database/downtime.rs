@@ -46,7 +46,7 @@ impl Rollout {
 }
 
 impl Service {
-    /// Whether hosts were stopped for the active rollout. They then get no other release.
+    /// Whether hosts were stopped for the active rollout. Those hosts may start only its target release.
     #[must_use]
     pub fn is_down(&self) -> bool {
         self.active().is_some_and(|active| active.downtime.stopped && !active.is_rollback())
@@ -81,7 +81,7 @@ impl Service {
         if had_downtime && here.current.is_none() { u32::MAX } else { max_unavailable }
     }
 
-    /// Whether an earlier run of the migration needs an operator's verdict. No host stops meanwhile.
+    /// Whether an earlier run of the migration needs an operator's verdict. No host is stopped until the verdict is given.
     pub(crate) fn awaits_verdict(&self, release: &Release) -> bool {
         self.migrations.get(&release.id).is_some_and(|it| {
             matches!(it.fleet, MigrationState::Failed { .. } | MigrationState::Unknown { .. })
@@ -143,7 +143,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Starts the downtime when a rollout adopts a host, if it was skipped because all hosts had been dropped.
+    /// Starts a downtime that was skipped because all hosts had been dropped. Called when the rollout adopts a host.
     pub(in crate::fleet) fn resume_downtime(&mut self, id: RolloutId) {
         let is_due = self.rollout(id).is_ok_and(|it| {
             it.downtime.requested
@@ -166,7 +166,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Hosts that had the release already were stopped too, and need a turn.
+    /// Recomputes the parts of hosts that already had the release. The downtime stopped them too, so they must start again.
     pub(in crate::fleet) fn reopen_parts(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
         let mut now = self.initial_parts(rollout.target.as_ref(), rollout.kind);
@@ -178,7 +178,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Called when the migration of `release` is granted.
+    /// Records the downtime in the rollout and its companions when the migration of `release` is granted.
     pub(in crate::fleet) fn commit_downtime(&mut self, release: &Release) {
         let Some(rollout) = self.rollout_to(&release.id).filter(|it| it.downtime.requested) else { return };
         let irreversible = release.generation() == 0;
@@ -209,7 +209,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Passes the stopped hosts of `from` on to the rollout that takes its place.
+    /// Transfers the stopped hosts of `from` to the rollout that replaces it.
     pub(in crate::fleet) fn inherit_downtime(&mut self, from: RolloutId, to: RolloutId) {
         let Downtime { stopped, irreversible, .. } =
             self.service.rollouts.get(&from).map(|it| it.downtime).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! Raises the floor, refuses releases below it, and lets an operator set it after a restore.
+//! Raises the schema floor, refuses releases below the floor, and lets an operator set the floor after a restore.
 
 use std::sync::Arc;
 
@@ -28,9 +28,9 @@ impl ServiceContext<'_> {
         })
     }
 
-    /// Refuses a push whose migration would break code that is known to run. `stopping` are the services that it
-    /// stops first. Other old code only holds the rollout, as it may go away: that of silent and excluded hosts,
-    /// and of partners that stop for their own push.
+    /// Refuses a push whose migration would break a release that is known to be running. `stopping` lists the services
+    /// that the push stops first. Old releases on silent or excluded hosts, and on partners that stop for their own
+    /// push, only delay the rollout, because they may be gone by the time it migrates.
     pub(in crate::fleet) fn check_tolerated(
         &self,
         release: &Release,
@@ -78,7 +78,7 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// Returns the previous floor, if it was lower.
+    /// Raises the floor. Returns the previous floor, or `None` if the floor was already high enough.
     pub(in crate::fleet) fn raise_floor(
         &mut self,
         generation: u32,

@@ -32,7 +32,7 @@ pub struct Database {
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Floor {
     pub generation: u32,
-    /// The release whose migration or contract raised it; `None` if an operator set it.
+    /// The release whose migration or contract raised the floor, or `None` if an operator set the floor.
     pub raised_by: Option<ReleaseId>,
     /// The backup taken just before the floor was raised.
     pub backup: Option<String>,

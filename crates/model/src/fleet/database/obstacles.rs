@@ -1,5 +1,5 @@
-//! The conditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner shows the same
-//! one as a hold.
+//! Preconditions that span services. `apply` refuses a step with an [`Obstacle`], and the planner reports that obstacle
+//! as a hold.
 
 use std::sync::Arc;
 
@@ -40,7 +40,7 @@ pub enum Obstacle {
         /// A service that has such hosts.
         service: ServiceName,
     },
-    /// A service of the same push or database goes first.
+    /// Another service of the same push or database must proceed first.
     #[error("{service} goes first")]
     OtherService { service: ServiceName },
 }
@@ -170,7 +170,7 @@ impl<'a> View<'a> {
         self.all.iter().filter_map(|(_, service)| service.active()).filter(goes_together).collect()
     }
 
-    /// Fails until all companions have staged the release, and while one is paused or halted.
+    /// Fails if any companion rollout has not staged the release, or is paused or halted.
     fn check_companions(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let is_running = |it: &Rollout| {
             matches!(it.phase, RolloutPhase::Migrating | RolloutPhase::Rolling) && it.paused.is_none()
@@ -215,7 +215,7 @@ impl<'a> View<'a> {
         release: &Release,
         has_downtime: bool,
     ) -> Result<(), Obstacle> {
-        // The partner that stops for this migration also runs it.
+        // If a partner has a downtime for this migration, that partner must run the migration.
         let stops_for_it = service.active().is_some_and(|it| {
             it.downtime.requested && it.target.as_ref().is_some_and(|target| target.id == release.id)
         });

@@ -59,7 +59,7 @@ impl ServiceContext<'_> {
     /// Detaches the service from its partners. It keeps its copy of the floor and the migration records.
     fn separate(&mut self) -> Result<(), Refusal> {
         let (name, partners) = (self.name, &self.service.database.partners);
-        // If all services use one policy file, the owner's `schema_of` names the owner itself. That must not detach it.
+        // If all services use one policy file, the database owner's `schema_of` names the owner itself. Do not detach it then.
         let is_owner = self
             .view()
             .sharing()
@@ -76,7 +76,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Merges this service's database with that of `other`. The higher floor and every known result count for all.
+    /// Merges this service's database with that of `other`. All partners get the higher floor and every known migration result.
     pub(in crate::fleet) fn share_with(&mut self, other: &ServiceName) -> Result<(), Refusal> {
         if self.service.database.partners.contains(other) {
             return Ok(());
@@ -130,7 +130,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Copies the result of a migration to the partners. While it runs, the lock keeps them from starting it.
+    /// Copies a migration's result to the partners. Until then, the lock prevents them from starting the same migration.
     pub(in crate::fleet) fn share_result(
         &mut self,
         release: &Release,

@@ -1,4 +1,4 @@
-//! The programs that run under the migration lock. A host runs each like a migration, under a fence of its own.
+//! The programs that run under the migration lock. Each gets its own fence, and a host runs it like a migration.
 
 use std::fmt;
 
@@ -96,7 +96,7 @@ impl ServiceContext<'_> {
         );
     }
 
-    /// Records the result under a lock that was just freed. `Never` means that the program was not started.
+    /// Records the result of the task whose lock was just released. `Never` means that the program was not started.
     pub(in crate::fleet) fn task_ended(&mut self, lock: &MigrationLock, state: MigrationState, output: &str) {
         let is_own_floor = self.service.database.floor.raised_by.as_ref() == Some(&lock.release.id);
         if let Some(floor) =

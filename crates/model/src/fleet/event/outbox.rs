@@ -32,7 +32,7 @@ pub struct Outbox {
 /// The state of one receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Target {
-    /// Replicated, so that a leader without this target in its files still queues its messages.
+    /// Replicated, so that a leader whose configuration lacks this target still queues the target's messages.
     pub subscription: Subscription,
     /// The reported problems that have not ended.
     pub open: BTreeSet<(ServiceName, Problem)>,
@@ -46,7 +46,7 @@ pub struct Target {
     cursor: Revision,
 }
 
-/// The messages that a target wants.
+/// The kinds of message that a target subscribes to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Subscription {
     /// Holds that need a person.
@@ -127,9 +127,9 @@ pub enum OutboxChange {
     Subscribe(String, Subscription),
     /// Removes a target and its messages.
     Unsubscribe(String),
-    /// Queues the message for the endings of its rollout and services.
+    /// Queues the message, and removes the pending endings of the rollout that it reports.
     Ended(Box<Message>),
-    /// Opens problems, and queues the message for each target to which one of them is new.
+    /// Marks problems as open, and queues the message for each target that was not yet notified of all of them.
     Open { to: BTreeSet<String>, service: ServiceName, problems: BTreeSet<Problem>, message: Box<Message> },
     /// Closes a problem.
     Close {
@@ -221,7 +221,7 @@ impl Outbox {
         self.trim(stamp);
     }
 
-    /// Calls `update` for every target, and queues the message for those for which it returns true.
+    /// Calls `update` for every target, and queues the message for that target if `update` returns true.
     fn queue(&mut self, message: Option<&Message>, stamp: Stamp, update: impl Fn(&str, &mut Target) -> bool) {
         let to =
             self.targets.iter_mut().filter_map(|(name, it)| update(name, it).then(|| name.clone())).collect();

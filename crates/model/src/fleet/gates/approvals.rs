@@ -22,7 +22,7 @@ pub struct Approval {
 }
 
 impl Operator {
-    /// The caller's name in the hosts' files, which is the same for all of a person's keys. `None` if unauthenticated.
+    /// The caller's configured name, which is the same for all of a person's keys. `None` if unauthenticated.
     pub(crate) fn person(&self) -> Option<&str> {
         let caller = self.caller.as_deref()?;
         (!matches!(caller.known_by.as_str(), "loopback" | "address" | "agent"))
@@ -113,8 +113,8 @@ impl ServiceContext<'_> {
         Err(Refusal::NotNow(problem))
     }
 
-    /// Without a name: the gates that hold the rollout, or else the first that will. A late approval for one point must
-    /// not count for the next, so any other gate has to be named.
+    /// The gates that an approval applies to. Without `name`, these are the gates that block the rollout now, or else
+    /// the earliest ones. Later gates must be named, so that a delayed approval cannot open the next gate by accident.
     fn gates_to_approve(&self, rollout: &Rollout, name: Option<&str>) -> Result<Vec<&Gate>, Refusal> {
         let mut gates: Vec<&Gate> =
             self.service.policy.gates.iter().filter(|gate| 0 < gate.approvals).collect();
@@ -130,7 +130,7 @@ impl ServiceContext<'_> {
         let view = self.view();
         let mut due = view.conditions(rollout, view.progress(rollout).next).unapproved;
         if due.is_empty() && rollout.phase == RolloutPhase::Rolling && rollout.wave_soaked {
-            // A first wave can be held as a later one, depending on its hosts.
+            // Wave gates also apply to a first wave that extends an earlier push's canary.
             due = view.conditions(rollout, Advance::Wave).unapproved;
         }
         if !due.is_empty() {
@@ -146,7 +146,8 @@ impl ServiceContext<'_> {
         Ok(gates)
     }
 
-    /// Earlier pushes of the release count, or its author could have CI or a channel push it again, and approve that.
+    /// Checks that the approver is authenticated and has not pushed the release. Earlier pushes count too. Otherwise
+    /// the author could have CI or a channel push the release again, and approve that rollout.
     fn check_independent(&self, rollout: &Rollout, by: &Operator) -> Result<(), Refusal> {
         let Some(person) = by.person() else {
             return Err(Refusal::NotAllowed(

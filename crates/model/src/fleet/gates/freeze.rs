@@ -27,7 +27,7 @@ impl Freeze {
 }
 
 impl Fleet {
-    /// A second freeze replaces the reason, and keeps the time.
+    /// Freezes the fleet. If it is already frozen, replaces the reason and keeps the original start time.
     pub(in crate::fleet) fn begin_freeze(
         &mut self,
         by: &Operator,
@@ -61,7 +61,7 @@ impl Fleet {
             writer.emit(None, None, None, EventKind::Asked { what: "thaw".into(), by: self.recorded(by) });
             for service in self.services.values_mut() {
                 service.changed = writer.revision;
-                // An override does not cover the next freeze.
+                // Clear the freeze overrides, so that they do not apply to the next freeze.
                 for rollout in
                     service.rollouts.values_mut().filter(|it| it.outcome().is_none() && it.has_opened(FREEZE))
                 {

@@ -1,6 +1,6 @@
 //! P19: determines which gates apply to a rollout's next step, and whether approvals or overrides have opened them.
 //!
-//! Out of scope: the state of windows and alarms. Only the leader knows it, so the planner checks those.
+//! Out of scope: windows and alarms. Only the leader knows their state, so the planner checks them.
 
 mod approvals;
 mod freeze;
@@ -21,7 +21,8 @@ use crate::{
 /// A rollout's record of its gates and alarms.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Gating {
-    /// The rollout passed its start gates before its first wave: by a migration, a stop, a companion or an earlier canary.
+    /// The rollout passed its start gates before its first wave, because it or a companion migrated or stopped hosts,
+    /// or because it follows an earlier push's canary.
     pub started: bool,
     /// The approvals, oldest first.
     pub approvals: Vec<Approval>,
@@ -29,7 +30,7 @@ pub struct Gating {
     pub opened: BTreeMap<String, Operator>,
     /// The alarms that were not firing when a wave began. Only these can halt the rollout or roll it back.
     pub armed: BTreeSet<String>,
-    /// The alarms that let a wave begin while there were changed and unchanged hosts to compare.
+    /// The alarms that were quiet at the start of a wave, when there were both updated and pending hosts to compare.
     pub compared: BTreeSet<String>,
     /// The alarm that caused a halt or rollback.
     pub fired: Option<String>,
@@ -100,8 +101,8 @@ impl Service {
         here.current.iter().chain(next).any(|release| !self.has_completed(release))
     }
 
-    /// Whether a host that waits for its turn counts as unchanged in an alarm's comparison. A superseded release
-    /// may have the same defect as the new one, and would hide it.
+    /// Whether a pending host counts as unchanged in an alarm's comparison. A host on a superseded release does not,
+    /// because that release may have the same defect as the new one.
     pub(crate) fn is_comparable(&self, here: &HostService) -> bool {
         !here.is_out() && !self.is_exposed(here)
     }
@@ -120,7 +121,7 @@ impl<'a> View<'a> {
         let Some((_, service)) = self.named(&rollout.service).filter(|_| self.is_gated(rollout)) else {
             return Conditions::default();
         };
-        // Stopped hosts cannot wait between waves, so those gates move to the start.
+        // Stopped hosts must not wait between waves, so with downtime the wave gates apply at the start.
         let has_downtime = rollout.downtime.requested || service.is_down();
         let is_due = |gate: &&Gate| match advance {
             Advance::Start => gate.at == GatePoint::Start || (gate.at == GatePoint::Wave && has_downtime),
@@ -128,7 +129,7 @@ impl<'a> View<'a> {
             Advance::Wave => gate.at == GatePoint::Wave,
             Advance::Done => gate.at == GatePoint::Done,
         };
-        // A rollout with a single wave would otherwise never be approved.
+        // Also require wave approvals at completion, or a rollout with a single wave would bypass them.
         let is_overdue = |gate: &Gate| advance == Advance::Done && gate.at == GatePoint::Wave;
         let gates = service.policy.gates.iter().filter(|gate| !rollout.has_opened(&gate.name));
         let unapproved = gates
@@ -163,8 +164,8 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Whether `rollout` waits behind a push whose stopped hosts have all had their turn, and serve again or have failed. A
-    /// new host that runs nothing is then no reason to skip gates.
+    /// Whether `rollout` is queued behind a push whose downtime is over: each stopped host has a release again or has
+    /// failed. All gates then apply, even if a new host has no release yet.
     fn follows_ended_outage(&self, service: &Service, rollout: &Rollout) -> bool {
         let Some(active) = service.active().filter(|it| it.id != rollout.id) else { return false };
         let has_failed =
@@ -177,7 +178,7 @@ impl<'a> View<'a> {
             && counted().all(|(host, here)| here.current.is_some() || has_failed(host))
     }
 
-    /// The rollouts of other services that take this step together with `rollout`, so that their gates hold it too.
+    /// The rollouts of other services that take this step together with `rollout`. Their gates also block `rollout`.
     pub(crate) fn advancing_with(&self, rollout: &Rollout, advance: Advance) -> Vec<&'a Rollout> {
         let mut others = match advance {
             Advance::Start => self.companions(rollout),
@@ -190,8 +191,8 @@ impl<'a> View<'a> {
         others
     }
 
-    /// Classifies a wave of `hosts`. A first wave counts as a later one if it adds hosts to the canary of an
-    /// earlier push, or repeated pushes could cover the fleet with canaries.
+    /// Classifies a wave of `hosts`. A first wave counts as a later wave if it adds hosts to an earlier push's canary.
+    /// Otherwise repeated pushes could update the whole fleet without passing a wave gate.
     pub(crate) fn wave_advance(&self, rollout: &Rollout, hosts: &[HostId]) -> Advance {
         let spreads = |(name, service): (_, &Service)| {
             let included =

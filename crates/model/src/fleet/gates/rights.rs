@@ -1,6 +1,6 @@
 //! Refuses requests that would let a deployer bypass a gate.
 //!
-//! That depends on the state when the request is applied, so the log entry carries the caller's rights.
+//! The check depends on the fleet's state when the request is applied, so the log entry carries the caller's rights.
 
 use serde::{Deserialize, Serialize};
 
@@ -45,7 +45,7 @@ impl Service {
     /// Whether a caller with these rights may replace the policy.
     ///
     /// # Errors
-    /// The new policy is invalid, or the change concerns a policy with gates and the caller lacks the right to it.
+    /// The new policy is invalid, or the change affects a policy with gates and the caller lacks the required rights.
     pub fn check_policy_change(&self, new: &Policy, rights: Rights) -> Result<(), Refusal> {
         if let Some((key, text)) = new.problems().first() {
             return Err(Refusal::NotNow(format!("invalid policy: {key}: {text}")));

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// Refuses a step that a freeze or a missing approval holds.
+    /// Refuses a step that is blocked by a freeze or a missing approval.
     pub(in crate::fleet) fn check_gates(&self, id: RolloutId, advance: Advance) -> Result<(), Refusal> {
         let (view, rollout) = (self.view(), self.rollout(id)?);
         if advance == Advance::Start && view.progress(rollout).next != Advance::Start {
@@ -37,7 +37,7 @@ impl ServiceContext<'_> {
         self.check_gates(id, self.view().wave_advance(self.rollout(id)?, hosts))
     }
 
-    /// Records that the rollout and its companions are past their start gates, which may close behind them.
+    /// Records that the rollout and its companions have passed their start gates, so that those gates no longer block them.
     pub(in crate::fleet) fn mark_started(&mut self, id: RolloutId) {
         if self.level < LEVEL_3 || self.rollout(id).is_ok_and(|it| it.gating.started || 1 < it.waves) {
             return;
@@ -50,7 +50,7 @@ impl ServiceContext<'_> {
         });
     }
 
-    /// Passes the start gates without a wave. The windows of start and wave gates may never be open together.
+    /// Passes the start gates without starting a wave, because the windows of the start and wave gates might never overlap.
     pub(in crate::fleet) fn pass_start(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
         let is_due = LEVEL_3 <= self.level
@@ -67,7 +67,8 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Arms the alarms when a wave begins. The planner has just seen them quiet, unless the wave is exempt from them.
+    /// Arms the alarms when a wave begins, unless the wave is exempt from alarms. The planner has just checked that
+    /// they are quiet.
     pub(in crate::fleet) fn arm_alarms(&mut self, id: RolloutId) -> Result<(), Refusal> {
         if self.view().conditions(self.rollout(id)?, Advance::Turn).needs_quiet {
             let names = self.service.policy.alarms.iter().map(|alarm| alarm.name.clone()).collect();
@@ -83,7 +84,7 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Called before `new` replaces the policy. An alarm with another source may have been firing all along.
+    /// Disarms the alarms whose source differs in the `new` policy, because the new source may already have been firing.
     pub(in crate::fleet) fn disarm_changed(&mut self, new: &Policy) {
         let source = |policy: &Policy, name: &str| {
             policy.alarms.iter().find(|it| it.name == name).map(|it| it.source.clone())

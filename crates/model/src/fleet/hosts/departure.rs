@@ -25,7 +25,7 @@ impl Fleet {
         {
             return Err(Refusal::ReasonMissing);
         }
-        // A host can have proven a key without enrolling.
+        // A host may have a verified key even though it never enrolled.
         if self.keyring.of(host).next().is_some() {
             Arc::make_mut(&mut self.keyring).revoke_host(host);
             if !self.hosts.contains_key(host) {

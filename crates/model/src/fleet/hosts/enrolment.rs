@@ -22,12 +22,12 @@ pub struct Enrolment {
     pub address: SocketAddr,
     /// The host's failure domain.
     pub zone: Option<String>,
-    /// The services that its configuration declares.
+    /// The services that the host's configuration declares.
     pub declares: BTreeMap<ServiceName, Declaration>,
     /// The highest fleet level that the agent supports.
     pub level: u32,
-    /// The newest incarnation that the host has accepted. A cluster with an older one advances past it, which can
-    /// happen when two clusters were rebuilt from the same one.
+    /// The newest incarnation that the host has accepted. If the cluster's incarnation is older, the cluster raises its
+    /// own above this value. That can happen when two clusters were rebuilt from the same predecessor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub obeyed: Option<Incarnation>,
     /// The host's record of its last migration grant, by service.
@@ -99,7 +99,7 @@ impl Fleet {
         record.address = *address;
         record.zone.clone_from(zone);
         record.level = *level;
-        // A service that is no longer declared stays while a change or a migration of it is under way.
+        // Keep a service that is no longer declared until its change or migration on this host has ended.
         let services = &self.services;
         let migrates = |name: &ServiceName| {
             let lock = services.get(name).and_then(|service| service.migration_lock.as_ref());

@@ -23,7 +23,7 @@ impl HostService {
         self.parked.is_some() && service.stopped.is_none() && !has_slot
     }
 
-    /// Whether stopping the service needs a grant for this host. A stuck host still tries to run a release, so it does.
+    /// Whether this host needs a grant to stop the service. That includes a stuck host, which keeps trying to run a release.
     pub(crate) fn awaits_stop(&self) -> bool {
         self.change.as_ref().map_or(self.current.is_some(), |change| change.phase == PhaseKind::Stuck)
     }
@@ -142,8 +142,9 @@ impl ServiceContext<'_> {
         Reply::Done
     }
 
-    /// Refuses a rollback or the push of `release` to a stopped service, unless it goes back after `schema set`.
-    /// That ends the stop, because a separate `start` would migrate the restored database again.
+    /// Refuses a rollback or push to a stopped service, unless the request returns to an earlier release after `schema
+    /// set`. In that case the service is started here, because a separate `start` would migrate the restored database
+    /// again.
     pub(in crate::fleet) fn start_if_restored(
         &mut self,
         release: Option<&Release>,

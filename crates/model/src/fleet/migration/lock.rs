@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Service {
-    /// Whether the lock's holder has reported the start. It is not recorded for a backup, which may run twice.
+    /// Whether the lock's holder has reported that its program started. Not recorded for a backup, which may run twice.
     pub(in crate::fleet) fn has_started(&self, lock: &MigrationLock) -> bool {
         let state = match lock.task {
             Task::Migrate => self.migrations.get(&lock.release.id).map(|known| known.of(&lock.host)),
@@ -50,7 +50,7 @@ impl ServiceContext<'_> {
             MigrationState::Never => (),
             known => return Err(refuse(format!("it is {known}"))),
         }
-        // A new host's migration for the completed release does not start a restart.
+        // If a new host migrates the completed release during a restart, the restart's start gates do not apply.
         let starting = rollout
             .filter(|_| !self.is_last_completed(&release.id) || self.service.is_migration_undone(&release));
         starting.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
@@ -117,7 +117,7 @@ impl ServiceContext<'_> {
         self.service.migration_lock = None;
         let tail = output.clone();
         let state = match end {
-            // The host has reported both started and not started, so an operator must resolve it.
+            // The host has reported both started and not started, so the result is unknown and needs an operator's verdict.
             MigrationEnd::NotStarted { reason } if started => {
                 MigrationState::Unknown { host: host.clone(), reason: reason.clone(), tail }
             }

@@ -18,7 +18,7 @@ use crate::{
 /// The migration records of one release. The first grant fixes `per`, even if the policy changes later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Migrations {
-    /// Once in the fleet or once on each host.
+    /// Whether the migration runs once per fleet or once per host.
     pub per: MigratePer,
     /// For `per = fleet`.
     pub fleet: MigrationState,
@@ -62,7 +62,7 @@ impl Migrations {
         }
     }
 
-    /// Discards the output of failed migrations. Their reasons are kept, as is the output of unknown ones.
+    /// Discards the output of failed migrations, but keeps their reasons. Migrations with an unknown result keep their output.
     pub fn discard_output(&mut self) {
         for state in std::iter::once(&mut self.fleet).chain(self.hosts.values_mut()) {
             if let MigrationState::Failed { tail, .. } = state {

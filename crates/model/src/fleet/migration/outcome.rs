@@ -48,7 +48,7 @@ impl ServiceContext<'_> {
     }
 
     /// P6: quarantines a release whose migration failed, even if its rollout has since been aborted. The last completed
-    /// release is exempt; the new host that failed to migrate just does not get it.
+    /// release is exempt: it is only withheld from the new host on which the migration failed.
     pub(super) fn migration_failed(&mut self, release: &ReleaseId, host: &HostId, reason: &str) {
         let rollout = self.rollout_to(release).map(|rollout| (rollout.id, rollout.phase.clone()));
         if !self.is_last_completed(release) {

@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// The verdict is for the release's migration if that needs one, and otherwise for its contract.
+    /// Applies the verdict to the release's migration if it is unresolved, and otherwise to the release's contract.
     pub(in crate::fleet) fn resolve(
         &mut self,
         release: &ReleaseId,

@@ -15,7 +15,8 @@ impl ServiceContext<'_> {
         self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
     }
 
-    /// Whether `abort --leave` may end this rollout. Without a floor, only the open rollout keeps old code from returning.
+    /// Checks that `abort --leave` may end this rollout. After a migration without a floor, only the open rollout
+    /// prevents new hosts from starting the old release.
     fn check_may_leave(&self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
         if rollout.downtime.irreversible && rollout.before.is_some() && self.check_may_roll_back(id).is_ok() {

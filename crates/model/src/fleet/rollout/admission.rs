@@ -6,7 +6,7 @@ use crate::{
     fleet::{Fleet, Refusal, Rollout, RolloutKind, RolloutPhase, View, context::ServiceContext},
 };
 
-/// A request for the active rollout's place.
+/// A request that would replace or end the active rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Claim {
     /// A new push to one service.
@@ -15,7 +15,7 @@ pub(super) enum Claim {
     JointPush,
     /// The rollout in the queue, before it has staged.
     Queued,
-    /// The same, if it returns to a completed release.
+    /// A queued rollout that returns to a completed release.
     QueuedRollback,
     /// The rollout in the queue, once it has staged.
     Staged,
@@ -36,7 +36,7 @@ pub(super) enum Admission {
 }
 
 impl View<'_> {
-    /// Decides a claim against `active`. The first matching row applies.
+    /// Decides whether and when a claim may replace or end `active`. The first matching row applies.
     pub(super) fn admit(&self, active: &Rollout, claim: Claim) -> Admission {
         use Admission::{AfterStaging, Now, Queue};
         use Claim::{Abort, JointPush, Push, Queued, QueuedRollback, Staged, Stop};
@@ -112,7 +112,7 @@ impl Fleet {
 }
 
 impl ServiceContext<'_> {
-    /// Returns the table's refusal, if it has one.
+    /// Fails if the admission table refuses the claim.
     pub(super) fn check_claim(&self, active: &Rollout, claim: Claim) -> Result<(), Refusal> {
         match self.view().admit(active, claim) {
             Admission::Refuse(refusal) => Err(refusal),

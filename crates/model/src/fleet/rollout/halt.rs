@@ -27,7 +27,7 @@ pub enum Halt {
         /// The failed check.
         reason: String,
     },
-    /// A host was lost during its system change, could not go back, or failed for an unknown cause.
+    /// A host was lost during its system change, could not revert, or failed for an unknown cause.
     #[error("the system change failed on {host}: {reason}")]
     Trial { host: HostId, reason: String },
     /// An alarm has fired during the rollout.

@@ -1,5 +1,5 @@
-//! One push to several services. Each gets a rollout with the same id. They roll in order and complete in the same
-//! log entry, so the failure of any of them can still roll all back.
+//! One push to several services. Each service gets a rollout with the same id. The rollouts run in order and complete
+//! in the same log entry, so that all can still be rolled back if one fails.
 
 use crate::{
     RolloutId, ServiceName,
@@ -19,7 +19,7 @@ impl Rollout {
 }
 
 impl<'a> View<'a> {
-    /// The rollouts of a joint push in their order; none for a single service.
+    /// The rollouts of a joint push, in order. Empty for a push to a single service.
     pub(crate) fn joint_members(&self, rollout: &Rollout) -> impl Iterator<Item = &'a Rollout> {
         rollout.joint.iter().filter_map(|name| Some(&**self.named(name)?.1.rollouts.get(&rollout.id)?))
     }
@@ -29,7 +29,7 @@ impl<'a> View<'a> {
         self.joint_members(rollout).filter(|other| other.service != rollout.service).chain([rollout])
     }
 
-    /// Whether it is this rollout's turn to change hosts.
+    /// Checks that all rollouts of the joint push are rolling and not paused, and that the earlier ones have updated their hosts.
     pub(crate) fn check_turn(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let mut earlier = self.joint_members(rollout).take_while(|it| it.service != rollout.service);
         let held =
@@ -38,7 +38,7 @@ impl<'a> View<'a> {
         first.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
     }
 
-    /// The last service completes the push.
+    /// Checks that this rollout may complete the push. In a joint push, only the last service's rollout may.
     pub(crate) fn check_completes(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         match rollout.joint.last() {
             Some(last) if *last != rollout.service => Err(Obstacle::OtherService { service: last.clone() }),
@@ -48,8 +48,8 @@ impl<'a> View<'a> {
 }
 
 impl Fleet {
-    /// Rolls back the rest of a joint push when one of its rollouts fails. Runs after every command, since many can
-    /// fail one.
+    /// Rolls back the rest of a joint push when one of its rollouts fails. Runs after every command, because many kinds
+    /// of command can fail a rollout.
     pub(in crate::fleet) fn propagate_joint_failures(&mut self, writer: &mut EventWriter) {
         let failed = |(name, service): (&ServiceName, &Service)| {
             let active = service.active().filter(|active| !active.joint.is_empty())?;
@@ -86,7 +86,7 @@ impl ServiceContext<'_> {
         } else if self.rollout(id).is_ok_and(|it| self.service.may_undo(it)) {
             self.roll_back(id, false, &Operator::default());
         } else if let Ok(rollout) = self.rollout_mut(id) {
-            // From here on, the operator decides for this service alone.
+            // Detach the rollout from the joint push, so that the operator's decision affects only this service.
             rollout.joint.clear();
             if !matches!(rollout.phase, RolloutPhase::Halted { .. }) {
                 self.halt(id, Halting::Rolling, Halt::NoWayBack { cause });

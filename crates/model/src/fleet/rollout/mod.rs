@@ -70,13 +70,13 @@ pub struct Rollout {
     pub reboot: Option<Reboot>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub gating: Gating,
-    /// For a rollback: the reason with which it quarantines `before` when it completes.
+    /// If set, this rollback quarantines `before` on completion, with this reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quarantines: Option<String>,
 }
 
 impl Rollout {
-    /// The command line sends some rollbacks as a push. Their reason begins with this, followed by the release's id.
+    /// The CLI sends some rollbacks as pushes, whose reason is this prefix followed by the release's id.
     pub const ROLLBACK_PREFIX: &str = "roll back to ";
 
     /// Whether `reason` marks a push of `release` as a rollback.
@@ -86,13 +86,13 @@ impl Rollout {
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
     }
 
-    /// Whether it is a rollback of any kind: automatic, requested, or sent as a push.
+    /// Whether the rollout is a rollback of any kind: automatic, requested, or sent as a push.
     pub(crate) fn goes_back(&self) -> bool {
         let is_marked = |target: &Release| Self::is_rollback_reason(&self.by.reason, target.id.as_str());
         !self.has_canary() || self.target.as_ref().is_some_and(is_marked)
     }
 
-    /// Whether the host takes part.
+    /// Whether the host takes part in this rollout.
     pub(crate) fn has_host(&self, host: &HostId) -> bool {
         self.parts.get(host).is_some_and(|part| part.state != PartState::Dropped)
     }
@@ -121,7 +121,7 @@ impl Rollout {
     #[must_use]
     pub fn slots(&self, policy: &Policy, max_unavailable: u32) -> u32 {
         match self.kind {
-            // Stopped hosts start together. The budget still protects those that serve.
+            // Stopped hosts start together. `max_unavailable` still applies to hosts that are in service.
             _ if self.downtime.stopped => u32::MAX,
             RolloutKind::RollbackOf { .. } | RolloutKind::Rollback => {
                 policy.rollback_parallel.get().max(max_unavailable)
@@ -130,7 +130,7 @@ impl Rollout {
         }
     }
 
-    /// The size of its later waves; `None` for all hosts that are left.
+    /// The size of each wave after the canary, or `None` for all remaining hosts.
     pub(crate) fn wave_size(&self, policy: &Policy) -> Option<u32> {
         policy.wave_size(self.parts.values().filter(|part| part.state != PartState::Dropped).count())
     }

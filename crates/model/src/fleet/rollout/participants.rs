@@ -20,7 +20,7 @@ impl ServiceContext<'_> {
         let is_rollback = matches!(kind, RolloutKind::RollbackOf { .. });
         let was_stopped = |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
         let restarts_all = matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
-        // After a restore, the hosts of a release that migrates again need a turn too.
+        // If a restore has undone the release's migration, hosts that already run the release must be updated too.
         let is_undone =
             kind == RolloutKind::Push && target.is_some_and(|it| self.service.is_migration_undone(it));
         let restarts = kind == RolloutKind::Restart || is_undone;
@@ -102,7 +102,7 @@ impl ServiceContext<'_> {
         self.mark_changed_if_on_target(host);
     }
 
-    /// Gives a changed host another turn if `release` is not the active rollout's target.
+    /// Marks a changed host as pending again if `release` is not the active rollout's target.
     pub(in crate::fleet) fn reopen_part(&mut self, host: &HostId, release: Option<&Release>) {
         if let Some(active) = self.service.active
             && self.part(active, host) == Some(PartState::Changed)

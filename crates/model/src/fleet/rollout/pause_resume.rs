@@ -17,7 +17,7 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    /// The rollout that `resume` applies to: the active one, or the queued one if only that is halted.
+    /// The rollout that `resume` applies to: the active one, unless only the queued one is halted.
     fn resumable(&self) -> Result<RolloutId, Refusal> {
         let halted = |rollout: &&Rollout| matches!(rollout.phase, RolloutPhase::Halted { .. });
         let waits = |rollout: &&Rollout| rollout.paused.is_some() || halted(rollout);

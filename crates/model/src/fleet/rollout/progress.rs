@@ -1,4 +1,4 @@
-//! Derives how far a rollout has come. The result is never stored.
+//! Derives a rollout's progress from the fleet's state. The result is never stored.
 
 use crate::{
     RolloutId,
@@ -18,7 +18,7 @@ pub(crate) struct Progress {
     pub(super) is_preparing: bool,
     pub(super) impact: Impact,
     pub(super) migration: MigrationStage,
-    /// Its hosts are stopped while this service or a partner migrates. Ending the rollout would start them.
+    /// The hosts are stopped while this service or a partner migrates. Ending the rollout would restart them.
     pub(super) is_down_for_migration: bool,
 }
 
@@ -26,7 +26,7 @@ pub(crate) struct Progress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Impact {
     None,
-    /// No release has completed, and hosts run what an earlier rollout left behind. Only a rollback removes that.
+    /// No release has completed, and hosts still run the release of an earlier rollout. Only a rollback stops it.
     Leftovers,
     /// A wave has begun, or hosts were stopped for a downtime.
     HostsChanged,

@@ -42,7 +42,7 @@ impl ServiceContext<'_> {
                 }
                 context.switch_to(name, |context| context.prepare_push(push))??;
             }
-            // One migration for several services means that they have one database.
+            // Services that are pushed with the same migration must share a database.
             for name in
                 push.options.also.iter().filter(|_| push.release.migrates || 0 < push.release.generation())
             {
@@ -131,7 +131,8 @@ impl ServiceContext<'_> {
         }
         let (joint, claim) =
             if names.len() == 1 { (&[][..], Claim::Push) } else { (names, Claim::JointPush) };
-        // Decide for all services first: replacing one rollout of a joint push changes the answer for the others.
+        // Check admission for all services first, because replacing one rollout of a joint push changes the result for
+        // the others.
         let displaced =
             names.iter().map(|name| self.switch_to(name, |context| context.displaced_by(claim))?);
         let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;

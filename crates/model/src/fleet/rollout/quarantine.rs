@@ -104,7 +104,7 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
-    /// Rolls back, and quarantines the release that the hosts leave. The caller undoes it all after a refusal.
+    /// Rolls back, and quarantines the rolled-back release. On a refusal, the caller must undo any partial changes.
     pub(in crate::fleet) fn roll_back_and_quarantine(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         let in_progress = self
             .service
@@ -146,7 +146,8 @@ impl ServiceContext<'_> {
         Ok(reply)
     }
 
-    /// Called when a rollout has completed, so that its predecessor is no longer needed.
+    /// Quarantines the previous release if the rollout asked for that. Called on completion, when hosts no longer need
+    /// that release.
     pub(super) fn quarantine_predecessor(&mut self, id: RolloutId) {
         let rollout = self.service.rollouts.get(&id);
         if let Some((reason, before)) = rollout.and_then(|it| it.quarantines.clone().zip(it.before.clone())) {

@@ -118,8 +118,8 @@ impl ServiceContext<'_> {
 }
 
 impl Fleet {
-    /// Keeps `rollback --to` from waiting behind a gated push. Runs after each command, because a freeze, a policy or a
-    /// `resume` can come later than the rollback.
+    /// Lets a queued `rollback --to` supersede a gated push. Runs after each command, because a later freeze, policy
+    /// change or `resume` can make the rollback eligible.
     pub(in crate::fleet) fn unblock_queued_rollbacks(&mut self, writer: &mut EventWriter) {
         let blocked = self.services.iter().filter_map(|(name, service)| {
             let (active, rollback) =

@@ -83,7 +83,7 @@ impl ServiceContext<'_> {
         let change = self.host(host).ok().and_then(|here| here.change.as_ref());
         let has_slot = change.is_some_and(|change| change.purpose.rollout() == Some(id));
         if LEVEL_3 <= self.level && has_slot && part.state == PartState::Pending {
-            // The host was excluded during its turn, which is still going on.
+            // The host was excluded during its change, which is still in progress.
             self.set_part(id, host, PartState::Changing);
         } else if let Ok(rollout) = self.rollout_mut(id) {
             rollout.parts.insert(host.clone(), part);

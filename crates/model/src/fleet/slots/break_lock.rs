@@ -67,7 +67,7 @@ impl ServiceContext<'_> {
                 "{host} would start a release that the database has outgrown; use `deployinator hosts admit {host}`"
             )));
         }
-        // Only its slot tells an admitted host not to start its old release.
+        // Without its slot, an admitted host would restart its old release.
         let is_stopped = here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked);
         let is_too_old = |old| !self.service.allows(old) || self.service.keeps_down(old);
         if is_stopped && !here.is_parked() && here.current.as_ref().is_some_and(is_too_old) {
@@ -79,7 +79,7 @@ impl ServiceContext<'_> {
         let change = change.ok_or_else(|| Refusal::NotNow(format!("{host} holds no slot")))?;
         self.free_services(host, &Default::default());
         let rollout = change.purpose.rollout();
-        // The host still needs its turn. It is already out of service, so its next slot uses none of the budget.
+        // The host must still be updated. It is already out of service, so its next slot uses none of the budget.
         // A failed host is retried only in a rollback.
         for id in [rollout, self.service.active].into_iter().flatten() {
             let is_rollback = self.rollout(id).is_ok_and(|rollout| rollout.is_rollback());

@@ -40,7 +40,8 @@ impl ServiceContext<'_> {
         policy.unavailable_limit(self.members().filter(|(_, here)| here.counts_toward_capacity()).count())
     }
 
-    /// Called when a host stops counting toward capacity, which can lower a percentage limit.
+    /// Revokes grants that exceed the budget after a host has stopped counting toward capacity, which can lower a
+    /// percentage limit.
     pub(in crate::fleet) fn revoke_after_shrinking(&mut self) {
         if self.service.policy.max_unavailable_percent.is_some() {
             self.revoke_over_budget();

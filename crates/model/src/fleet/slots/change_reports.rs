@@ -104,11 +104,12 @@ impl ServiceContext<'_> {
         here.current.clone_from(&change.to);
         (here.abandoned, here.setbacks) = (0, 0);
         here.failed = None;
-        // A host that a rollout leaves empty stops counting, or a failed first rollout could never be rolled back on all
-        // hosts. It still counts if it is empty after maintenance, or if a release has completed in the meantime.
+        // A host that a rollout leaves without a release stops counting toward capacity. Otherwise a failed first
+        // rollout could not be rolled back on all hosts. The host still counts after maintenance, or if a release has
+        // since completed.
         here.counted &= here.current.is_some() || change.purpose.rollout().is_none() || has_completed;
         if LEVEL_3 <= self.level && change.purpose == Purpose::Converge {
-            // A host that is admitted while its release is quarantined comes back without it.
+            // A host that is admitted while its release is quarantined has no release afterwards.
             self.reopen_part(host, change.to.as_ref());
         }
         let release = change.to.map(|release| release.id);

@@ -139,7 +139,7 @@ impl ServiceContext<'_> {
         });
         self.touch();
         if self.level < LEVEL_3 {
-            // A warm release kept running until the new one was in service, which proves the port.
+            // A warm release kept running until the new one was in service, which shows that overlaps work on this port.
             self.service.overlapped.extend(now.port.filter(|_| now.warm));
         } else if let Some(change) = &mut self.host_mut(host)?.change {
             change.ran_twice |= now.warm && !change.order.replaces();
@@ -151,7 +151,7 @@ impl ServiceContext<'_> {
         if before.retiring != now.retiring {
             let kind = match (before.retiring, now.retiring.clone()) {
                 (_, Some(release)) => Some(EventKind::Retiring { release }),
-                // If the change wants this release, it may have rejoined rather than stopped.
+                // If this release is the change's target, it may have rejoined the balancer rather than stopped.
                 (gone, None) => gone
                     .filter(|gone| wanted.as_ref() != Some(gone))
                     .map(|release| EventKind::Retired { release }),

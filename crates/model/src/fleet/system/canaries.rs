@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// The states of the hosts that get the same system as `host`, its own included. For a service, those of all hosts.
+    /// The states of all hosts that get the same system as `host`, including `host`. For an ordinary service, of all hosts.
     pub(in crate::fleet) fn peer_states(&self, id: RolloutId, host: &HostId) -> Vec<PartState> {
         let Some(rollout) = self.service.rollouts.get(&id) else { return Vec::new() };
         let verdict = |host| self.host(host).ok()?.verdict(rollout.target.as_ref()?);
@@ -15,7 +15,7 @@ impl ServiceContext<'_> {
         rollout.parts.iter().filter(|(other, _)| verdict(other) == own).map(|(_, part)| part.state).collect()
     }
 
-    /// The push in progress, if `host` has kept its system.
+    /// The active push, if its system has passed the trial on `host`.
     fn push_kept_by(&self, host: &HostId) -> Option<RolloutId> {
         let active = self.service.active()?;
         let (part, here) = (active.parts.get(host)?, self.host(host).ok()?);
@@ -27,7 +27,7 @@ impl ServiceContext<'_> {
         has_kept.then_some(active.id)
     }
 
-    /// The rollout that may have caused the loss of `host`: its system is on trial there, or no other host has kept it.
+    /// The rollout that may have caused the loss of `host`, because its system is on trial there or has passed on no other host.
     pub(in crate::fleet) fn suspect_of_loss(&self, host: &HostId) -> Option<RolloutId> {
         if let Some(change) = self.hosts.get(host)?.system_change() {
             return change.purpose.rollout().filter(|_| change.phase != PhaseKind::Granted);

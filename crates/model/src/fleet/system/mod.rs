@@ -20,7 +20,7 @@ impl Host {
         self.services.get(&ServiceName::system()).map(Box::as_ref)
     }
 
-    /// The system change that holds the slots of all its services.
+    /// The host's system change, if it holds the slots of all the host's services.
     #[must_use]
     pub fn system_change(&self) -> Option<&Change> {
         self.system().filter(|here| here.system.as_ref().is_some_and(|it| it.has_services))?.change.as_ref()

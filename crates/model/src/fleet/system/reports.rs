@@ -53,7 +53,7 @@ impl ServiceContext<'_> {
         here.system.get_or_insert_default().state = state.clone();
         here.current.clone_from(&state.current);
         (here.availability, here.out_reason) = (Availability::In, None);
-        // New hosts take the completed system without waiting for each other.
+        // New hosts install the last completed system without waiting for each other.
         here.counted |= is_first || here.current.is_some();
         state.verdicts.iter().try_for_each(|(release, verdict)| match verdict.problem() {
             Some(reason) => self.on_not_staged(host, release, reason),
@@ -187,7 +187,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Lets a rollback continue without a host that cannot go back. It then ends as failed.
+    /// Lets a rollback continue without a host that cannot revert. The rollback then ends as failed.
     pub(in crate::fleet) fn skip_in_rollback(
         &mut self,
         id: RolloutId,
@@ -205,10 +205,10 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// P18: the system may have killed the host, and would then kill every other one.
+    /// P18: stops the rollout after a host was lost on trial, because the system might make every other host unreachable too.
     pub(in crate::fleet) fn lost_on_trial(&mut self, host: &HostId, rollout: RolloutId) {
         if self.rollout(rollout).is_ok_and(|it| it.is_rollback()) {
-            // Otherwise the remaining hosts would converge to that system.
+            // Prevent the remaining hosts from converging on the suspect system.
             self.service.mixed = true;
             self.finish(rollout, &Outcome::RollbackFailed);
         } else {
@@ -220,7 +220,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Whether the rollout is the first with `bin/apply`, which nothing can undo.
+    /// Whether this is the first rollout with `bin/apply`, so that there is no previous script to roll back with.
     pub(in crate::fleet) fn lacks_previous_apply(&self, id: RolloutId) -> bool {
         self.rollout(id).is_ok_and(|rollout| rollout.before.is_none())
             && self

@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl ServiceContext<'_> {
-    /// Refuses requests that mix up a service and the system.
+    /// Refuses service-only requests for `@system`, and system-only requests for a service.
     pub(in crate::fleet) fn check_request_kind(&self, request: &Request) -> Result<(), Refusal> {
         let is_system = self.name.is_system();
         let problem = match request {
@@ -53,7 +53,7 @@ impl ServiceContext<'_> {
         Ok(Reply::Accepted(id))
     }
 
-    /// Lets the fleet level rise to what all running agents support, although previous systems have older ones.
+    /// Lets the fleet level rise to the highest that all running agents support, even if previous systems have older agents.
     pub(in crate::fleet) fn allow_level(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         self.check_idle()?;
         let level = self.hosts.values().filter(|host| host.departed.is_none()).map(|host| host.level).min();

@@ -37,7 +37,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Gives the host its slot of `@system`, and those of its services unless the system stays as it is.
+    /// Grants the host a slot of `@system`. If the system will change, also grants a slot of each of the host's services.
     pub(in crate::fleet) fn give_host_slot(
         &mut self,
         host: &HostId,
@@ -85,7 +85,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    /// Moves the slots of the host's services along with that of its system.
+    /// Updates the phase of the host's service slots to follow its system change.
     pub(super) fn move_services(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
         self.for_services(host, |service| {
             service.touch();
@@ -100,7 +100,7 @@ impl ServiceContext<'_> {
         })
     }
 
-    /// Frees the services' slots after that of `@system`. Does nothing for another service.
+    /// Releases the host's service slots once its `@system` slot is free. Does nothing unless called for `@system`.
     pub(in crate::fleet) fn free_services(&mut self, host: &HostId, serving: &BTreeSet<ServiceName>) {
         if !self.name.is_system() {
             return;

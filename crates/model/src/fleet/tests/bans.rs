@@ -7,7 +7,7 @@ fn subjects() -> [Ban; 3] {
     [Ban::Person("ann".into()), Ban::Host(h(1)), Ban::Key(KeyId([7; 32]))]
 }
 
-/// For the golden files.
+/// Sample ban commands for the golden files.
 pub(super) fn every_act() -> Vec<Act> {
     let bans = subjects().map(|ban| Act::Ban { ban, by: by("lost") });
     bans.into_iter().chain([Act::LiftBan { ban: Ban::Host(h(1)), by: by("") }]).collect()

@@ -23,7 +23,7 @@ fn ticket() -> Option<Ticket> {
     Some(Ticket { ends: WallTime(9), number: "7".into() })
 }
 
-/// For the golden files.
+/// Sample keyring commands for the golden files.
 pub(super) fn every_act() -> Vec<Act> {
     let [partition, account, name, session] = ["aws", "1", "Admin", "ann"].map(String::from);
     vec![

@@ -35,7 +35,7 @@ fn pending(lab: &Lab) -> [usize; 2] {
     ["a", "b"].map(|name| lab.fleet.outbox.pending(name).count())
 }
 
-/// For the golden files.
+/// Sample outbox commands for the golden files.
 pub(super) fn every_act() -> Vec<Act> {
     let others = [
         OutboxChange::Ended(message(Some(RolloutId(30)))),

@@ -68,7 +68,7 @@ impl Host {
         self.ledger.other().map(|other| other.step)
     }
 
-    /// Whether the other side may still receive new requests. A change cannot complete until that ends (P12).
+    /// Whether the other side may still receive new requests, which prevents the change from completing (P12).
     pub(crate) fn other_is_registered(&self) -> bool {
         self.retirement().is_some_and(|step| step < Retirement::Draining)
     }
@@ -126,12 +126,12 @@ impl Host {
         self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces() && change.phase.is_going())
     }
 
-    /// Whether the current change is a first overlap that has not turned back.
+    /// Whether the current change is a first overlap that is not rolling back.
     pub(crate) fn is_first_overlap(&self) -> bool {
         self.ledger.change.as_ref().is_some_and(|change| change.first_overlap && change.phase.is_going())
     }
 
-    /// Whether a first overlap has soaked, and has still to show that the new release does not depend on the old process.
+    /// Whether a first overlap has soaked, but has not yet shown that the new release works without the old process.
     pub(crate) fn awaits_old_end(&self, now: Timestamp) -> bool {
         self.is_first_overlap() && self.front_serves() && self.has_soaked(now)
     }

@@ -18,10 +18,10 @@ use crate::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Side {
-    /// At `port`. Migrations always run here.
+    /// The side at the configured `port`. Migrations always run here.
     #[default]
     A,
-    /// At `beside`.
+    /// The side at the configured `beside` port.
     B,
 }
 
@@ -60,7 +60,8 @@ impl Ledger {
 }
 
 impl Change {
-    /// The phase that restarts a rejoining process if it fails its probe. Its successor may have removed a file that it needs.
+    /// The phase that restarts a rejoining process after a failed probe. The newer release may have removed a file that
+    /// the process needs.
     pub(crate) fn restart_after(&self, outcome: &Outcome) -> Option<Phase> {
         self.rejoins
             .filter(|_| matches!(outcome, Outcome::Failed(failure) if failure.cause == Cause::Release))?;
@@ -139,7 +140,8 @@ impl Host {
         let reported = self.reported_overlap().and_then(|it| it.retiring.as_ref());
         let retiring = self.ledger.other().filter(|other| match other.step {
             Retirement::Serving => false,
-            // A release that failed may never have joined. If it outlives its change, it must still hold a migration (P14).
+            // A failed release may never have been registered. If it still runs after its change, report it so that it
+            // blocks migrations (P14).
             Retirement::Stopping => other.warm || !overlaps || reported == Some(&other.release),
             _ => true,
         });
@@ -155,7 +157,7 @@ impl Host {
         self.assigned.as_ref()?.1.overlap.as_ref()
     }
 
-    /// Whether the next change is likely to start something on the other side, which is empty.
+    /// Whether the other side is empty, and the next change is likely to start a release there.
     pub(crate) fn expects_overlap(&self) -> bool {
         let may = self.setup.beside.is_some() && self.policy().beside && self.reported_overlap().is_some();
         may && self.ledger.serving.is_some() && self.ledger.other().is_none()
@@ -248,7 +250,7 @@ impl Host {
         if let Some(sides) = &mut self.ledger_mut().sides {
             (sides.front, sides.other) = (sides.front.other(), Some(other));
         }
-        // A call in flight stays with its side, so that the next call there cannot overtake it.
+        // Swap the calls in flight too, so that each side's calls stay in order.
         std::mem::swap(&mut self.calls.act, &mut self.calls.other_act);
         self.calls.keep.reset();
         (self.seen.probe, self.seen.standing) = (None, None);

@@ -27,7 +27,7 @@ pub enum Phase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Step {
-    /// Queries whether the host is registered, and so has to leave.
+    /// Queries whether the host is registered, and so must deregister.
     Checking,
     /// Deregisters and waits until the drain is over.
     Leaving,
@@ -196,7 +196,8 @@ impl Phase {
                 stuck((*step).min(Step::Probing), &failure)
             }
 
-            // A host that may be registered leaves first, because a new process must pass its probe before it joins.
+            // Deregister first if the host may be registered, because a new process must pass its probe before it
+            // receives requests.
             (Self::Going { step }, Gone) => {
                 going(if step.first_undo_step() == Step::Leaving { Step::Leaving } else { Step::Starting })
             }
@@ -243,7 +244,7 @@ impl Phase {
         self
     }
 
-    /// Whether the change is still heading for its goal, rather than rolling back or aborting.
+    /// Whether the change is still updating to its goal, rather than rolling back or aborting.
     #[must_use]
     pub fn is_going(&self) -> bool {
         matches!(self, Self::Going { .. } | Self::Parked)

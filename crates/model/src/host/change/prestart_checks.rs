@@ -201,7 +201,7 @@ impl Host {
         let Some(to) = grant.to.as_ref().filter(|_| self.risks_outage(grant)) else {
             return Clearance::Clear;
         };
-        // A rollback never returns to the release that it leaves, so that release needs no check.
+        // A rollback never restarts the release that it replaces, so that release needs no check.
         let back = grant.from.as_ref().filter(|_| !self.is_rollback(grant));
         let back = back.filter(|from| *from != to && self.is_staged(&from.id));
         let fresh =
@@ -229,7 +229,7 @@ impl Host {
         self.ledger.serving.is_some() && self.is_blockable() && !grant.park
     }
 
-    /// Whether the grant leaves a release that the fleet no longer wants on this host.
+    /// Whether the grant replaces a release that is barred, or no longer assigned to this host.
     fn is_rollback(&self, grant: &ChangeGrant) -> bool {
         let wanted = |from: &Release| {
             self.assigned.as_ref().is_some_and(|(_, assigned)| assigned.stage.contains(from))

@@ -232,7 +232,8 @@ impl Host {
         }
     }
 
-    /// The failure for an exit. A freeze can cause an exit, for example through a lost connection, and then excuses the release.
+    /// Builds the failure for a process exit. The release is not blamed after a freeze, which can cause an exit by
+    /// breaking a connection.
     fn exited(&self, change: &Change, exit: Exit, now: Timestamp) -> Outcome {
         let (frozen, limit) = (&self.wait.frozen, self.policy().deadlines.healthy);
         let reason = format!("{}{}", self.describe_process_exit(exit), frozen.suffix());
@@ -292,7 +293,8 @@ impl Host {
 
     fn judge_joining(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         if !(self.wait.standing_ok && self.wait.acted_at.is_some()) {
-            // Balancer API errors do not count against the release. If the second port is rejected permanently, the first keeps serving.
+            // Balancer API errors do not count against the release. If the new port is rejected permanently, fail the
+            // step while the old side still serves.
             return self.judge_denial(change).filter(|_| self.other_serves() && change.rejoins.is_none());
         }
         let standing = self.seen.standing.as_ref()?;

@@ -11,7 +11,7 @@ use crate::{
 /// The system machine's last request.
 #[derive(Debug, Default)]
 pub(crate) struct Suspension {
-    /// `None` until the first request of this run; then the grant under which the service must be down, if any.
+    /// `None` until the first request since the agent started. The inner value is the fence of the suspension, if there is one.
     request: Option<Option<Fence>>,
     /// The first failure since the request.
     failure: Option<String>,
@@ -41,7 +41,7 @@ pub struct ServiceStatus {
     /// The request that this status refers to.
     pub suspension: Option<Fence>,
     pub presence: Presence,
-    /// Why the service could not follow the request.
+    /// Why the service could not be suspended or resumed.
     pub failure: Option<String>,
 }
 

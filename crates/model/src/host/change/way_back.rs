@@ -1,4 +1,4 @@
-//! Decides what a host can return to if its change fails or is cancelled.
+//! Decides which release or process a host can restore if its change fails or is cancelled.
 //!
 //! [`Host::way_back`] derives the answer from the grant, the ledger and the observed processes. It is never stored.
 
@@ -52,7 +52,7 @@ impl Host {
             let has_process = self.ledger.serving.as_ref().is_some_and(is_running);
             return if has_process { WayBack::Unlisted } else { WayBack::Empty };
         };
-        // The other side holds the old release only until an overlap turns back.
+        // The other side has the old release only until a rollback swaps the sides.
         let is_overlapping = !change.order.replaces() && change.phase.is_going();
         // A first overlap stops the old process before the change ends.
         let is_stopping = change.first_overlap && self.is_other_ending();

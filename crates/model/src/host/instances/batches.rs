@@ -1,8 +1,8 @@
 //! Changes the instances of a service a few at a time (`instances_at_once`).
 //!
-//! The steps of a change apply to the *current batch*. Where the table of phases would begin the soak, the next batch leaves
-//! instead. The soak comes last and covers all instances. A batch leaves only after the previous one is in service, in either
-//! direction. `monitors` watches the instances outside the batch. Once a rollback is stuck, each batch also soaks before the next leaves.
+//! The steps of a change apply to the *current batch*. Once a batch is in service, the next one deregisters, both in an
+//! update and in a rollback. The soak comes last and covers all instances. `monitors` watches the instances outside the
+//! batch. Once a rollback is stuck, each batch also soaks before the next one deregisters.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ pub struct Batches {
     pub current: Instances,
     /// The instances that are still to be updated, or still to be rolled back.
     pub pending: Instances,
-    /// The instances that may have lost their process of the old release. A rollback restarts these.
+    /// The instances whose old process may have been stopped. A rollback restarts these.
     pub touched: Instances,
 }
 
@@ -49,7 +49,7 @@ impl Batches {
         self.touched.difference(&self.pending).copied().filter(|number| !self.current.contains(number))
     }
 
-    /// Makes the next batch current. Unhealthy instances go first, so that a healthy one does not leave while they are out.
+    /// Makes the next batch current. Unhealthy instances go first, so that healthy ones keep serving in the meantime.
     fn advance(&mut self, unhealthy: &Instances) {
         let ordered = self.pending.intersection(unhealthy).chain(self.pending.difference(unhealthy));
         self.current = ordered.take(self.size as usize).copied().collect();
@@ -149,9 +149,9 @@ impl Host {
             _ if change.phase.is_going() && !next.is_going() => {
                 self.plan_rollback(change, &mut batches, after, now)
             }
-            // An old release in a crash loop passes its probe after each restart.
+            // Soak each batch, because a crash-looping old release passes its probe after each restart.
             Some(Step::Soaking) if change.is_stuck() && restores && change.has_pending() => after,
-            // The batch that `turn_back` spared has failed too.
+            // The batch that `plan_rollback` left running has failed too.
             Some(Step::Probing) if self.target(change).is_none() && matches!(outcome, Outcome::Failed(_)) => {
                 Some(Step::Checking)
             }
@@ -159,7 +159,7 @@ impl Host {
                 batches.advance(&self.unhealthy());
                 Some(Step::Leaving)
             }
-            // A soak would end the change as rolled back.
+            // Skip the soak, because it would end the change as successfully rolled back.
             Some(Step::Soaking) if self.target(change).is_none() => Some(Step::Idle),
             Some(Step::Soaking) => {
                 batches.merge();
@@ -175,7 +175,7 @@ impl Host {
             _ => after,
         };
         let was_stopped = before == Some(Step::Stopping) && step.is_none_or(|step| Step::Stopping < step);
-        // A start needs the whole batch stopped.
+        // All instances of the batch must be stopped before it can start.
         let is_occupied =
             step == Some(Step::Starting) && !was_stopped && !batches.current.is_subset(&self.down());
         if next.is_going() && step == Some(Step::Stopping) {
@@ -188,7 +188,7 @@ impl Host {
         next
     }
 
-    /// Plans the rollback. The batch that is out goes first, so that no further instance leaves meanwhile.
+    /// Plans the rollback. The batch that is out of service goes first, so that the other instances keep serving.
     fn plan_rollback(
         &self,
         change: &Change,
@@ -210,7 +210,7 @@ impl Host {
         }
         batches.pending = &batches.pending - &batches.current;
         let only_left = batches.current.is_disjoint(&batches.touched);
-        // Without a fallback, an updated batch is spared if the failure is another instance's.
+        // Without a fallback, leave the updated batch running if the failed instance is in another batch.
         let is_spared = !restores
             && Some(Step::Stopping) < change.phase.step()
             && self.judge_changed(change, now).is_some();
@@ -221,7 +221,8 @@ impl Host {
         }
     }
 
-    /// Fails a spared batch that does not come into service. A stuck change has no deadlines, and the pending instances wait for it.
+    /// Fails a batch that a rollback left running if it does not enter service in time. A stuck change has no other
+    /// deadline, so the pending instances would wait forever.
     pub(crate) fn judge_spared(&self, change: &Change, now: Timestamp) -> Option<Outcome> {
         let batch = self.batch().filter(|_| change.is_stuck() && !self.way_back(change).restores())?;
         let deadlines = &self.policy().deadlines;
@@ -235,7 +236,8 @@ impl Host {
         has_failed.then(|| change.failed(Cause::Release, "the batch did not come into service".to_owned()))
     }
 
-    /// Before a rollback takes its next batch, returns to any restored instance that has failed, and returns that failure.
+    /// Checks the restored instances before a rollback's next batch. If one has failed, makes it current again and
+    /// returns its failure.
     pub(crate) fn pause_rollback(&mut self, outcome: &Outcome, now: Timestamp) -> Option<Outcome> {
         let change =
             self.ledger.change.as_ref().filter(|it| self.way_back(it).restores() && it.has_pending())?;

@@ -1,7 +1,7 @@
 //! Merges the observations of several instances into one.
 //!
-//! The process is *running* if all run, *ready* if all are ready, and has *exited* as soon as one has. If some run and others are
-//! stopped, the fences tell why: under the newest fence a start is incomplete, and the process counts as *stopped*.
+//! The merged process is *running* if all instances run, *ready* if all are ready, and *exited* if any has exited. If
+//! only some run, and all of those under the newest fence, a start is incomplete and the process counts as *stopped*.
 
 use crate::{
     Fence,
@@ -12,12 +12,12 @@ use crate::{
 #[must_use]
 pub fn merge_observations(all: &[Observation], present: usize) -> Observation {
     let fence = all.iter().filter_map(|one| one.fence).max();
-    // An instance beyond the count is unexpected, but is not hidden unless it is stopped.
+    // Include an unexpected instance beyond `present`, unless it is stopped.
     let counts = |(number, one): &(usize, &Observation)| *number < present || one.process != Process::Stopped;
     let parts: Vec<Process> =
         all.iter().enumerate().filter(counts).map(|(_, one)| one.process.clone()).collect();
     Observation {
-        // Summed over all possible instances, so that it never decreases when the count does.
+        // Sum over all keepers, so that the counter does not decrease when instances are removed.
         change: all.iter().map(|one| one.change).sum(),
         process: process(&parts, fence),
         migration: all.first().and_then(|first| first.migration.clone()),

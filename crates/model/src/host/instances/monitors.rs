@@ -69,7 +69,7 @@ impl Host {
         self.ledger.change.as_ref().is_some_and(drains)
     }
 
-    /// Starts and ends monitors as the batch moves, and makes their calls.
+    /// Adds and removes monitors as the current batch changes, and sends their probes and balancer queries.
     pub(crate) fn monitor(&mut self, now: Timestamp) {
         let watched = self.watched();
         let mut monitors = std::mem::take(&mut self.monitors);

@@ -17,7 +17,7 @@ use crate::{
 
 /// An agent that misses a deadline by more than this counts as frozen.
 const FREEZE_THRESHOLD: Duration = Duration::from_secs(3);
-/// Interval of the timer that detects freezes. An agent that only waited for responses would not notice them.
+/// Interval of the timer that detects freezes. Without a timer, an agent that waits for a response would miss a freeze.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
 /// The number of freezes in one step that extend its deadline. With more, the host is unstable.
 const MAX_EXTENSIONS: u32 = 5;

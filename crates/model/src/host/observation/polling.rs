@@ -89,7 +89,7 @@ const LATENCY_FACTOR: u32 = 4;
 /// The interval is the elapsed time divided by this, which bounds the relative delay in noticing that a step is done.
 const ELAPSED_DIVISOR: u32 = 25;
 /// If a drain's end is known, the interval is the distance to its start or end, whichever is nearer, divided by this.
-/// Rare polls in the middle still detect an early end, and save the balancer's rate limit for the expected one.
+/// Infrequent polls in the middle still detect an early end, and save the balancer's rate limit for the expected end.
 const DRAIN_DIVISOR: u32 = 4;
 
 impl Exit {

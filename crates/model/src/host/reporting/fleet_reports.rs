@@ -73,7 +73,7 @@ impl Reports {
         tails.chain(again).chain([self.next_request_at])
     }
 
-    /// Suppresses corrections while the final report of a change or a migration is on its way.
+    /// Suppresses corrections until the assignment has had time to reflect the final report of a change or migration.
     pub(crate) fn ended(&mut self, now: Timestamp) {
         self.reported.insert(Topic::Ended, now);
         self.reported.insert(Topic::MigrationEnded, now);

@@ -67,7 +67,7 @@ impl Host {
         let change = self.ledger.change.as_ref();
         let pending_grant = self.grant_to_begin();
         let phase = match (change, &pending_grant) {
-            // Each batch repeats the steps, but the phase that the fleet knows only advances.
+            // Each batch repeats the steps, but the phase reported to the fleet never moves backwards.
             (Some(change), _) if change.batches.is_some() => change.told,
             (Some(change), _) => change.kind_of(&change.phase),
             (None, Some(_)) => PhaseKind::Granted,

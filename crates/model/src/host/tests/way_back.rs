@@ -1,4 +1,4 @@
-//! The way back in each state of a host, for each [`Order`].
+//! Tests the rollback target in each state of a host, for each [`Order`].
 
 use super::{process::running, *};
 use crate::{
@@ -56,7 +56,7 @@ fn way_back(order: Order, givens: &[Given]) -> WayBack {
 fn the_way_back_for_each_order() {
     let old = fence(1);
     let barred = |survivor, serving| Barred { survivor, serving };
-    // The state, the way back with `Replace`, and the way back with `Beside` and `Trial`.
+    // Columns: the state, the expected result with `Replace`, and the expected result with `Beside` and `Trial`.
     let table: &[(&[Given], WayBack, WayBack)] = &[
         (&[], Restart, StillServing(old)),
         (&[Given::WasOutOfService], Restart, Rejoin(old)),

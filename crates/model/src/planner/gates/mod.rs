@@ -66,7 +66,7 @@ impl ServicePlanner<'_> {
         if 0 < rollout.waves || rollout.phase != RolloutPhase::Rolling || !gates.service.policy.is_gated() {
             return false;
         }
-        // Whether the wave gates apply to a first wave depends on the hosts that its planner chooses.
+        // Run the other service's planner, because the hosts of a first wave determine whether the wave gates apply.
         let mut planner = ServicePlanner::new(
             self.fleet,
             &rollout.service,

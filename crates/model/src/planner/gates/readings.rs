@@ -15,8 +15,8 @@ use crate::{
 /// How long a window reading stays valid. Limited because the wall clock may jump.
 pub const WINDOW_READING_TTL: Duration = Duration::from_secs(120);
 
-/// An alarm is flapping once its streak has broken this many times, over at least this multiple of `lasting`, without a
-/// quiet period of `lasting`.
+/// An alarm is flapping once its streak has been interrupted this many times, over at least this multiple of `lasting`,
+/// without a quiet period of `lasting`.
 const FLAPPING_THRESHOLD: u32 = 3;
 
 /// The state of a time window by the leader's clock.
@@ -54,7 +54,7 @@ pub struct AlarmQuery {
     pub alarm: Alarm,
     /// The hosts that have soaked on the release. Before the first wave, all hosts in service.
     pub changed: Vec<HostId>,
-    /// The hosts that serve a completed release and wait for their turn.
+    /// The pending hosts that still serve a completed release.
     pub unchanged: Vec<HostId>,
 }
 

@@ -35,7 +35,7 @@ pub enum GateWait {
     /// The leader does not know when a gate's window is open.
     Unreadable {
         gate: String,
-        /// The cause; `None` if the leader has yet to evaluate it.
+        /// The error, or `None` if the leader has not evaluated the window yet.
         reason: Option<String>,
     },
     /// An alarm is firing.

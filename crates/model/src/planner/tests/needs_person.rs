@@ -1,4 +1,4 @@
-//! The same hold needs a person in one situation and not in another.
+//! Tests that `needs_person` depends on the fleet's state, and not only on the kind of hold.
 
 use std::time::Duration;
 

@@ -113,7 +113,7 @@ impl Machine {
             Stage::Preparing if !trial.suspends_services() => Some(Ok(())),
             Stage::Preparing | Stage::DrainingToReboot | Stage::DrainingToRevert => drained(trial, facts)
                 .filter(|_| facts.services.keys().all(|name| self.suspension(name).is_some())),
-            // The old system needs no leader: a lost majority must not make hosts reboot.
+            // Confirm the old system without enrolment, so that a lost quorum does not make hosts reboot.
             Stage::Confirming => {
                 (self.is_witnessed(trial, facts) && (is_back || facts.enrolled)).then_some(Ok(()))
             }
@@ -143,7 +143,7 @@ impl Machine {
         self.is_witnessed(trial, facts).then_some(Ok(()))
     }
 
-    /// Whether a witness has reached the host during this step; otherwise asks one.
+    /// Whether a witness has reached the host during this step. If not, requests a witness.
     fn is_witnessed(&mut self, trial: &Trial, facts: &Facts<'_>) -> bool {
         let (result, asks) = match &self.step.witness {
             Witness::NotAsked => (None, true),
@@ -185,7 +185,7 @@ impl Machine {
             }
             None => return,
         }
-        // The cluster may have had no leader, or the host became reachable although nothing was undone.
+        // Do not blame the release if the cluster may have had no leader, or if the host became reachable without a revert.
         let is_doubtful =
             *stage == Stage::Confirming && (change.witness == Some(Ok(())) || trial.plan.old.is_none());
         let blames =

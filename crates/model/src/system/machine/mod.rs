@@ -1,4 +1,4 @@
-//! The agent's part of a system change: it takes the grant, starts the guard, and answers the guard's waiting steps.
+//! The agent's part of a system change: accepts the grant, starts the guard, and signals the guard when it may continue.
 //!
 //! Decisions depend on the [`Ledger`] and the current [`Facts`], because the agent is replaced during every change. The
 //! guard is responsible for deadlines and for reverting.
@@ -68,7 +68,6 @@ pub enum Goal {
     Install {
         /// The release to verify; `None` for a system from the ledger's history.
         release: Option<Release>,
-        /// The system.
         system: String,
     },
 }
@@ -82,9 +81,8 @@ pub enum Effect {
     Prepare(Fence, Goal),
     /// Stops any guard, and writes this record.
     CreateTrial(Box<Trial>),
-    /// Starts the guard.
     StartGuard,
-    /// Writes the signal.
+    /// Writes the signal file that the guard waits for.
     Signal(Signal),
     /// Has a witness reach this host over a new connection, for this trial and step. Answered by [`Machine::witnessed`].
     Witness(Fence, u32),
@@ -127,7 +125,7 @@ impl Machine {
         self.suspended.as_ref().filter(|(_, services)| services.contains(service)).map(|(fence, _)| *fence)
     }
 
-    /// Decides what to do now. Call it after each answer, when facts change, and periodically.
+    /// Returns the effects that are due. Call this after each effect's result, when the facts change, and periodically.
     #[must_use]
     pub fn step(&mut self, facts: &Facts<'_>) -> Vec<Effect> {
         if self.ledger.change.is_some() {

@@ -111,7 +111,7 @@ impl Machine {
         if let Some(fence) = facts.grant().map(|grant| grant.fence) {
             let end = match (&self.preparation, &self.ledger.ended) {
                 (Some((_, Preparation::Ready(plan, _))), _) => {
-                    // A host that is cut off during its soak notices that only at the end.
+                    // Add the soak, because a host that becomes unreachable during the soak detects that only afterwards.
                     let silence_limit = plan.limits.silence() + assigned.policy.soak;
                     return Some(SystemReport::Begin { fence, silence_limit });
                 }
@@ -152,7 +152,7 @@ impl Machine {
         // A restarted agent repeats its earlier verdicts until it has new ones.
         let verdict = |id| facts.verdicts.get(id).or_else(|| facts.assigned()?.1.state.verdicts.get(id));
         let verdicts = wanted.filter_map(|release| Some((release.id.clone(), verdict(&release.id)?.clone())));
-        // The ledger may have been lost.
+        // Also use the fleet's record of the last grant, in case the ledger was lost.
         let recorded = facts.assigned().and_then(|(_, system)| system.state.last_grant);
         SystemState {
             kind: self.kind,

@@ -1,4 +1,4 @@
-//! `before_migrate` and its veto.
+//! Tests of `before_migrate`, whose failure blocks the migration.
 
 use super::*;
 
