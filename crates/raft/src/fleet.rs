@@ -1,4 +1,4 @@
-//! The machine that is replicated in production.
+//! Adapts the fleet state machine for replication.
 
 use model::{
     Revision,

@@ -263,8 +263,8 @@ async fn send_heartbeats<M: Machine>(
     }
 }
 
-/// Enables openraft's tick only while this node could start an election. It fires several times a second, and most
-/// hosts never vote.
+/// Enables openraft's tick only while this node could start an election. The tick fires several times a second, which
+/// is wasted on the many hosts that never vote.
 async fn tick<M: Machine>(raft: Raft<M>, mut status: watch::Receiver<RaftStatus>) {
     let may_elect = |now: &RaftStatus| {
         now.role != Role::Leader

@@ -111,14 +111,14 @@ pub(crate) fn config(options: &Options) -> Result<Config, String> {
         enable_heartbeat: false,
         election_timeout_min: millis(election_min),
         election_timeout_max: millis(election_max),
-        // openraft allows each message three quarters of this.
+        // openraft gives each snapshot message three quarters of this timeout.
         install_snapshot_timeout: millis(snapshot),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(options.compaction.every),
         max_in_snapshot_log_to_keep: options.compaction.keep,
         // Only a blocking `add_learner` uses this, and the default of 5000 would treat an empty node as caught up.
         // `Node::set_voters` checks replication itself.
         replication_lag_threshold: 10,
-        // Without it a node that was cut off comes back with a higher term and unseats a healthy leader.
+        // Without pre-vote, a partitioned node rejoins with a higher term and forces a healthy leader to step down.
         enable_pre_vote: Some(true),
         // This setting suppresses only heartbeats; see `silence`.
         quorum_loss_probe_interval: None,

@@ -23,7 +23,7 @@ pub(crate) struct Silence(Mutex<QuorumState>);
 
 #[derive(Debug, Default)]
 struct QuorumState {
-    /// The term, the voters, and when either last changed. The lease is measured from no earlier than that.
+    /// The term, the voters, and the time at which either last changed. The lease never starts before that time.
     era: Option<(u64, BTreeSet<NodeId>, Instant)>,
     /// When a quorum last confirmed this leader. `None` if this node is the only voter, or not the leader.
     confirmed: Option<Instant>,

@@ -92,7 +92,7 @@ impl Delegation {
         Self::at(&mount, Path::new(path))
     }
 
-    /// Finds the cgroup that the agent would use, from another process: that of `deployinator-services.service` if it
+    /// Predicts the agent's cgroup from outside the agent. Returns the cgroup of `deployinator-services.service` if it
     /// exists, and otherwise the one delegated to this process. Read-only.
     ///
     /// # Errors

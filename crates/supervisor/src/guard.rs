@@ -1,7 +1,7 @@
 //! The guard process, which activates a system release and rolls it back on failure, and the agent's interface to it.
 //!
-//! [`model::system::guard::Guard`] decides; this module keeps its record and performs its actions. The guard and the agent share only
-//! the files in `STATE_DIR/system`, called `dir` here. All functions block.
+//! [`model::system::guard::Guard`] makes the decisions; this module persists its state and performs its actions. The
+//! guard and the agent share only the files in `STATE_DIR/system`, called `dir` here. All functions block.
 
 mod actions;
 pub mod boot;

@@ -21,12 +21,12 @@ use tokio::{
 
 mod shutdown;
 
-/// The exit code for wrong usage, and the agent's for an invalid configuration.
+/// The exit code for a usage error. The agent also exits with it if its configuration is invalid.
 const EXIT_USAGE: u8 = 64;
 const MIN_BACKOFF: Duration = Duration::from_millis(250);
-/// An agent that has run for this long resets the backoff.
+/// The maximum restart delay. The backoff resets once the agent has run for this long.
 const MAX_BACKOFF: Duration = Duration::from_secs(30);
-/// In order of priority: Ctrl-C reaches the agent too, and its exit must not be taken for a crash.
+/// The handled signals, by priority. Ctrl-C also stops the agent, whose exit must not be mistaken for a crash.
 const SIGNALS: [Signal; 7] =
     [Signal::TERM, Signal::INT, Signal::CHILD, Signal::HUP, Signal::QUIT, Signal::USR1, Signal::USR2];
 
@@ -46,7 +46,7 @@ pub fn run(program: &Path, arguments: &[OsString]) -> io::Result<u8> {
     Ok(code)
 }
 
-/// Returns when it is time to shut down, with the agent if it is running, and the exit code.
+/// Keeps the agent running until shutdown. Returns the agent's pid, if it is still running, and the exit code.
 async fn supervise(program: &Path, arguments: &[OsString]) -> io::Result<(Option<Pid>, u8)> {
     let mut signals = Signals::listen()?;
     let mut agent = Some(spawn(program, arguments)?);
@@ -67,7 +67,7 @@ async fn supervise(program: &Path, arguments: &[OsString]) -> io::Result<(Option
                 }
                 other => match agent {
                     Some(agent) => send(agent, other),
-                    // The configuration may have been fixed.
+                    // Restart immediately on SIGHUP, because the configuration may have been fixed.
                     None if other == Signal::HUP => backoff.start = Instant::now(),
                     None => (),
                 },

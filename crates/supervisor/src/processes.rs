@@ -97,7 +97,8 @@ pub(crate) fn all() -> io::Result<Vec<Stat>> {
 /// All live descendants of this process, which must be a subreaper and must not reap concurrently. This avoids scanning
 /// the whole host. Falls back to [`all`] if the kernel does not list children, or if new orphans keep appearing.
 ///
-/// The kernel's list can skip a child while its sibling is reaped. Without a cgroup, such a child outside the group misses the stop signal.
+/// The kernel's list can skip a child while a sibling is being reaped. Without a cgroup, a skipped child that has left
+/// the process group does not receive the stop signal.
 pub(crate) fn descendants() -> io::Result<Vec<Stat>> {
     if !Path::new("/proc/thread-self/children").exists() {
         return all();

@@ -1,14 +1,14 @@
 //! The check responder: a process that answers a load balancer's health checks for one service, and outlives the agent.
 //!
-//! It answers 200 for a target that is admitted and healthy, and 503 otherwise. It also counts its answers, because they are
-//! the only evidence of what the balancer does. [`run`] is the process; [`ResponderClient`] is the agent's end, and implements
-//! [`ports::Balancer`].
+//! It returns 200 for a target that is admitted and healthy, and 503 otherwise. It also counts its responses, which are
+//! the only way to infer where the balancer sends traffic. [`run`] is the process's entry point. The agent uses
+//! [`ResponderClient`], which implements [`ports::Balancer`].
 //!
-//! Neither the agent nor a keeper can answer: the agent's restart would take the host out of service (P8), and each instance
-//! has its own keeper, while most balancers check one port.
+//! The agent cannot answer the checks itself, because restarting it would take the host out of service (P8). Nor can a
+//! keeper, because each instance has its own keeper while most balancers check a single port.
 //!
-//! The responder receives its listening socket as standard input. So the agent learns at once that the port is taken, and an
-//! upgrade is an `exec` during which the kernel queues the checks.
+//! The agent binds the listening socket and passes it as standard input, so it detects a port conflict immediately. The
+//! responder upgrades itself with `exec`, during which the kernel queues incoming checks.
 //!
 //! # Changing the protocol
 //!

@@ -60,7 +60,7 @@ pub struct Request {
 pub struct About {
     /// The release that the command runs in.
     pub release: ReleaseId,
-    /// The program and its arguments, as typed.
+    /// The program and its arguments, as the operator entered them.
     pub command: Vec<String>,
     /// The authenticated caller.
     pub by: String,
@@ -85,7 +85,7 @@ pub struct Status {
 pub(crate) struct Record {
     about: About,
     boot: String,
-    /// The agent, until the keeper has started.
+    /// The keeper's process, or the agent's until the keeper has started.
     pub(crate) keeper: Identity,
     pub(crate) process: Option<Identity>,
     pub(crate) not_started: Option<String>,
@@ -155,7 +155,7 @@ impl Run {
         Ok(Status { about: record.about, exit: record.exit, stopped: record.stopped })
     }
 
-    /// Asks the command to stop, without waiting. If its keeper has died, kills it at once.
+    /// Asks the command to stop, without waiting. Kills the command immediately if its keeper has died.
     pub fn stop(&self) -> io::Result<()> {
         let record = self.load()?;
         let Some(process) = record.process else { return Ok(()) };
@@ -168,17 +168,18 @@ impl Run {
         Ok(())
     }
 
-    /// Lets the command see the end of its input, once the agent has closed its end of the pipe.
+    /// Allows the command to see EOF on its input once the agent has closed the pipe.
     pub fn confirm_end_of_input(&self) -> io::Result<()> {
         let record = self.load()?;
         record.process.map_or(Ok(()), |_| processes::signal(record.keeper, Signal::USR1))
     }
 
-    /// Reads a chunk of a detached run's output, and returns it with its offset. That differs from `offset` if output was discarded.
+    /// Reads a chunk of a detached run's output. Also returns the chunk's offset, which differs from `offset` if the log
+    /// was trimmed.
     pub fn read_output(&self, offset: u64) -> io::Result<(u64, Vec<u8>)> {
         let file = File::open(self.output_file())?;
         let length = file.metadata()?.len();
-        // A file system without holes shortens the file instead.
+        // On a file system without holes, trimming shortens the file, so `offset` may be past its end.
         let offset = logs::data_start(&file, length)?.max(if length < offset { 0 } else { offset });
         let mut chunk = vec![0; CHUNK_BYTES];
         let read = file.read_at(&mut chunk, offset)?;

@@ -9,7 +9,7 @@
 //! Guarantees: a missing, late or partial response never removes a host. A terminated instance stays terminated. Every
 //! call has a timeout, a known permission and a rate limit.
 //!
-//! Out of scope: retries (the host machine retries, and `status` shows that), and creating or deleting AWS resources.
+//! Out of scope: retries, which the host state machine makes and `status` reports; creating or deleting AWS resources.
 //!
 //! # Building
 //!

@@ -10,7 +10,7 @@ use ports::{
 
 use crate::http::Http;
 
-/// A mirror may first fetch or scan the whole file.
+/// Generous, because a mirror may fetch or scan the whole file before it responds.
 const FIRST_BYTE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The streaming body of an archive download.
@@ -21,7 +21,7 @@ pub struct ArchiveBody {
 }
 
 impl Http {
-    /// Opens the archive, from its start or from where a download was interrupted. The reader limits the body's size and time.
+    /// Starts or resumes the archive's download. The caller must limit the body's size and the download time.
     ///
     /// # Errors
     /// The server does not answer in time, or does not return the archive.

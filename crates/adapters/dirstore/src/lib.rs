@@ -77,7 +77,8 @@ impl Store {
         Self::open_shelf(folder, keep_releases, limits, Target::Service)
     }
 
-    /// Opens a store of system releases, which have `bin/apply`. Only the agent can read them, because they may hold its configuration.
+    /// Opens a store of system releases, which have `bin/apply`. Only the agent can read these releases, because they
+    /// may contain the agent's configuration.
     ///
     /// # Errors
     /// As [`Self::open`].
@@ -129,7 +130,7 @@ impl Store {
         blocking(&attempted, move || release_dir.begin(&id, &service, user)).await
     }
 
-    /// Checks `release.migrates`, which the agent that received the push supplied, so that no migration is skipped.
+    /// Verifies `release.migrates` against the staged files, so that a wrong value in a push cannot skip a migration.
     ///
     /// # Errors
     /// The staged release has an undeclared `bin/migrate`.

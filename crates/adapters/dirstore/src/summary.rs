@@ -8,7 +8,7 @@ use ports::store::{NotARelease, Target};
 #[derive(Debug, Clone)]
 pub(crate) struct Summary {
     migrates: bool,
-    /// An error refuses a push, but not the staging of a release that an older agent accepted.
+    /// An invalid manifest fails a push. It does not fail staging, because an older agent may have accepted the release.
     schema: Result<Option<Schema>, manifest::Error>,
 }
 

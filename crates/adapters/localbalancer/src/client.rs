@@ -71,7 +71,7 @@ impl Client {
         if !is_group_name(group) {
             return Err(InvalidConfig::Group(group.to_owned()));
         }
-        // The balancer is on the fleet's own network, and is polled often.
+        // Use no proxy, because the balancer is on the fleet's network. Reset on close, because it is polled often.
         let http = httpclient::Client::new().direct().reset_on_close();
         Ok(Self { authority: authority.to_owned(), group: group.to_owned(), http })
     }
@@ -79,7 +79,7 @@ impl Client {
     /// Creates the group, or updates its options.
     ///
     /// # Errors
-    /// When the call fails.
+    /// The request failed.
     pub async fn configure(&self, options: &GroupOptions) -> Result<(), Fault> {
         self.call("configure", Method::PUT, &self.group_path(""), options).await
     }
@@ -87,7 +87,7 @@ impl Client {
     /// The group's registered and draining targets.
     ///
     /// # Errors
-    /// When the call fails.
+    /// The request failed.
     pub async fn targets(&self) -> Result<Vec<TargetView>, Fault> {
         self.call("list targets of", Method::GET, &self.group_path("/targets"), &()).await
     }
@@ -95,7 +95,7 @@ impl Client {
     /// One target's state: [`Balancer::health`] with more detail.
     ///
     /// # Errors
-    /// When the call fails.
+    /// The request failed.
     pub async fn describe(&self, target: &Target) -> Result<TargetView, Fault> {
         let verb = format!("describe {} in", target.host);
         self.call(&verb, Method::POST, &self.group_path("/describe"), &name(target)).await
@@ -104,7 +104,7 @@ impl Client {
     /// The group's request counters since the last reset.
     ///
     /// # Errors
-    /// When the call fails.
+    /// The request failed.
     pub async fn counters(&self) -> Result<Counters, Fault> {
         self.call("read counters of", Method::GET, &self.group_path("/counters"), &()).await
     }
@@ -112,7 +112,7 @@ impl Client {
     /// Zeroes the request counters, and resets `in_service_min` to the current count.
     ///
     /// # Errors
-    /// When the call fails.
+    /// The request failed.
     pub async fn reset_counters(&self) -> Result<(), Fault> {
         self.call("reset counters of", Method::POST, &self.group_path("/counters/reset"), &()).await
     }
@@ -120,7 +120,7 @@ impl Client {
     /// Replaces the balancer's injected faults.
     ///
     /// # Errors
-    /// When the call fails.
+    /// The request failed.
     pub async fn set_faults(&self, faults: &Faults) -> Result<(), Fault> {
         self.call("set faults for", Method::PUT, "/faults", faults).await
     }

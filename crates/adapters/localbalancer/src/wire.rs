@@ -26,7 +26,7 @@ pub struct GroupOptions {
     /// How long a deregistered target may finish its requests before they are aborted.
     #[serde(rename = "deregistration_delay_ms", with = "millis")]
     pub deregistration_delay: Duration,
-    /// A drain lasts the whole delay even with nothing in flight, as an ALB reports it.
+    /// Whether a drain lasts the whole delay even with no requests in flight, as on an ALB.
     pub drains_in_full: bool,
 }
 

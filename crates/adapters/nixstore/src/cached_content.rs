@@ -129,9 +129,10 @@ impl Inner {
         }
     }
 
-    /// Fetches the small file that `write-nar-listing` puts beside a path, if there is one.
+    /// Fetches the listing that `write-nar-listing` publishes for a store path, if the cache has one.
     ///
-    /// Nix fetches it, with its own passwords, certificates and proxies, and decompresses it. That needs a temporary store.
+    /// Nix downloads and decompresses the file, so that its credentials, certificates and proxies apply. Nix needs a
+    /// temporary store for the download.
     async fn published_listing(&self, cache: &str, place: &Location) -> Option<String> {
         let address = place.listing(cache)?;
         let number = self.listings.fetch_add(1, Ordering::Relaxed);

@@ -6,7 +6,8 @@ use ports::Fault;
 use crate::{LOCAL_TIMEOUT, Store, command::Invocation, error::StoreError, path::StorePath};
 
 impl Store {
-    /// One line `PATH HASH` for each path of the closure, sorted. These are the hashes that the files are verified against before each start.
+    /// Returns a sorted `PATH HASH` line for each path in the closure. The files are verified against these hashes
+    /// before each start.
     ///
     /// # Errors
     /// The release is not on this host, or the Nix query failed.

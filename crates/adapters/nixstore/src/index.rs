@@ -1,7 +1,7 @@
 //! An index names a NixOS system for each kind of host.
 //!
-//! It is one JSON file in the store. It has no references, so a host fetches only its own member. Each member has the digest of its
-//! closure, so a signature of the index covers all of them.
+//! An index is a JSON file in the store. It has no store references, so a host fetches only its own system. Each member
+//! records the digest of its closure, so signing the index covers every system.
 
 use std::{collections::BTreeMap, fs, io::Read as _, path::Path};
 
@@ -18,7 +18,7 @@ const MAX_BYTES: u64 = 4 << 20;
 /// The content of an index.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Index {
-    /// The members, by the hosts' `system.name`.
+    /// The members, keyed by the hosts' `system.name`.
     pub systems: BTreeMap<String, Member>,
 }
 
@@ -44,7 +44,7 @@ impl Index {
             return Ok(None);
         }
         let file = path.to_path();
-        // A signature would not cover the target of a link.
+        // Reject a symlink, because a signature would not cover the file that it points to.
         if !fs::symlink_metadata(&file).map_err(StoreError::io("inspect", &file))?.is_file() {
             return Err(invalid(path, "it is not a regular file"));
         }

@@ -20,7 +20,7 @@ pub(crate) fn path_infos(json: &str) -> Result<BTreeMap<String, Option<Info>>, S
     by_path(json, info)
 }
 
-/// Like [`path_infos`], with another reader for each path's object.
+/// Like [`path_infos`], with a custom parser for each path's JSON object.
 pub(crate) fn by_path<T>(
     json: &str,
     info: fn(&Value) -> Result<T, String>,

@@ -142,7 +142,7 @@ impl Location {
         let file = format!("{}/{}.ls", address.trim_end_matches('/'), self.path.hash());
         match address.split_once("://")?.0 {
             "http" | "https" | "file" => Some(file),
-            // Region and endpoint are in the query.
+            // An S3 cache URL carries its region and endpoint in the query string.
             "s3" if query.is_empty() => Some(file),
             "s3" => Some(format!("{file}?{query}")),
             _ => None,

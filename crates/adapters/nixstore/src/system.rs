@@ -16,7 +16,7 @@ use crate::{
     path::StorePath, roots::Roots,
 };
 
-/// How long an imported system waits for the index that names it.
+/// How long an imported system is kept while no index refers to it.
 const IMPORT_GRACE: Duration = Duration::from_secs(6 * 3600);
 
 /// The times of recent imports.
@@ -28,7 +28,7 @@ impl Imports {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(release, Instant::now());
     }
 
-    /// The imports that may still be waiting for an index. Forgets those that are `claimed`.
+    /// Returns the imports that are still within their grace period. Stops tracking those in `claimed`.
     pub(crate) fn waiting(&self, claimed: &BTreeSet<ReleaseId>) -> BTreeSet<ReleaseId> {
         let mut imports = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         imports.retain(|release, at| at.elapsed() < IMPORT_GRACE && !claimed.contains(release));
@@ -50,14 +50,16 @@ impl Inner {
         members.filter_map(|member| Some(system_release(&member.path)?.id)).collect()
     }
 
-    /// Stages an imported system at once. It may be for other hosts, so nothing else would protect it here.
+    /// Stages an imported system immediately, to protect it from garbage collection. It may be meant for other hosts,
+    /// in which case this host would never add a GC root for it.
     pub(crate) async fn keep_import(&self, path: &StorePath) -> Result<(), StoreError> {
         self.add_root(&self.roots, path).await?;
         self.imports.add(path.release());
         self.roots.mark_staged(&path.release())
     }
 
-    /// The paths that a host with `base` probably has. For an index, these are the ones that its members here have in common.
+    /// The store paths that a host with `base` probably has. For an index, returns the paths common to all members in
+    /// the local store.
     pub(crate) async fn paths_of_base(&self, base: &ReleaseId) -> Result<BTreeSet<String>, StoreError> {
         let releases = if Index::is_named(base) { self.members(base) } else { vec![base.clone()] };
         let mut closures = Vec::new();
@@ -98,7 +100,7 @@ impl Inner {
         pins.order()?.iter().filter(|id| !wanted.contains(id)).try_for_each(|id| pins.remove(id))
     }
 
-    /// Nix flushes neither fetched files nor roots, and a system must survive a power cut.
+    /// Syncs the store to disk, so that a system survives a power loss. Nix flushes neither fetched files nor GC roots.
     async fn flush_store(&self) -> Result<(), StoreError> {
         // On NixOS the store is a read-only mount, but `syncfs` acts on the whole file system.
         let dir = self.options.store_dir.clone();
@@ -117,7 +119,8 @@ impl Store {
         self.inner.members(release)
     }
 
-    /// Keeps durable GC roots for exactly these store paths, apart from those of staged releases. Skips paths that are already gone.
+    /// Replaces the set of pinned store paths, which get durable GC roots. The roots of staged releases are unaffected.
+    /// Skips paths that no longer exist.
     ///
     /// # Errors
     /// An entry is not a store path, or a root cannot be written.

@@ -1,6 +1,6 @@
 //! Errors from verifying or requesting a token.
 
-/// Why a token was refused or could not be obtained. The message is complete, so that it can be sent to a client.
+/// A failure to verify or obtain a token. The message is self-contained, so that it can be sent to a client.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
     /// The token is not a signed JWT.
@@ -36,13 +36,13 @@ pub enum Error {
     /// The issuer's keys could not be fetched.
     #[error("fetch the keys of {issuer}: {cause}; check that the host reaches this URL, and try again")]
     Unavailable { issuer: String, cause: String },
-    /// This variable of GitHub Actions is missing.
+    /// The named GitHub Actions environment variable is not set.
     #[error("{0} is not set; run in GitHub Actions, and give the job the permission `id-token: write`")]
     Environment(&'static str),
     /// The token request to GitHub Actions failed permanently.
     #[error("ask GitHub Actions for a token: {0}; run the job again")]
     Github(String),
-    /// GitHub Actions failed on every attempt, in a way that may be temporary.
+    /// Every token request to GitHub Actions failed with a transient error.
     #[error("ask GitHub Actions for a token: {attempts} attempts failed, the last one with: {cause}")]
     GithubUnavailable {
         attempts: usize,

@@ -1,4 +1,4 @@
-//! An issuer on loopback, for tests. It also hands out tokens as GitHub Actions does.
+//! A fake OIDC issuer on loopback, for tests. It also emulates the token endpoint of GitHub Actions.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,7 +22,7 @@ use crate::github::{TOKEN_VARIABLE, URL_VARIABLE};
 
 type Claims = Map<String, Value>;
 
-/// Serves until it is dropped, on the runtime that started it.
+/// A fake issuer that runs on the caller's runtime until it is dropped.
 #[derive(Debug)]
 pub struct Issuer {
     state: Arc<State>,
@@ -35,7 +35,7 @@ struct State {
     key: EcdsaKeyPair,
     /// The claims of each job, keyed by its bearer secret.
     jobs: Mutex<BTreeMap<String, Claims>>,
-    /// The statuses with which the next requests for a token fail.
+    /// HTTP error statuses to return for the next token requests.
     failures: Mutex<VecDeque<u16>>,
 }
 
@@ -59,12 +59,12 @@ impl Issuer {
         self.state.token(audience, owned(claims))
     }
 
-    /// Answers the next requests for a token with these statuses, as GitHub does during an outage.
+    /// Fails the next token requests with these statuses, to simulate a GitHub outage.
     pub fn fail_with(&self, statuses: &[u16]) {
         *self.state.failures.lock().expect("no holder panics") = statuses.iter().copied().collect();
     }
 
-    /// The variables with which [`crate::github_token`] gets tokens with these claims.
+    /// Environment variables that make [`crate::github_token`] return tokens with these claims.
     pub fn github_environment(&self, claims: &[(&str, &str)]) -> Vec<(String, String)> {
         let secret = random_text();
         self.state.jobs.lock().expect("no holder panics").insert(secret.clone(), owned(claims));

@@ -39,7 +39,7 @@ impl Url {
             request = request.header("authorization", &format!("Bearer {bearer}"));
         }
         let limits = Limits { body_bytes: Some(MAX_BYTES), ..Limits::default() };
-        // A new client each time: fetches are rare, and an idle agent should not keep the root certificates in memory.
+        // Create a client per fetch: fetches are rare, and an idle agent should not keep root certificates in memory.
         let mut response = Client::new().send(request, limits).await?;
         if response.status() != StatusCode::OK {
             return Err(Failure::Status(response.status()));

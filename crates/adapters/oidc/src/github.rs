@@ -13,9 +13,9 @@ use crate::{
 pub(crate) const URL_VARIABLE: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
 pub(crate) const TOKEN_VARIABLE: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";
 
-/// The pauses between attempts. GitHub's endpoint has short outages.
+/// Delays between attempts, long enough to outlast GitHub's brief outages.
 const RETRY_DELAYS: [Duration; 5] = [seconds(1), seconds(2), seconds(4), seconds(8), seconds(8)];
-/// The time limit of one attempt. GitHub sometimes takes more than 10 s.
+/// Timeout for one attempt. GitHub sometimes takes more than 10 s to respond.
 const TIMEOUT: Duration = seconds(20);
 
 const fn seconds(count: u64) -> Duration {

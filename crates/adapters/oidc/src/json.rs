@@ -8,12 +8,12 @@ use serde::{
 };
 use serde_json::Value;
 
-/// Only its top level is checked for duplicates, so nested objects must not be relied on.
+/// A JSON object. Only top-level keys are checked for duplicates, so callers must not trust nested objects.
 #[derive(Default)]
 pub(crate) struct Object(pub(crate) BTreeMap<String, Value>);
 
 impl Object {
-    /// Drops the parser's message, which may quote the input.
+    /// Returns `None` on failure, because the parser's error message may quote the input.
     pub(crate) fn parse(bytes: &[u8]) -> Option<Self> {
         serde_json::from_slice(bytes).ok()
     }

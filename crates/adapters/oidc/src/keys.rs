@@ -22,7 +22,7 @@ pub(crate) enum Key {
     P256 { point: Vec<u8> },
 }
 
-/// Skips keys of other kinds and uses, as RFC 7517 asks. An empty set is valid: all keys were withdrawn.
+/// Parses a JWKS, skipping keys with an unsupported type or use (RFC 7517). An empty set is valid, and revokes all keys.
 pub(crate) fn parse(jwks: &[u8]) -> Option<Keys> {
     #[derive(Deserialize)]
     struct Set {
@@ -36,7 +36,7 @@ impl Key {
     fn read(key: &Object) -> Option<Self> {
         let allows = |name, wanted: &str| key.get(name).is_none_or(|value| value == wanted);
         let bytes = |name| URL_SAFE_NO_PAD.decode(key.text(name)?).ok();
-        // Some issuers write a sign byte, which aws-lc refuses.
+        // Strip leading zeros: some issuers include a sign byte, which aws-lc rejects.
         let number = |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect::<Vec<_>>());
         let verifies = match key.get("key_ops") {
             Some(operations) => operations.as_array()?.iter().any(|operation| operation == "verify"),

@@ -27,7 +27,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Trusts these issuers, each spelt exactly as in the claim `iss`. Contacts none of them yet.
+    /// Creates a verifier that trusts `issuers`, which must match the `iss` claim exactly. Sends no requests.
     pub fn new(issuers: Vec<String>) -> Self {
         Self { issuers: issuers.into_iter().map(|url| (url.clone(), Issuer::new(url))).collect() }
     }

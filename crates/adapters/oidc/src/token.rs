@@ -16,7 +16,7 @@ use crate::{
 };
 
 const MAX_BYTES: usize = 16 * 1024;
-/// The caller stores each id until its token expires, so both the length and the lifetime are limited.
+/// The caller stores each token id until the token expires, so the id's length and the token's lifetime are limited.
 const MAX_ID_BYTES: usize = 256;
 const MAX_LIFETIME_SECS: u64 = 24 * 3600;
 /// How far our clock may be behind the issuer's.
@@ -31,7 +31,7 @@ pub struct Verified {
     pub id: String,
     /// The claim `exp`. The token is refused from this moment on, without leeway.
     pub ends: SystemTime,
-    /// The strings, numbers and booleans at the top level, as text.
+    /// The top-level string, number and boolean claims, converted to text.
     pub claims: BTreeMap<String, String>,
 }
 

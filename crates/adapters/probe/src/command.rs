@@ -1,7 +1,7 @@
-//! A program that probes a service: exit code 0 passes.
+//! Probes a service by running a command. The probe passes if the command exits with 0.
 //!
-//! Guarantees: one probe at a time. [`process`] kills whatever a probe leaves behind.
-//! Out of scope: a shell. Name one in the command if it is needed.
+//! Guarantees: only one probe runs at a time. [`process`] kills any processes that a probe leaves running.
+//! Out of scope: shell syntax. A command that needs a shell must invoke one explicitly.
 
 use std::{os::unix::process::CommandExt as _, path::Path, process::Command, sync::Arc, time::Duration};
 
@@ -25,7 +25,7 @@ impl Runner {
         Self { context, lock: Mutex::new(()) }
     }
 
-    /// Runs `argv`, after any probe that is under way.
+    /// Waits for any running probe to finish, then runs `argv`.
     pub(crate) async fn run(&self, argv: &[String], timeout: Duration) -> Result<(), ProbeFailure> {
         let [program, arguments @ ..] = argv else {
             return Err(ProbeFailure::NotRun("the command is empty".into()));

@@ -13,12 +13,12 @@ use crate::{
     process::printable,
 };
 
-/// How long an idle host reuses the answer `in-service`. Each call may count against the rate limit of an API.
+/// How long an idle host caches an `in-service` result, because each call may count against an API rate limit.
 const HEALTH_CACHE_TTL: Duration = Duration::from_secs(29);
 /// The maximum age of a cached result that a host accepts during a change.
 const MAX_AGE_DURING_CHANGE: Duration = Duration::from_secs(1);
 
-/// Orders the calls of one service. All its balancers share a clone.
+/// Serializes the balancer calls of one service. Each of the service's balancers holds a clone.
 #[derive(Debug, Clone, Default)]
 pub struct CallQueue(Arc<Mutex<Recent>>);
 
@@ -55,7 +55,7 @@ impl Action {
     }
 }
 
-/// The balancer of `balancer.kind = "program"`.
+/// Implements `balancer.kind = "program"`.
 #[derive(Debug)]
 pub struct ProgramBalancer {
     program: Program,
@@ -80,7 +80,7 @@ impl ProgramBalancer {
         let queued = Instant::now();
         let mut recent = self.queue.0.lock().await;
         recent.in_service.remove(&target.address);
-        // Otherwise a hanging program would use up its time limit once for each instance before the error is reported.
+        // Fail fast after a timeout. Otherwise a hung program would time out once per instance before the error is reported.
         if let Some((hung, at, failure)) = &recent.timeout
             && *hung == action
             && queued < *at
@@ -128,8 +128,8 @@ impl Balancer for ProgramBalancer {
         .await
     }
 
-    /// Only an idle host passes an `age` above `MAX_AGE_DURING_CHANGE`. A reused answer is reported as new, because the host would
-    /// otherwise ask again at once.
+    /// Only an idle host passes an `age` above `MAX_AGE_DURING_CHANGE`. A cached result is reported as fresh, because
+    /// the host would otherwise poll again immediately.
     async fn health_within(&self, target: &Target, age: Duration) -> Result<(TargetHealth, Duration), Fault> {
         let is_recent = |at: &Instant| at.elapsed() < HEALTH_CACHE_TTL;
         if MAX_AGE_DURING_CHANGE < age
@@ -140,7 +140,7 @@ impl Balancer for ProgramBalancer {
         Ok((self.health(target).await?, Duration::ZERO))
     }
 
-    /// Also tries `health`: without it, a target could leave but never be seen to have drained.
+    /// Also tests the `health` action, which is needed to detect that a deregistered target has drained.
     async fn check(&self, target: &Target) -> Result<(), Fault> {
         self.call(Action::Check, target, |_, _| Ok(())).await?;
         self.health(target).await.map(drop)
@@ -151,7 +151,7 @@ impl Balancer for ProgramBalancer {
     }
 }
 
-/// Parses one line: a word, and optionally a reason.
+/// Parses the program's output: one line with a state and an optional reason.
 fn parse_health(output: &str) -> Result<TargetHealth, String> {
     let line = output.trim();
     let (word, reason) = line.split_once([' ', '\t']).unwrap_or((line, "no reason given"));

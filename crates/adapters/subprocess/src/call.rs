@@ -1,4 +1,4 @@
-//! One call of a balancer, inventory or alarm program, and the errors that they share.
+//! Invocation and error handling shared by balancer, inventory and alarm programs.
 
 use std::{env, io, path::Path, process::Command, time::Duration};
 
@@ -21,7 +21,7 @@ pub struct Program {
     pub command: Vec<String>,
     /// The time limit of one call.
     pub timeout: Duration,
-    /// The configuration table that names it, such as `inventory`.
+    /// The configuration table that defines the program, such as `inventory`.
     pub table: String,
 }
 
@@ -29,7 +29,7 @@ pub struct Program {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Failure {
     pub(crate) kind: FaultKind,
-    /// The cause and the fix.
+    /// The error message, with a suggested fix.
     pub(crate) text: String,
     pub(crate) timed_out: bool,
     /// Set if the program exited with a code other than 0.
@@ -37,7 +37,7 @@ pub(crate) struct Failure {
 }
 
 impl Program {
-    /// Why the program cannot be started, with the fix. Does not run it.
+    /// Returns an error message with a suggested fix if the program cannot be started. Does not run the program.
     #[must_use]
     pub fn obstacle(&self) -> Option<String> {
         let is_runnable = |path: &Path| {
@@ -85,7 +85,7 @@ impl Program {
         Err(Failure { kind, text, timed_out, exit_code })
     }
 
-    /// The failure of a program that succeeded with unusable output. `problem` follows the program's name.
+    /// The failure for a program that exited with 0 but printed invalid output. `problem` is appended to its name.
     pub(crate) fn invalid(&self, problem: &str) -> Failure {
         let (name, problem) = (self.name(), model::output::redact(problem));
         let text = format!("{name} {problem}; correct the program, or {}.command", self.table);

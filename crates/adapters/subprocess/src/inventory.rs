@@ -1,6 +1,7 @@
-//! An inventory that a user's program prints.
+//! An inventory that reads the host list from the output of a user's program.
 //!
-//! Guarantees: only a line with `"state": "terminated"`, in the valid output of a successful run, reports a host as terminated.
+//! Guarantees: a host counts as terminated only if a successful run prints valid output that lists the host with
+//! `"state": "terminated"`.
 //!
 //! The program runs on demand, once per poll interval. It runs in the background, so frequent callers do not wait.
 
@@ -31,15 +32,15 @@ pub struct InventoryOptions {
     pub poll: Duration,
     /// The port for addresses without one.
     pub port: u16,
-    /// This host.
+    /// The local host's id.
     pub host: HostId,
     /// The address at which this host must be listed.
     pub advertise: SocketAddr,
-    /// Whether agents may talk only over loopback.
+    /// Whether agents are restricted to loopback addresses.
     pub loopback_only: bool,
 }
 
-/// The inventory of `inventory.kind = "program"`.
+/// Implements `inventory.kind = "program"`.
 #[derive(Debug, Clone)]
 pub struct ProgramInventory {
     options: Arc<InventoryOptions>,
@@ -52,7 +53,7 @@ struct State {
     last: Option<Run>,
     /// This host's zone, from the last run that listed it.
     own_zone: Option<String>,
-    /// On the leader: the fleet's hosts that the list lacks, and since when.
+    /// The fleet's hosts that are missing from the list, with the time when each was first missed. Used only on the leader.
     unlisted: BTreeMap<HostId, Instant>,
 }
 
@@ -71,7 +72,7 @@ impl ProgramInventory {
         Self { options: Arc::new(options), state: watch::Sender::default() }
     }
 
-    /// Starts a run, unless one is under way.
+    /// Runs the program in the background, unless it is already running.
     fn start(&self) {
         if self.state.send_if_modified(|state| !std::mem::replace(&mut state.is_running, true)) {
             tokio::spawn(self.clone().run());
@@ -124,12 +125,12 @@ impl Inventory for ProgramInventory {
         if is_due {
             self.start();
         }
-        // A result gets this old only if the caller is infrequent. That caller waits, rather than lag a whole period.
+        // Only an infrequent caller finds a result this old. Make it wait for a new run instead of returning stale data.
         self.list_if(|run| run.ended.elapsed() < *poll * 2 + program.timeout).await
     }
 
     async fn own_zone(&self) -> Option<String> {
-        // After a failure, the last known zone still holds.
+        // If the run fails, use the last known zone.
         let _ = self.list_if(|_| true).await;
         self.state.borrow().own_zone.clone()
     }
@@ -140,7 +141,7 @@ impl Inventory for ProgramInventory {
         }
     }
 
-    /// A missing line proves nothing, so the hosts are only noted for [`Self::notice`].
+    /// An unlisted host is not necessarily terminated, so it is only recorded for [`Self::notice`].
     async fn terminated(&self, hosts: &BTreeSet<HostId>) -> Result<BTreeSet<HostId>, Fault> {
         self.state.send_modify(|State { unlisted, .. }| {
             let since = |host| unlisted.get(host).copied().unwrap_or_else(Instant::now);
@@ -161,7 +162,7 @@ impl Inventory for ProgramInventory {
     }
 }
 
-/// Describes a failed run, or the `expected` hosts that its list lacks.
+/// Describes a failed run, or the `expected` hosts that are missing from the output.
 fn notice(result: &Result<Vec<Listed>, Failure>, mut expected: BTreeSet<&HostId>) -> Option<String> {
     let listed = match result {
         Ok(listed) => listed,

@@ -1,4 +1,4 @@
-//! Runs a user's program with a time limit, and implements [`ports::Balancer`], [`ports::Inventory`] and alarms with one.
+//! Implements [`ports::Balancer`], [`ports::Inventory`] and alarms by running a user's program with a timeout.
 //!
 //! Guarantees: a program that hangs, fails or prints invalid output always yields an error with the cause and the fix.
 //! Out of scope: a shell, and retries of balancer calls.

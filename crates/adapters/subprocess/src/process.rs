@@ -1,7 +1,7 @@
 //! Runs one process in its own process group, and collects its output.
 //!
-//! Guarantees: when a run has ended or is cancelled, everything that it started is killed, unless that has left the process
-//! group. If the agent itself is killed, the program runs on.
+//! Guarantees: when a run ends or is cancelled, every process still in its process group is killed. If the agent itself
+//! is killed, the program keeps running.
 
 use std::{
     convert::Infallible,
@@ -15,9 +15,9 @@ use std::{
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tokio::{net::unix::pipe, task, time};
 
-/// The size of one read, and of the retained tail of the program's messages.
+/// The read buffer size, and the amount of trailing diagnostic output to keep.
 const CHUNK_BYTES: usize = 4096;
-/// The longest message that is quoted, in characters.
+/// Maximum number of characters of output to quote in an error.
 const MESSAGE_LIMIT: usize = 500;
 /// How long a killed program may take to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -34,17 +34,17 @@ pub enum Stdout {
 /// The result of a run.
 #[derive(Debug)]
 pub struct Finished {
-    /// `None` if the program was killed at its time limit.
+    /// `None` if the program timed out and was killed.
     pub status: Option<ExitStatus>,
-    /// Its standard output, with [`Stdout::Data`]. `None` if that exceeded the limit.
+    /// The standard output captured with [`Stdout::Data`]. `None` if it exceeded the size limit.
     pub data: Option<Vec<u8>>,
-    /// The last line of its messages that is not blank, without control characters.
+    /// The last non-blank line of diagnostic output, without control characters.
     pub message: Option<String>,
     timeout: Duration,
 }
 
 impl Finished {
-    /// How the program failed, to follow its name: "exited with code 3". `None` if it succeeded.
+    /// Describes the failure as a phrase to append to the program's name, such as "exited with code 3". `None` on success.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let Some(status) = self.status else {
@@ -71,7 +71,7 @@ pub async fn run(mut command: Command, stdout: Stdout, timeout: Duration) -> io:
     };
     let child =
         command.stdin(Stdio::null()).stdout(data_end).stderr(messages_end).process_group(0).spawn()?;
-    // The command holds the pipes' write ends.
+    // Close this process's copies of the pipes' write ends, which `command` owns.
     drop(command);
     let mut group = Group::new(child)?;
     let read_data = async {
@@ -173,7 +173,7 @@ impl Drop for Group {
         if let Some(mut child) = self.child.take()
             && !matches!(child.try_wait(), Ok(Some(_)))
         {
-            // A killed process can take arbitrarily long to exit.
+            // Reap in the background, because a killed process can take arbitrarily long to exit.
             std::thread::spawn(move || child.wait());
         }
     }
@@ -220,7 +220,7 @@ impl Output {
     /// because a process that has left the group can keep the pipe open indefinitely.
     fn finish(mut self) -> Self {
         let mut buffer = [0; CHUNK_BYTES];
-        // 1 MiB, the default limit of a pipe's size.
+        // Read at most 1 MiB, the default maximum capacity of a pipe.
         for _ in 0..256 {
             match rustix::io::retry_on_intr(|| rustix::io::read(&self.pipe, &mut buffer[..])) {
                 Ok(0) | Err(_) => break,

@@ -97,7 +97,7 @@ impl ClientCertificate {
         self.credentials.check_bans(self.key, identity.host()).map(|()| identity)
     }
 
-    /// Whether the fleet has this ban. [`Self::identity`] checks only key and host bans; the agent checks those of people.
+    /// Whether this ban is in effect. [`Self::identity`] checks only key and host bans; the agent checks bans on people.
     #[must_use]
     pub fn has_ban(&self, ban: &Ban) -> bool {
         self.credentials.sources.notary.as_ref().is_some_and(|notary| notary.book().has_ban(ban))

@@ -54,7 +54,7 @@ pub struct Entry {
 pub struct Book {
     file: PathBuf,
     state: Mutex<BookState>,
-    /// Held while the file is written, so that connections do not wait for the disk.
+    /// Serializes file writes. It is a separate lock, so that connections do not wait for the disk.
     writing: Mutex<()>,
 }
 
@@ -68,7 +68,7 @@ struct BookState {
     tls_only: bool,
     #[serde(default)]
     bans: BTreeSet<Ban>,
-    /// Bans of the previous cluster that the current one lacks. The current one may be an empty cluster awaiting recovery.
+    /// Bans carried over from the previous cluster, because the current one may be empty and awaiting recovery.
     #[serde(default)]
     former_bans: BTreeSet<Ban>,
 }
@@ -111,14 +111,14 @@ impl Book {
         self.lock().bans.clone()
     }
 
-    /// The bans that a recovery from a backup keeps.
+    /// The bans of the current and the previous cluster, which a recovery from a backup must preserve.
     #[must_use]
     pub fn remembered_bans(&self) -> BTreeSet<Ban> {
         let state = self.lock();
         &state.bans | &state.former_bans
     }
 
-    /// Whether the fleet has this ban.
+    /// Whether this ban is in effect.
     #[must_use]
     pub fn has_ban(&self, ban: &Ban) -> bool {
         self.lock().bans.contains(ban)

@@ -155,7 +155,7 @@ impl Credentials {
         fleets
     }
 
-    /// The expiries within the warning period.
+    /// The certificate and CA expiry dates that fall within the warning period.
     #[must_use]
     pub fn expiries(&self) -> Expiries {
         let Expiries { certificate, ca } = self.snapshot().expiries;
@@ -165,7 +165,7 @@ impl Credentials {
         }
     }
 
-    /// The expiries, including distant ones.
+    /// The certificate and CA expiry dates, regardless of the warning period.
     #[must_use]
     pub fn all_expiries(&self) -> Expiries {
         self.snapshot().expiries

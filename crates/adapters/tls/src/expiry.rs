@@ -45,7 +45,7 @@ impl Expiry {
         }
     }
 
-    /// The next expiry in a file of CAs. An expired CA beside a valid one was replaced, and is ignored.
+    /// The earliest expiry among `cas`. Expired CAs are assumed to be replaced, and are ignored if a valid one remains.
     pub(crate) fn of_cas(cas: &[CertificateDer<'_>]) -> Option<Self> {
         let all = || cas.iter().filter_map(Self::of);
         all().filter(|expiry| !expiry.has_passed()).min().or_else(|| all().max())
@@ -57,7 +57,7 @@ impl Expiry {
         self.0 < SystemTime::now()
     }
 
-    /// The day in UTC.
+    /// The expiry date in UTC.
     #[must_use]
     pub fn date(self) -> String {
         humantime::format_rfc3339_seconds(self.0).to_string().chars().take_while(|c| *c != 'T').collect()

@@ -107,7 +107,7 @@ impl Fleet {
     /// Adds a stopped host whose inventory lists all hosts. The other inventories are not updated.
     ///
     /// # Errors
-    /// Its configuration cannot be written.
+    /// The host's configuration cannot be written.
     pub fn add(&mut self) -> Result<usize> {
         self.add_with_inventory(&(0..self.agents.len()).collect::<Vec<_>>())
     }
@@ -115,7 +115,7 @@ impl Fleet {
     /// Adds a stopped host whose inventory lists only itself and `others`.
     ///
     /// # Errors
-    /// Its configuration cannot be written.
+    /// The host's configuration cannot be written.
     pub fn add_with_inventory(&mut self, others: &[usize]) -> Result<usize> {
         let number = self.agents.len() + 1;
         let listed: Vec<usize> = others.iter().map(|other| other + 1).chain([number]).collect();
@@ -338,7 +338,7 @@ impl Fleet {
     /// The wait times out, or an agent exits.
     pub async fn formed(&mut self) -> Result<()> {
         let hosts = self.agents.len();
-        // The level rises one entry after the last voter has enrolled. Released agents may keep it at 1.
+        // The fleet level rises one log entry after the last voter enrols. With older agents, it may stay at 1.
         let may_stay = self.agents.iter().any(|agent| agent.program.is_some());
         let all = |status: &StatusResponse| {
             (may_stay || status.fleet_level != 1)

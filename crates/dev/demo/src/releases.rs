@@ -52,7 +52,7 @@ impl Recipe {
     }
 }
 
-/// Writes a release below `dir`. `service` is the program of the demo's service; each run of the migration adds a line to `runs`.
+/// Writes a release below `dir`. `service` is the demo service's executable. Each migration run appends a line to `runs`.
 ///
 /// # Errors
 /// A file cannot be written.

@@ -1,4 +1,5 @@
-//! The program `deployinator-demo`: a fleet of real agents on loopback, a balancer, load, and a rollout, watched through the public API.
+//! `deployinator-demo`: runs real agents on loopback behind a load balancer, generates load, and follows a rollout
+//! through the public API.
 
 use std::{
     io::{IsTerminal as _, Write as _},

@@ -22,7 +22,7 @@ pub(crate) struct SlowBody {
 }
 
 impl SlowBody {
-    /// A body that is complete after `time`, with `line` at its end.
+    /// Creates a body that takes `time` to stream and ends with `line`.
     pub(crate) fn new(time: Duration, line: Bytes) -> Self {
         let gap = time / DOTS;
         Self { dots: DOTS, gap, pause: Box::pin(sleep(Duration::ZERO)), line: Some(line) }

@@ -6,7 +6,7 @@ use api::v1::{self, EventsRequest, deployinator_client::DeployinatorClient, even
 
 use crate::trust;
 
-/// The steps of a change, in their order, as columns.
+/// The table's columns: the steps of a host's change, in order.
 const STEPS: [(v1::HostPhase, &str); 7] = [
     (v1::HostPhase::Draining, "drain"),
     (v1::HostPhase::Stopping, "stop"),

@@ -1,7 +1,7 @@
 //! Golden files, and the values that they were recorded from.
 //!
-//! openraft 0.10.0-alpha.37 wrote the files: the releases 3e30d76 and bce44f1 send and store its serialisation. Each
-//! line has a name and a JSON text. Never change a line.
+//! The files were generated with openraft 0.10.0-alpha.37, whose serialisation the releases 3e30d76 and bce44f1 send
+//! and store. Each line has a name and a JSON value. Never change a line.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::{
     types::{Entry, LogId, NodeInfo, Proposal, SnapshotMeta, StoredMembership, Vote},
 };
 
-/// The lines of a golden file that no test has taken yet.
+/// The lines of a golden file that have not been checked yet.
 pub(crate) struct Golden(BTreeMap<&'static str, &'static str>);
 
 impl Golden {

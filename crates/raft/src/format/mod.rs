@@ -16,7 +16,7 @@ use crate::{
     types::{NodeInfo, Proposal},
 };
 
-// The aliases in `types` are projections from a machine, which an `impl` cannot name.
+// The aliases in `types` are associated types that depend on the machine, so an `impl` header cannot use them.
 type RaftLeaderId = leader_id_adv::LeaderId<u64, NodeId>;
 type RaftVote = openraft::impls::Vote<RaftLeaderId>;
 type RaftLogId = openraft::LogId<RaftLeaderId>;
@@ -142,14 +142,14 @@ where
     }
 }
 
-/// Converted while it is parsed, so that an invalid membership is a parse error.
+/// A membership that is converted during deserialization, so that an invalid one is a parse error.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "MembershipFields", into = "MembershipFields")]
 struct Membership(RaftMembership);
 
 #[derive(Serialize, Deserialize)]
 struct MembershipFields {
-    /// The sets of voters: two while the voters change.
+    /// The voter sets. There are two during joint consensus.
     configs: Vec<BTreeSet<NodeId>>,
     /// Voters and learners.
     nodes: BTreeMap<NodeId, NodeInfo>,
@@ -174,7 +174,7 @@ impl TryFrom<MembershipFields> for Membership {
 pub(crate) struct SnapshotMeta {
     last_log_id: Option<LogId>,
     last_membership: StoredMembership,
-    /// Always empty. Released agents write it.
+    /// Always empty. Kept for compatibility with released agents, which write this field.
     #[serde(default)]
     snapshot_id: String,
 }

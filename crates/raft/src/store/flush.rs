@@ -4,7 +4,8 @@
 //! Guarantees: an entry is reported as durable only by a flush that started after it was appended. Every callback is
 //! invoked, even if the store is closed.
 //!
-//! Appending, committing and reading do not wait for a flush, unless the disk is far behind. A vote, a truncation, a purge and a snapshot do.
+//! Appends, commits and reads do not wait for a flush unless the disk is far behind. Votes, truncations, purges and
+//! snapshots always wait.
 
 use std::{
     io,
@@ -33,7 +34,7 @@ pub(super) fn start(store: Weak<Inner>) -> io::Result<Flusher> {
 
 fn run(store: &Weak<Inner>, waiting: &mpsc::Receiver<FlushCallback>) {
     while let Ok(first) = waiting.recv() {
-        // All of these were appended before this flush begins.
+        // The entries of all these callbacks were appended before this flush begins.
         let batch: Vec<FlushCallback> = std::iter::once(first).chain(waiting.try_iter()).collect();
         let flushed = match store.upgrade() {
             Some(inner) => Store { inner }.sync(),

@@ -254,7 +254,7 @@ fn snapshot(upto: u64) -> StoredSnapshot<Tally> {
     StoredSnapshot { meta: snapshot.meta, state: snapshot.snapshot }
 }
 
-/// Files outlive releases: a change of these bytes needs a new `FORMAT`, and a reader for the old one.
+/// Newer releases must read existing files, so changing these bytes requires a new `FORMAT` and a reader for the old one.
 #[test]
 fn stored_values_match_the_golden_file() {
     fn check<T: Stored + Clone + Debug + PartialEq + serde::Serialize>(golden: &str, value: T) {

@@ -38,7 +38,7 @@ pub(crate) struct Append<C> {
 #[derive(Serialize, Deserialize)]
 pub(crate) enum AppendAnswer {
     Success,
-    /// The receiver accepted the entries up to this one only.
+    /// The receiver accepted only the entries up to this log id.
     PartialSuccess(Option<LogId>),
     /// The receiver's log does not contain `prev_log_id`.
     Conflict,
@@ -70,7 +70,7 @@ pub(crate) struct VoteAnswer {
 pub(crate) struct TransferLeader {
     from_leader: Vote,
     to_node_id: NodeId,
-    /// The successor must have the log up to here.
+    /// The successor must have replicated the log up to this entry.
     last_log_id: Option<LogId>,
 }
 
@@ -117,7 +117,7 @@ pub(crate) struct SnapshotPart {
 pub(crate) struct PartTaken {
     /// The number of bytes that the receiver has buffered. If it differs from the number sent, the transfer restarts.
     pub(crate) held_bytes: u64,
-    /// The receiver's vote, if it is newer than the sender's: the sender is deposed.
+    /// The receiver's vote, if it is newer than the sender's. The sender must then step down.
     #[serde(default)]
     pub(crate) deposed_by: Option<Vote>,
 }

@@ -1,4 +1,5 @@
-//! The keeper, the check responder and the guard as a small program: `deployinatord-keeper keeper|command|responder|guard --dir DIR`.
+//! A small executable that runs a keeper, a check responder or a guard:
+//! `deployinatord-keeper keeper|command|responder|guard --dir DIR`.
 //!
 //! Equivalent to `deployinatord keeper` and `deployinatord responder`, but much smaller. This saves memory, because
 //! several of these processes run on each host.

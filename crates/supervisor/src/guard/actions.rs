@@ -33,9 +33,9 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
 pub(super) struct Actions<'a> {
     dir: &'a Path,
     tools: Tools,
-    /// An earlier guard may have begun this step.
+    /// The step at which this process started. An earlier guard may have partly executed it.
     first_step: u32,
-    /// The guard was started by a boot that may not have finished.
+    /// Whether the guard started after a reboot, and the host may still be booting.
     is_booting: bool,
     last_reboot_request: Option<Instant>,
 }
@@ -46,13 +46,13 @@ impl<'a> Actions<'a> {
         Self { dir, tools, first_step: trial.step, is_booting: trial.boot != boot, last_reboot_request: None }
     }
 
-    /// Returns `None` while a reboot is pending.
+    /// Performs `action` and returns its result, or `None` while a reboot is pending.
     pub(super) fn perform(&mut self, action: &Action, trial: &Trial, is_saved: bool) -> Option<ActionResult> {
         self.wait_for_systemd(action, trial.plan.limits.boot);
         let result = match action {
             Action::Activate(release) if trial.plan.method == Method::Script => self.apply(release, trial),
             Action::Activate(system) => {
-                // Only the first attempt can give up without having changed anything.
+                // Retry a busy switch during a rollback or a resumed step, because the host may already have been modified.
                 let retries = trial.fault.is_some() || trial.step == self.first_step;
                 switch::test(&self.tools, trial, system, retries)
             }
@@ -70,7 +70,8 @@ impl<'a> Actions<'a> {
         )
     }
 
-    /// In early boot, `/boot`, D-Bus and the network are missing. During a shutdown, an action would be cut off.
+    /// Waits for systemd to finish booting, because `/boot`, D-Bus and the network are unavailable in early boot. Also
+    /// waits during a shutdown, which would interrupt the action.
     fn wait_for_systemd(&mut self, action: &Action, limit: Duration) {
         let needs_units = match action {
             Action::Reboot { .. } => return,
@@ -102,12 +103,12 @@ impl<'a> Actions<'a> {
         if finished.exit != Exit::Code(0) {
             return Ok(ActionResult::Failed(finished.failure("bin/apply")));
         }
-        // After a power cut, the record must not be ahead of the files that the script wrote.
+        // Flush the script's files first, so that the record cannot claim changes that a power loss has undone.
         boot::sync(&["/", "/boot", "/boot/efi", "/opt", "/usr", "/var"])?;
         Ok(if needs_reboot() { ActionResult::NeedsReboot } else { ActionResult::Done })
     }
 
-    /// Does not wait for the new agent, whose unit may wait for a broken network. The confirmation has its own deadline.
+    /// Restarts the agent without waiting, because its unit may block on a broken network. Confirmation has its own deadline.
     fn restart_agent(&self) -> io::Result<ActionResult> {
         let show = || self.tools.show(AGENT_UNIT, "LoadState,MainPID,NeedDaemonReload");
         let mut unit = show()?;
@@ -153,13 +154,14 @@ impl<'a> Actions<'a> {
             log("the shutdown has taken too long; forcing the reboot");
             log_failure(force_reboot());
         } else {
-            // Not `systemctl reboot`, which asks logind, obeys inhibitors, and may choose kexec or a soft reboot.
+            // Avoid `systemctl reboot`, which goes through logind, obeys inhibitors, and may choose kexec or a soft reboot.
             let arguments = ["start", "--no-block", "--job-mode=replace-irreversibly", "reboot.target"];
             log_failure(self.tools.run("systemctl", &arguments));
         }
     }
 
-    /// Returns whether the reboot is known to lead from another NixOS system to the old one.
+    /// Selects the old NixOS system for the next boot of a failed trial. Returns true if a different system is running
+    /// and a reboot is certain to restore the old one.
     fn prepare_rollback_boot(&self, trial: &Trial) -> bool {
         let (Some((failed, _)), Some(old), Method::Switch | Method::TrialBoot) =
             (&trial.fault, &trial.plan.old, trial.plan.method)
@@ -172,7 +174,7 @@ impl<'a> Actions<'a> {
     }
 }
 
-/// The previous agent must be gone, or it could confirm a system on which no agent starts.
+/// Waits for the previous agent to exit. It could otherwise confirm a system on which the new agent cannot start.
 fn await_exit(pid: u32) -> io::Result<()> {
     let exits = || wait_until(AGENT_STOP_TIMEOUT, POLL_INTERVAL, || !is_alive(pid));
     if !exits() {

@@ -1,4 +1,4 @@
-//! The boot default and the trial boot of a NixOS host.
+//! Sets a NixOS host's default boot entry, and the one-time entry for a trial boot.
 
 mod grub;
 mod systemd_boot;
@@ -9,7 +9,7 @@ use model::system::{guard::ActionResult, trial::Trial};
 
 use super::{cannot, log, nixos, profile, switch, tools::Tools};
 
-/// The file systems that a boot reads.
+/// The directories whose file systems must be flushed before a reboot.
 const BOOT_DIRS: [&str; 4] = ["/nix/store", "/boot", "/boot/efi", "/efi"];
 
 /// An entry of a boot menu.
@@ -19,7 +19,7 @@ struct Entry {
     id: String,
     /// The kernel parameter `init`, which identifies the system.
     init: Option<String>,
-    /// The kernel and the initrds, as the boot loader names them.
+    /// The paths of the kernel and the initrds, as written in the boot entry.
     files: Vec<String>,
 }
 
@@ -38,12 +38,12 @@ impl Entry {
 
 enum Loader {
     Grub,
-    /// Holds the mount point of the boot partition.
+    /// systemd-boot, with the mount point of the boot partition.
     SystemdBoot(String),
 }
 
 impl Loader {
-    /// Falls back to GRUB. If the host uses a third boot loader, GRUB's menu is empty or stale.
+    /// Detects systemd-boot, and otherwise assumes GRUB. With any other boot loader, GRUB's menu is empty or stale.
     fn detect(tools: &Tools) -> io::Result<Self> {
         if systemd_boot::is_active() {
             return tools.run("bootctl", &["--print-boot-path"]).map(Self::SystemdBoot);
@@ -77,7 +77,7 @@ pub fn check_trial_boot(old: &Path) -> Result<(), String> {
 
 fn check(old: &Path) -> io::Result<()> {
     let loader = Loader::detect(&Tools::new(Some(old)))?;
-    // A system that was only activated has no entry yet.
+    // A system that was activated without updating the boot loader has no boot entry yet.
     let default = nixos::boot_default().map(|system| loader.entry(system)).transpose()?.flatten();
     if default.is_none() && loader.entry(old)?.is_none() {
         return Err(io::Error::other(
@@ -144,7 +144,7 @@ fn select_once(tools: &Tools, id: Option<&str>) -> io::Result<()> {
 }
 
 fn install(tools: &Tools, trial: &Trial, default: &str) -> io::Result<ActionResult> {
-    // Nix does not flush what it has fetched, and the menu must not reach the disk before the system does.
+    // Nix does not flush fetched paths, and the system must be on disk before the boot menu refers to it.
     sync(&BOOT_DIRS)?;
     let result = switch::boot(tools, trial, default)?;
     sync(&BOOT_DIRS)?;

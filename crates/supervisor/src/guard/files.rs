@@ -13,7 +13,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 use super::cannot;
 
 const RECORD: &str = "trial.json";
-/// Reserves the space for the next record, in case the disk fills up.
+/// A file that reserves space for the next record, in case the disk fills up.
 const SPARE: &str = "trial.spare";
 const SIGNAL: &str = "signal.json";
 const LOCK: &str = "guard.lock";
@@ -27,7 +27,7 @@ const RECORD_BYTES: usize = 16 * 1024;
 pub fn read_trial(dir: &Path) -> io::Result<Option<Trial>> {
     let path = dir.join(RECORD);
     let read = || optional(fs::read(&path))?.map(|bytes| parse(&bytes)).transpose();
-    // On a full disk, the file that a slow reader has opened can be reused for a later record.
+    // Retry once: on a full disk, the guard may reuse the file for a later record while it is being read.
     read().or_else(|_| read()).map_err(cannot("read", &path))
 }
 
@@ -79,12 +79,12 @@ pub fn write_signal(dir: &Path, signal: &Signal) -> io::Result<()> {
         .or_else(|error| overwrite(&path, &content).map_err(|_| error))
 }
 
-/// An unreadable signal is ignored, so the step times out.
+/// Reads the agent's signal. An unreadable file is ignored, so the step times out.
 pub(super) fn read_signal(dir: &Path) -> Option<Signal> {
     serde_json::from_slice(&fs::read(dir.join(SIGNAL)).ok()?).ok()
 }
 
-/// Opens the lock file; for reading if it exists, because the disk may be read-only.
+/// Opens the lock file. An existing file is opened read-only, because the disk may not be writable.
 pub(super) fn open_lock(dir: &Path) -> io::Result<File> {
     let path = dir.join(LOCK);
     File::open(&path)
@@ -92,7 +92,7 @@ pub(super) fn open_lock(dir: &Path) -> io::Result<File> {
         .map_err(cannot("open", &path))
 }
 
-/// Whether a guard holds the lock. A starting guard waits for the lock, so this test cannot make it fail.
+/// Whether a guard holds the lock. Probing the lock is safe, because a starting guard waits for it instead of failing.
 #[must_use]
 pub fn is_running(dir: &Path) -> bool {
     File::open(dir.join(LOCK))

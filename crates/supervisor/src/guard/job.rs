@@ -1,6 +1,7 @@
-//! Runs `switch-to-configuration` or `bin/apply` in a transient unit, so that a hung one is killed with all its children.
+//! Runs `switch-to-configuration` or `bin/apply` in a transient unit, so that it can be killed with its children if it hangs.
 //!
-//! `systemd-run --wait` is not used: it fails when the program restarts D-Bus. The unit keeps its result until the guard has read it.
+//! `systemd-run --wait` is not used, because it fails when the program restarts D-Bus. Instead, the unit stays loaded
+//! until the guard has read the result.
 
 use std::{
     fs::{DirBuilder, File},
@@ -20,7 +21,7 @@ use super::{
 };
 use crate::processes;
 
-/// On tmpfs, so it stays writable when the disk is full.
+/// This directory is on tmpfs, so it stays writable when the disk is full.
 const RUNTIME_DIR: &str = "/run/deployinator-guard";
 const UNIT_PREFIX: &str = "deployinator-switch-";
 const PROPERTIES: [&str; 5] = [
@@ -110,7 +111,7 @@ impl Job<'_> {
         loop {
             output.forward()?;
             let is_overdue = self.limit <= started.elapsed();
-            // Watching the process is much cheaper than asking systemd.
+            // Check the pid first, which is much cheaper than querying systemd.
             if !pid.is_some_and(is_alive)
                 && let Some(state) =
                     log_failure(tools.show(unit, "LoadState,MainPID,Result,ExecMainCode,ExecMainStatus"))
@@ -147,7 +148,7 @@ pub(super) fn is_alive(pid: u32) -> bool {
     !matches!(processes::stat(pid), Ok(None))
 }
 
-/// Stops all jobs, including one that a killed guard has left.
+/// Stops all jobs, including any that a killed guard left running.
 fn stop_all(tools: &Tools) -> io::Result<()> {
     tools.remove_units(&format!("{UNIT_PREFIX}*.service"))
 }

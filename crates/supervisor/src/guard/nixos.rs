@@ -1,4 +1,4 @@
-//! The systems of a NixOS host, as store paths. Each is `None` on other hosts.
+//! Looks up the store paths of a NixOS host's systems. Each function returns `None` if the host does not run NixOS.
 
 use std::{fs, path::Path};
 

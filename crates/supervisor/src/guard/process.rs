@@ -14,7 +14,7 @@ use super::{POLL_INTERVAL, actions::Actions, boot_id, cannot, files, log, log_fa
 
 const WRITE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs the trial in `dir` to its end. If another guard is running, waits for it and takes over.
+/// Runs the trial in `dir` to completion. If another guard is running, waits for it to exit and takes over.
 ///
 /// # Errors
 /// The record cannot be read. The caller must exit with 1, for which systemd neither restarts the guard nor reboots.
@@ -55,7 +55,7 @@ fn follow(dir: &Path, trial: Trial, boot: &str) {
     }
 }
 
-/// The guard's state machine with its file.
+/// The guard's state machine, and the file in which it is persisted.
 struct Record<'a> {
     dir: &'a Path,
     guard: Guard,
@@ -96,7 +96,7 @@ impl Record<'_> {
         log(format_args!("step {step}: {stage:?}"));
     }
 
-    /// Attaches the agent's log to a missed confirmation. This cannot wait, because the journal may not survive the rollback.
+    /// Attaches the agent's log to the fault for a missed confirmation. Runs before the rollback, which may lose the journal.
     fn attach_agent_log(&mut self) {
         let mut trial = self.guard.trial().clone();
         if let Some((Stage::Confirming, Fault { blame: Blame::Release, output, .. })) = &mut trial.fault
@@ -108,7 +108,7 @@ impl Record<'_> {
     }
 }
 
-/// Fails the current step of `trial`, or the first one after it that can fail.
+/// Fails the current step of `trial`, or else the next step that can fail.
 fn abort(trial: Trial, facts: &Facts<'_>, fault: &Fault) -> Guard {
     let mut guard = Guard::new(trial);
     loop {

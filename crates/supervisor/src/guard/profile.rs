@@ -9,7 +9,7 @@ use std::{
 use super::{cannot, files, nixos::resolve, tools::Tools};
 
 pub(super) const SYSTEM: &str = "/nix/var/nix/profiles/system";
-/// Gives the new system a boot entry without making it the default.
+/// The profile that gives the new system a boot entry without making it the default.
 pub(super) const TRIAL: &str = "/nix/var/nix/profiles/system-profiles/deployinator";
 
 /// Makes `system` the current generation.
@@ -21,7 +21,8 @@ pub(super) fn set(tools: &Tools, profile: &str, system: &str) -> io::Result<()> 
     sync(profile)
 }
 
-/// Returns to the generation of `old`, and deletes later ones of `failed`, which `nixos-rebuild --rollback` could otherwise reach.
+/// Switches the system profile back to `old`. Deletes the latest generations that point to `failed`, so that a later
+/// `nixos-rebuild --rollback` cannot select them.
 pub(super) fn restore(tools: &Tools, old: &str, failed: &str) -> io::Result<()> {
     let generations = generations(SYSTEM)?;
     let number = generations.iter().rfind(|(_, link)| points_to(link, old)).map(|(number, _)| *number);
@@ -35,13 +36,13 @@ pub(super) fn restore(tools: &Tools, old: &str, failed: &str) -> io::Result<()> 
     sync(SYSTEM)
 }
 
-/// Deletes the trial profile. `nix-env` cannot delete a current generation.
+/// Deletes the trial profile's links directly, because `nix-env` cannot delete the current generation.
 pub(super) fn remove_trial() -> io::Result<()> {
     files::remove(Path::new(TRIAL))?;
     generations(TRIAL)?.values().try_for_each(|link| files::remove(link))
 }
 
-/// The links `PROFILE-NUMBER-link`, by number.
+/// The profile's generation links (`PROFILE-NUMBER-link`), keyed by number.
 fn generations(profile: &str) -> io::Result<BTreeMap<u64, PathBuf>> {
     let entries =
         files::optional(fs::read_dir(directory(profile))).map_err(cannot("list", directory(profile)))?;

@@ -21,9 +21,9 @@ use super::{
 };
 
 const ACTIVATION_FAILED: i32 = 2;
-/// Takes precedence over [`ACTIVATION_FAILED`].
+/// The exit code for failed units. It takes precedence over [`ACTIVATION_FAILED`].
 const UNITS_FAILED: i32 = 4;
-/// `EAGAIN`, from the lock.
+/// The exit code (`EAGAIN`) when another switch holds the lock.
 const BUSY: i32 = 11;
 const INCOMPATIBLE_INIT: i32 = 100;
 const BUSY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -60,7 +60,8 @@ fn run(tools: &Tools, trial: &Trial, system: &str, verb: &str, retries: bool) ->
     }
 }
 
-/// Other fatal errors exit with the last `errno` too, even after the host has changed.
+/// Whether the switch failed because its lock was held. The exit code alone is ambiguous: any fatal error exits with
+/// the last `errno`, even after activation has begun.
 fn is_busy(finished: &Finished) -> bool {
     finished.exit == Exit::Code(BUSY) && !finished.output.contains("activating the configuration")
 }
@@ -122,7 +123,8 @@ fn is_transient(tools: &Tools, unit: &str) -> bool {
         .is_ok_and(|unit| unit.get("Transient") == "yes" || unit.get("LoadState") == "not-found")
 }
 
-/// The units that were failing before the trial. They are saved, or a repeated activation would excuse those that the first one broke.
+/// The units that were already failing before the trial. The list is saved, so that a repeated activation does not
+/// ignore units that the first activation broke.
 fn failed_before(tools: &Tools, trial: &Trial) -> io::Result<BTreeSet<String>> {
     let path = job::runtime_file("failed-units.json")?;
     let saved: Option<(Fence, _)> =

@@ -17,10 +17,10 @@ use super::cannot;
 
 const TIME_LIMIT: Duration = Duration::from_secs(60);
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// systemd does not answer while it re-executes itself.
+/// How long to retry `systemctl`. systemd does not respond while it re-executes itself.
 const SYSTEMD_RETRY_LIMIT: Duration = Duration::from_secs(10);
 const SYSTEMD_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// The `PATH` of a unit on NixOS has few programs.
+/// Additional directories to search, because a unit's `PATH` is minimal on NixOS.
 const FALLBACK_DIRS: [&str; 4] =
     ["/run/booted-system/sw/bin", "/run/current-system/sw/bin", "/usr/bin", "/bin"];
 
@@ -76,7 +76,7 @@ impl Tools {
             }
         }
         child.kill()?;
-        // A process that hangs in the kernel does not die at once.
+        // Reap in the background, because a process that is stuck in the kernel does not exit immediately.
         thread::Builder::new().spawn(move || child.wait())?;
         Err(io::Error::new(ErrorKind::TimedOut, format!("{line} did not finish within {limit:?}")))
     }
@@ -92,7 +92,7 @@ impl Tools {
         }
     }
 
-    /// Reads the properties `names`, separated by commas.
+    /// Reads properties of `unit`. `names` is a comma-separated list.
     pub(super) fn show(&self, unit: &str, names: &str) -> io::Result<Properties> {
         self.systemctl(&["show", "--property", names, "--", unit]).map(|text| Properties::parse(&text))
     }

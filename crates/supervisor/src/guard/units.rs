@@ -23,7 +23,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 /// Short, because reading the journal delays the rollback.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The unit runs in emergency mode, and during a shutdown, which it may have to force.
+/// Keeps the guard running in emergency mode and during shutdown, because it may have to force a reboot.
 const UNIT_PROPERTIES: [&str; 3] =
     ["Description=Deployinator system guard", "DefaultDependencies=no", "IgnoreOnIsolate=yes"];
 /// Exit code 1 means an unreadable record, which neither a restart nor a reboot would fix.
@@ -34,7 +34,7 @@ const SERVICE_PROPERTIES: [&str; 5] = [
     "OOMScoreAdjust=-1000",
     "SyslogIdentifier=deployinator-guard",
 ];
-/// Not `FailureAction`: systemd 252 performs that at the first failure, despite `Restart`.
+/// Uses the start limit instead of `FailureAction`, which systemd 252 triggers on the first failure despite `Restart`.
 const START_LIMIT: [&str; 4] =
     ["RestartSec=200ms", "StartLimitIntervalSec=10", "StartLimitBurst=5", "StartLimitAction=reboot"];
 
@@ -59,7 +59,7 @@ pub fn check_host() -> Result<(), String> {
     Ok(())
 }
 
-/// Stops any guard, installs `program` as the next one, and writes the first record.
+/// Stops any running guard, installs `program` as the guard's executable, and writes the trial's first record.
 ///
 /// # Errors
 /// The previous guard does not stop, or a file cannot be written.
@@ -77,7 +77,7 @@ pub fn create_trial(dir: &Path, trial: &Trial, kind: Kind, program: &Path) -> io
     match kind {
         Kind::Nixos => link(&fs::canonicalize(program).map_err(cannot("find", program))?, &installed)?,
         Kind::Script => {
-            // A copy, because `bin/apply` may replace or remove the program.
+            // Install a copy, because `bin/apply` may replace or remove the original.
             files::replace(&installed, &fs::read(program).map_err(cannot("read", program))?, 0o700)?;
             install_resume_unit(&absolute(dir)?)?;
         }
@@ -85,7 +85,7 @@ pub fn create_trial(dir: &Path, trial: &Trial, kind: Kind, program: &Path) -> io
     files::create_record(dir, trial)
 }
 
-/// Starts the guard in a transient unit, which `switch-to-configuration` leaves alone. Does nothing if that unit is running.
+/// Starts the guard in a transient unit, which `switch-to-configuration` ignores. Does nothing if the unit is running.
 ///
 /// # Errors
 /// systemd does not start the unit.
@@ -103,7 +103,7 @@ pub fn start(dir: &Path) -> io::Result<()> {
     tools.run("systemd-run", &arguments).map(drop)
 }
 
-/// A program that cannot run here would reach the start limit, and reboot a host that is not drained.
+/// Checks that the guard's executable can run. Otherwise its unit would hit the start limit and reboot an undrained host.
 fn check_runnable(program: &str) -> io::Result<()> {
     let status = Command::new(program).arg("--help").output().map_err(cannot("run", program))?.status;
     // The dynamic linker exits with 127 if a library is missing.
@@ -113,9 +113,9 @@ fn check_runnable(program: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// The last lines from the agent, and from systemd about its unit.
+/// The latest journal lines from the agent, and from systemd about the agent's unit.
 pub(super) fn agent_log(trial: &Trial) -> io::Result<String> {
-    // `--unit` would miss the agent's own lines, because it moves to the cgroup of the services.
+    // `--unit` would miss the agent's own lines, because the agent moves itself to the services' cgroup.
     let matches = ["SYSLOG_IDENTIFIER=deployinatord", "+", &format!("UNIT={AGENT_UNIT}")];
     let arguments = [&["--quiet", "--boot", "--lines=20", "--no-hostname"][..], &matches].concat();
     let tools = Tools::new(trial.plan.old.as_deref().map(Path::new));
@@ -135,7 +135,7 @@ pub(super) fn uninstall(dir: &Path) -> io::Result<()> {
     files::remove(&dir.join(PROGRAM))
 }
 
-/// No `daemon-reload` follows: the unit is only needed after a boot.
+/// Installs the unit that resumes the guard. Skips `daemon-reload`, because the unit is needed only after a reboot.
 fn install_resume_unit(dir: &str) -> io::Result<()> {
     let unit = Path::new(UNIT_DIR).join(RESUME_UNIT);
     for wants in RESUME_TARGETS.map(wants) {
@@ -145,7 +145,7 @@ fn install_resume_unit(dir: &str) -> io::Result<()> {
     files::replace(&unit, resume_unit(dir).as_bytes(), atomicfile::PUBLIC)
 }
 
-/// The unit has no `StartLimitAction`: these hosts always boot the same system, so it would cause a reboot loop.
+/// Renders the resume unit. `StartLimitAction` would cause a reboot loop, because the host always boots the same system.
 fn resume_unit(dir: &str) -> String {
     let plain = dir.replace('%', "%%");
     let quoted = plain.replace('\\', "\\\\").replace('"', "\\\"");

@@ -1,7 +1,7 @@
 //! Stops the agent, the keepers, the services and all other processes, in that order.
 //!
-//! Keepers exit first, so that they restart nothing, and record no result for an interrupted migration. To the next agent this
-//! looks like a reboot.
+//! Keepers exit before the services, so that they neither restart a service nor record a result for an interrupted
+//! migration. To the next agent, the shutdown looks like a reboot.
 
 use std::{
     ffi::OsStr,
@@ -21,12 +21,13 @@ use crate::{
     record::{RecordFile, Stage},
 };
 
-/// The policy's `stop_grace` is known only to the agent. This is systemd's default; a container runtime has its own limit too.
+/// How long services may take to stop. Uses systemd's default, because only the agent knows the policy's `stop_grace`.
+/// The container runtime applies its own timeout too.
 const SERVICE_TIMEOUT: Duration = Duration::from_secs(90);
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Processes that remain afterwards are killed by the kernel when PID 1 exits.
+/// Stops all processes in order. The kernel kills any survivors when PID 1 exits.
 pub(super) fn stop_all(agent: Option<Pid>) -> io::Result<()> {
     if let Some(agent) = agent {
         send(agent, Signal::TERM);

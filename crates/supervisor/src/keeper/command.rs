@@ -1,7 +1,7 @@
 //! The keeper of one operator's command: it starts the command once, records the result, and exits.
 //!
-//! The command gets this process's standard streams, so no data passes through it. The agent sends two signals: SIGTERM
-//! stops the command, and SIGUSR1 confirms the end of its input.
+//! The command inherits the keeper's standard streams, so the keeper relays no data. The agent sends two signals:
+//! SIGTERM stops the command, and SIGUSR1 confirms that the input is complete.
 
 use std::{
     fs::{self, File},
@@ -37,7 +37,7 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KILL_ATTEMPTS: usize = 20;
 
-/// Runs the command that the agent has prepared in `dir`. Call it first, in a process of its own.
+/// Runs the command that the agent has prepared in `dir`. Call this first, in a dedicated process.
 ///
 /// # Errors
 /// The directory is unusable, or the process cannot be detached.
@@ -93,13 +93,13 @@ fn start(request: &Request, group: Option<&Group>) -> io::Result<Identity> {
     };
     let has_terminal = matches!(mode, Mode::Terminal(_));
     if has_terminal {
-        // The keeper leads the session, because code between fork and exec would be `unsafe`.
+        // The keeper acquires the terminal as session leader, because doing so in the child would need `unsafe` code.
         process::ioctl_tiocsctty(io::stdin())?;
     }
     let started = exec::start(launch, &environment, group, streams)
         .map_err(|error| io::Error::other(error.message()))?;
     if let Some(pid) = Pid::from_raw(started.pid.cast_signed()).filter(|_| has_terminal) {
-        // The kernel has suspended the command if it already used the terminal. Both calls fail if it has exited.
+        // Resume the command, which is suspended if it used the terminal too early. Both calls fail if it has exited.
         let _ = rustix::termios::tcsetpgrp(io::stdin(), pid);
         let _ = process::kill_process_group(pid, Signal::CONT);
     }
@@ -111,13 +111,13 @@ struct Events {
     child: unix::Signal,
     stop: unix::Signal,
     input_ended: unix::Signal,
-    /// A second writer of the input pipe. Without it, an agent's crash would pass truncated input off as complete.
+    /// Keeps the input pipe open, so that the command does not mistake an agent crash for the end of its input.
     input: Option<File>,
 }
 
 impl Events {
     fn new(mode: Mode) -> io::Result<Self> {
-        // The terminal must not kill the keeper. The handlers stay installed after the drop.
+        // Keep terminal signals from killing the keeper. The handlers stay installed after their streams are dropped.
         for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit()] {
             drop(signal(kind)?);
         }
@@ -174,7 +174,7 @@ fn reap(command: Identity) -> Option<Exit> {
     let mut exit = None;
     while let Ok(Some((pid, status))) = process::wait(WaitOptions::NOHANG | WaitOptions::UNTRACED) {
         if status.stopping_signal() == Some(Signal::TSTP.as_raw()) {
-            // After Ctrl-Z there is no shell that could resume it.
+            // Resume a command that Ctrl-Z suspended, because no shell is there to do so.
             let _ = process::kill_process_group(pid, Signal::CONT);
         } else if !status.stopped() && pid.as_raw_nonzero().get().cast_unsigned() == command.pid {
             exit = Some(lifecycle::exit(status));

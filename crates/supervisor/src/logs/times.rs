@@ -21,7 +21,7 @@ use self::marks::{Mark, MarkFile, Precision};
 pub(crate) use self::recorder::Recorder;
 use super::Line;
 
-/// Replaces `log` in the file's name, so that neither `*.log` nor `*.log*` matches it.
+/// Replaces the `log` extension, so that neither `*.log` nor `*.log*` matches a timestamp file.
 const EXTENSION: &str = "times";
 /// The extension of a file that is being rewritten.
 const DRAFT_EXTENSION: &str = "times-new";
@@ -89,7 +89,7 @@ impl Times {
         self.spans(offset).find(|span| span.overlaps(range)).map(|span| span.previous.end.max(offset))
     }
 
-    /// The byte ranges that may have been written within `range`. Unless `includes_timed`, only those without a timestamp.
+    /// The byte ranges that may have been written within `range`. Timestamped ones are returned only with `includes_timed`.
     pub(super) fn matching(&self, range: TimeRange, includes_timed: bool) -> Vec<Range<u64>> {
         if includes_timed && range == TimeRange::default() {
             return std::iter::once(0..self.last.end).collect();

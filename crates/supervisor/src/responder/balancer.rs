@@ -1,4 +1,4 @@
-//! [`Balancer`] on top of a responder, and the messages for checks that are missing or misconfigured.
+//! Implements [`Balancer`] with a responder, and describes missing or misconfigured health checks.
 
 use std::{fmt::Display, net::SocketAddr, time::Duration};
 
@@ -27,7 +27,7 @@ impl Balancer for ResponderClient {
     async fn health(&self, target: &Target) -> Result<TargetHealth, Fault> {
         let (attempted, own) = (attempt("read the checks of", target), target.address.port());
         let report = self.call(&attempted, Action::Report).await?;
-        // If the agent was restarted with another `port`, the process that it is about to stop still has the old one.
+        // After `port` is reconfigured, the process that is about to be stopped still listens on the old port.
         let moved = report
             .targets
             .iter()
@@ -41,7 +41,8 @@ impl Balancer for ResponderClient {
             self.call(&attempted, Action::Forget(*port)).await?;
         }
         let Some((port, progress)) = remaining else { return Ok(TargetHealth::Absent) };
-        // A restart stages nothing, so `check` has not refused it. Checks pass for as long as another instance is admitted.
+        // Checks that name no target pass while any instance is admitted, so this drain would never finish. `check`
+        // rejects that setup during staging, but a restart skips staging.
         let is_partial = report.targets.values().any(|other| *other == Progress::InService);
         if let Some(reason) =
             self.lacks_names(&report).filter(|_| *progress == Progress::Falling && is_partial)
@@ -50,7 +51,7 @@ impl Balancer for ResponderClient {
         }
         Ok(match progress {
             Progress::Unchecked { .. } => TargetHealth::Unused { reason: self.unchecked(&report, port) },
-            // A responder's restart says nothing about the release, and must not fail its soak.
+            // A responder restart is unrelated to the release's health, and must not fail the soak.
             Progress::Rising if report.is_new => TargetHealth::Unused { reason: WARMING_UP.to_owned() },
             Progress::Rising => TargetHealth::Initial,
             Progress::InService | Progress::Falling => TargetHealth::InService,
@@ -92,7 +93,7 @@ impl ResponderClient {
         let gets_no_requests = match progress {
             Progress::Refused(time) if self.options.drain <= *time => return true,
             Progress::Refused(_) => true,
-            // Without checks nothing shows that requests have stopped, unless the balancer has moved on from a former port.
+            // An unchecked target may still get requests, unless its port is obsolete and the balancer checks other ports.
             Progress::Unchecked { admitted: false } if !report.is_new => {
                 !self.options.settings.ports.contains(&port) && !report.coverage.ports.is_empty()
             }
@@ -105,7 +106,7 @@ impl ResponderClient {
         }
     }
 
-    /// Why instances cannot be drained separately, if they must be.
+    /// Returns an error message if instances must drain separately, but a balancer's checks do not name their target.
     fn lacks_names(&self, report: &Report) -> Option<String> {
         (self.options.needs_names && !report.coverage.unnamed.is_empty()).then(|| {
             format!("{}, which instances_at_once needs; {SEE_SNIPPET}", name_no_target(&report.coverage))
@@ -119,7 +120,7 @@ impl ResponderClient {
         matches!(connected.await, Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused)
     }
 
-    /// Why no balancer checks the target at `port`, with the fix.
+    /// Explains why no balancer checks the target at `port`, and suggests a fix.
     fn unchecked(&self, report: &Report, port: u16) -> String {
         let Coverage { ports, unlisted, .. } = &report.coverage;
         let (listen, interval) = (report.listen, self.options.settings.interval);

@@ -1,4 +1,4 @@
-//! Counts the answers that each balancer got, and infers where it sends requests. Pure: time is an argument.
+//! Counts the check results returned to each balancer, and infers where it sends requests. The caller supplies the time.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -14,15 +14,15 @@ const UNLISTED_LIMIT: usize = 16;
 /// The number of gaps over which a balancer's interval is averaged.
 const AVERAGED: u32 = 8;
 
-/// One series of checks: a balancer has one for each target that it names.
+/// Identifies a series of checks. A balancer has a separate series for each target that its checks name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Origin {
     pub(super) source: IpAddr,
-    /// Whether the source is in `from`.
+    /// Whether the source address is in one of the configured `from` networks.
     pub(super) listed: bool,
     /// HAProxy's backend and server name, which distinguishes checkers that share an address.
     pub(super) name: String,
-    /// The target's port. `None`: the check is about the whole host.
+    /// The target's port, or `None` if the check covers the whole host.
     pub(super) port: Option<u16>,
 }
 
@@ -74,7 +74,7 @@ impl Checkers {
         }
     }
 
-    /// Restarts the count for a target that was just admitted: earlier answers say nothing about its new process.
+    /// Resets the counts of a newly admitted target, because earlier results do not apply to its new process.
     pub(super) fn restart(&mut self, port: u16) {
         for checker in self.0.iter_mut().filter(|checker| checker.covers(port)) {
             (checker.streak, checker.failure, checker.up_since, checker.down_since) = (0, None, None, None);
@@ -104,7 +104,7 @@ impl Checkers {
 
     pub(super) fn coverage(&self, settings: &Settings, now: Duration) -> Coverage {
         let mut coverage = Coverage::default();
-        // One or two requests may be manual.
+        // Ignore clients with fewer than three checks, which may be manual requests.
         for checker in self.current(settings, now).filter(|checker| 2 <= checker.gaps) {
             let Origin { source, listed, port, .. } = checker.origin;
             match port {
@@ -146,7 +146,7 @@ impl Checker {
         self.origin.port.is_none_or(|named| named == port)
     }
 
-    /// Uses the observed interval of a slow balancer, which would otherwise expire between two checks.
+    /// Whether the checker is still active. Uses a slow balancer's observed interval, so it does not expire between checks.
     fn is_current(&self, settings: &Settings, now: Duration) -> bool {
         let pace = settings.interval.max(self.gap).max(self.mean_gap);
         now.saturating_sub(self.last) <= pace * settings.silent_intervals()
@@ -169,8 +169,8 @@ impl Checker {
             (self.streak, self.streak_since) = (0, now);
         }
         (self.streak, self.failure, self.last) = (self.streak.saturating_add(1), failure, now);
-        // One check beyond the threshold shows that the balancer has acted on it. The time guards against several
-        // balancers behind one address, whose checks add up.
+        // One check beyond the threshold shows that the balancer has acted on the results. Also require a minimum
+        // duration, because several balancers behind one address would reach the count too early.
         let exceeds = |threshold: u32| {
             threshold < self.streak && settings.interval * threshold <= now.saturating_sub(self.streak_since)
         };

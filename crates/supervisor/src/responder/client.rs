@@ -1,4 +1,4 @@
-//! The agent's end of a responder: starts it, keeps it running and sends it requests.
+//! The agent's client for a responder. It starts the responder, keeps it running and sends it requests.
 
 use std::{
     collections::BTreeSet,
@@ -26,11 +26,11 @@ use crate::{client::replace::runs_other_executable, socket::SocketPath};
 
 const LOG: &str = "responder.log";
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
-/// A port may be taken for this long by a responder that is exiting or being replaced.
+/// How long to wait for a responder that is exiting or being replaced to release its port.
 const PORT_WAIT: Duration = Duration::from_secs(2);
 /// The longest time by which a broken responder may delay the agent's probes.
 const PROBE_DELAY: Duration = Duration::from_millis(200);
-/// One handover can cut a request twice: on an accepted connection, and then in the listener's queue.
+/// One handover can interrupt a request twice: first on an accepted connection, then in the listen backlog.
 const RETRIES: u32 = 2;
 const RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// How often the notices are refreshed, and a failed start is retried.
@@ -41,19 +41,18 @@ const REFRESH: Duration = Duration::from_secs(2);
 pub struct Options {
     /// The responder's directory.
     pub dir: PathBuf,
-    /// The program that runs it, with the arguments `responder --dir DIR`.
+    /// The responder's executable, which is run with the arguments `responder --dir DIR`.
     pub program: PathBuf,
-    /// Its configuration.
     pub settings: Settings,
-    /// The longest wait for requests in flight.
+    /// How long a drain waits for in-flight requests.
     pub drain: Duration,
-    /// The ports that the balancer must check before a rollout: those of the first side.
+    /// The ports that the balancer must already check before a rollout. Excludes the second ports used by `beside`.
     pub required: Vec<u16>,
-    /// Whether instances change separately, so that each check must name its target.
+    /// Whether instances are updated separately, which requires each check to name its target.
     pub needs_names: bool,
 }
 
-/// The responder of one service. It is started by the first call.
+/// A client for one service's responder. The first request starts the responder.
 #[derive(Debug)]
 pub struct ResponderClient {
     pub(super) options: Options,
@@ -63,7 +62,7 @@ pub struct ResponderClient {
     serving: Mutex<BTreeSet<u16>>,
 }
 
-/// Ends the responder in `dir`, if there is one, and forgets its targets.
+/// Stops the responder in `dir`, if any, and deletes its stored targets.
 pub fn retire(dir: &Path) {
     match fs::remove_dir_all(dir) {
         Ok(()) => tracing::info!(dir = %dir.display(), "stopped the check responder"),
@@ -73,7 +72,7 @@ pub fn retire(dir: &Path) {
 }
 
 impl ResponderClient {
-    /// Creates a client. Starts nothing.
+    /// Creates a client without starting the responder.
     #[must_use]
     pub fn new(options: Options) -> Self {
         Self {
@@ -84,16 +83,17 @@ impl ResponderClient {
         }
     }
 
-    /// Starts the responder if there is none, and replaces one with another address or program.
+    /// Starts the responder if needed. Replaces a running responder whose address or executable is outdated.
     ///
     /// # Errors
-    /// It could not be started, or did not answer.
+    /// The responder could not be started, or did not respond.
     pub async fn start(&self) -> Result<(), Fault> {
         let attempted = "start the check responder";
         let Options { program, settings, .. } = &self.options;
         let report = self.call(attempted, Action::Report).await?;
         if report.listen != settings.listen {
-            // A mistake in the new address must not end the responder that works. A wildcard on the same port conflicts with that one.
+            // Test the new address before stopping the working responder. `AddrInUse` is expected if the old and new
+            // addresses share a port and either is a wildcard.
             let is_in_the_way = report.listen.port() == settings.listen.port()
                 && [report.listen, settings.listen].iter().any(|it| it.ip().is_unspecified());
             if let Err(error) = TcpListener::bind(settings.listen).await
@@ -109,7 +109,7 @@ impl ResponderClient {
             self.wait_for_end().await;
             self.call(attempted, Action::Report).await?;
         } else if runs_other_executable(Some(report.pid.cast_signed()), program, program) {
-            // Opened first, so that it is closed by the handover.
+            // Open an idle connection first. It closes when the handover happens.
             let idle = self.connect().await;
             self.call(attempted, Action::Replace(program.clone())).await?;
             let _ = timeout(PORT_WAIT, closed(idle)).await;
@@ -119,7 +119,7 @@ impl ResponderClient {
         Ok(())
     }
 
-    /// Restarts the responder whenever it ends, and refreshes the [notices](Self::notices). Never returns.
+    /// Restarts the responder whenever it exits, and refreshes the [notices](Self::notices). Never returns.
     pub async fn keep_running(&self) {
         let mut is_started = false;
         loop {
@@ -150,15 +150,15 @@ impl ResponderClient {
         }
     }
 
-    /// Problems for `status`, each a phrase that follows the host's name.
+    /// Problems to show in `status`. Each is a phrase to append to the host's name.
     ///
     /// # Panics
-    /// Never: nothing panics under the lock.
+    /// Only if the lock is poisoned, which cannot happen because no holder panics.
     pub fn notices(&self) -> Vec<String> {
         self.notices.lock().expect("no panic under this lock").clone()
     }
 
-    /// Passes on the result of a probe that the responder cannot run itself. A failure to do so shows in the notices.
+    /// Sends the result of a probe that the responder cannot run itself. Delivery failures appear in the notices.
     pub async fn probed(&self, port: u16, failure: Option<String>) {
         let _ = timeout(PROBE_DELAY, self.call("pass on a probe", Action::Probed { port, failure })).await;
     }
@@ -183,8 +183,8 @@ impl ResponderClient {
         }
     }
 
-    /// A responder that exits or is replaced closes its sockets in no fixed order, so a request can still reach its old
-    /// listener. Such a request is sent again, unless it would end the successor too.
+    /// Sends a request, and retries after a disconnect, because the request may have reached a responder that was
+    /// exiting. `Exit` and `Replace` are not retried, because they would also stop the successor.
     async fn exchange(&self, request: &Request) -> io::Result<Reply> {
         let mut retries =
             if matches!(request.action, Action::Exit | Action::Replace(_)) { 0 } else { RETRIES };
@@ -205,7 +205,7 @@ impl ResponderClient {
         UnixStream::connect(SocketPath::named(&self.options.dir, SOCKET)?.path()).await
     }
 
-    /// Waits for the responder to end, at most until the next refresh.
+    /// Waits until the responder exits or the next refresh is due.
     async fn wait_for_end(&self) {
         let _ = timeout(REFRESH, closed(self.connect().await)).await;
     }
@@ -216,7 +216,7 @@ impl ResponderClient {
         let mut child: Option<tokio::process::Child> = None;
         loop {
             if let Ok(stream) = self.connect().await {
-                // Tokio reaps the child if it ends before this process.
+                // Tokio reaps the child if it exits before this process does.
                 return Ok(stream);
             }
             if let Some(child) = &mut child {
@@ -260,7 +260,7 @@ fn cannot_listen(address: SocketAddr, error: &io::Error) -> io::Error {
     )
 }
 
-/// Returns when the responder closes an idle connection, which it does only by ending.
+/// Waits until the idle connection closes, which happens only when the responder exits or is replaced.
 async fn closed(connection: io::Result<UnixStream>) {
     if let Ok(mut stream) = connection {
         let _ = stream.read(&mut [0]).await;

@@ -6,7 +6,7 @@ use std::{
     net::SocketAddr,
 };
 
-/// The TCP states of the kernel's table.
+/// The code of the `LISTEN` state in `/proc/net/tcp`.
 const LISTEN: &str = "0A";
 /// `ESTABLISHED`, `SYN_RECV` and `CLOSE_WAIT`: a response may be outstanding in each.
 const BUSY: [&str; 3] = ["01", "03", "08"];
@@ -33,7 +33,7 @@ pub(super) fn usage(target: SocketAddr) -> Usage {
         if local.port() != target.port() {
             continue;
         }
-        // A balancer may reach a service that listens on all addresses at any of them. The table lists listeners first.
+        // A wildcard listener accepts connections on any local address. The table lists listeners before connections.
         if state == LISTEN && (local.ip().is_unspecified() || local.ip() == target.ip()) {
             usage = Usage::Idle;
             wildcard |= local.ip().is_unspecified();

@@ -18,7 +18,7 @@ use tokio::{
 
 use super::{checkers::Origin, probes::Probes, state::State};
 
-/// Open connections. Clients outside `from` have their own limit, so that they cannot crowd out the balancer.
+/// Connection limits. Clients outside the `from` networks have a separate limit, so they cannot starve the balancer.
 const LISTED_CONNECTIONS: usize = 384;
 const UNLISTED_CONNECTIONS: usize = 128;
 const HEADER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,7 +28,7 @@ const NAME_LIMIT: usize = 64;
 /// The pause after a failed accept, such as when no file descriptor is free.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// The state that checks and the agent's requests share.
+/// State shared by the handlers of health checks and of the agent's requests.
 pub(super) struct Shared {
     state: Mutex<State>,
     probes: Probes,
@@ -46,7 +46,7 @@ impl Shared {
         self.state.lock().expect("no panic under this lock")
     }
 
-    /// Accepts one connection, and answers it in a task of `checks`.
+    /// Accepts one connection, and spawns a task on `checks` to serve it.
     pub(super) async fn accept(self: &Arc<Self>, listener: &TcpListener, checks: &mut JoinSet<()>) {
         let Ok((stream, peer)) = listener.accept().await else {
             return tokio::time::sleep(ACCEPT_PAUSE).await;

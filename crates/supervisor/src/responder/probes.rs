@@ -1,4 +1,4 @@
-//! The responder's own probes of the service. Checks that arrive together share one.
+//! The responder's own probes of the service. Concurrent health checks share one probe.
 
 use std::{
     collections::BTreeMap,
@@ -20,7 +20,7 @@ type Latest = Arc<tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>>;
 pub(super) struct Probes(Mutex<BTreeMap<u16, Latest>>);
 
 impl Probes {
-    /// Runs an HTTP probe as configured. For other probes, a connection is all that the responder can test.
+    /// Runs the configured HTTP probe. For other probe types, only tests that the port accepts a TCP connection.
     pub(super) async fn probe(
         &self,
         settings: &Settings,
@@ -29,7 +29,7 @@ impl Probes {
     ) -> Result<(), String> {
         let latest = self.0.lock().expect("no panic under this lock").entry(port).or_default().clone();
         let mut latest = latest.lock().await;
-        // Reuse also limits the load that clients of the check port can put on the service.
+        // Caching the result also limits the load that clients of the check port can put on the service.
         let reuse = (settings.interval / 2).min(Duration::from_millis(500));
         if let Some((_, result)) = latest.as_ref().filter(|(at, _)| at.elapsed() < reuse) {
             return result.clone();

@@ -30,7 +30,7 @@ use crate::socket::SocketPath;
 const HANDOVER: &str = "DEPLOYINATOR_RESPONDER_STATE";
 /// The kernel limits a variable to 128 KiB. A larger state is dropped, and the successor restarts its counts.
 const HANDOVER_LIMIT_BYTES: usize = 120 << 10;
-/// The time that checks in progress get before a handover. New ones wait in the kernel's queue meanwhile.
+/// How long in-flight checks may take to finish before a handover. New checks wait in the listen backlog.
 const HANDOVER_GRACE: Duration = Duration::from_millis(500);
 /// How often the responder checks that its directory still exists.
 const RETIREMENT_POLL: Duration = Duration::from_secs(1);
@@ -94,14 +94,15 @@ async fn serve(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns the control socket and its inode. An older socket is stale, because this process has the check port.
+/// Binds the control socket, and returns it with its inode. Any existing socket is stale, because this process holds
+/// the check port.
 fn bind_control(dir: &Path) -> io::Result<(UnixListener, u64)> {
     let _ = fs::remove_file(dir.join(SOCKET));
     let control = UnixListener::bind(SocketPath::named(dir, SOCKET)?.path())?;
     Ok((control, fs::metadata(dir.join(SOCKET))?.ino()))
 }
 
-/// There is no time limit: the agent keeps an idle connection open, to notice at once when this process ends.
+/// Reads a request without a timeout, because the agent keeps an idle connection open to detect this process's exit.
 async fn read_request(mut stream: UnixStream, requests: mpsc::UnboundedSender<(Request, UnixStream)>) {
     if let Ok(request) = protocol::receive(&mut stream).await {
         let _ = requests.send((request, stream));
@@ -120,7 +121,7 @@ fn apply(state: &mut State, action: &Action) -> Reply {
     Ok(state.report())
 }
 
-/// Returns only on failure.
+/// Replaces this process with `program`, passing on the state. Returns only on failure.
 fn hand_over(shared: &Shared, program: &Path, dir: &Path, listener: &TcpListener) -> io::Error {
     let socket: OwnedFd = match listener.as_fd().try_clone_to_owned() {
         Ok(socket) => socket,

@@ -23,19 +23,19 @@ pub struct Settings {
     pub listen: SocketAddr,
     /// The service's address.
     pub service_ip: IpAddr,
-    /// The ports of all configured instances, on both sides.
+    /// The ports of all configured instances, including the second ports used by `beside`.
     pub ports: BTreeSet<u16>,
-    /// The ports to admit if there is no record: the service is older than its responder, or the record was lost.
+    /// The ports to admit if no admissions are stored, because the service predates its responder or the file was lost.
     pub serving: BTreeSet<u16>,
     /// The service's probe.
     pub probe: Option<ProbeSpec>,
-    /// The balancer's time between two checks.
+    /// The balancer's health check interval.
     pub interval: Duration,
     /// The number of failed checks after which the balancer stops sending requests.
     pub fall: u32,
     /// The number of passed checks after which the balancer starts sending requests.
     pub rise: u32,
-    /// The networks whose checks count, each an address and a prefix length. Empty: this host only.
+    /// The networks whose checks are counted, as address and prefix length. If empty, only checks from this host count.
     pub from: Vec<(IpAddr, u8)>,
 }
 
@@ -127,13 +127,13 @@ pub(super) enum Progress {
 /// The clients that check regularly.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Coverage {
-    /// The target ports that balancers name.
+    /// The target ports that balancers specify in their checks.
     pub(super) ports: BTreeSet<u16>,
-    /// Balancers that name no target.
+    /// Balancers whose checks do not specify a target.
     pub(super) unnamed: BTreeSet<IpAddr>,
     /// Balancers that check less often than configured, with their interval.
     pub(super) slow: BTreeMap<IpAddr, Duration>,
-    /// Clients outside `from`.
+    /// Clients outside the configured `from` networks.
     pub(super) unlisted: BTreeSet<IpAddr>,
 }
 

@@ -1,4 +1,4 @@
-//! The responder's state: admitted targets, which are stored, and the counts of its answers.
+//! The responder's state: the admitted targets, which are persisted, and the counts of check results.
 
 use std::{
     collections::BTreeMap,
@@ -24,7 +24,7 @@ const FAILURE_GRACE: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 enum Admission {
-    /// A process keeps the probe that it was admitted with: a new probe may suit only the next release.
+    /// A target keeps the probe that it was admitted with, because a new probe may work only with the next release.
     Admitted {
         probe: Option<ProbeSpec>,
     },
@@ -91,10 +91,10 @@ impl State {
         }
     }
 
-    /// The drain is stored first, or a restarted responder would admit a process that is about to stop.
+    /// Starts draining a target. Persists the change first, so that a restarted responder cannot readmit the target.
     pub(super) fn drain(&mut self, port: u16) -> Result<(), Failure> {
         let mut targets = self.targets.clone();
-        // After a change of `port` or `instances`, this is the last chance to remove the old targets.
+        // Also drain ports that are no longer configured, because no later request will refer to them.
         let leaving =
             targets.iter_mut().filter(|(known, _)| **known == port || !self.settings.ports.contains(known));
         leaving.for_each(|(_, admission)| *admission = Admission::Draining);
@@ -127,7 +127,7 @@ impl State {
         };
     }
 
-    /// The admitted ports that a check is about, each with its probe: the named one, or all.
+    /// The admitted ports that a check covers, with their probes: the `named` port, or all ports if it is `None`.
     pub(super) fn admitted(&self, named: Option<u16>) -> BTreeMap<u16, Option<ProbeSpec>> {
         let with_probe = |(port, admission): (&u16, &Admission)| match admission {
             Admission::Admitted { probe } if named.is_none_or(|named| named == *port) => {
@@ -143,7 +143,8 @@ impl State {
         admitted
     }
 
-    /// Decides a check and counts it. `probed` holds the responder's own probes; admissions may have changed while they ran.
+    /// Computes and records a check's result. `probed` holds the responder's own probe results. Admissions may have
+    /// changed while those probes ran.
     pub(super) fn answer(
         &mut self,
         checker: (Origin, Option<bool>),
@@ -183,7 +184,7 @@ impl State {
         }
     }
 
-    /// Stores admissions. A full disk must not keep a healthy service out of the balancer, so a failure is only retried.
+    /// Persists the admissions. A failed write is retried later, so that a full disk cannot block a healthy service.
     pub(super) fn save(&mut self) {
         self.is_unsaved = self.is_unsaved && self.store(&self.targets).is_err();
     }

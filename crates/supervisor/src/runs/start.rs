@@ -16,7 +16,7 @@ use crate::{client::spawn::isolated, processes};
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Run {
-    /// Starts the command under the program `keeper`. Returns its streams, unless it is detached.
+    /// Spawns the `keeper` executable to run the command. Returns the command's streams, unless it is detached.
     ///
     /// # Errors
     /// The command was definitely not started. If the outcome is uncertain, [`Self::status`] reports an unknown exit instead.
@@ -37,7 +37,7 @@ impl Run {
             stopped: false,
         };
         let discard = |error| {
-            // The first error is the one to report.
+            // Ignore cleanup errors, and report the original error.
             let _ = self.remove();
             error
         };

@@ -22,9 +22,7 @@ use crate::keeper::watch_fd;
 /// The agent's ends of a command's streams. Dropping them stops the command.
 #[derive(Debug)]
 pub struct Attachment {
-    /// Standard input.
     pub input: Stream,
-    /// Standard output.
     pub output: Stream,
     /// Standard error; `None` with a terminal.
     pub errors: Option<Stream>,
@@ -58,7 +56,7 @@ impl Stream {
     pub async fn write(&self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {
             let mut guard = self.0.writable().await?;
-            // A closed terminal with a full buffer stays ready, yet accepts nothing.
+            // A closed terminal with a full buffer keeps polling as ready, but accepts no data.
             if guard.ready().is_write_closed() {
                 return Err(io::ErrorKind::BrokenPipe.into());
             }
@@ -93,7 +91,7 @@ pub(super) fn open(mode: Mode, log: &Path) -> io::Result<([Stdio; 3], Option<Att
             Ok(([stdin.into(), stdout.into(), stderr.into()], Some(ends)))
         }
         Mode::Terminal(window) => {
-            // Not `openpty`, whose descriptors would leak into programs that other threads start.
+            // Avoid `openpty`, whose descriptors would leak into programs that other threads spawn.
             let master = pty::posix_openpt(OFlag::O_RDWR | OFlag::O_NOCTTY | OFlag::O_CLOEXEC)?;
             pty::grantpt(&master)?;
             pty::unlockpt(&master)?;

@@ -59,7 +59,7 @@ async fn an_upgrade_fails_no_check_and_keeps_the_counts() {
     eventually("in service", async || rig.client().health(&one).await.unwrap() == TargetHealth::InService)
         .await;
     let newer = rig.options.dir.with_file_name("newer");
-    // Another process copies it: a file that a thread of this one has open for writing cannot be run.
+    // Copy the executable in a child process, because it cannot be run while this process has it open for writing.
     assert!(
         std::process::Command::new("cp").arg(&rig.options.program).arg(&newer).status().unwrap().success()
     );

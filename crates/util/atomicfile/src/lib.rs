@@ -1,6 +1,6 @@
 //! Replaces files atomically and durably.
 //!
-//! Guarantees: readers, and the disk after a crash, have either the old content or the new one.
+//! Guarantees: readers see either the old or the new content, even after a crash.
 //!
 //! Out of scope: locking. Threads that replace the same file must synchronise; separate processes need not.
 
@@ -17,7 +17,7 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 /// The mode of a file that only its owner may read.
 pub const PRIVATE: u32 = 0o600;
-/// The mode of a file that all may read, unless the umask forbids it.
+/// The mode of a world-readable file, subject to the umask.
 pub const PUBLIC: u32 = 0o644;
 
 const PREFIX: &str = ".tmp-";
@@ -27,10 +27,10 @@ const LEFTOVER_AGE: Duration = Duration::from_secs(3600);
 /// Replaces or creates a file. The content and the name are on disk when this returns.
 ///
 /// # Errors
-/// The file cannot be written, and then it is unchanged; or its directory cannot be flushed.
+/// The write failed, which leaves the file unchanged, or the directory cannot be flushed.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let temporary = temporary(path);
-    // A crashed process with the same pid may have left one. `create_new` follows no link that was planted there.
+    // A crashed process with the same pid may have left this file. `create_new` never follows a planted symlink.
     let _ = fs::remove_file(&temporary);
     let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
@@ -41,7 +41,7 @@ pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     sync_parent(path)
 }
 
-/// The suffix keeps the file out of listings that go by extension.
+/// The temporary name for `path`. Its suffix hides the file from code that filters by extension.
 fn temporary(path: &Path) -> PathBuf {
     let mut name = OsString::from(format!("{PREFIX}{}-", std::process::id()));
     name.push(path.file_name().unwrap_or_default());
@@ -49,7 +49,8 @@ fn temporary(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Removes the temporary files that crashes have left in `dir` and below it, except in `skip`. Recent ones stay, as another process may be writing them.
+/// Recursively removes temporary files left by crashes in `dir`, except below `skip`. Keeps recent files, because another
+/// process may still be writing them.
 pub fn remove_leftovers(dir: &Path, skip: &[PathBuf]) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
@@ -73,8 +74,8 @@ pub fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
 }
 
-/// Runs disk I/O on this thread, while another thread takes over its tasks. Unlike `spawn_blocking`, the caller cannot be cancelled
-/// halfway. On a single-threaded runtime all tasks wait.
+/// Runs blocking I/O on this thread, and moves the thread's other tasks to another worker. Unlike with `spawn_blocking`,
+/// the caller cannot be cancelled midway. On a single-threaded runtime, this blocks all tasks.
 pub fn blocking<T>(work: impl FnOnce() -> T) -> T {
     match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
         Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),

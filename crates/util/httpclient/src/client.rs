@@ -1,4 +1,4 @@
-//! The client: applies the limits, and follows redirects if asked to.
+//! The HTTP client, which enforces limits and optionally follows redirects.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ impl Client {
         }
     }
 
-    /// Never uses a proxy.
+    /// Disables proxies.
     pub fn direct(self) -> Self {
         Self { proxies: None, ..self }
     }
@@ -53,7 +53,7 @@ impl Client {
     /// to another origin. From the first change of origin on, only the headers `Range` and `Accept-Encoding` are sent.
     /// `If-None-Match` is sent to the first URL only.
     ///
-    /// A proxy resolves names again by itself, so it must protect its own metadata service.
+    /// A proxy does its own name lookup, so it is responsible for blocking access to its own metadata service.
     pub fn follow_redirects(self, max: u8) -> Self {
         Self { max_redirects: max, ..self }
     }

@@ -13,7 +13,7 @@ pub enum Error {
     Connect {
         /// Host and port.
         server: String,
-        /// The system's error.
+        /// The OS error.
         cause: String,
     },
     /// The system has no root certificates.
@@ -35,13 +35,13 @@ pub enum Error {
     Http {
         /// Host and port.
         server: String,
-        /// The protocol's or the system's error.
+        /// The HTTP or OS error.
         cause: String,
     },
     /// A time limit was reached.
     #[error("no {awaited} within {} s", limit.as_secs_f64())]
     Timeout {
-        /// "connection", "answer" or "data".
+        /// The event that timed out: "connection", "answer" or "data".
         awaited: &'static str,
         limit: Duration,
     },
@@ -60,7 +60,7 @@ pub enum Error {
     },
 }
 
-/// The innermost error. The outer ones of hyper only name the layer that failed.
+/// Formats the innermost error, because hyper's outer errors only name the layer that failed.
 pub(crate) fn root_cause(mut error: &dyn std::error::Error) -> String {
     while let Some(source) = error.source() {
         error = source;

@@ -9,19 +9,19 @@ use crate::Error;
 /// The limits of one request. `None`, the default, means unlimited.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Limits {
-    /// The time to open each connection: name lookup, TCP, proxy tunnel and TLS.
+    /// Timeout for opening each connection, including name lookup, TCP, proxy tunnel and TLS.
     pub connect: Option<Duration>,
-    /// The time from the start of the request to the final response's headers.
+    /// Timeout from the start of the request until the final response's headers arrive.
     pub first_byte: Option<Duration>,
-    /// The time that each read of the body may wait for data.
+    /// Timeout for each read of the body.
     pub stall: Option<Duration>,
-    /// The time from the start of the request to the end of the body.
+    /// Timeout for the whole request, including the response body.
     pub total: Option<Duration>,
-    /// The size of the response body.
+    /// Maximum size of the response body.
     pub body_bytes: Option<u64>,
 }
 
-/// A time limit that has started.
+/// A running timeout.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Deadline {
     start: Instant,
@@ -40,7 +40,7 @@ impl Deadline {
             return work.await;
         };
         let timeout = Error::Timeout { awaited: self.awaited, limit };
-        // Tokio polls the work first, so a body that always has data ready would never time out.
+        // Check the deadline explicitly: tokio polls the future first, so an always-ready body would never time out.
         if end <= Instant::now() {
             return Err(timeout);
         }

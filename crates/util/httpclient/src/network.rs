@@ -56,7 +56,7 @@ impl Network for System {
     }
 }
 
-/// A service that returns a prepared value. It lets hyper's connectors run one step at a time, each with its own error.
+/// A service that returns a prepared value. It lets hyper's connectors run as separate steps with separate errors.
 #[derive(Clone)]
 pub(crate) struct Once<T>(Option<T>);
 

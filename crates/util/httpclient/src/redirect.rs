@@ -1,4 +1,4 @@
-//! The request that follows a redirect. The check for link-local addresses needs a name lookup, and is in `route`.
+//! Builds the next request after a redirect. The link-local address check is in `route`, because it needs a name lookup.
 
 use std::{fmt::Debug, mem};
 
@@ -15,7 +15,7 @@ pub trait RedirectPolicy: Debug + Send + Sync {
     /// Checks the target of a redirect, before its name is resolved.
     ///
     /// # Errors
-    /// The reason for refusing it, and the fix.
+    /// The target is not allowed. The message gives the reason and a suggested fix.
     fn check(&self, target: &Url) -> Result<(), String>;
 
     /// Whether the request's headers may be sent to a target of the same origin.
@@ -51,7 +51,7 @@ pub(crate) fn follow(
             request.headers.remove(name);
         }
     }
-    // Two resources can have the same tag, and a false 304 would hide a change of target.
+    // Different resources can have the same ETag, so a 304 could hide that the redirect's target has changed.
     request.headers.remove(header::IF_NONE_MATCH);
     // Other headers, and the body, may hold a credential.
     let is_same_origin = url.is_same_origin(&request.url);

@@ -1,4 +1,4 @@
-//! Requests.
+//! The request builder.
 
 use std::fmt;
 
@@ -25,7 +25,6 @@ impl Request {
         Self(Url::parse(url).map(|url| Parts { method, url, headers: HeaderMap::new(), body: Bytes::new() }))
     }
 
-    /// A GET request.
     pub fn get(url: &str) -> Self {
         Self::new(Method::GET, url)
     }
@@ -45,12 +44,10 @@ impl Request {
         }))
     }
 
-    /// Adds each of these headers.
     pub fn headers<'a>(self, headers: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         headers.into_iter().fold(self, |request, (name, value)| request.header(name, value))
     }
 
-    /// Sets the body.
     pub fn body(self, body: impl Into<Bytes>) -> Self {
         Self(self.0.map(|parts| Parts { body: body.into(), ..parts }))
     }

@@ -21,7 +21,7 @@ impl Response {
         Self { exchange, limits, total, received_bytes: 0 }
     }
 
-    /// The status. No status is an error by itself.
+    /// The HTTP status. The client never treats a status as an error.
     #[must_use]
     pub fn status(&self) -> StatusCode {
         self.exchange.response.status()

@@ -1,4 +1,4 @@
-//! Decides whether a request goes directly, through a proxy, or not at all. Opens no connection.
+//! Decides whether a request is sent directly, proxied or rejected. Opens no connections.
 
 use std::{
     env,
@@ -15,7 +15,7 @@ use crate::{
     network::{Network, resolve},
 };
 
-/// The longest name lookup before a proxy is used. A host behind a proxy often cannot resolve outside names.
+/// Timeout for the name lookup of a proxied request. Hosts behind a proxy often cannot resolve external names.
 const PROXY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(crate) enum Route {
 
 pub(crate) fn proxies_from_env() -> Option<Matcher> {
     let exempt = env::var("NO_PROXY").or_else(|_| env::var("no_proxy")).unwrap_or_default();
-    // Hyper applies `*` to names only, and not to IP addresses.
+    // Handle `NO_PROXY=*` here, because hyper applies it only to names, not to IP addresses.
     (!exempt.split(',').any(|entry| entry.trim() == "*")).then(Matcher::from_env)
 }
 
@@ -70,13 +70,13 @@ fn is_localhost(host: &str) -> bool {
     host.trim_end_matches('.').rsplit('.').next() == Some("localhost")
 }
 
-/// Includes the unspecified address: a connection to it reaches this host.
+/// Also true for the unspecified address, because connecting to it reaches this host.
 fn is_loopback(ip: IpAddr) -> bool {
     let ip = ip.to_canonical();
     ip.is_loopback() || ip.is_unspecified()
 }
 
-/// Includes the other addresses at which a cloud's metadata service can answer.
+/// Also true for cloud metadata addresses outside the link-local ranges.
 fn is_link_local(ip: IpAddr) -> bool {
     let ip = match ip {
         IpAddr::V4(ip) => return ip.is_link_local(),

@@ -1,5 +1,5 @@
-//! Tests against servers on loopback. Every client here has a [`support::Sandbox`] for its network, which connects to
-//! the test's own servers only. So not even a broken guard can reach another address.
+//! Tests against servers on loopback. Every client uses a [`support::Sandbox`] network, which connects only to the
+//! test's own servers. No other address is reachable, even if the client's address checks are broken.
 
 mod environment;
 mod limits;

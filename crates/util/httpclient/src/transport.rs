@@ -1,4 +1,4 @@
-//! One connection and its one request: TCP, then a proxy tunnel and TLS where needed, then HTTP/1.1.
+//! Sends one request over a new connection: TCP, then a proxy tunnel and TLS where needed, then HTTP/1.1.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -37,7 +37,7 @@ impl Connection for Stream {
 #[derive(Debug, Clone)]
 pub(crate) struct Transport {
     pub(crate) network: Arc<dyn Network>,
-    /// Empty until the first TLS connection, so that a client without TLS needs no roots and no memory for them.
+    /// Initialized on the first TLS connection, so that a plaintext client never loads root certificates.
     pub(crate) tls: Arc<OnceCell<Arc<ClientConfig>>>,
     pub(crate) reset_on_close: bool,
 }
@@ -117,10 +117,10 @@ pub(crate) async fn exchange(stream: Stream, request: &Parts, route: &Route) -> 
     headers.entry(header::USER_AGENT).or_insert(HeaderValue::from_static("deployinator"));
     headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
     if request.body.is_empty() && [Method::POST, Method::PUT].contains(&request.method) {
-        // Hyper omits it for an empty body, and some servers then answer 411.
+        // Hyper omits `Content-Length` for an empty body, which some servers reject with 411.
         headers.insert(header::CONTENT_LENGTH, HeaderValue::from_static("0"));
     }
-    // Only a plain request is read by the proxy. Inside a tunnel, its credentials would reach the server.
+    // Add proxy credentials only to plaintext requests. Inside a tunnel, they would reach the origin server.
     let (target, proxy) = match route {
         Route::Proxy { url: proxy, credentials } if !url.is_https() => {
             headers.extend(credentials.clone().map(|value| (header::PROXY_AUTHORIZATION, value)));

@@ -1,4 +1,4 @@
-//! URLs, and references relative to them.
+//! Parses URLs and resolves relative references.
 
 use std::{fmt, net::IpAddr};
 
@@ -10,7 +10,7 @@ use crate::Error;
 #[derive(Clone)]
 pub struct Url {
     is_https: bool,
-    /// In lower case. An IPv6 address has its brackets.
+    /// The lower-case host. An IPv6 address includes its brackets.
     host: String,
     port: u16,
     /// Path and query.
@@ -21,7 +21,7 @@ impl Url {
     /// Parses an absolute URL, and drops its fragment.
     ///
     /// # Errors
-    /// The URL is malformed, has another scheme, or has a user.
+    /// The URL is malformed, is not http or https, or contains credentials.
     pub fn parse(text: &str) -> Result<Self, Error> {
         let uri: Uri = text.parse().map_err(|_| Error::Invalid("the URL is malformed"))?;
         let (is_https, default_port) = match uri.scheme_str() {
@@ -54,7 +54,7 @@ impl Url {
         self.host().parse().ok()
     }
 
-    /// Whether both have the same scheme, host and port.
+    /// Whether both URLs have the same scheme, host and port.
     #[must_use]
     pub fn is_same_origin(&self, other: &Self) -> bool {
         (self.is_https, &self.host, self.port) == (other.is_https, &other.host, other.port)

@@ -1,4 +1,4 @@
-//! Opens the file without following a link out of the release.
+//! Reads the manifest without following symlinks out of the release.
 
 use std::{
     fs::{self, File},
@@ -13,14 +13,15 @@ use crate::{Error, FILE, MAX_BYTES, Manifest, parse};
 
 const USE_A_FILE: &str = "replace it with a regular file, and push again";
 
-/// Reads the manifest of the release in `root`. It may be a link within the release, or within `nix_store` if that is given.
+/// Reads the manifest of the release in `root`. A symlinked manifest must resolve within `nix_store` if given, and
+/// otherwise within the release.
 ///
 /// # Errors
 /// The file exists, and is unreadable or invalid.
 pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
     let unreadable =
         |error: io::Error| Error::new(format!("cannot be read: {error}"), "make it readable, and push again");
-    // One message for both cases, so that it does not reveal which files exist.
+    // Use one message for broken and escaping links, so that the error does not reveal which files exist.
     let outside = || Error::new("is a link that is broken or leaves the release", USE_A_FILE);
     let path = root.join(FILE);
     match fs::symlink_metadata(&path) {
@@ -30,7 +31,7 @@ pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
     let allowed = fs::canonicalize(nix_store.unwrap_or(root)).map_err(unreadable)?;
     let target = fs::canonicalize(path).map_err(|_| outside())?;
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
-    // Opened name by name, because the owner of a pushed directory could swap a parent for a link.
+    // Open one path component at a time, because the directory's owner could replace a parent with a symlink.
     let mut opened = rustix::fs::open(&allowed, flags, Mode::empty());
     for name in target.strip_prefix(&allowed).map_err(|_| outside())? {
         opened = opened.and_then(|parent| rustix::fs::openat(parent, name, flags, Mode::empty()));
@@ -51,7 +52,7 @@ pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
 pub fn schema_of(root: &Path, nix_store: Option<&Path>) -> Result<Option<model::Schema>, Error> {
     let manifest = read(root, nix_store)?;
     let path = root.join("bin/contract");
-    // As with bin/migrate, only a store path may have a link here.
+    // Like `bin/migrate`, `bin/contract` may be a symlink only in a Nix release.
     let contract = if nix_store.is_some() { fs::metadata(path) } else { fs::symlink_metadata(path) }.ok();
     let is_broken = contract.as_ref().is_some_and(|it| !it.is_file() || it.mode() & 0o111 == 0);
     if manifest.schema.is_some() && is_broken {

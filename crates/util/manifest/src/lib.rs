@@ -1,6 +1,6 @@
 //! Reads a release's optional `deployinator.toml`.
 //!
-//! A deployer writes the file, and root reads it. So links cannot leave the release, and errors never quote values.
+//! The file is written by a deployer but read as root, so symlinks must not leave the release and errors never quote values.
 
 mod file;
 mod tables;
@@ -16,12 +16,12 @@ pub use self::{
 
 /// The file's name, in the root of a release.
 pub const FILE: &str = "deployinator.toml";
-/// The largest file. Linux allows 128 KiB for one variable.
+/// Maximum manifest size. It is below Linux's limit of 128 KiB for one environment variable.
 pub const MAX_BYTES: usize = 64 << 10;
 
 type Variables = BTreeMap<String, String>;
 
-/// A release's settings. The default stands for a release without the file.
+/// A release's settings. A release without a manifest gets the default.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Manifest {
     /// The `[schema]` table.
@@ -40,7 +40,7 @@ pub struct Schema {
 }
 
 impl Manifest {
-    /// The value of [`model::Release::schema`]. `bin/contract` has a meaning only with `[schema]`.
+    /// The value of [`model::Release::schema`]. `bin/contract` is ignored unless the manifest has `[schema]`.
     #[must_use]
     pub fn release_schema(&self, has_contract: bool) -> Option<model::Schema> {
         match self.schema {
@@ -60,7 +60,7 @@ impl Manifest {
     }
 }
 
-/// Why the file cannot be used.
+/// An unreadable or invalid manifest.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{FILE}: {problem}; {next}")]
 pub struct Error {

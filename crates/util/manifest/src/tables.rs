@@ -7,7 +7,7 @@ use crate::{Error, MAX_BYTES, Manifest, Schema};
 const RESERVED: [&str; 4] = ["PORT", "NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID"];
 const CORRECT_IT: &str = "correct it, and push again";
 
-/// Parses a manifest. Other tables are ignored, because a release may already have a file of this name.
+/// Parses a manifest. Unknown tables are ignored, because a release may contain an unrelated file with the same name.
 ///
 /// # Errors
 /// The content is too large, is not TOML, or has an invalid `[schema]` or `[environment]`.
@@ -20,7 +20,7 @@ pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
     }
     let text =
         model::text::decode(bytes).map_err(|error| Error::new(error.to_string(), "then push again"))?;
-    // A multi-line value must not depend on how git checked the file out.
+    // Normalize line endings, so that multi-line values do not depend on git's checkout settings.
     let text = text.replace("\r\n", "\n");
     tomldepth::check(&text)
         .map_err(|error| Error::new(format!("line {}: {error}", error.line), CORRECT_IT))?;

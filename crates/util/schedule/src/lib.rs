@@ -3,8 +3,8 @@
 //! Guarantees: a window is open exactly while the local time in its zone is within one of its periods. A time that
 //! daylight saving skips does not open the window, and a repeated time opens it twice.
 //!
-//! Out of scope: cron syntax, and a clock: the time is an argument. Zones come from the system's database, which
-//! gets updates, and otherwise from a built-in copy.
+//! Out of scope: cron syntax, and reading the clock. Time zones come from the system's database, which receives updates,
+//! with a built-in copy as the fallback.
 
 mod parse;
 #[cfg(test)]
@@ -18,9 +18,9 @@ use model::{planner::WindowReading, policy::Window, time::WallTime};
 pub use parse::{EVERY_WEEKS, Invalid};
 
 const DAY_MINUTES: i64 = 24 * 60;
-/// A window that stays closed for longer counts as one that never opens.
+/// A window that does not open within this many years is treated as never opening.
 const OPENING_HORIZON_YEARS: i64 = 3;
-/// A later closing is not reported. This keeps a reading cheap, as the leader takes one before each plan.
+/// How far ahead to search for the closing time. Kept short, because the leader evaluates windows before each plan.
 const CLOSING_HORIZON_DAYS: i64 = 31;
 
 /// Checks a window's syntax and zone. Only [`read`] can tell whether it will open again.
@@ -29,7 +29,7 @@ pub fn problems(window: &Window) -> Vec<Invalid> {
     parse::schedule(window).err().unwrap_or_default()
 }
 
-/// The state of a window at `now`. One that is invalid or never opens is unreadable.
+/// The state of a window at `now`. A window that is invalid or never opens is reported as unreadable.
 #[must_use]
 pub fn read(window: &Window, now: WallTime) -> WindowReading {
     let joined = |all: Vec<Invalid>| all.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
@@ -51,7 +51,7 @@ struct Period {
     days: [bool; 7],
     /// Local wall-clock time, in minutes after midnight.
     start_minute: i64,
-    /// Exclusive. Above [`DAY_MINUTES`] if it ends on the next day.
+    /// The exclusive end. Exceeds [`DAY_MINUTES`] if the period ends on the next day.
     end_minute: i64,
 }
 
@@ -94,7 +94,7 @@ impl Schedule {
         self.closed.iter().any(|dates| dates.contains(&date))
     }
 
-    /// Counts days, because the parity of week numbers changes after a year with 53 weeks.
+    /// Whether the window applies in `date`'s week. Counts days, because week numbers change parity after a 53-week year.
     fn is_in_open_week(&self, date: Date) -> bool {
         self.starting.is_none_or(|starting| {
             let weeks = date.duration_since(starting).as_hours() / (7 * 24);

@@ -1,4 +1,4 @@
-//! The syntax of a window's keys.
+//! Parses a window's configuration keys.
 
 use std::ops::RangeInclusive;
 
@@ -26,7 +26,7 @@ const ALWAYS: Period = Period { days: [true; 7], start_minute: 0, end_minute: DA
 pub struct Invalid {
     /// The key, such as `zone`.
     pub key: &'static str,
-    /// The cause and the fix.
+    /// The error message, with a suggested fix.
     pub text: String,
 }
 
@@ -129,14 +129,14 @@ fn dates(text: &str) -> Result<RangeInclusive<Date>, String> {
 }
 
 fn date(text: &str) -> Result<Date, String> {
-    // The library also accepts a time of day, and would drop it.
+    // Reject a time of day, which the date parser would silently discard.
     let date = text.parse::<Date>().ok().filter(|date| date.to_string() == text);
     date.ok_or_else(|| format!("{text:?} is not a date; write YYYY-MM-DD"))
 }
 
 fn zone(name: &str) -> Result<TimeZone, String> {
     let zone = TimeZone::get(name).or_else(|_| TimeZoneDatabase::bundled().get(name)).ok();
-    // Some systems have a zone file `localtime`, whose meaning would change with the leader.
+    // Reject `localtime`, a zone file on some systems, because its meaning would depend on which host is the leader.
     let zone = zone.filter(|zone| !zone.is_unknown() && !name.eq_ignore_ascii_case("localtime"));
     zone.ok_or_else(|| format!("unknown time zone {name:?}; use an IANA name, such as \"Europe/Berlin\""))
 }

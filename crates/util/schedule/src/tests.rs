@@ -115,7 +115,7 @@ fn a_window_that_never_opens_is_unreadable() {
     let never = "the window never opens in the next 3 years; correct `open`, `closed` or `starting`";
     check(&closed_on("2026-01-01..9999-12-31", window("Mon", BERLIN)), "2026-06-01T00:00Z", never);
     check(&every(2, "2062-01-01", Window::default()), "2026-06-01T00:00Z", never);
-    // The clocks skip this hour on each of its days.
+    // Daylight saving skips this hour on every day on which the window would open.
     check(&every(52, "2026-03-29", window("Sun 02:00-03:00", BERLIN)), "2026-01-01T00:00Z", never);
     assert!(matches!(read(&window("Mon", BERLIN), WallTime(u64::MAX)), WindowReading::Unreadable { .. }));
 }

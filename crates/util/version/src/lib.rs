@@ -1,6 +1,7 @@
 //! The text of `--version`.
 //!
-//! It is a macro for a program's `main.rs`, so that a new commit recompiles only that file. A build script would recompile its whole package.
+//! The macro is invoked in each program's `main.rs`, so that a new commit recompiles only that file. A build script
+//! would recompile the whole package.
 
 use std::{
     env,
@@ -10,10 +11,10 @@ use std::{
 
 use proc_macro::TokenStream;
 
-/// Names the commit in a build without git, such as that of Nix.
+/// The environment variable that supplies the commit in builds without git, such as Nix builds.
 const COMMIT_VARIABLE: &str = "DEPLOYINATOR_COMMIT";
 const COMMIT_DIGITS: usize = 7;
-/// A file of our repository. Sources that were copied into another one must not take its commit.
+/// A file that identifies this repository, so that sources vendored into another one do not report that one's commit.
 const LANDMARK: &str = "crates/util/version/Cargo.toml";
 
 /// Expands to `"0.3.0 (1a2b3c4)"`, or to `"0.3.0"` if the commit is unknown.
@@ -39,7 +40,7 @@ fn text(version: &str, commit: Option<&str>) -> String {
     }
 }
 
-/// The commit that is checked out, and the files of which one changes when it does.
+/// Returns the checked-out commit, and the git files to watch for a change of commit.
 fn head(folder: &Path) -> Option<(String, Vec<String>)> {
     let git = |words: &[&str]| {
         let output = Command::new("git").arg("rev-parse").args(words).current_dir(folder).output().ok()?;
@@ -48,7 +49,7 @@ fn head(folder: &Path) -> Option<(String, Vec<String>)> {
     if !Path::new(&git(&["--show-toplevel"])?).join(LANDMARK).is_file() {
         return None;
     }
-    // A packed branch has no file until its next commit, which the log of HEAD shows.
+    // A packed branch has no ref file until its next commit, so HEAD's reflog is watched too.
     let branch = git(&["--symbolic-full-name", "HEAD"])?;
     let files = ["HEAD", "logs/HEAD", &branch]
         .map(|name| folder.join(git(&["--git-path", name]).unwrap_or_default()));

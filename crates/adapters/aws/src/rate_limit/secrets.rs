@@ -6,17 +6,18 @@ use model::Backoff;
 
 use super::Bucket;
 
-/// Parameter Store allows an account 40 calls a second by default. Ten hosts that stage together leave a quarter of that to other programs.
+/// Parameter Store's default quota is 40 calls per second per account. At this rate, ten hosts that stage concurrently
+/// leave a quarter of the quota for other programs.
 pub const PARAMETERS_PER_SECOND: u32 = 3;
-/// Secrets Manager's quota is far higher.
+/// Higher than the rate for Parameter Store, because Secrets Manager has a much larger quota.
 pub const SECRETS_PER_SECOND: u32 = 20;
-/// The rate for a configuration check, which runs once and has only seconds.
+/// The rate for a configuration check, which runs once and must finish within seconds.
 pub const CHECKS_PER_SECOND: u32 = 30;
-/// With this burst, 30 parameters are read in the two seconds that a start waits.
+/// Large enough to read 30 parameters within the two seconds that a service start waits for its secrets.
 const BURST: u32 = 25;
 
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(500), max: Duration::from_secs(8) };
-/// Enough to reach the longest pause. More would slow the recovery after a success.
+/// Just enough doublings to reach the maximum backoff. More would slow down recovery after a success.
 const MAX_DOUBLINGS: u32 = 4;
 
 /// Decides when the next read may begin. The caller supplies a monotonic time.
@@ -46,7 +47,7 @@ impl Limiter {
 
     /// Pauses all reads. `jitter`, from 0 to 1, spreads out hosts that were throttled together.
     pub fn throttled(&mut self, now: Duration, jitter: f64) {
-        // Reads that were in flight together count once.
+        // Concurrent reads that are all throttled increase the backoff only once.
         if now < self.paused_until {
             return;
         }

@@ -1,4 +1,4 @@
-//! Reads CloudWatch alarms. One signed request replaces a large SDK client.
+//! Reads CloudWatch alarms with a signed request, to avoid depending on the large SDK client.
 
 use aws_config::SdkConfig;
 use httpclient::Client;
@@ -24,7 +24,7 @@ pub struct Alarms {
 }
 
 impl Session {
-    /// Reads alarms with the credentials of this session.
+    /// Creates an alarm reader that uses this session's credentials.
     #[must_use]
     pub fn alarms(&self) -> Alarms {
         Alarms {
@@ -37,7 +37,7 @@ impl Session {
 }
 
 impl Alarms {
-    /// The alarm's current state. It is unknown after any failure.
+    /// Reads the alarm's current state. Any failure is reported as an unknown state.
     pub async fn read(&self, alarm: &AlarmArn) -> AlarmReading {
         match self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm)).await {
             Ok(response) => reading(alarm, &response),
@@ -55,7 +55,7 @@ impl Alarms {
         let url =
             endpoint(&self.config, Service::CloudWatch, &alarm.region).await.map_err(transport_error)?;
         let credentials = self.credential_cache.credentials().await?;
-        // Without the types, CloudWatch omits composite alarms.
+        // CloudWatch omits composite alarms unless `AlarmTypes` requests them.
         let body = json!({ "AlarmNames": [alarm.name], "AlarmTypes": ["MetricAlarm", "CompositeAlarm"] });
         let mut request =
             post(&url, "application/x-amz-json-1.0", body.to_string()).map_err(transport_error)?;
@@ -72,7 +72,7 @@ impl Alarms {
 
 fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
     let lists = ["MetricAlarms", "CompositeAlarms"].into_iter().filter_map(|list| response[list].as_array());
-    // The request has only the name, and the policy may mean another account's alarm of that name.
+    // Compare ARNs: the request contains only the name, but the configured ARN may belong to another account.
     let found = lists.flatten().find(|entry| entry["AlarmArn"] == alarm.arn);
     let reason = match found.map(|entry| entry["StateValue"].as_str()) {
         Some(Some("OK")) => return AlarmReading::Quiet,

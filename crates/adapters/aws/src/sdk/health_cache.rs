@@ -96,7 +96,7 @@ impl GroupCache {
             None => {
                 let fetched_at = Instant::now();
                 let health = self.fetch().await.map_err(|fault| (fault.kind, Chain(&fault).to_string()));
-                // Date a failure from its end, so that all waiters share it even if the request was slow.
+                // Timestamp a failure when the request ends, so that all waiters reuse it even if the request was slow.
                 let fetched_at = if health.is_ok() { fetched_at } else { Instant::now() };
                 last.insert(Snapshot { fetched_at, health })
             }

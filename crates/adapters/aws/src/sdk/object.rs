@@ -75,7 +75,7 @@ impl Object {
         call(client, request).await
     }
 
-    /// Reads an error response, and the bucket's region if it names one. Refused credentials are renewed at the next call.
+    /// Reads an error response, including the bucket's region if present. Rejected credentials are reloaded on the next call.
     async fn refusal(&self, mut response: Response) -> Result<(CallError, Option<String>), CallError> {
         let bytes = read(&mut response, LIMIT_BYTES).await?;
         let error = CallError::read(response.status().as_u16(), &String::from_utf8_lossy(&bytes));

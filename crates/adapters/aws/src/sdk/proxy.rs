@@ -1,6 +1,6 @@
 //! The HTTP client of the SDK. It uses the environment's proxy, except for the metadata service and other local addresses.
 //!
-//! The SDK's default client proxies those too. The proxy could then see the role's credentials, or return its own.
+//! The SDK's default client also proxies local addresses, which would let the proxy read or replace the role's credentials.
 
 use std::{
     collections::HashMap,
@@ -21,13 +21,13 @@ use aws_smithy_runtime_api::client::{
 };
 use httpclient::Url;
 
-/// Every request to the metadata service has one of these, whatever its endpoint is set to.
+/// Headers that identify a request to the metadata service, even if its endpoint is overridden.
 const METADATA_HEADERS: [&str; 2] = ["x-aws-ec2-metadata-token", "x-aws-ec2-metadata-token-ttl-seconds"];
 
 /// The connect and read timeouts.
 type Timeouts = (Option<Duration>, Option<Duration>);
 
-/// Caches its connectors: the SDK asks for one at each call, and each has its own connection pool.
+/// Caches connectors, because the SDK requests one for every call and each has its own connection pool.
 #[derive(Debug, Default)]
 pub(super) struct SdkClient(Mutex<HashMap<Timeouts, SharedHttpConnector>>);
 
@@ -63,7 +63,7 @@ impl HttpConnector for Router {
     }
 }
 
-/// Link-local addresses include the credential endpoints of containers.
+/// Whether the request must bypass the proxy. Container credential endpoints do, because they are link-local.
 fn is_local(request: &HttpRequest) -> bool {
     let is_metadata = METADATA_HEADERS.iter().any(|name| request.headers().contains_key(name));
     is_metadata

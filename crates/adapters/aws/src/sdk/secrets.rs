@@ -1,4 +1,4 @@
-//! Reads secrets from Parameter Store and Secrets Manager. One call to each does not justify two more SDK clients.
+//! Reads secrets from Parameter Store and Secrets Manager. Each needs only one API call, so no SDK client is used.
 
 use std::{
     collections::BTreeSet,
@@ -26,10 +26,10 @@ use crate::{
 
 /// Maximum response size. Parameters are limited to 8 KB, and secrets to 64 KB.
 const LIMIT_BYTES: usize = 512 * 1024;
-/// Concurrent reads of a configuration check.
+/// Maximum number of concurrent reads during a configuration check.
 const CHECK_CONCURRENCY: usize = 16;
 
-/// Reads secrets. Each store has its own rate limit, so load balancer calls never wait for them.
+/// Reads secrets. Each store has its own rate limit, so these reads never delay load balancer calls.
 #[derive(Debug)]
 pub struct Secrets {
     config: SdkConfig,
@@ -54,7 +54,7 @@ impl Default for Queues {
 
 #[derive(Debug)]
 struct Queue {
-    /// Held by the read that is next. The lock is fair, so reads go in their order of arrival.
+    /// Held by the read at the front of the queue. The lock is fair, so reads proceed in FIFO order.
     head: tokio::sync::Mutex<()>,
     limiter: Mutex<Limiter>,
     began: Instant,
@@ -93,7 +93,7 @@ impl Queue {
 }
 
 impl Session {
-    /// Reads secrets with the credentials of this session.
+    /// Creates a secret reader that uses this session's credentials.
     #[must_use]
     pub fn secrets(&self) -> Secrets {
         Secrets {
@@ -105,8 +105,8 @@ impl Session {
         }
     }
 
-    /// Reads each secret once for a configuration check, and retries throttled reads. Returns the error of each secret that failed, and the number
-    /// that were not reached within `limit`.
+    /// Reads each secret once for a configuration check, retrying throttled reads. Returns the error of each failed
+    /// read, and the number of secrets that were still unchecked when `limit` expired.
     pub async fn check_secrets(
         &self,
         secrets: &BTreeSet<Secret>,

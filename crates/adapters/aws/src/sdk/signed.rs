@@ -1,6 +1,6 @@
 //! Signed requests to the AWS services whose SDK client is not built in. They are sent with `httpclient`.
 //!
-//! An SDK client is worth its build time only for a service that gets many kinds of call.
+//! An SDK client is worth its build time only if the agent uses many of the service's operations.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -73,7 +73,7 @@ pub(super) fn endpoint_override(config: &SdkConfig, service: Service) -> Option<
     own.or_else(|| config.endpoint_url().map(str::to_owned))
 }
 
-/// The endpoint of a service's API. Not for S3, whose buckets have their own.
+/// The endpoint of a service's API. Not for S3, where each bucket has its own endpoint.
 pub(super) async fn endpoint(config: &SdkConfig, service: Service, region: &str) -> Result<String, String> {
     match endpoint_override(config, service) {
         Some(url) => Ok(url),
@@ -84,7 +84,7 @@ pub(super) async fn endpoint(config: &SdkConfig, service: Service, region: &str)
     }
 }
 
-/// Derived from the load balancers' endpoint, because their client knows all partitions.
+/// Derives a service's endpoint from the ELB endpoint, because the ELB client's resolver supports all partitions.
 async fn regional_endpoint(
     service: Service,
     region: &str,
@@ -99,16 +99,16 @@ async fn regional_endpoint(
     };
     let mut url = resolve(dual_stack).await?;
     if service == Service::SecretsManager {
-        // In the commercial, GovCloud and China partitions, its standard name is dual-stack already.
+        // In the commercial, GovCloud and China partitions, Secrets Manager's standard endpoint is already dual-stack.
         if url.ends_with(".api.aws") || url.ends_with(".api.amazonwebservices.com.cn") {
             url = resolve(false).await?;
         }
-        // Unlike the others, it has a separate FIPS name in GovCloud too.
+        // Unlike the other services, Secrets Manager has a separate FIPS endpoint even in GovCloud.
         if fips {
             url = url.replacen("elasticloadbalancing.", "elasticloadbalancing-fips.", 1);
         }
     }
-    // Its standard names in GovCloud are FIPS endpoints, also with dual stack.
+    // In GovCloud, CloudWatch's standard and dual-stack endpoints are already FIPS endpoints.
     if service == Service::CloudWatch && region.starts_with("us-gov-") {
         url = url.replacen("-fips.", ".", 1);
     }
@@ -125,7 +125,7 @@ pub(super) fn post(url: &str, content_type: &'static str, body: String) -> Resul
     Ok(request)
 }
 
-/// Sends a request and reads the response's body. A body over the limit is truncated to one byte more.
+/// Sends a request and reads the response body. An oversized body is truncated to the limit plus one byte.
 pub(super) async fn send(
     client: &Client,
     request: HttpRequest,
@@ -136,7 +136,7 @@ pub(super) async fn send(
     Ok((response, bytes))
 }
 
-/// Sends a request, and leaves the response's body unread. The caller sets the time limit, which also covers credentials.
+/// Sends a request without reading the response body. The caller applies one timeout to this and to loading credentials.
 pub(super) async fn call(client: &Client, request: HttpRequest) -> Result<Response, CallError> {
     let method = request.method().parse::<Method>().map_err(transport_error)?;
     let body = request.body().bytes().unwrap_or_default().to_vec();

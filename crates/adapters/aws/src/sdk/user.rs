@@ -18,11 +18,11 @@ use super::{Session, causes, signed::is_fresh};
 const MAX_SOURCE_PROFILES: usize = 16;
 
 impl Session {
-    /// The user's credentials, from the same sources as AWS's own tools: the environment, or a profile with keys, single sign-on, `aws login` or
-    /// `credential_process`. They are cached until they expire, because such a process may prompt the user.
+    /// Loads the user's credentials as the AWS CLI does: from the environment, or from a profile with keys, single sign-on,
+    /// `aws login` or `credential_process`. They are cached until they expire, because loading may prompt the user.
     ///
     /// # Errors
-    /// There are none, or the session has expired. The fault says how to sign in.
+    /// No credentials are found, or the session has expired. The fault explains how to sign in.
     pub async fn own_credentials(&self) -> Result<Credentials, Fault> {
         let failed = |message: String| Fault::new(FaultKind::Permanent, "get your AWS credentials", message);
         let mut cached = self.user_credentials.lock().await;
@@ -44,7 +44,7 @@ impl Session {
     }
 }
 
-/// The two innermost causes. The SDK's outer errors only say that there was an error.
+/// Formats the two innermost causes, because the SDK's outer errors carry no detail.
 fn cause(error: &CredentialsError) -> String {
     let is_specific =
         |cause: &&(dyn Error + 'static)| !cause.is::<CredentialsError>() && !cause.is::<TokenError>();
@@ -54,12 +54,12 @@ fn cause(error: &CredentialsError) -> String {
         return error.to_string();
     }
     let text = texts[texts.len().saturating_sub(2)..].join(": ");
-    // This text is sent to an agent that is not verified yet, and a credential process may print secrets.
+    // Drop the credential process's stderr: it may contain secrets, and this text is sent to an unverified agent.
     let text = text.split(" Stderr:").next().unwrap_or_default();
     text.split_whitespace().collect::<Vec<_>>().join(" ").trim_end_matches('.').to_owned()
 }
 
-/// How to sign in with the selected profile, or with the one from which it assumes its role.
+/// Sign-in instructions for the selected profile, or for its `source_profile`.
 fn advice(profiles: &ProfileSet) -> Option<String> {
     let mut name = profiles.selected_profile();
     for _ in 0..MAX_SOURCE_PROFILES {

@@ -117,7 +117,7 @@ async fn targets_by_address_obey_the_contract() {
     contract::check(&World::new(TargetType::Ip).await).await;
 }
 
-/// Waits until the service has the request.
+/// Waits until the stub service has received the request.
 async fn arrived(held: &AtomicU32) {
     for _ in 0..1_000 {
         if held.load(Ordering::Acquire) == 1 {

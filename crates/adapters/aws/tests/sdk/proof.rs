@@ -149,7 +149,7 @@ async fn a_proof_of_another_time_is_refused_before_sts_is_asked() {
     let now = SystemTime::now();
     for (time, words) in [
         (now - 20 * MINUTE, "signed 20 min before now"),
-        // STS would accept this one, so a brief holder of the credentials could sign it for later use.
+        // STS would accept this future date, which would let a temporary holder of the credentials sign for later use.
         (now + 14 * MINUTE, "min after now"),
         (now + 20 * MINUTE, "min after now"),
     ] {

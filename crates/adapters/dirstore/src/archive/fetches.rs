@@ -157,7 +157,7 @@ impl Fetches {
         self.discard_if(|_, state| state.is_expired());
     }
 
-    /// Removes finished copies of this archive, before one from another address takes their place.
+    /// Removes unpacked copies of this archive, so that a copy from another address can replace them.
     pub(super) fn discard_copies(&self, digest: &Digest) {
         self.discard_if(|source, state| {
             state.ended_at().is_some() && Archive::read(source).is_ok_and(|other| other.sha256 == *digest)

@@ -269,7 +269,7 @@ pub(super) fn read_error(error: &std::io::Error) -> StoreError {
 fn flush(folder: &File) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     return Ok(rustix::fs::syncfs(folder)?);
-    // Only the CLI runs on other systems, and its copy is temporary.
+    // On other operating systems only the CLI runs, and its temporary copy needs no flush.
     #[cfg(not(target_os = "linux"))]
     folder.sync_all()
 }

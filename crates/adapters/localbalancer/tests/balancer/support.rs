@@ -205,7 +205,7 @@ fn plain(status: StatusCode, text: &str) -> Answer {
     response
 }
 
-/// Sends its first part at once and the others when the gate opens.
+/// A response body that sends its first chunk immediately, and the rest when the test releases it.
 struct Held {
     parts: std::array::IntoIter<Bytes, 2>,
     gate: Pin<Box<dyn Future<Output = ()> + Send>>,

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::{info::name_of, path::StorePath};
 
 const MAGIC: &[u8] = b"deployinator nix parcel 1\n";
-/// The list of paths is held in memory. This is enough for about 20,000.
+/// Size limit of the path list, which is held in memory. Enough for about 20,000 paths.
 const MAX_LIST_BYTES: u64 = 16 << 20;
 const PROGRESS_STEP_BYTES: u64 = 4 << 20;
 
@@ -43,7 +43,7 @@ impl PathInfo {
         }
     }
 
-    /// The receiver writes this file itself, so that a sender cannot choose its `URL`.
+    /// Renders the path's narinfo. The receiver generates it, so that a sender cannot choose its `URL` field.
     fn narinfo(&self, path: &StorePath, is_root: bool) -> io::Result<String> {
         let mut words =
             self.references.iter().chain(&self.signatures).chain(&self.ca).chain([&self.nar_hash]);
@@ -62,8 +62,8 @@ impl PathInfo {
         for signature in &self.signatures {
             let _ = writeln!(text, "Sig: {signature}");
         }
-        // Nix accepts a content-addressed path without a signature, and anyone can create one. As a dependency, it is covered by
-        // the signature of the path that refers to it.
+        // Omit `CA` for the root: Nix accepts content-addressed paths unsigned, and anyone can create one. A dependency
+        // may keep it, because the signature of the referring path covers the dependency.
         if let Some(ca) = self.ca.as_ref().filter(|_| !is_root) {
             let _ = writeln!(text, "CA: {ca}");
         }
@@ -98,7 +98,7 @@ pub(super) fn write(
             }
             progress.report(so_far);
         };
-        // After a failed write, the closed pipe ends the child.
+        // Close the pipe, so that the child exits even after a failed write.
         drop(nar);
         let status = child.wait()?;
         copied?;

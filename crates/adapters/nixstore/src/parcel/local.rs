@@ -21,7 +21,7 @@ pub struct LocalClosure {
 }
 
 impl LocalClosure {
-    /// Reads the closure of `path`, after signing it with the secret key in the file `key`, if given. Nix may write below `scratch`.
+    /// Reads the closure of `path`, first signing it if a secret `key` file is given. Nix may write below `scratch`.
     ///
     /// # Errors
     /// Nix is not installed, the path is not in its store, or the key is unusable.

@@ -1,8 +1,8 @@
 //! Parcels of store paths.
 //!
-//! The receiver unpacks a parcel into a temporary binary cache, and lets Nix substitute from it. Nix then checks hashes and signatures
-//! as for any cache; `nix-store --import` would skip the signatures. Nix keeps them in its database, so any host can export the paths
-//! again without a key.
+//! The receiver unpacks a parcel into a temporary binary cache, and lets Nix substitute from it. Nix then checks hashes
+//! and signatures as for any cache; `nix-store --import` would skip the signatures. Nix stores the signatures in its
+//! database, so any host can export the paths again without a signing key.
 
 mod format;
 mod local;

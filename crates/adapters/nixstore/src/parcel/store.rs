@@ -70,7 +70,7 @@ impl Inner {
             self.cached(&missing.iter().map(|entry| entry.path.as_str()).collect::<Vec<_>>()).await;
         missing.retain(|entry| !cached.contains(&entry.path));
         if let Err(not_signed) = check_signers(&settings, &root, &missing) {
-            // The signed copy may be in a cache that is down.
+            // Report a cache outage first, because the unreachable cache may have a signed copy.
             let outage = if unreachable.is_empty() { None } else { self.find(&root, &settings).await.err() };
             return Err(outage.unwrap_or(not_signed));
         }
@@ -106,7 +106,7 @@ impl Inner {
             move || store.unpack(&root, parcel, &folder)
         };
         let imported = async { self.substitute(&root, &blocking(unpack).await?, &folder).await }.await;
-        // The next import removes anything that is left.
+        // If the removal fails, the next import cleans up.
         let _ = tokio::fs::remove_dir_all(&folder).await;
         imported.and_then(|()| content::migrates(&root, self.options.target))?;
         if self.options.target == Target::System {
@@ -203,7 +203,7 @@ impl Inner {
     }
 }
 
-/// Compares the names of keys, for an early and clear error. Nix verifies the signatures themselves.
+/// Compares only key names, to fail early with a clear error. Nix verifies the actual signatures.
 fn check_signers(settings: &Settings, root: &StorePath, paths: &[&ClosurePath]) -> Result<(), StoreError> {
     let Some(entry) = paths.iter().find(|entry| !is_trusted(settings, root, entry)) else { return Ok(()) };
     Err(StoreError::NotSigned {
@@ -267,7 +267,7 @@ impl Parcels for Store {
         let uploaded =
             content::release(&path, self.inner.options.target).map_err(|error| refusal(release, error));
         let release = uploaded.map(|it| Release { source: release.upload_source(), ..it });
-        // This store may have paths that other hosts lack.
+        // The parcel omits paths that this store already had, which other hosts may lack.
         Ok(Imported { release, suits_other_hosts: false })
     }
 

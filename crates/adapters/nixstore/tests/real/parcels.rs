@@ -1,4 +1,4 @@
-//! Uploads of closures. One store plays client and host in turn, and is emptied in between.
+//! Closure uploads. The same store acts first as the client and then as the host, and is emptied in between.
 
 use std::{
     fs::{self, File},

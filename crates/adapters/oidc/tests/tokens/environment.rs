@@ -9,7 +9,7 @@ use crate::stage::{NOW, Signer::Ec, Stage, refused};
 
 const URL: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
 const SECRET: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";
-/// Set in children only.
+/// An environment variable that is set only in the child process.
 const CASE: &str = "OIDC_TEST_CASE";
 
 async fn rerun(test: &str, variables: &[(&str, &str)]) {
@@ -75,7 +75,7 @@ async fn a_job_without_a_token_is_told_why() {
 #[tokio::test]
 async fn temporary_failures_are_retried_with_pauses() {
     if let Ok(words) = env::var(CASE) {
-        // The clock is paused only for the pauses and for a silent server, so that real answers arrive in time.
+        // Pause the clock only for retry delays and for an unresponsive server, so that real responses do not time out.
         let (is_silent, pauses) = (words.contains("no answer"), RefCell::new(Vec::new()));
         if is_silent {
             tokio::time::pause();

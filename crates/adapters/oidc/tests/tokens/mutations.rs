@@ -12,7 +12,7 @@ use crate::stage::{
 
 const SEED: u64 = 7519;
 
-/// Variants of `text`, each with one or two short stretches replaced.
+/// Variants of `text`, each with one or two short byte ranges replaced.
 fn variants(text: &str) -> impl Iterator<Item = Vec<u8>> {
     let (mut chance, original) = (StdRng::seed_from_u64(SEED), text.as_bytes());
     let all = std::iter::repeat_with(move || {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use super::{tests::options, *};
 use crate::script::Script;
 
-/// Follows doctl's JSON output: an array of the API's droplets, or `errors` on standard output.
+/// Mimics doctl's JSON output: an array of droplets, or `errors` on standard output.
 const DOCTL: &str = r#"
 doctl() {
     echo "$*" >>calls

@@ -31,8 +31,8 @@ enum State {
     Terminated,
 }
 
-/// The listed hosts, terminated ones first. One bad line invalidates all, because the rest may be wrong too. The error
-/// follows the program's name.
+/// Parses the host list, and returns terminated hosts first. One invalid line fails the whole output, because the rest
+/// may be wrong too. The caller prefixes the error message with the program's name.
 pub(super) fn parse(output: &str, options: &InventoryOptions) -> Result<Vec<Listed>, String> {
     let (mut present, mut terminated) = (BTreeMap::new(), BTreeMap::new());
     let mut addresses = BTreeMap::new();

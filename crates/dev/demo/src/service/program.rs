@@ -1,4 +1,4 @@
-//! The program `demo-service`, behind `bin/serve` and `bin/migrate` of the demo's releases.
+//! The `demo-service` executable, which `bin/serve` and `bin/migrate` of the demo's releases invoke.
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},

@@ -1,4 +1,4 @@
-//! The demo's parts over real sockets and processes.
+//! Tests the demo's components with real sockets and processes.
 
 mod load;
 mod service;

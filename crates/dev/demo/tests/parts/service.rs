@@ -1,4 +1,4 @@
-//! The program behind the demo's releases, as a supervisor runs it.
+//! Tests `demo-service` as a child process, the way a supervisor runs it.
 
 use std::{
     net::SocketAddr,

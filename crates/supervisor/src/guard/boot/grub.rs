@@ -1,6 +1,7 @@
-//! GRUB's menu and its one-time entry.
+//! Reads GRUB's menu, and selects an entry for one boot.
 //!
-//! The environment block is edited here, because NixOS does not install `grub-editenv` with `device = "nodev"`, as is usual with EFI.
+//! This module edits GRUB's environment block directly. NixOS does not install `grub-editenv` with `device = "nodev"`,
+//! the usual setting for EFI.
 
 use std::{fs, io, path::Path};
 
@@ -22,7 +23,7 @@ pub(super) fn entries() -> io::Result<Vec<Entry>> {
     Ok(if menu.contains(NEXT_ENTRY) { parse_menu(&menu) } else { Vec::new() })
 }
 
-/// Entries are named by their titles, because a user's conditional entries shift the numbers.
+/// Parses the menu. Entries are identified by title, because a user's conditional entries shift the indexes.
 fn parse_menu(menu: &str) -> Vec<Entry> {
     let (mut entries, mut entry) = (Vec::new(), Entry::default());
     // The stack of open blocks; `None` for a function.
@@ -62,7 +63,8 @@ fn title(arguments: &str) -> Option<String> {
     .map(String::from)
 }
 
-/// GRUB's paths start at a partition or subvolume, so any tail of one may be the path below `/boot` or the store.
+/// Whether a file from GRUB's menu exists. Its path is relative to a partition or subvolume, so each suffix of the path
+/// is tried below `/boot` and `/nix/store`.
 pub(super) fn has_file(file: &str) -> bool {
     let mut tails = file.match_indices('/').map(|(start, _)| &file[start..]);
     tails.any(|tail| ["/boot", "/nix/store"].iter().any(|root| Path::new(&format!("{root}{tail}")).is_file()))
@@ -91,7 +93,7 @@ fn write_next_entry(path: &Path, id: Option<&str>) -> io::Result<()> {
         return Err(io::Error::other("it is full; remove variables with `grub-editenv - unset NAME`"));
     }
     content.resize(size, b'#');
-    // In place if possible: GRUB does not replay a file system's journal, and the disk may be full.
+    // Overwrite the block in place if possible: GRUB does not replay the file system's journal, and the disk may be full.
     if block.is_empty() {
         atomicfile::replace(path, &content, atomicfile::PUBLIC)
     } else {
@@ -99,7 +101,8 @@ fn write_next_entry(path: &Path, id: Option<&str>) -> io::Result<()> {
     }
 }
 
-/// GRUB clears the entry by writing raw sectors, which it refuses to do on checksummed, mirrored or mapped storage.
+/// Checks that GRUB can clear the one-time entry. GRUB writes raw sectors to clear it, and refuses to do so on
+/// checksummed, mirrored or mapped storage.
 pub(super) fn check_writable() -> io::Result<()> {
     let dir = fs::canonicalize(DIR).map_err(cannot("find", DIR))?;
     let mounts = fs::read(MOUNTS).map_err(cannot("read", MOUNTS))?;
@@ -116,7 +119,7 @@ fn obstacle<'a>(mounts: &'a str, dir: &Path, devices: &Path) -> Option<&'a str> 
         let mut fields = line.split(' ');
         Some((fields.nth(2)?, fields.nth(1)?, fields.skip_while(|field| *field != "-").nth(1)?))
     });
-    // Of several mounts at one point, the last is visible.
+    // If several mounts share a mount point, the last one is visible.
     let (device, _, kind) =
         mounts.filter(|(_, point, _)| dir.starts_with(point)).max_by_key(|(_, point, _)| point.len())?;
     let has = |name: &str| devices.join(device).join(name).exists();

@@ -1,4 +1,4 @@
-//! systemd-boot's entries and its one-time entry.
+//! Reads systemd-boot's entries, and selects an entry for one boot.
 
 use std::{
     fs, io,
@@ -11,19 +11,20 @@ use super::Entry;
 use crate::guard::{cannot, files, tools::Tools};
 
 const VARIABLES: &str = "/sys/firmware/efi/efivars";
-/// The vendor of the variables of systemd's Boot Loader Interface.
+/// The vendor GUID of the EFI variables in systemd's Boot Loader Interface.
 const VENDOR: &str = "4a67b082-0a4c-41cf-b6c7-440b29bb8c4f";
 
 fn variable(name: &str) -> PathBuf {
     Path::new(VARIABLES).join(format!("{name}-{VENDOR}"))
 }
 
-/// Whether systemd-boot has booted this host. Files in `/boot` may be left from another boot loader.
+/// Whether systemd-boot booted this host. Ignores the files in `/boot`, which a previous boot loader may have left.
 pub(super) fn is_active() -> bool {
     fs::read(variable("LoaderInfo")).is_ok_and(|info| names_systemd_boot(&info))
 }
 
-/// A variable has four bytes of attributes, then UTF-16. Other boot loaders set this one too.
+/// Whether the EFI variable's value names systemd-boot; other boot loaders set the variable too. The value is UTF-16,
+/// after four bytes of attributes.
 fn names_systemd_boot(info: &[u8]) -> bool {
     let name: Vec<u8> = "systemd-boot".encode_utf16().flat_map(u16::to_le_bytes).collect();
     info.get(4..).is_some_and(|text| text.starts_with(&name))

@@ -7,7 +7,7 @@
 //! | 1 | precision; a record with an unknown value is skipped |
 //! | 3 | checksum |
 //!
-//! The file is never flushed, like the log itself. After a power failure, the checksum tells which records reached the disk.
+//! Like the log, the file is never flushed. After a power failure, the checksums identify the intact records.
 
 use std::{
     fs::File,
@@ -26,13 +26,13 @@ const KERNEL_TICK: Duration = Duration::from_millis(10);
 /// A timestamp that may be late by more than this counts as an estimate.
 pub(super) const TOLERANCE_MS: u64 = 1024;
 
-/// How precisely a mark dates the bytes since the previous mark.
+/// The precision of a mark's timestamp for the bytes written since the previous mark.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Precision {
     /// Written just before the mark.
     #[default]
     Exact = 1,
-    /// Written between the two marks.
+    /// Written at some time between the previous mark and this one.
     Estimated = 2,
     /// Written at any time before the mark.
     Unknown = 3,
@@ -104,7 +104,7 @@ impl MarkFile {
         Ok(Self { count: file.metadata()?.len() / MARK_BYTES, file })
     }
 
-    /// Appends a mark, overwriting what a torn write has left.
+    /// Appends a mark, overwriting any partial record left by a torn write.
     pub(super) fn append(&mut self, mark: Mark) -> io::Result<()> {
         self.file.write_all_at(&mark.encode(), self.count * MARK_BYTES)?;
         self.count += 1;
@@ -123,7 +123,7 @@ impl MarkFile {
         pages.find_map(|page| self.page(page * PAGE_MARKS as u64).rev().flatten().next())
     }
 
-    /// The index of the last mark at or before `offset`, or 0. Damaged records can make it lower.
+    /// The index of the last mark at or before `offset`, or 0. May return an earlier index if records are damaged.
     pub(super) fn index_before(&self, offset: u64) -> u64 {
         let (mut low, mut high) = (0, self.count);
         while low + 1 < high {
@@ -137,7 +137,8 @@ impl MarkFile {
         low
     }
 
-    /// The intact marks from an index on. A mark that follows a damaged one also covers that one's bytes, so it is an estimate.
+    /// Iterates over the intact marks from `index`. A mark after a damaged record covers that record's bytes too, and
+    /// so becomes an estimate.
     pub(super) fn read_from(&self, index: u64) -> impl Iterator<Item = Mark> {
         let mut was_damaged = false;
         (index..self.count).step_by(PAGE_MARKS).flat_map(|index| self.page(index)).filter_map(move |mark| {
@@ -149,7 +150,7 @@ impl MarkFile {
     fn page(&self, index: u64) -> impl DoubleEndedIterator<Item = Option<Mark>> {
         let marks = usize::try_from(self.count - index).map_or(PAGE_MARKS, |left| left.min(PAGE_MARKS));
         let mut records = vec![[0; MARK_BYTES as usize]; marks];
-        // Records that are not read stay zero, which is invalid.
+        // After a failed read, the remaining records stay zeroed and count as damaged.
         let _ = self.file.read_exact_at(records.as_flattened_mut(), index * MARK_BYTES);
         records.into_iter().map(|record| Mark::decode(&record))
     }

@@ -90,7 +90,7 @@ impl Recorder {
         Ok(())
     }
 
-    /// Replaces the file with one that is at most three quarters full, and whose offsets are lower by `shift`.
+    /// Rewrites the file to at most three quarters of its capacity, and subtracts `shift` from each offset.
     fn rewrite(&mut self, shift: u64, log_limit_bytes: u64) -> io::Result<()> {
         let Some(old) = &self.marks else { return Ok(()) };
         let front = shift + trim::data_start(&self.log, self.end - shift)?;
@@ -103,7 +103,7 @@ impl Recorder {
             let new = MarkFile::new(new.into_inner()?)?;
             fs::rename(&draft, &self.path).map(|()| new)
         };
-        // On a full disk, the draft must not keep space that the log needs.
+        // Remove the temporary file on failure, because the log needs the space if the disk is full.
         self.marks = Some(write().inspect_err(|_| drop(fs::remove_file(&draft)))?);
         self.end -= shift;
         Ok(())
@@ -133,8 +133,9 @@ fn append(marks: &mut MarkFile, last_end: u64, mark: Mark) -> io::Result<()> {
 
 /// Reduces the marks to about `target`.
 ///
-/// Of the marks before `front`, whose bytes were cut, only the first and the last stay: they date the gap. If that is not enough, time
-/// is divided into slots, and only the last mark of each stays. Slots are aligned powers of two, so the error does not add up over rewrites.
+/// Marks before `front` describe trimmed bytes, so only the first and last are kept, to timestamp the gap. If too many
+/// marks remain, time is divided into slots, and only each slot's last mark is kept. Slots are aligned powers of two,
+/// so the error does not accumulate across rewrites.
 fn thin(file: &MarkFile, front: u64, target: u64) -> impl Iterator<Item = Mark> {
     // The exponent of the shortest slot that contains both marks.
     let distance = |a: &Mark, b: &Mark| (u64::BITS - (a.at_ms ^ b.at_ms).leading_zeros()) as usize;

@@ -1,4 +1,4 @@
-//! The balancer contract. A relay in front of the responder's socket causes the faults.
+//! Runs the `Balancer` contract tests. A proxy in front of the responder's socket injects the faults.
 
 use std::{
     path::PathBuf,

@@ -1,4 +1,4 @@
-//! A responder with two targets, at a loopback address of its own.
+//! The test fixture: a responder with two targets, on a unique loopback address.
 
 use std::{
     collections::BTreeSet,
@@ -40,7 +40,7 @@ pub(crate) async fn eventually(what: &str, is_so: impl AsyncFn() -> bool) {
     timeout(Duration::from_secs(30), wait).await.unwrap_or_else(|_| panic!("timed out: {what}"));
 }
 
-/// An address that no other test has, in this process or another.
+/// A loopback address that is unique across tests and processes.
 fn own_address() -> IpAddr {
     static TESTS: AtomicU8 = AtomicU8::new(0);
     let [.., middle, low] = std::process::id().to_be_bytes();
@@ -72,7 +72,7 @@ impl Rig {
             serving: BTreeSet::new(),
             probe: Some(probe),
             interval: INTERVAL,
-            // High enough that a stall of the test does not make the checker count as gone.
+            // High enough that the checker does not expire if the test stalls.
             fall: 8,
             rise: 2,
             from: Vec::new(),
@@ -107,12 +107,12 @@ impl Rig {
         flag.store(healthy, Ordering::Relaxed);
     }
 
-    /// The status of one check from an address that no checker has.
+    /// Sends one check from an address that no checker uses, and returns the HTTP status.
     pub(crate) async fn ask(&self, target: Option<&Target>) -> Option<u16> {
         check([127, 0, 0, 99].into(), self.options.settings.listen, target.map(|target| target.address)).await
     }
 
-    /// Checks both targets from `source` until it is dropped.
+    /// Checks both targets repeatedly from `source`, until the returned handle is dropped.
     pub(crate) fn checker(&self, source: [u8; 4], names_targets: bool) -> JoinSet<()> {
         let (listen, targets, checks) = (self.options.settings.listen, self.targets(), self.checks.clone());
         JoinSet::from_iter([async move {

@@ -1,4 +1,4 @@
-//! Environment variables. A test cannot set its own, so it runs itself again as a child process.
+//! Behaviour that depends on environment variables. Each test reruns itself as a child process to set them.
 
 use std::{env, fs, sync::Arc};
 

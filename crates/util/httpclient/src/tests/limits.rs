@@ -1,4 +1,4 @@
-//! Each limit ends the request that exceeds it.
+//! A request fails when it exceeds any of its limits.
 
 use std::{future::pending, time::Duration};
 
@@ -8,7 +8,7 @@ use super::support::{Fixture, LIMITS, Socket, ok};
 use crate::{Error, Limits, Request, Response};
 
 const SHORT: Duration = Duration::from_millis(100);
-/// The body ends only when the connection does.
+/// Response headers without a length, so the body lasts until the connection closes.
 const HEAD: &[u8] = b"HTTP/1.1 200 OK\r\n\r\n";
 
 fn timeout(awaited: &'static str, limit: Duration) -> Error {

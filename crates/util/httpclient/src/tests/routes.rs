@@ -1,4 +1,4 @@
-//! The choice of a route, which opens no connection.
+//! Route selection. These tests open no connections.
 
 use hyper_util::client::proxy::matcher::Matcher;
 

@@ -24,10 +24,10 @@ use crate::{
     transport::tls_config,
 };
 
-/// An address for documentation. The sandbox maps it to loopback, so that a test's server can appear to be remote.
+/// An address reserved for documentation. The sandbox maps it to loopback, so that a test server appears remote.
 const REMOTE: [u8; 4] = [192, 0, 2, 1];
 
-/// Ends a test that would otherwise hang.
+/// Limits that keep a failing test from hanging.
 pub(super) const LIMITS: Limits = Limits {
     connect: None,
     first_byte: None,
@@ -41,7 +41,7 @@ pub(super) const LIMITS: Limits = Limits {
 pub(super) struct Sandbox {
     pub(super) ports: Mutex<Vec<u16>>,
     pub(super) lookups: Mutex<Vec<String>>,
-    /// Addresses that the client tried, and that are not the test's.
+    /// Connection attempts that were blocked because the address does not belong to the test.
     pub(super) blocked: Mutex<Vec<SocketAddr>>,
 }
 
@@ -124,7 +124,7 @@ impl Fixture {
         Some(self.tls_with(&rustls::version::TLS13))
     }
 
-    /// Its certificate is not valid for `other.test`.
+    /// A TLS acceptor for one protocol version. Its certificate is not valid for `other.test`.
     pub(super) fn tls_with(&self, version: &'static SupportedProtocolVersion) -> TlsAcceptor {
         let key = KeyPair::generate().unwrap();
         let names = ["files.test", "proxy.test", "unknown.test", "127.0.0.1"].map(str::to_owned);
@@ -223,7 +223,7 @@ pub(super) fn redirect(status: u16, location: &str) -> String {
     format!("HTTP/1.1 {status} Moved\r\nlocation: {location}\r\ncontent-length: 0\r\n\r\n")
 }
 
-/// The body of the response.
+/// Sends the request and returns the response body.
 pub(super) async fn fetch(client: &Client, request: Request) -> Result<String, Error> {
     Ok(String::from_utf8(client.send(request, LIMITS).await?.bytes().await?).unwrap())
 }

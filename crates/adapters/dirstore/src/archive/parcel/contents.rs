@@ -21,7 +21,7 @@ use crate::{
 pub(super) struct Contents<'a> {
     pub(super) root: PathBuf,
     pub(super) listing: Listing,
-    /// The repair copies of a staged release. They come first, because its service may have changed files below `root`.
+    /// The repair copies of a staged release. Preferred over the files below `root`, which the service may have modified.
     pub(super) originals: Option<&'a Originals>,
 }
 
@@ -60,7 +60,7 @@ impl<'a> Contents<'a> {
             return Ok(());
         }
         if let Some(originals) = self.originals {
-            // This removes a damaged copy, so the next attempt reads the staged file.
+            // `has` deletes a damaged repair copy, so that the next attempt reads the staged file.
             originals.has(listed)?;
         }
         Err(StoreError::ChangedDuringRead(self.root.join(&listed.path)))

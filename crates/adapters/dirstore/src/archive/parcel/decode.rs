@@ -49,7 +49,8 @@ pub(super) fn decode(
     decoder.tree.end()
 }
 
-/// Release ids are public, so a free choice of the base would expose the files of other services.
+/// Opens the parcel's base release, which must be in `bases`. Release ids are public, so accepting any base would
+/// expose the files of other services.
 fn open_base<'a>(
     release_dir: &'a ReleaseDir,
     bases: &[ReleaseId],

@@ -139,7 +139,7 @@ impl<'a> BaseIndex<'a> {
         self.positions.contains_key(&file.content[..SHORT_HASH_BYTES])
     }
 
-    /// Moves past a file with this content, and returns how many files were skipped.
+    /// Advances past a base file with the same content as `file`, and returns the number of files skipped.
     fn advance_to(&mut self, file: &ListingEntry) -> Option<i64> {
         let hash = &file.content[..SHORT_HASH_BYTES];
         let is_next = self.hashes.get(self.next) == Some(&hash);

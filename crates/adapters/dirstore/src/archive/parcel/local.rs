@@ -34,7 +34,7 @@ const CHUNK_BYTES: u64 = 256 << 10;
 pub struct LocalRelease {
     name: String,
     contents: Contents<'static>,
-    /// Removes the unpacked copy of a file when dropped.
+    /// The temporary directory into which a single-file release was unpacked. Removed on drop.
     _unpacked: Option<TempFolder>,
 }
 
@@ -70,7 +70,7 @@ impl LocalRelease {
         self.contents.listing.files().count()
     }
 
-    /// Writes a parcel for a receiver that has `base`. Returns the number of files that it had to include.
+    /// Writes a parcel for a receiver that already has `base`. Returns the number of files whose content is included.
     ///
     /// # Errors
     /// A file has capabilities or has changed since it was hashed, or the parcel cannot be written.
@@ -113,7 +113,7 @@ fn unpack_file(
         drop(sender);
         (fed, unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
-    // An executable has no checksum that would reveal a concurrent write.
+    // Check the metadata again, because an executable has no checksum that would reveal a concurrent write.
     let after = fed.and_then(|()| file.metadata()).map_err(StoreError::io("read", path))?;
     if (after.len(), after.modified().ok()) != (length, before.modified().ok()) {
         return Err(StoreError::ChangedDuringRead(path.to_owned()));

@@ -1,10 +1,10 @@
-//! Parcels of directory releases: every entry, and the contents that the receiver's base release lacks.
+//! Parcels of directory releases. A parcel lists every entry, but omits content that the receiver's base release has.
 //!
-//! A parcel is one zstd stream. Numbers are little-endian, and a text is a `u16` length and its bytes.
+//! A parcel is one zstd stream. Numbers are little-endian, and a string is a `u16` length followed by its bytes.
 //!
 //! | part | fields |
 //! |---|---|
-//! | header | [`MAGIC`], the base's id or an empty text, `u64` entries, `u64` unpacked bytes |
+//! | header | [`MAGIC`], the base's id or an empty string, `u64` entries, `u64` unpacked bytes |
 //! | each entry | `u8` tag, `u16` mode, path, and the tag's fields |
 //!
 //! Hashes are omitted because they do not compress. The receiver computes them and checks the resulting release id.
@@ -23,11 +23,12 @@ use crate::{error::StoreError, listing::Listing};
 const MAGIC: &[u8] = b"deployinator directory parcel 1\n";
 
 const DIRECTORY: u8 = b'd';
-/// Followed by the link's target.
+/// The tag of a symlink, followed by its target.
 const LINK: u8 = b'l';
-/// Followed by a `u64` length and the content.
+/// The tag of a file, followed by a `u64` length and the content.
 const FILE: u8 = b'f';
-/// Followed by an `i64`: the number of the base's files to skip after the last one used. It is mostly 0, which compresses well.
+/// The tag of a file copied from the base, followed by an `i64`: the number of base files to skip since the previous
+/// copy. The number is usually 0, which compresses well.
 const BASE_FILE: u8 = b'b';
 
 /// The length of each hash in a [`Base`]. A collision would only fail the check of the release id.
@@ -38,7 +39,7 @@ fn base_of(listing: &Listing) -> Base {
     Base { release: listing.id(), hashes: hashes.copied().collect() }
 }
 
-/// Separates errors in the release from failures of this machine.
+/// Classifies an error as either an invalid release or a local fault.
 fn refusal(verb: &str, name: &str, error: StoreError) -> NotARelease {
     let next = match error {
         StoreError::InvalidRelease(_) => {

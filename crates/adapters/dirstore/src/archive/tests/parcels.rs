@@ -13,7 +13,7 @@ fn open(path: &Path) -> LocalRelease {
     LocalRelease::open(path, ports::store::Target::Service, path.parent().unwrap(), drop).unwrap()
 }
 
-/// The parcel, and the number of files in it.
+/// Writes a parcel, and returns it with the number of files that it includes.
 fn parcel(release: &LocalRelease, base: Option<&Base>) -> (Vec<u8>, usize) {
     let mut bytes = Vec::new();
     let files = release.write_parcel(base, &mut bytes, drop).unwrap();
