@@ -51,8 +51,8 @@ struct Identity {
     host: String,
     #[serde(default)]
     state: Uuid,
-    /// The clusters in which this identity has had a Raft node. The node has made promises there, so it must not start with
-    /// an empty log.
+    /// The clusters in which this identity has had a Raft node. The node may have voted or accepted entries there, so
+    /// it must not start with an empty log.
     #[serde(default)]
     raft: BTreeSet<ClusterId>,
 }

@@ -15,7 +15,7 @@ use ports::supervisor::EnvironmentFile;
 const MASK: &str = "[secret]";
 /// Shorter values, such as `true` or a port, would match everywhere.
 const MIN_VALUE_BYTES: usize = 8;
-/// The shortest part of a value that is masked at the edge of cut text.
+/// The shortest part of a value that is masked at either end of truncated text.
 const EDGE_BYTES: usize = 4;
 /// Shorter excerpts cannot have been truncated.
 const UNCUT_BYTES: usize = 200;
@@ -32,7 +32,7 @@ impl ServiceMasks {
     }
 }
 
-/// The values of one service. Clones share them.
+/// The secret values of one service. Clones share them.
 #[derive(Clone, Default)]
 pub struct Masks(Arc<Mutex<Arc<Mask>>>);
 
@@ -48,7 +48,8 @@ impl Masks {
 
     /// Adds the current values of these files, and returns all values seen so far.
     pub fn with(&self, files: &[EnvironmentFile]) -> Arc<Mask> {
-        // One by one: a value that a later file overrides is secret too, and a broken file must not hide the others.
+        // Read each file separately: a value that a later file overrides is secret too, and a broken file must not
+        // hide the others.
         let read = files.chunks(1).filter_map(|file| supervisor::environment::read(file).ok());
         let values: Vec<String> = read.flat_map(|variables| variables.into_values()).collect();
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -85,7 +86,7 @@ impl Mask {
         self.apply(text, UNCUT_BYTES <= text.len())
     }
 
-    /// Masks text. If it `is_cut`, a part of a value at either end is masked too.
+    /// Masks text. If `is_cut` is set, also masks a partial value at either end.
     pub fn apply(&self, text: &str, is_cut: bool) -> String {
         let mut found: Vec<Range<usize>> = Vec::new();
         for value in &self.0 {

@@ -16,7 +16,7 @@ pub fn this() -> PathBuf {
     std::env::current_exe().ok().and_then(|reported| file(&reported)).unwrap_or_else(|| RUNNING.into())
 }
 
-/// The program for keepers and check responders: the small one if it is installed, or else this one.
+/// The executable for keepers and check responders: `deployinatord-keeper` if it is installed, or else this program.
 pub(crate) fn keeper() -> PathBuf {
     beside("deployinatord-keeper").unwrap_or_else(this)
 }

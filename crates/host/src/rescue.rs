@@ -48,7 +48,7 @@ async fn rescue_one(
         peers: None,
         assignments: watch::channel(Default::default()).1,
     };
-    // No guard: a host needs no signatures for the release that it serves.
+    // Skip the signature guard: a host needs no signatures for the release that it already serves.
     let (worlds, _) = wiring::build(host_context, (service, configured), (&dir, &ledger), None, &wiring)
         .map_err(|it| message(&it))?;
     let world = worlds.second.as_ref().filter(|_| ledger.front() == Side::B).unwrap_or(&worlds.first);

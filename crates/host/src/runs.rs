@@ -19,7 +19,7 @@ use crate::{
 
 const FOLDER: &str = "runs";
 const MAX_RUNNING: usize = 64;
-/// Applies to detached and attached runs separately, so that consoles do not displace the result of a job.
+/// How many finished runs to keep. Detached and attached runs count separately, so that consoles do not evict a job's result.
 const MAX_FINISHED: usize = 32;
 
 /// An operator's command.
@@ -50,10 +50,10 @@ pub enum RunError {
     /// No rollout has succeeded on this host.
     #[error("the service has no current release on this host")]
     NoRelease,
-    /// The floor rose while this host was drained.
+    /// The schema floor rose above this host's release while the host was drained.
     #[error("this host's release is below the schema floor")]
     BelowFloor,
-    /// The floor may have risen while this host was drained.
+    /// The schema floor may have risen while this host was drained.
     #[error("this host is drained, and has not heard from the leader whether its release may still run")]
     FloorUnknown,
     /// Too many commands are running.
@@ -108,7 +108,8 @@ pub async fn start(
     Ok((run, attachment))
 }
 
-/// During a downtime the host has no release. An operator who checks the database then gets the one that is being deployed.
+/// Chooses the serving release. During a downtime there is none, so an operator who checks the database gets the
+/// release being deployed.
 fn choose_release(
     ledger: &Ledger,
     assigned: &Assignment,

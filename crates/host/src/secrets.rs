@@ -55,7 +55,7 @@ struct Reader {
     service: ServiceName,
     source: Arc<dyn SecretSource>,
     cache: SecretsFile,
-    /// The cache is only accessed under this lock, so that both agree on which values are missing.
+    /// Its lock also guards `cache`, so that the schedule and the cache agree on which values are missing.
     schedule: watch::Sender<Schedule>,
     wake: Notify,
 }
@@ -91,7 +91,8 @@ impl Secrets {
         self.reader.schedule.borrow().verdict()
     }
 
-    /// Refreshes all values, and waits briefly for that. Waits for missing values as long as more of them arrive.
+    /// Refreshes all values, and waits briefly for the refresh. Keeps waiting for missing values as long as reads make
+    /// progress.
     ///
     /// # Errors
     /// A secret could not be read, and has no cached value.
@@ -169,12 +170,13 @@ impl Reader {
         (secret, answer)
     }
 
-    /// Caches the response. Returns a fault only if a cached value hides it; callers report the other faults.
+    /// Caches the response. Returns a fault only if an older cached value is used instead; callers report faults of
+    /// missing values.
     fn finish(&self, secret: &Secret, answer: Result<String, Fault>) -> Option<Fault> {
         let mut covered = None;
         self.schedule.send_modify(|schedule| {
             let fault = answer.and_then(|text| self.cache.store(secret, &text)).err();
-            // A fault may concern only one of the secret's variables, which has a cached value.
+            // A fault does not imply a missing value: it may affect only a variable that is already cached.
             let missing = fault.is_some()
                 && self.cache.missing().map_or(schedule.is_missing(secret), |all| all.contains(secret));
             schedule.finish(secret, fault.as_ref(), missing);

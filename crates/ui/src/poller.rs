@@ -18,11 +18,11 @@ use tokio::{
 use crate::snapshot::{History, Snapshot};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Polling continues without a tab, to collect events before the agents drop them.
+/// The poll interval while no tab is open. Polling continues, to collect events before the agents drop them.
 const IDLE_INTERVAL: Duration = Duration::from_secs(10);
-/// A request waits for the next poll if the snapshot is older.
+/// A request waits for the next poll if the snapshot is older than this.
 const MAX_AGE_MS: u64 = 3_000;
-/// Must be below the request timeout in `page.js`.
+/// How long a request waits for a poll. Must be below the request timeout in `page.js`.
 const MAX_WAIT: Duration = Duration::from_secs(3);
 /// How long fetching events and histories may delay a snapshot. The next poll resumes where this one stopped.
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -126,7 +126,7 @@ async fn read_histories(client: &Client, snapshot: &mut Snapshot) -> Result<(), 
     Ok(())
 }
 
-/// Wall time, because events have it and because it continues while a laptop sleeps.
+/// Uses the wall clock, which matches event timestamps and keeps running while a laptop sleeps.
 fn now_ms() -> u64 {
     api::millis(UNIX_EPOCH.elapsed().unwrap_or_default())
 }

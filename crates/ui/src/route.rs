@@ -1,4 +1,4 @@
-//! The paths below the token.
+//! The URL paths that follow the access token.
 
 #[derive(Clone, Copy)]
 pub(crate) enum Route<'a> {

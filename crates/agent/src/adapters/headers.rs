@@ -35,7 +35,7 @@ fn parse(text: &str) -> Result<Headers, String> {
         let is_valid = |(name, value): &(String, String)| {
             name.parse::<HeaderName>().is_ok() && value.parse::<HeaderValue>().is_ok()
         };
-        // The line is not quoted: it may be a bare token.
+        // The error must not include the line, which may be a bare token.
         parts.filter(is_valid).ok_or_else(|| format!("line {number} must be `Name: value`"))
     };
     lines.map(header).collect::<Result<_, _>>().map(Headers)

@@ -11,6 +11,6 @@ pub(crate) trait CloudIdentity: Send + Sync {
     /// A proof of this instance's identity, bound to one key and one connection.
     async fn prove(&self, binding: Binding) -> Result<String, String>;
 
-    /// The owner of a proof that came from the address `at`.
+    /// Verifies a proof that came from the address `at`, and returns its owner.
     async fn verify(&self, proof: &str, binding: Binding, at: IpAddr) -> Result<Owner, String>;
 }

@@ -93,7 +93,7 @@ impl Adapters {
         }
     }
 
-    /// The source of `service.NAME.secrets`. Present if any service has some.
+    /// The source of `service.NAME.secrets`. Present if any service has secrets.
     pub(crate) fn secrets(&self) -> Option<Arc<dyn SecretSource>> {
         self.aws.as_ref().map(Aws::secrets)
     }
@@ -129,7 +129,7 @@ impl Adapters {
         self.aws.as_ref().expect("`open` connects to AWS for this setting, and no reload adds the first one")
     }
 
-    /// For an `s3://` address, which a push or another host may name although this host's configuration needs no AWS.
+    /// The AWS session for an `s3://` address. A push or another host may name one even if this host is not configured for AWS.
     async fn aws_for_buckets(&self, purpose: &'static str) -> Result<Aws, AdapterError> {
         match &self.aws {
             Some(aws) => Ok(aws.clone()),

@@ -13,7 +13,7 @@ use ports::{
 
 use super::{AdapterError, CloudIdentity, LeaderHealth, instance::MetadataError};
 
-/// Has no values: each constructor fails with the key that needs AWS.
+/// An uninhabited type. Each constructor fails, and names the configuration key that needs AWS.
 #[derive(Clone)]
 pub(super) enum Aws {}
 

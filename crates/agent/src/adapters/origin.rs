@@ -31,7 +31,7 @@ impl Origins {
         resume: Option<&Resume>,
     ) -> Result<Opened, Fault> {
         let (settings, address) = (self.configuration.settings(), address.to_string());
-        // Services share downloads, so the redirects must suit every service whose `sources` allow this address.
+        // Services share downloads, so a redirect must be allowed by every service whose `sources` allow this address.
         let sources = settings
             .services
             .iter()

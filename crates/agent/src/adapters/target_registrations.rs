@@ -32,7 +32,6 @@ struct Record {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "version", rename_all = "snake_case")]
 enum Stored {
-    /// The first format.
     V1(Record),
 }
 

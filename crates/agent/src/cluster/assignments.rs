@@ -17,7 +17,7 @@ const BACKOFF: Backoff = Backoff { first: Duration::from_millis(300), max: Durat
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How often to try to return to this host's preferred relay.
 const REBALANCE_INTERVAL: Duration = Duration::from_secs(5);
-/// A stream without a message for this long is dead. Members send at least one message in a third of this time.
+/// A stream without a message for this long is dead. Members send at least three messages per timeout period.
 pub(crate) const STREAM_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Publishes this host's assignment until all receivers are dropped.

@@ -31,7 +31,7 @@ const WINDOW_BYTES: u32 = 64 << 10;
 /// Flow-control window of a transfer: 500 MB/s at a round trip of 1 ms. It also limits what a transfer can queue in the network ahead of
 /// Raft's messages.
 const BULK_WINDOW_BYTES: u32 = 512 << 10;
-/// The answer to a ping waits behind a window of data.
+/// The keepalive timeout of a transfer. It is long, because a ping response may be queued behind a full window of data.
 const BULK_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Size of the HPACK table that the peer may use. Each response has a new date header, which would fill the default 4

@@ -52,19 +52,20 @@ pub(crate) struct Situation<'a> {
     pub(crate) scope: Scope,
     /// The keys with which the running process was started.
     pub(crate) started: &'a Keys,
-    /// Whether a reload has asked for the wanted balancer. Otherwise it is only in the files.
+    /// Whether the wanted balancer settings come from a reload, rather than only from the files on disk.
     pub(crate) is_balancer_reloaded: bool,
 }
 
-/// Whether the balancer may change under a running process. A wrong check port or command blocks every rollout, so its
-/// correction cannot wait for one. The other kinds hold a registration that only a drain removes.
+/// Whether the balancer may change while the process runs. A wrong check port or command blocks every rollout, so the
+/// fix must apply without a rollout. Other balancer kinds hold a registration that only a drain removes.
 fn is_adjustment(old: &config::Service, new: Option<&Balancer>, scope: Scope) -> bool {
     // With `beside`, the old release may still drain between changes.
     let may_switch = scope == Scope::Launch && old.beside.is_none();
     match (old.balancer.as_ref(), new) {
         (Some(Balancer::Check(_)), Some(Balancer::Check(_)))
         | (Some(Balancer::Program(_)), Some(Balancer::Program(_))) => true,
-        // Not from `Check` to `Program`: the responder would end, and only a change registers the target.
+        // `Check` to `Program` is not allowed: the responder would stop, and the target would not be registered until
+        // the next change.
         (None | Some(Balancer::Program(_)), Some(Balancer::Check(_) | Balancer::Program(_)))
         | (Some(Balancer::Check(_) | Balancer::Program(_)), None) => may_switch,
         _ => false,
@@ -89,7 +90,7 @@ impl Table {
         Some(Self { settings: version.settings.services.get(name)?.clone(), keys: keys.collect() })
     }
 
-    /// This table, with as much of `wanted` as the situation allows.
+    /// Returns this table, updated with those settings of `wanted` that may change in this situation.
     pub(crate) fn towards(&self, wanted: &Self, situation: Situation<'_>) -> Self {
         let Situation { scope, started, is_balancer_reloaded } = situation;
         let (old, mut new) = (self.settings.clone(), wanted.settings.clone());

@@ -76,7 +76,7 @@ pub(super) async fn download<S: PieceSource>(
     Ok(download.parcel)
 }
 
-/// The sources with their silence timeouts. The last one gets longer, in case the network is only slow.
+/// Pairs each source with its silence timeout. The last source gets a longer timeout, in case the network is only slow.
 fn with_timeouts<T>(sources: &[T]) -> Vec<(&T, Duration)> {
     let timeout = |number| if number == sources.len() { PIECE_TIMEOUT } else { SILENCE_TIMEOUT };
     sources.iter().zip((1..).map(timeout)).collect()
@@ -118,7 +118,7 @@ impl Download<'_> {
     async fn tree<S: PieceSource>(&self, tree: usize, sources: &[(HostId, S)]) -> Result<(), DownloadError> {
         let mut last_error = DownloadError::NoSource;
         for ((host, source), silence) in with_timeouts(sources) {
-            // A source that made progress is asked again: only its connection may have been cut.
+            // Retry a source that made progress, because it may only have lost its connection.
             loop {
                 let missing = self.missing(tree);
                 match self.receive(host, source, &missing, silence).await {

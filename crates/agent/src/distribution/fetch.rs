@@ -1,4 +1,5 @@
-//! Gets a release from other hosts: along the trees while it has a seed, otherwise whole from a host that has it.
+//! Fetches a release from other hosts: in pieces along the distribution trees if it has a seed, or else as an export
+//! from one host.
 
 use std::{
     collections::HashMap,
@@ -29,7 +30,7 @@ use crate::cluster::link::within;
 /// The longest wait for a seed to pack its parcel.
 const PACKING_TIMEOUT: Duration = Duration::from_secs(300);
 const PACKING_POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// The longest silence of an exporting host.
+/// The longest wait for a message from an exporting host.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a parcel stays available to slower hosts after its last use.
 pub(super) const LINGER: Duration = Duration::from_secs(30);
@@ -81,7 +82,8 @@ impl Distribution {
         let present = staged.contains(&key.1);
         let slot = lock(&self.fetches).get(&key).cloned().unwrap_or_default();
         let error = slot.try_lock().ok().map(|error| error.clone());
-        // A member may be coming from a cache. If that fails, other hosts are asked, which leaves an error.
+        // The member may still be downloading from a Nix cache. An error is recorded only if the fallback to other
+        // hosts fails too.
         let awaits_member = member.is_some() && !present && error.as_deref() == Some("");
         HostCopy {
             host: self.link.host().to_string(),

@@ -35,7 +35,7 @@ use tonic::{Code, Status, transport::Channel};
 use self::tracker::{Peer, Query, Question, ServiceInfo, Tracker};
 use crate::{cluster::link::Link, context::Context};
 
-/// How long to look for a leader. It covers an election.
+/// How long to look for a leader; long enough for an election.
 pub(crate) const LEADER_TIMEOUT: Duration = Duration::from_millis(3500);
 const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(250);
 
@@ -111,7 +111,7 @@ impl Distribution {
         self.context.store.of(service).map_err(no_system)
     }
 
-    /// This host's system in `release`, if that is an index that it has.
+    /// This host's system in the index `release`. `None` if the release is not an index in this host's store.
     fn own_member(&self, service: &ServiceName, release: &ReleaseId) -> Option<Release> {
         self.store(service)
             .ok()?
@@ -124,7 +124,7 @@ impl Distribution {
     }
 }
 
-/// No update under these locks can be left half-done by a panic.
+/// Ignores lock poisoning, because a panic cannot leave an update under these locks half-done.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -15,7 +15,7 @@ use super::{lock, spool::Spool};
 /// A SHA-256.
 pub(super) type Digest = [u8; 32];
 
-/// Each level of a tree adds the time of one piece, so pieces must be small compared to the parcel.
+/// Each level of a tree adds the transfer time of one piece, so pieces must be small compared to the parcel.
 const TARGET_PIECES: u64 = 512;
 const MIN_PIECE_BYTES: u64 = 16 << 10;
 const MAX_PIECE_BYTES: u64 = 256 << 10;

@@ -52,7 +52,7 @@ impl Distribution {
         has_receivers
     }
 
-    /// Extends this host's offer of a release. Returns false if it has none.
+    /// Extends this host's offer of a release. Returns false if there is no such offer.
     pub(super) fn keep_seeding(&self, key: &Key) -> bool {
         lock(&self.seeds)
             .get(key)
@@ -66,7 +66,7 @@ impl Distribution {
         seed.wait_for(Option::is_some).await.ok()?.clone()
     }
 
-    /// Starts to offer a release. Returns when the leader knows, or has not answered in time.
+    /// Starts to offer a release. Returns when the leader has recorded the offer, or the call has timed out.
     pub(super) async fn seed(self: &Arc<Self>, service: ServiceName, release: Release, content: Content) {
         let key = (service.clone(), release.id.clone());
         if self.keep_seeding(&key) {
@@ -131,7 +131,7 @@ impl Distribution {
         }
     }
 
-    /// Returns whether all hosts have staged the release.
+    /// Sends the offer to the leader. Returns whether all hosts have staged the release.
     async fn offer(&self, service: &ServiceName, release: &Release, parcel: Option<Digest>) -> bool {
         let offer = Question::Offer { release: release.clone(), parcel };
         self.ask(service, offer, OFFER_TIMEOUT).await.unwrap_or(false)

@@ -23,16 +23,16 @@ use super::{
     parcel::{Digest, Parcel},
 };
 
-/// A child may learn of a release before its parent does.
+/// How long a request waits for this host's own download to start: a child may learn of a release before its parent does.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 /// The time between two empty chunks, which tell a child that its parent is alive.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_millis(500);
-/// Each export keeps a processor busy.
+/// Limits concurrent exports, because each uses a full CPU core.
 const MAX_EXPORTS: usize = 2;
 
 pub(crate) type Chunks = BoxStream<'static, Result<Chunk, Status>>;
 
-/// The parcels that this host has or is receiving. It does not keep them alive.
+/// Weak references to the parcels that this host has or is receiving.
 #[derive(Default)]
 pub(crate) struct Registry(watch::Sender<HashMap<Digest, Weak<Parcel>>>);
 

@@ -27,7 +27,7 @@ pub(crate) async fn run(
             errors
                 .extend(distribution.copy_spare(service, release).await.err().map(|fault| (release, fault)));
         }
-        // Other releases still have their source.
+        // Report only uploads. Other releases can be fetched from their source again.
         let lost = errors.iter().find(|(release, _)| release.is_uploaded());
         task.record(lost.map(|(_, fault)| ports::fault::Chain(fault).to_string()).as_ref());
         let changed = async { assignments.wait_for(|assignment| assignment.spares != spares).await.is_ok() };

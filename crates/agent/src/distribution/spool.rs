@@ -10,7 +10,7 @@ use std::{
 
 /// A release has at most 8 GiB, and packing may add a little.
 pub(super) const MAX_BYTES: u64 = 9 << 30;
-/// The Raft log and the ledgers are on the same disk.
+/// Disk space to keep free, because the Raft log and the ledgers are on the same disk.
 const RESERVE_BYTES: u64 = 64 << 20;
 
 /// Clones share the file.

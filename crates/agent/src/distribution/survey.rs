@@ -10,7 +10,7 @@ use tonic::Status;
 use super::{Distribution, tracker::Peer, uploads::parse_key};
 use crate::cluster::link::within;
 
-/// A sample is enough: any other host that lacks the release fetches it from these.
+/// The maximum number of hosts to query. A sample is enough, because the other hosts can fetch the release from those sampled.
 const MAX_SURVEYED: usize = 16;
 
 impl Distribution {

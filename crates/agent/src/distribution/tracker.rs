@@ -32,11 +32,12 @@ pub(crate) struct Query {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Question {
-    /// Answered with a [`ServiceInfo`].
+    /// Requests the service's [`ServiceInfo`].
     Describe,
-    /// The caller seeds a release; `parcel` is `None` while it packs. Answered with whether all hosts have staged the release.
+    /// Offers a release that the caller seeds; `parcel` is `None` until it is packed. The response says whether all
+    /// hosts have staged the release.
     Offer { release: Release, parcel: Option<Digest> },
-    /// Answered with a [`Route`].
+    /// Requests the caller's [`Route`] for a release.
     Locate { release: ReleaseId },
 }
 
@@ -50,7 +51,7 @@ pub(crate) struct Peer {
 pub(crate) struct ServiceInfo {
     /// The service's hosts that are not silent, by name.
     pub(crate) hosts: Vec<Peer>,
-    /// The releases that were pushed to the service, as uploads: their sources may contain tokens.
+    /// The releases that were pushed to the service. They are listed as uploads, because their real sources may contain tokens.
     pub(crate) pushed: BTreeMap<ReleaseId, Release>,
     /// The releases on offer. Any host can make an offer, so an offer does not entitle that host to an export.
     pub(crate) offered: BTreeMap<ReleaseId, Release>,
@@ -155,7 +156,7 @@ impl Tracker {
         answer.map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// The first seed keeps its place for as long as it renews its offer.
+    /// Records an offer. The first host to offer a release stays its seed for as long as it renews the offer.
     fn offer(&mut self, key: Key, new: Offer) {
         let by_seed = self.offers.values().filter(|offer| offer.seed == new.seed).count();
         match self.offers.get_mut(&key) {
@@ -192,7 +193,7 @@ impl Tracker {
         let seed = offer.as_ref().map(|offer| offer.seed.clone());
         let mut holders: Vec<Peer> = service.hosts().filter(|peer| peer.host != *caller).collect();
         holders.shuffle(&mut rand::rng());
-        // The other hosts may have it too: they do not report a release that is unsigned, or kept for a rollback.
+        // Sort instead of filtering: hosts do not report a release that is unsigned or kept for a rollback, but may have it.
         holders.sort_by_key(|peer| !service.has_staged(peer, release) && Some(peer) != seed.as_ref());
         holders.truncate(MAX_HOLDERS);
         Ok(Route {

@@ -28,7 +28,7 @@ pub(crate) use self::{
     public::status_cache::StatusCache,
 };
 
-/// Enough for hundreds of SSH keys.
+/// The size limit of a witness request; enough for hundreds of SSH keys.
 const WITNESS_LIMIT_BYTES: usize = 256 << 10;
 /// The largest request to the services that require no authentication.
 const UNAUTHENTICATED_LIMIT_BYTES: usize = 16 << 10;

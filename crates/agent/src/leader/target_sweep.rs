@@ -24,7 +24,7 @@ const MAX_CHECKS: u32 = 60;
 pub(super) struct Sweep {
     link: Link,
     balancer: Arc<dyn BalancerGroups>,
-    /// How often each address was checked.
+    /// The number of checks so far, by address.
     checks: BTreeMap<IpAddr, u32>,
 }
 

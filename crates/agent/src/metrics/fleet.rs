@@ -149,7 +149,7 @@ fn notifications(out: &mut Scope<'_>, outbox: &Outbox) {
     }
 }
 
-/// Spells a value as `--output json` does.
+/// Formats a value in snake case, as `--output json` does.
 fn snake_case(word: impl Display) -> String {
     word.to_string().replace(' ', "_")
 }

@@ -27,7 +27,7 @@ const MAX_HEADER_BYTES: usize = 16 << 10;
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Retries until it succeeds: a problem with monitoring must not cost the cluster a voter.
+/// Binds the address, retrying on failure instead of stopping the agent: a monitoring problem must not take down a voter.
 pub(super) async fn bind(address: SocketAddr, task: &Task) -> TcpListener {
     loop {
         match TcpListener::bind(address).await {
@@ -65,7 +65,7 @@ where
             }
         };
         connections.retain(|connection| !connection.is_finished());
-        // If the newest were refused instead, a few idle connections would lock Prometheus out.
+        // Evict the oldest connection. If the newest were refused instead, a few idle ones would lock Prometheus out.
         if connections.len() == MAX_CONNECTIONS {
             connections.pop_front();
         }

@@ -24,7 +24,7 @@ fn resident_kib() -> Option<f64> {
     status.lines().find_map(|line| line.strip_prefix("VmRSS:"))?.split_whitespace().next()?.parse().ok()
 }
 
-/// `is_leading` means that a majority has just confirmed it.
+/// Adds the agent's own metrics. `is_leading` is true if a majority has just confirmed this agent as the leader.
 pub(super) fn agent(out: &mut Scope<'_>, context: &Context, is_leading: bool) {
     let tasks = context.tasks.statuses();
     let last_report =
@@ -65,7 +65,8 @@ pub(super) fn services(out: &mut Scope<'_>, services: &RunningServices) {
         release_and_change(&mut out, seen);
         out.set(catalog::SERVICE_HEALTHY, is_healthy(&seen.health, running.table.settings.probe.is_some()));
         out.set(catalog::SERVICE_IN_SERVICE, seen.availability == Availability::In);
-        // Each count resets when its process is replaced. Prometheus would take a partial reset of their sum for restarts.
+        // One series per instance: each count resets with its process, and Prometheus would misread a partial reset of
+        // their sum as restarts.
         for (number, instance) in seen.health.instances.iter().enumerate() {
             out.with("process", number).set(catalog::SERVICE_RESTARTS, instance.restarts);
         }

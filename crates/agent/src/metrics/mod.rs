@@ -77,7 +77,8 @@ impl Exporter {
     }
 }
 
-/// A new leader assumes that a host is healthy until it reports or counts as silent. Exporting that would resolve alerts.
+/// Whether every host has reported or counts as silent. Until then a new leader assumes that hosts are healthy, and its
+/// metrics would wrongly resolve alerts.
 fn knows_all_hosts(context: &Context, link: &Link) -> bool {
     let fleet = link.node().state().borrow().clone();
     context.leadership.sightings().is_some_and(|(sightings, now)| {

@@ -46,7 +46,7 @@ impl Scope<'_> {
         Scope { samples: self.samples, labels }
     }
 
-    /// Adds a sample. A series can have only one, so the largest is kept.
+    /// Adds a sample. If the series already has one, the larger value is kept.
     pub(super) fn set(&mut self, metric: Metric, value: impl Into<f64>) {
         let value = value.into();
         let kept = self.samples.0.entry(metric).or_default().entry(self.labels.clone()).or_insert(value);

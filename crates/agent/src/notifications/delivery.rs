@@ -90,7 +90,7 @@ fn next(outbox: &Outbox, name: &str) -> Option<(Envelope, OutboxChange)> {
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Retry,
-    /// Send a short notice about this status. If that is accepted, the receiver works, and the message is dropped.
+    /// Send a short notice with this HTTP status instead. If the receiver accepts the notice, the original message is dropped.
     Replace(u16),
     Drop,
 }
@@ -99,7 +99,7 @@ enum Verdict {
 #[derive(Default)]
 struct Retries {
     failures: u32,
-    /// The last message's id and the status that it got.
+    /// The last message's id, and the HTTP status of the response.
     last: (String, Option<u16>),
     repeats: u32,
 }

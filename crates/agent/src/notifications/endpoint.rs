@@ -19,7 +19,7 @@ use super::formats::{self, Envelope};
 
 const TIMEOUT: Duration = Duration::from_secs(15);
 const MAX_FILE_BYTES: u64 = 8192;
-/// The minimum of Standard Webhooks.
+/// The minimum secret length in the Standard Webhooks specification.
 const MIN_SECRET_BYTES: usize = 24;
 
 #[derive(Debug, thiserror::Error)]
@@ -137,7 +137,7 @@ fn without_address(error: &httpclient::Error) -> String {
     match error {
         E::Connect { cause, .. } => format!("connect to the receiver: {cause}"),
         E::Http { cause, .. } => format!("request to the receiver: {cause}"),
-        // This cause quotes the expected name and those of the certificate.
+        // Omit this cause, because it contains the receiver's host name and the names in its certificate.
         E::Tls { cause, .. } if cause.contains("name") => {
             "the receiver's certificate is for another name".into()
         }

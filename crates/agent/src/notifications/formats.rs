@@ -12,7 +12,7 @@ const MAX_SLACK_BYTES: usize = 2990;
 
 /// A message that is ready to be sent.
 pub(super) struct Envelope {
-    /// The same in every attempt, from every leader.
+    /// The message id. It stays the same across retries and leader changes.
     pub(super) id: String,
     pub(super) at: WallTime,
     pub(super) message: Message,

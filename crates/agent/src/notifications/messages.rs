@@ -61,7 +61,7 @@ fn origin(rollout: &Rollout) -> String {
     format!("{action} {release} by {}{reason}", rollout.by.attribution())
 }
 
-/// The overrides come first, because a long line is cut off.
+/// Lists a rollout's overrides and approvals. Overrides come first, because a long line is truncated.
 fn decisions(rollout: &Rollout) -> String {
     let gating = &rollout.gating;
     let overrides = gating

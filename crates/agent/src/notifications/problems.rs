@@ -15,12 +15,12 @@ use super::messages;
 
 type Timers = BTreeMap<(ServiceName, Problem), Timestamp>;
 
-/// One leader's observations. The outbox knows what has been reported.
+/// The problems that this leader has observed. The replicated outbox records which were reported.
 pub(super) struct Tracker {
     silent_after: Duration,
     observing_since: Option<Timestamp>,
     present_since: Timers,
-    /// Only for open problems.
+    /// Since when each reported, unresolved problem has been absent.
     absent_since: Timers,
 }
 
@@ -34,7 +34,7 @@ impl Tracker {
         }
     }
 
-    /// Notes that no status was available. The next ones may be as incomplete as a new leader's.
+    /// Records that no status was available. The following statuses may be incomplete, as after a leader change.
     pub(super) fn interrupt(&mut self) {
         self.observing_since = None;
         self.absent_since.clear();
@@ -61,7 +61,7 @@ impl Tracker {
         }
         keep_timing(&mut self.absent_since, &open - &present, now);
         keep_timing(&mut self.present_since, present, now);
-        // Until then, some hosts have neither reported to this leader nor become silent.
+        // Until `silent_after` has passed, some hosts may have neither reported to this leader nor become silent.
         if now.since(*self.observing_since.get_or_insert(now)) < self.silent_after {
             return Vec::new();
         }
@@ -73,7 +73,7 @@ impl Tracker {
             };
             changes.push(OutboxChange::Open { to, service, problems, message: Box::new(message) });
         }
-        // A new leader misses a silent host for `silent_after`, so a shorter absence proves nothing.
+        // A new leader needs `silent_after` to detect a silent host, so a briefly absent problem may not be resolved.
         let over = self.absent_since.iter().filter(|(_, since)| 2 * self.silent_after <= now.since(**since));
         for (service, problem) in over.map(|(key, _)| key.clone()) {
             let status = services.get(&service).filter(|_| problem == Problem::Down);
@@ -113,7 +113,8 @@ fn keep_timing(timers: &mut Timers, keys: BTreeSet<(ServiceName, Problem)>, now:
     }
 }
 
-/// An attempt to repair a service counts as an orderly change, but the outage lasts until a host serves.
+/// Whether the service is down. An outage lasts until a host serves again, even though a repair attempt counts as an
+/// orderly change.
 fn is_down(service: &v1::ServiceStatus, was_down: bool) -> bool {
     let capacity = service.capacity();
     let is_planned = service.active.iter().flat_map(|it| &it.downtime).any(|downtime| downtime.stopped);

@@ -40,7 +40,7 @@ pub(super) async fn run(task: Task, context: &Context, link: &Link) {
     }
 }
 
-/// The next round finds the remaining changes again.
+/// Commits the changes in order, and stops at the first error. The next round recomputes the remaining ones.
 async fn commit_all(link: &Link, changes: Vec<OutboxChange>) -> Result<(), String> {
     for change in changes {
         commit(link, change).await?;
@@ -55,7 +55,7 @@ fn status_interval(fleet: &Fleet) -> Option<Duration> {
     Some(Duration::from_millis(after_ms / 10).min(MAX_STATUS_INTERVAL))
 }
 
-/// The leader's files add and change targets. A target is removed only when no host has it any more.
+/// Adds and updates targets from the leader's configuration. A target is removed only when no host configures it any more.
 fn target_changes(context: &Context, fleet: &Fleet) -> Vec<OutboxChange> {
     let (settings, known) = (context.configuration.settings(), &fleet.outbox.targets);
     let changed = settings.notify.iter().filter_map(|(name, target)| {

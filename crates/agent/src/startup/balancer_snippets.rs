@@ -93,12 +93,12 @@ fn caddy(targets: &[SocketAddr], check: &CheckBalancer, timeout: Duration) -> St
     )
 }
 
-/// The responder's address, if it cannot be reached at the target's.
+/// The responder's address, if it does not listen on the target's IP address.
 fn other_address(check: &CheckBalancer, target: SocketAddr) -> Option<SocketAddr> {
     Some(check.listen).filter(|listen| !listen.ip().is_unspecified() && listen.ip() != target.ip())
 }
 
-/// A duration with one unit, because HAProxy accepts no more.
+/// Formats a duration with a single unit, as HAProxy requires.
 fn time(duration: Duration) -> String {
     match duration.subsec_millis() {
         0 => format!("{}s", duration.as_secs()),

@@ -96,7 +96,7 @@ pub(crate) async fn run(
     result
 }
 
-/// A service that ran before a reboot must not stay down because the agent cannot run.
+/// Starts stopped services when the agent itself cannot run, so that they do not stay down after a reboot.
 async fn rescue_services(configuration: &Configuration, state: &StateDir, open_files: Option<u64>) {
     let settings = &*configuration.settings();
     let has_secrets = settings.services.values().any(|service| !service.secrets.is_empty());

@@ -62,7 +62,7 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
              `deployinator gate open {alarm} --rollout {} --service {service} --reason WHY`",
             rollout.id
         ),
-        // The hold's text continues the word "until".
+        // The hold's text is written to follow the word "until".
         Halt::NoWayBack { .. } => ends.trim_start_matches("you ").to_owned(),
         _ => ends,
     }

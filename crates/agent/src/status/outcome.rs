@@ -21,8 +21,8 @@ use super::advice;
 const WORST_FIRST: [Exit; 5] =
     [Exit::Halted, Exit::RollbackFailed, Exit::Failed, Exit::Superseded, Exit::Done];
 
-/// The services of a push or its rollback, in their order. `Rollout::joint` is not enough: it is empty in a rollback, and in a
-/// rollout that could not follow the others back.
+/// The services of a push or its rollback, in push order. `Rollout::joint` is not enough: it is empty in a rollback,
+/// and in a rollout that could not be rolled back with the others.
 pub(crate) fn services(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Vec<ServiceName> {
     let cause = |rollout: &Rollout| match rollout.kind {
         RolloutKind::RollbackOf { rollout, .. } => rollout,

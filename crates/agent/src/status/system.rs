@@ -22,7 +22,7 @@ pub(super) fn of_host(on_host: &HostService, wanted: Option<&Release>) -> v1::Sy
     }
 }
 
-/// Explains a fleet level that system releases keep below what all agents support.
+/// Explains why system releases keep the fleet level below the level that all agents support, if they do.
 pub(crate) fn level_held(fleet: &Fleet) -> Option<String> {
     let supported = fleet.present().map(|(_, host)| host.level).min()?;
     if supported <= fleet.level.max(fleet.level_limit()) {

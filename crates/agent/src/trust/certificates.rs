@@ -134,7 +134,7 @@ pub(crate) struct CertificateReload {
 
 impl CertificateReload {
     pub(crate) fn new(credentials: Credentials) -> Self {
-        // The checks at startup have just warned.
+        // The startup checks have already warned about these expiries.
         let warned = (!expiries(&credentials).is_empty()).then(Instant::now);
         Self { credentials, warned }
     }

@@ -120,7 +120,7 @@ pub(crate) fn digest(settings: &Settings) -> String {
             oidc
         ])
     });
-    // Keys that older agents lack count only where they are set.
+    // Hash newer configuration keys only if they are set, so that the digest otherwise matches that of older agents.
     let lifetimes =
         settings.people.iter().filter_map(|(name, person)| Some(serde_json::json!([name, person.lifetime?])));
     let closed = (settings.access.unlisted_may_view == Some(false)).then(|| "unlisted: none".into());

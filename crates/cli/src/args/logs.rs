@@ -66,7 +66,8 @@ fn parse_time(text: &str, now: DateTime<Utc>) -> Option<DateTime<Utc>> {
     let text = text.strip_suffix(" UTC").unwrap_or(text).replacen('T', " ", 1);
     let text = match text.find(['-', ':']) {
         Some(4) => text,
-        // Also keeps 21-11-26 from being read as a day in the year 21.
+        // Without a four-digit year, assume a time of day. This also keeps 21-11-26 from being parsed as a date in the
+        // year 21.
         _ => format!("{} {text}", now.date_naive()),
     };
     let with_time = ["%F %T%.f", "%F %R"].into_iter().find_map(|format| {

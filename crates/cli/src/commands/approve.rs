@@ -44,7 +44,7 @@ pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Fail
     Ok(0)
 }
 
-/// The agent reports a self-approval like a missing role, so only its text tells them apart.
+/// Adds advice to a refused self-approval. Only the error text distinguishes that refusal from a missing role.
 fn with_approval_hint(failure: Failure, command: &str) -> Failure {
     if !failure.text.contains("another deployer must approve") {
         return failure;

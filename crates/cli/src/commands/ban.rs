@@ -29,7 +29,7 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     let revision = context.client.operate(Operation::AddBan(request)).await?;
     let mut done =
         done("ban add", revision).line(format!("{ban} is banned; all hosts apply this within 15 s"));
-    // The note reveals a misspelt name. A caller who has banned itself cannot read it.
+    // Print the ban's note, which reveals a misspelt name. Ignore errors: a caller who has banned itself cannot list bans.
     let list = context.client.bans().await.unwrap_or_default();
     if let Some(entry) = find(&list, &ban).filter(|entry| !entry.note.is_empty()) {
         done = done.line(format!("{}: {}", entry.name, entry.note));

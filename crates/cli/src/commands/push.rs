@@ -70,7 +70,7 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
     }
     let replace_lost_uploads = async {
         for upload in delivery.uploads() {
-            // The rollout reports hosts that cannot stage the release.
+            // Ignore the error: the rollout itself reports hosts that cannot stage the release.
             let _ = upload.wait_for_copies(rollout, None).await;
         }
         std::future::pending().await

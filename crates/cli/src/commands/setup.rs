@@ -182,7 +182,7 @@ impl Run<'_> {
             self.printer.progress(&summary::installing(plan));
             apply::install(&self.ssh, plan, tls)?;
         }
-        // Before any agent starts: a later run must know every host that may be in a cluster.
+        // Record the hosts before any agent starts, because a later run must know every host that may be in a cluster.
         let hosts = plans.iter().map(|plan| self.recorded_host(plan)).collect();
         self.local.save_hosts(hosts, &self.extra_agents).map_err(apply::incomplete)?;
         for plan in plans {

@@ -28,7 +28,7 @@ pub(super) async fn run(context: &mut Context, args: Status) -> Result<u8, Failu
     })
 }
 
-/// Polls, because health and holds change without an event, and because agents of every release answer `Status`.
+/// Follows the status by polling: health and holds change without an event, and agents of every version support `Status`.
 async fn follow(
     context: &mut Context,
     service: Option<&ServiceName>,

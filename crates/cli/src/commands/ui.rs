@@ -30,7 +30,7 @@ pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions
         Failure::new(Exit::Usage, format!("listen on 127.0.0.1:{port}: {error}"), Some(next))
     })?;
     let options = fleet_options(common)?;
-    // Also with `--output json`: the page must not contain control characters.
+    // Sanitize responses even with `--output json`, because the page must not contain control characters.
     let client = context.client.clone().for_printing();
     let status = client.status(None).await?;
     let handle = |kind| {

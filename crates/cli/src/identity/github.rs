@@ -19,7 +19,7 @@ const MAX_AGE: Duration = Duration::from_secs(120);
 
 /// Gets the tokens for one key.
 pub(crate) struct GitHub {
-    /// Exists once an agent has been sent a token for the key.
+    /// A file that is created once an agent has been sent a token for the key.
     marker: PathBuf,
     prefetched: Mutex<Option<(String, Instant)>>,
 }
@@ -44,7 +44,7 @@ impl GitHub {
                 let next = "check GitHub's status and the runner's network, and run the job again";
                 Err(Failure::new(Exit::Unavailable, error.to_string(), Some(next)))
             }
-            // A permanent error occurs again in `token`, and matters only if it is called.
+            // Ignore a permanent error here. If a token is needed, `token` reports the same error.
             Err(_) => Ok(()),
         }
     }
@@ -57,7 +57,7 @@ impl GitHub {
             Some((token, fetched)) if fetched.elapsed() < MAX_AGE => token,
             _ => fetch(audience).await?,
         };
-        // Without the marker, the next command only fetches a token that it does not need.
+        // Ignore a write error: without the marker, the next command just fetches an unneeded token.
         let _ = fs::write(&self.marker, "");
         Ok(token)
     }

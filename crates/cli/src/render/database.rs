@@ -66,7 +66,7 @@ pub(crate) fn contract_remedy(PendingContract { release, service, .. }: &Pending
     )
 }
 
-/// The entries of `migration show` after the migrations.
+/// The contract and backup entries that `migration show` prints after the migrations.
 pub(super) fn programs(database: &Database) -> Vec<String> {
     let mut entries: Vec<_> = succeeded(database).into_iter().collect();
     entries.extend(database.last_backup.iter().map(|name| format!("last backup: {name}")));

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{Printer, holds, json, paint::Paint, status::RenderOptions, text};
 
-/// "since DATE UTC, by ann: REASON".
+/// Formats a freeze as "since DATE UTC, by ann: REASON".
 pub(crate) fn frozen_by(freeze: &Freeze) -> String {
     format!(
         "since {} UTC, by {}",

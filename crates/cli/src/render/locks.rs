@@ -18,7 +18,7 @@ use super::{
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Lock {
     pub(crate) service: String,
-    /// The program under the migration lock; `None` for a slot.
+    /// The program that holds the migration lock; `None` for a slot.
     pub(crate) program: Option<String>,
     pub(crate) holder: String,
     pub(crate) fence: Fence,

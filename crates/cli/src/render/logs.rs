@@ -159,7 +159,7 @@ impl Columns {
         format!("{}{} ", paint.faint(&time), if estimated { "~" } else { "" })
     }
 
-    /// "web h1       dir-86f0b2eb #3   serve    │", with an instance as "h1/2".
+    /// A line's prefix, such as "web h1       dir-86f0b2eb #3   serve    │". An instance appears as "h1/2".
     fn label(&mut self, service: &ServiceName, batch: &LogLines, paint: Paint) -> String {
         let release = batch.release.as_deref().map_or_else(|| "?".to_owned(), short);
         let kind = if batch.restored { "restored".to_owned() } else { word::<LogStream>(batch.stream) };

@@ -14,7 +14,7 @@ use model::output;
 use super::{Printer, json};
 
 impl Printer {
-    /// Neither wraps lines nor shortens ids, which would change a query.
+    /// Prints the policies without wrapping lines or shortening ids, which would corrupt an alarm's query.
     pub(crate) fn policies(&mut self, status: &StatusResponse) {
         let text = if self.json {
             json::policies(status).to_string()
@@ -134,7 +134,8 @@ fn fixed_keys(policy: &Policy) -> String {
     text
 }
 
-/// `humantime` would write 90 days in months of 30.44 days, with a remainder in seconds.
+/// Formats a duration in days where possible. `humantime` would write 90 days in months of 30.44 days, with a remainder
+/// in seconds.
 fn days(ms: Option<u64>) -> Option<String> {
     const DAY_MS: u64 = 24 * 3_600_000;
     ms.filter(|ms| DAY_MS < *ms && ms.is_multiple_of(DAY_MS)).map(|ms| format!("\"{}days\"", ms / DAY_MS))

@@ -121,7 +121,7 @@ pub(super) fn advice(service: &ServiceStatus, options: RenderOptions, text: &mut
     }
 }
 
-/// Advice for hosts that should serve and do not, unless a hold already has some.
+/// Advice for hosts that are unexpectedly out of service, unless a hold already gives advice.
 fn next_steps(service: &ServiceStatus) -> Vec<String> {
     let mut steps = system::next_steps(service);
     if !service.capacity().condition.is_alarming() {

@@ -22,14 +22,15 @@ pub(crate) fn outgoing_ports() -> Option<RangeInclusive<u16>> {
     Some(ends.next()??..=ends.next()??)
 }
 
-/// Mapped files are ignored: the kernel can drop them, and counts them as available.
+/// Returns a message if a second copy of these processes would not fit in memory. Ignores mapped files, which the
+/// kernel can evict and counts as available.
 fn lacks_memory(proc: &Path, pids: BTreeSet<u32>) -> Option<String> {
     let free = number(&proc.join("meminfo"), "MemAvailable:")?;
     // A second copy of every process on the host would fit.
     if number(&proc.join("meminfo"), "AnonPages:")? <= free {
         return None;
     }
-    // Proportional sizes, because forked workers share pages.
+    // Use the proportional set size (PSS), because forked workers share pages.
     let of = |pid: &u32| number(&proc.join(format!("{pid}/smaps_rollup")), "Pss_Anon:");
     let used: u64 = with_descendants(proc, pids).iter().filter_map(of).sum();
     // The message has no figures, because every distinct reason adds an entry to the log.

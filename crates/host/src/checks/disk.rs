@@ -9,9 +9,10 @@ use rustix::{
 
 use super::{Findings, nearest_existing};
 
-/// Less free space is reported. A file system may reserve this much, so below it only a test write is conclusive.
+/// The threshold for reporting low disk space. A file system may reserve this much, so below it only a test write is
+/// conclusive.
 const LOW_BYTES: u64 = 64 << 20;
-/// Fewer free inodes are reported.
+/// The threshold for reporting few free inodes.
 const LOW_INODES: u64 = 64;
 /// The smallest allocation of a file.
 const BLOCK: [u8; 4096] = [0; 4096];

@@ -159,7 +159,7 @@ fn is_on_path(command: &str, path: &str) -> bool {
 
 fn check_elf(file: &File, head: &[u8], name: &str) -> Findings {
     let number = |at: usize| Some(u16::from_le_bytes(head.get(at..at + 2)?.try_into().ok()?));
-    // 64-bit little-endian. Other formats are rare, and are left for the start to check.
+    // Only 64-bit little-endian ELF is checked. Other formats are rare, and any problem shows when the program starts.
     let is_known = head.get(4..6) == Some(&[2, 1]);
     if let (Some(machine), Some((own, other))) = (number(18), MACHINE)
         && machine != own

@@ -38,7 +38,7 @@ pub use self::{disk::full, listeners::owner_of};
 pub(crate) struct Findings {
     /// Problems that are certain to make the start fail.
     pub(crate) obstacles: Vec<String>,
-    /// Problems that may make it fail.
+    /// Problems that may make the start fail.
     pub(crate) warnings: Vec<String>,
 }
 
@@ -123,7 +123,7 @@ pub(crate) fn check_release(
     if !root.is_dir() {
         return Findings::default();
     }
-    // An unusable manifest is refused at the push, unless an older agent took it. Then it is ignored.
+    // Ignore an invalid manifest. Only an older agent would have accepted a push with one.
     let variables = release_variables.add_to(variables, root).unwrap_or_else(|_| variables.clone());
     let read = environment::read(&programs.environment_files).unwrap_or_default();
     let path = read.get("PATH").or_else(|| variables.get("PATH"));

@@ -29,7 +29,7 @@ use super::world::World;
 pub(crate) enum Purpose<'a> {
     /// `bin/serve`, or the configured command.
     Serve,
-    /// A program under the migration lock.
+    /// A program that runs while this host holds the migration lock.
     Task(TaskStep),
     /// An operator's program, with its arguments.
     Command(&'a str, &'a [String]),

@@ -125,7 +125,7 @@ pub async fn run(
     let mut next = Event::Booted;
     let mut last_warning = None;
     'events: loop {
-        // Even a recent prestart check may predate the configuration files.
+        // Recheck the settings on a grant: the configuration files may have changed since the last prestart check.
         let is_granted = matches!(&next, Event::Assigned { assignment, .. } if assignment.change.is_some());
         if is_granted && settings.ends_machine(machine.ledger(), Moment::Preparation) {
             break;

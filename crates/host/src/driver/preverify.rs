@@ -13,7 +13,7 @@ use model::{ReleaseId, Timestamp};
 use ports::{ReleaseStore, fault::Chain};
 use tokio_util::task::AbortOnDropHandle;
 
-/// An older result is verified again. This exceeds a balancer's default drain time (300 s).
+/// The age after which a release is verified again. It exceeds a balancer's default drain time (300 s).
 const MAX_AGE: Duration = Duration::from_secs(900);
 
 /// The latest verification that was started ahead of its use.

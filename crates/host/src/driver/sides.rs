@@ -20,7 +20,7 @@ const OBSTACLE_MAX_AGE: Duration = Duration::from_secs(10);
 const PORT_COLLISION: &str =
     "the two sides overlap with the ports of the service's former instances: set beside further from port";
 
-/// Makes the adapters of some instances of side A.
+/// Builds the adapters for the selected instances of side A.
 pub type Select = Box<dyn Fn(Selection) -> World + Send + Sync>;
 
 /// The adapters of each side of one service.
@@ -100,7 +100,8 @@ impl Worlds {
         tokio::task::spawn_blocking(move || checks::second_copy_obstacle(&addresses, pids)).await.ok()?
     }
 
-    /// The balancer's obstacle to two targets on a host, at most `age` old. If the call fails, the previous result stands.
+    /// Why the balancer cannot have two targets on one host, cached for at most `age`. If the call fails, returns the
+    /// previous result.
     async fn balancer_obstacle(&self, age: Duration) -> Option<String> {
         let (balancer, _) = self.first.balancer.as_ref()?;
         let known = || self.balancer_obstacle.lock().unwrap_or_else(PoisonError::into_inner);

@@ -102,7 +102,7 @@ pub(super) struct ForeignListeners {
 }
 
 impl Site {
-    /// The service has moved to these ports, so a listener that is there before its start is another program.
+    /// Treats any listener that exists before the next start as foreign. Call it when the service has moved to new ports.
     pub fn distrust_listeners(&self) {
         self.lock().untried.clone_from(&self.addresses);
     }

@@ -37,7 +37,7 @@ impl Balancers {
         of.map(target).collect()
     }
 
-    /// Returns the longest drain time.
+    /// Deregisters the targets, and returns the longest drain time.
     async fn leave_all(&self, targets: &[Target]) -> Result<Option<Duration>, Fault> {
         let left = join_all(targets.iter().map(|target| self.balancer.leave(target))).await;
         let left: Vec<_> = left.into_iter().collect::<Result<_, _>>()?;

@@ -31,7 +31,6 @@ pub struct Count {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(tag = "version", rename_all = "snake_case")]
 enum Stored {
-    /// The first format.
     V1 {
         /// The number of instances at the last start.
         instances: usize,
@@ -103,7 +102,7 @@ impl Count {
     /// Records that the removed instances have been deregistered.
     ///
     /// # Errors
-    /// The file cannot be written. They are then deregistered again later.
+    /// The file cannot be written. The instances are then deregistered again later.
     pub(super) fn clear_left_behind(&self) -> Result<(), FileError> {
         let _guard = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
         let (present, most) = (self.present(), self.present().max(self.wanted));

@@ -2,7 +2,7 @@
 
 use model::host::Instances;
 
-/// All instances, or some.
+/// Either all instances of a service, or a subset.
 #[derive(Debug, Clone, Default)]
 pub struct Selection(Option<Instances>);
 

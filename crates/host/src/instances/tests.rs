@@ -78,7 +78,7 @@ async fn after_a_reboot_with_fewer_instances_none_stays_registered() {
     all.health(&first()).await.unwrap_err();
     balancer.outage(None);
     assert_eq!(count_registered(&balancer).await, 3);
-    // Another agent, with the same configuration, does not forget them.
+    // A restarted agent with the same configuration still knows the removed instances.
     let count = Count::open(dir.path(), 1).unwrap();
     let all = Balancers::new(Arc::new(balancer.clone()), count.clone());
     all.join(&first()).await.unwrap();

@@ -36,7 +36,7 @@ impl SecretsFile {
         Ok(known)
     }
 
-    /// The whole secrets of the variables that have no cached value.
+    /// The secrets to read because one of their variables has no cached value.
     pub(super) fn missing(&self) -> Result<BTreeSet<Secret>, Fault> {
         let known = self.read()?;
         let missing = self.wanted.iter().filter(|(name, _)| !known.contains_key(*name));
@@ -86,7 +86,7 @@ impl SecretsFile {
     fn write(&self, values: &BTreeMap<String, String>) -> io::Result<()> {
         DirBuilder::new().recursive(true).mode(0o700).create(self.file.parent().unwrap_or(&self.root))?;
         let temporary = self.temporary();
-        // An earlier run may have left one behind.
+        // An earlier run may have left a temporary file behind.
         let _ = fs::remove_file(&temporary);
         let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary)?;
         let addresses = values.keys().filter_map(|name| Some(format!(" {name}={}", self.wanted.get(name)?)));

@@ -17,7 +17,7 @@ const BACKGROUND_CONCURRENCY: usize = 2;
 
 #[derive(Debug)]
 pub(super) struct Schedule {
-    /// One per whole secret.
+    /// One entry per secret, even if several variables use it.
     entries: BTreeMap<Secret, Entry>,
     /// The deadline until which a start waits for the refresh.
     hurry_until: Instant,
@@ -75,7 +75,7 @@ impl Schedule {
         }
     }
 
-    /// Missing values go first, then the oldest.
+    /// Begins the next due read: missing values first, then the least recently read.
     pub(super) fn begin_next(&mut self) -> Option<Secret> {
         let due = self.entries.iter_mut().filter(|(_, entry)| entry.due && !entry.in_flight);
         let (secret, entry) = due.min_by_key(|(_, entry)| (!entry.missing, entry.last_read))?;
@@ -83,7 +83,7 @@ impl Schedule {
         Some(secret.clone())
     }
 
-    /// A throttled read is due again at once. Other failures wait for the next request.
+    /// Records a read's result. A throttled read is due again at once; other failures wait for the next request.
     pub(super) fn finish(&mut self, secret: &Secret, fault: Option<&Fault>, missing: bool) {
         let Some(entry) = self.entries.get_mut(secret) else { return };
         entry.in_flight = false;
@@ -109,7 +109,7 @@ impl Schedule {
         self.entries.values().any(|entry| entry.missing && entry.is_pending())
     }
 
-    /// Fails if a value is missing, preferably with a fault that an operator must fix.
+    /// Fails if a value is missing. Of several faults, reports a permanent one first, because an operator must fix it.
     pub(super) fn verdict(&self) -> Result<(), Fault> {
         let faults =
             self.entries.values().filter(|entry| entry.missing).filter_map(|entry| entry.fault.as_ref());

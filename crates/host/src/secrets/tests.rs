@@ -15,7 +15,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 struct Source {
     queue: tokio::sync::Mutex<()>,
     reads: Mutex<Vec<String>>,
-    /// Each one fails the next read of that secret.
+    /// Injected faults. Each fails the next read of the named secret.
     faults: Mutex<Vec<(&'static str, FaultKind)>>,
 }
 

@@ -48,7 +48,8 @@ pub fn warnings(settings: &Settings, service: &ServiceName) -> Vec<String> {
     found
 }
 
-/// Tries `ssh-keygen` on a sample. Its version would not tell: some builds of 8.7 carry the fix.
+/// Warns if `ssh-keygen` crashes on a sample signature. Checking its version is not enough, because some builds of 8.7
+/// are patched.
 fn crash_warning() -> Option<String> {
     let [signers, signature] = [SAMPLE_SIGNERS, SAMPLE_SIGNATURE].map(|text| {
         let file = TempFile(env::temp_dir().join(format!("deployinator-{}", uuid::Uuid::new_v4().simple())));

@@ -74,7 +74,7 @@ impl Guard {
     ) -> Result<Option<Self>, FileError> {
         let file = dir.join(FILE);
         let Some(rule) = settings.release_rules(service).and_then(|rules| rules.signatures.cloned()) else {
-            // Without the file, releases that run from now on are accepted when the setting is enabled again.
+            // Delete the list, so that releases that run in the meantime are accepted if signatures are required again.
             if let Err(error) = fs::remove_file(&file)
                 && error.kind() != ErrorKind::NotFound
             {
@@ -134,7 +134,7 @@ impl Guard {
         if admitted.iter().any(is_match) {
             return Ok(());
         }
-        // If it was admitted with other content, it must stop counting as staged.
+        // If the release was admitted with different content, it must stop counting as staged.
         let mut kept: Vec<_> = admitted.iter().filter(|one| one.release != *release).cloned().collect();
         self.save(&mut admitted, kept.clone())?;
         let people = self.check(release, &content).await?;

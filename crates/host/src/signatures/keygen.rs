@@ -18,7 +18,7 @@ pub(super) const PROGRAM: &str = "ssh-keygen";
 /// Timeout for one run of `ssh-keygen`.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The cause of a fault if a signal ended `ssh-keygen`. That of OpenSSH 8.7 crashes on valid signatures.
+/// `ssh-keygen` was killed by a signal. In OpenSSH 8.7 it crashes on valid signatures.
 #[derive(Debug, thiserror::Error)]
 #[error("it was killed by signal {0}; install OpenSSH 8.8 or later")]
 pub(super) struct Crashed(pub(super) i32);

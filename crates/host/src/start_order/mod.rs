@@ -25,7 +25,8 @@ use tracing::{info, warn};
 
 /// Time between two updates of the remaining wait.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout for asking the keeper what runs. After a timeout the service does not wait, and the host machine asks again.
+/// Timeout for querying the keeper's process state. After a timeout the service does not wait, and the host machine
+/// queries again.
 const OBSERVE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The latest status of each service on this host.

@@ -42,7 +42,7 @@ impl HostStore {
     ) -> Result<Option<Release>, NotARelease> {
         let store: &dyn ReleaseStore = match (self.of(service), nixstore::system_release(source)) {
             (Ok(store), _) => store,
-            // This host may have no Nix. The hosts that stage the path check it.
+            // This host may not have Nix. The store path is validated by the hosts that stage it.
             (Err(_), Some(release)) => return Ok(Some(release)),
             (Err(_), None) => self.lookup.store().await?,
         };

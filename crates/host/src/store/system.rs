@@ -44,7 +44,7 @@ impl SystemStore {
         let (store, system) =
             store.system.as_deref().zip(settings.system.as_ref()).expect("the host has [system]");
         let (service, dir) = (ServiceName::system(), store.state_dir.join(SYSTEM_DIR));
-        // The release on trial may bring stricter rules. It was judged by those of the old system.
+        // The release on trial may bring stricter signature rules, but it has already passed those of the old system.
         let on_trial = ledger.change.iter().flat_map(|change| &change.to);
         let earlier = ledger.history.iter().filter_map(|(release, _)| release.clone());
         let ran: BTreeSet<ReleaseId> =
@@ -147,7 +147,8 @@ impl SystemStore {
         Ok(member.and_then(|member| Some((nixstore::system_release(&member.path)?, member.digest))))
     }
 
-    /// An index does not say whether a member was uploaded, so a failure reports on both the caches and the other hosts.
+    /// Stages an index member from the caches, or else from other hosts. An error has both causes, because the index
+    /// does not say whether the member was uploaded.
     async fn stage_member(&self, member: &Release, progress: &Progress) -> Result<(), Fault> {
         if self.is_staged(&member.id).await? {
             return Ok(());

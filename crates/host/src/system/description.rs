@@ -1,4 +1,4 @@
-//! Asks a new system's agent how it would run, and compares that with the running agent.
+//! Queries a new system's agent for its identity and settings, and compares them with the running agent's.
 
 use std::{
     collections::BTreeSet,
@@ -32,7 +32,7 @@ pub struct Description {
     advertise: SocketAddr,
     state_dir: PathBuf,
     level: u32,
-    /// The formats of the guard's record that the agent can follow.
+    /// The formats of the guard's record that the agent can read.
     trial_formats: Vec<u32>,
     system: Option<(Kind, String)>,
     has_admin: bool,

@@ -85,7 +85,7 @@ impl Driver {
     fn step(&mut self) -> io::Result<Vec<Effect>> {
         let (deps, dir) = (&*self.deps, self.deps.dir());
         let is_changing = self.machine.ledger().change.is_some();
-        // In this order: the guard records its end before it exits, and sets the boot default before that.
+        // The order of these reads matters: the guard sets the boot default, then records the trial's result, then exits.
         let guard_runs = is_changing && guard::is_running(&dir);
         let trial = if is_changing { guard::read_trial(&dir)? } else { None };
         let running = (deps.system.kind == Kind::Nixos).then(guard::nixos::running).flatten();

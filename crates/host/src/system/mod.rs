@@ -33,7 +33,7 @@ const CONFIRMATION_FILE: &str = "confirmation.json";
 pub struct Confirmation {
     /// Whether another machine must reach the host.
     pub needs_witness: bool,
-    /// Logins of which one must work.
+    /// SSH logins, at least one of which must be accepted.
     #[serde(with = "logins")]
     pub ssh: Vec<SshLogin>,
     /// The port of sshd.
@@ -42,7 +42,7 @@ pub struct Confirmation {
     pub host_keys: Vec<String>,
 }
 
-/// `config` does not use serde.
+/// Serializes SSH logins, because the `config` crate does not use serde.
 mod logins {
     use config::SshLogin;
     use serde::{Deserialize, Deserializer, Serializer};

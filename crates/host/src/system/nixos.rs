@@ -35,7 +35,7 @@ pub fn precheck(settings: &Settings, release: &ReleaseId) -> Option<String> {
     check_files(&system.name, Path::new(&guard::nixos::running()?), root).err()
 }
 
-/// Checks that `new` is meant for a host that takes the system `name` and runs `old`.
+/// Checks that `new` is meant for a host whose system name is `name` and that currently runs `old`.
 pub(super) fn check_files(name: &str, old: &Path, new: &Path) -> Result<Manifest, String> {
     let text = fs::read(new.join(MANIFEST)).map_err(|_| {
         format!("it has no {MANIFEST}, so it may be a default configuration; build it with services.deployinator.settings.system")
@@ -80,7 +80,7 @@ pub(super) fn check_boot_space(boot: &Path, old: &Path, new: &Path) -> Result<()
     Ok(())
 }
 
-/// The part of `new` that cannot take effect on a host that has booted `booted`.
+/// The part of `new` that needs a reboot to take effect, given that the host has booted `booted`.
 pub(super) fn reboot_reason(booted: &Path, new: &Path) -> Option<String> {
     let files = ["kernel", "initrd", "kernel-modules", "kernel-params", "init-interface-version"];
     let inhibitors = |system| {

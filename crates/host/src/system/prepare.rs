@@ -30,7 +30,7 @@ fn reboot_reason(system: &str) -> Option<String> {
 }
 
 impl SystemDeps {
-    /// Checks that this host can take `system`. This runs the system's agent, so its signatures must have passed.
+    /// Checks that this host can switch to `system`. This runs that system's agent, so verify its signatures first.
     pub(super) async fn check(&self, system: &str) -> Result<(), String> {
         atomicfile::blocking(guard::check_host)?;
         if self.system.kind == Kind::Script {
@@ -53,7 +53,7 @@ impl SystemDeps {
         Description::of(&self.settings).check_successor(&described?, &self.assignments.borrow())
     }
 
-    /// Returns no plan if a reboot is not needed.
+    /// Runs the checks, and plans the trial. Returns `None` for a conditional reboot that is not needed.
     pub(super) async fn prepare(&self, goal: Goal, ledger: &Ledger) -> Result<Option<Plan>, String> {
         atomicfile::blocking(guard::check_host)?;
         let (method, new, old) = match goal {
@@ -87,7 +87,7 @@ impl SystemDeps {
         if let Some(release) = release {
             self.verify(release).await?;
         }
-        // Only a warning, because a new release is the only way to replace a lost one.
+        // A damaged previous release only causes a warning, because deploying a new release is the only way to replace it.
         if let Some(previous) = ledger.current.as_ref().filter(|_| self.system.kind == Kind::Script)
             && let Err(fault) = self.verify(previous).await
         {
@@ -96,7 +96,7 @@ impl SystemDeps {
         self.store.pin(&self.systems_in_use(ledger).into_iter().chain([system.to_owned()]).collect()).await
     }
 
-    /// Fetches a damaged release again.
+    /// Verifies a release, and fetches it again if it is damaged.
     async fn verify(&self, release: &Release) -> Result<(), Fault> {
         if self.store.verify(release).await.is_ok() {
             return Ok(());
@@ -111,7 +111,8 @@ impl SystemDeps {
                 && guard::nixos::boot_default().is_some_and(|it| reboot_reason(&it).is_some())
     }
 
-    /// A check that fails already would blame every new system, and then reboot the host.
+    /// Runs the confirmation checks on the current system, and saves them. A check that already fails would fail every
+    /// trial, and reboot the host.
     async fn confirm_old_system(&self) -> Result<(), String> {
         let config::System { needs_witness, ssh, ssh_port, .. } = self.system.clone();
         let mut checks = Confirmation { needs_witness, ssh, ssh_port, host_keys: Vec::new() };

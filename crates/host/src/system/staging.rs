@@ -31,7 +31,7 @@ pub(super) struct Staged {
     pub(super) progress: StagingProgress,
 }
 
-/// When each failed release is tried again, and the pause before that.
+/// The next retry time and the current backoff of each failed release.
 type Retries = BTreeMap<ReleaseId, (Timestamp, Duration)>;
 
 impl SystemDeps {

@@ -1,4 +1,4 @@
-//! NixOS systems and indexes. One Nix store plays builder and hosts in turn, and is emptied in between.
+//! NixOS systems and indexes. One Nix store acts as the builder and then as each host, and is emptied in between.
 
 use std::{
     collections::BTreeSet,

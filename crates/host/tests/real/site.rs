@@ -74,7 +74,7 @@ impl Site {
         self.system().stage(release, &Progress::ignored()).await
     }
 
-    /// Signs a statement about `service` with the key of [`signature_rule`], and hands it in for the system.
+    /// Signs a statement about `service` with the key of [`signature_rule`], and submits it as a signature for the system.
     pub(crate) async fn sign(&self, nixery: &Nixery, service: &str, release: &Release) {
         let (id, file) = (release.id.as_str(), nixery.path(service));
         let content = self.stores.content_to_sign(&release.id).await.unwrap();

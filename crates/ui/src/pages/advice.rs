@@ -115,7 +115,7 @@ fn reason(HoldGroup { first, others }: &HoldGroup<'_>) -> Markup {
     }
 }
 
-/// Advice for hosts that should serve and do not, unless a hold already has some.
+/// Advice for hosts that are unexpectedly out of service, unless a hold already gives advice.
 fn host_advice(service: &ServiceStatus) -> Vec<String> {
     if !service.capacity().condition.is_alarming() {
         return Vec::new();

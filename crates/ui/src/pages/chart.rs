@@ -78,7 +78,7 @@ impl Chart {
         }
     }
 
-    /// A row of bars. It expands to the same times in words, for keyboards, touch screens and screen readers.
+    /// A row of bars. It expands to show the same times as text, for keyboards, touch screens and screen readers.
     fn lane(&self, name: &str, lane: &Lane) -> Markup {
         html! {
             summary.lane {
@@ -142,7 +142,7 @@ fn class(activity: Activity) -> &'static str {
     }
 }
 
-/// Round times along the axis, with their labels.
+/// The axis ticks, at round intervals, with their labels.
 fn ticks(length_ms: u64) -> Vec<(u64, String)> {
     const DAY_MS: u64 = 86_400_000;
     let units = [(1_000, "s"), (60_000, "min"), (3_600_000, "h")];

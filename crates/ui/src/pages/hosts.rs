@@ -14,9 +14,9 @@ use super::{
 };
 
 const GROUP_ABOVE: usize = 12;
-/// A group with more hosts becomes one row.
+/// A group with more hosts than this is collapsed into one row.
 const ROWS_PER_GROUP: usize = 5;
-/// In a larger fleet, a meter has a segment for each tone instead of each host.
+/// With more hosts than this, a meter has one segment per tone instead of one per host.
 const MAX_SEGMENTS: usize = 24;
 
 pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {

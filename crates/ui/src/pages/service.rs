@@ -112,7 +112,7 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     }
 }
 
-/// `None` if the previous release may no longer work with the database.
+/// The label of the abort command. `None` if the previous release may no longer work with the database.
 fn abort_label(service: &ServiceStatus, active: &Rollout) -> Option<String> {
     let floor = service.database.as_ref().map_or(0, |it| it.floor);
     let is_below_floor =

@@ -58,7 +58,7 @@ pub(super) fn render(rollout: &Rollout, rollback: Option<&Rollout>, held: Option
     }
 }
 
-/// "2 of 5 hosts".
+/// Formats progress, such as "2 of 5 hosts".
 pub(super) fn progress<'a>(parts: impl Iterator<Item = &'a Part> + Clone) -> String {
     let counted = parts.filter(|part| part.state() != PartState::Dropped);
     let changed = counted.clone().filter(|part| part.state() == PartState::Changed).count();

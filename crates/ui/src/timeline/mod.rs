@@ -114,7 +114,7 @@ impl<'a> Timeline<'a> {
     }
 
     fn advance(&mut self, elapsed_ms: u64, was_staging: bool) {
-        // Each event has the clock of the host that proposed it, so times can go backwards.
+        // Each event is timestamped by the host that proposed it, so times can go backwards.
         let step_ms = elapsed_ms.saturating_sub(self.length_ms + self.omitted_ms);
         if MAX_IDLE_MS < step_ms && !was_staging && !self.hosts.values().any(|lane| lane.is_open) {
             self.omitted_ms += step_ms;
@@ -137,7 +137,7 @@ impl<'a> Timeline<'a> {
             Detail::RolloutMoved(phase) => {
                 if phase.word() == RolloutWord::Staging {
                     self.staging_since_ms = Some(self.length_ms);
-                    // The first event does not name a phase. If staging begins only now, it was queued.
+                    // The first event does not name a phase. If staging begins only now, the rollout was queued until now.
                     if let [first] = &mut self.overall.spans[..]
                         && self.is_complete
                     {

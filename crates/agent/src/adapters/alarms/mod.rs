@@ -87,7 +87,7 @@ fn failed(error: &httpclient::Error) -> String {
     }
 }
 
-/// `fix` applies unless the status means the same for every source.
+/// Describes an unexpected HTTP status. Suggests `fix`, except for redirects and authentication errors.
 fn unexpected(status: StatusCode, fix: &str) -> String {
     let fix = match status.as_u16() {
         300..=399 => "redirects are not followed, so use the final URL",

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{Http, failed, unexpected};
 
-/// The HTTP library takes URLs below 64 KiB.
+/// The HTTP library rejects URLs of 64 KiB or more.
 const URL_LIMIT_BYTES: usize = 65_000;
 const RESPONSE_LIMIT_BYTES: usize = 64 << 10;
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');

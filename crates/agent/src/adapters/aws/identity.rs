@@ -72,7 +72,8 @@ impl CloudIdentity for AwsIdentity {
         let own = self.own_identity(&caller).await?;
         drop(permit);
         let (is_role, name, session) = match caller.principal.clone() {
-            // The hosts' role never counts as a person. Other instances can, such as a bastion or a CI runner.
+            // A caller with the hosts' role never counts as a person. An instance with another role can, such as a
+            // bastion or a CI runner.
             Principal::Role { id, session, .. } if own.has_role(&id) || is_recreated_role(&own, &caller) => {
                 let host = session.parse::<HostId>().map_err(|error| error.to_string())?;
                 caller.check_instance(&host, &own).map_err(|mismatch| mismatch.to_string())?;

@@ -170,7 +170,7 @@ impl Aws {
     }
 }
 
-/// Shortens the two minutes that a target of an NLB drains. Release builds ignore the variable.
+/// A test override for the two-minute drain time of NLB targets. Release builds ignore the environment variable.
 fn nlb_drain_for_tests() -> Option<Duration> {
     let secs = cfg!(debug_assertions).then(|| std::env::var("DEPLOYINATOR_NLB_DRAIN_SECS").ok())??;
     secs.parse().ok().map(Duration::from_secs)

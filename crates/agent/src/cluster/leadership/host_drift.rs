@@ -14,7 +14,7 @@ use tls::{Expiries, Expiry};
 /// The reason why a fleet with older agents gets no notifications.
 pub(crate) const LEVEL_NOTICE: &str = "sends no notifications below fleet level 3: upgrade all agents";
 
-/// A clock that is off by more than this is reported. New proofs fail at five minutes.
+/// A clock that is off by more than this is reported. At five minutes of skew, new identity proofs are rejected.
 const MAX_CLOCK_SKEW_MS: u64 = 120_000;
 
 const MAX_NOTICES: usize = 16;
@@ -79,7 +79,7 @@ impl HostProfiles {
         )
     }
 
-    /// The hosts without TLS, if any other one has it.
+    /// The hosts without TLS. Empty if no host has TLS.
     pub(crate) fn plaintext(&self) -> Vec<String> {
         let any_has_tls = self.0.values().any(|profile| !profile.roles.is_empty());
         self.hosts(|profile| any_has_tls && profile.roles.is_empty())
@@ -153,7 +153,7 @@ impl HostProfiles {
     }
 }
 
-/// Names only the day, so that hosts whose certificates were issued together share one notice.
+/// Formats an expiry notice. It omits the time of day, so that certificates that were issued together share one notice.
 fn expiring(what: &str, expiry: Expiry, remedy: &str) -> String {
     let expires = if expiry.has_passed() { "expired" } else { "expires" };
     format!("its {what} {expires} on {}: {remedy}", expiry.date())

@@ -12,7 +12,7 @@ use super::Link;
 
 /// Mean pause after a call that found no leader.
 pub(super) const MEAN_BACKOFF: Duration = Duration::from_secs(1);
-/// Non-members are tried too, because they may know of new members.
+/// How many non-members to try in each round. They may know of new members.
 const NON_MEMBERS_PER_ROUND: usize = 2;
 
 impl Link {

@@ -131,7 +131,7 @@ impl Link {
         &self.inner.host
     }
 
-    /// Whether an assignment made for this state directory is this host's.
+    /// Whether an assignment for the state directory with this id belongs to this host.
     pub(crate) fn is_mine(&self, state: Option<&str>) -> bool {
         let node = self.inner.node.status().borrow().node.clone();
         state.is_none_or(|state| node_id(&self.inner.host, state).is_ok_and(|theirs| theirs == node))
@@ -239,7 +239,7 @@ impl Link {
         self.inner.deps.peers.named(addresses.filter_map(|address| address.parse().ok()));
     }
 
-    /// Whether this node believes that it leads.
+    /// Whether this node considers itself the leader.
     pub(crate) fn leads(&self) -> bool {
         self.inner.node.status().borrow().role == Role::Leader
     }

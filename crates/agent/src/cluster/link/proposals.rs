@@ -77,7 +77,7 @@ impl Link {
             }
             let before = self.leader();
             let redirect = match self.offer(command, warrant, hint.take(), left.min(CALL_TIMEOUT)).await {
-                // An earlier leader with different roles in its configuration may have accepted it.
+                // An earlier leader with different roles in its configuration may have accepted the command.
                 Ok((_, Reply::Refused(Refusal::NotAllowed(last)))) if taken => {
                     return Err(LinkError::AnswerLost { last });
                 }

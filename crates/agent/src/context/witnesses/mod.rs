@@ -12,7 +12,7 @@ use self::{challenges::Challenges, pacing::Pacing};
 pub(crate) struct Witnesses {
     /// Challenges that agents answer.
     pub(crate) for_agents: Challenges,
-    /// Challenges that a command line answers.
+    /// Challenges that a CLI client answers.
     pub(crate) for_clients: Challenges,
     pub(crate) failed_attempts: AtomicUsize,
     pub(crate) pacing: Pacing,

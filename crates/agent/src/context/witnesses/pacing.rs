@@ -12,10 +12,10 @@ use std::{
 use tokio::time::Instant;
 
 const PENALTY: Duration = Duration::from_secs(5);
-/// Leaves room for one more penalty, and for sshd's rounding to seconds.
+/// The highest accrued penalty at which to connect. Leaves room for one more penalty, and for sshd's rounding to seconds.
 const MAX_ACCRUED: Duration = Duration::from_secs(9);
 
-/// The checks of each host so far.
+/// The history of SSH checks, by host.
 #[derive(Default)]
 pub(crate) struct Pacing(Mutex<HashMap<IpAddr, History>>);
 
@@ -26,7 +26,7 @@ struct History {
 }
 
 impl Pacing {
-    /// The time until the next connection is safe.
+    /// How long to wait so that the next connection does not exceed sshd's penalty limit.
     pub(crate) fn pause(&self, host: IpAddr) -> Duration {
         let ends = self.with(host, |it| it.penalty_ends);
         ends.map_or(Duration::ZERO, |ends| ends.saturating_duration_since(Instant::now() + MAX_ACCRUED))
@@ -40,7 +40,7 @@ impl Pacing {
         }
     }
 
-    /// Selects the login to try. It advances with each rejection, so an attempt continues where the last one stopped.
+    /// The number of rejected logins. It selects the next login to try, so an attempt continues where the last one stopped.
     pub(crate) fn rejections(&self, host: IpAddr) -> usize {
         self.with(host, |it| it.rejections)
     }

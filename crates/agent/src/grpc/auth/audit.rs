@@ -66,13 +66,13 @@ struct Pending {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
     Due,
-    /// The call already has a line. Only a failure gets another.
+    /// The call's audit line is already written. A second one is written only if the call fails.
     Announced,
     Closed,
 }
 
 impl Audit {
-    /// A call that is not `is_audited` gets no line.
+    /// Creates the audit record of a call. Nothing is written unless `is_audited` is set.
     pub(crate) fn new(call: &'static str, subject: Subject, is_audited: bool) -> Self {
         let state = if is_audited { State::Due } else { State::Closed };
         Self(Arc::new(Mutex::new(Pending { call, subject, source: None, run: None, state })))

@@ -56,7 +56,7 @@ pub(crate) enum Presented {
 }
 
 impl Presented {
-    /// Evaluated anew each time, because a certificate can expire while its connection is open.
+    /// The caller's current identity. It is not cached, because a certificate can expire while its connection is open.
     pub(crate) fn principal(&self) -> Principal {
         match self {
             Self::Nothing => Principal::Anyone,

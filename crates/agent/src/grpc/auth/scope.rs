@@ -5,7 +5,7 @@ use model::{
     fleet::{Act, Request},
 };
 
-/// A service that joins a database can raise its floor, so `schema_of` counts too.
+/// The additional services of a push. Includes `schema_of`, because a service that joins a database can raise its schema floor.
 pub(crate) fn of_push<'a>(also: &'a [ServiceName], policy: Option<&'a Policy>) -> Vec<&'a str> {
     let partner = policy.and_then(|policy| policy.schema_of.as_ref());
     also.iter().chain(partner).map(ServiceName::as_str).collect()
@@ -21,8 +21,8 @@ pub(crate) fn of_act(act: &Act) -> Vec<&str> {
     }
 }
 
-/// Records whether the caller is an operator of all the act's services. A deployer's push or abort can need that, depending
-/// on the gates that the fleet has when it applies the act.
+/// Records whether the caller is an operator of all the act's services. A push or abort may require that role,
+/// depending on the gates in effect when the act is applied.
 pub(crate) fn with_rights(act: Act, is_operator_of: impl Fn(&str) -> bool) -> Act {
     let Act::Ask { service, request: Request::Push { .. } | Request::Abort { .. }, .. } = &act else {
         return act;

@@ -39,7 +39,7 @@ pub(crate) fn apply(
     act: &mut Act,
     warrant: Option<&Warrant>,
 ) -> Result<(), Refusal> {
-    // Until then there is no keyring, and some host still uses plaintext.
+    // Skip the check in a fleet that is too old for a keyring: some host there still uses plaintext.
     if !fleet.supports_keyring() {
         return Ok(());
     }
@@ -179,7 +179,7 @@ fn check_unsigned(proposer: &HostId, is_voter: bool, act: &Act) -> Option<Checke
     is_allowed.then(|| Checked { act: act.clone(), identity: format!("host {proposer}"), key: None })
 }
 
-/// The caller's clock may be ahead by as much as it may be behind.
+/// Whether a signature that expires at `ends` is valid now. Tolerates a clock skew of one `LIFETIME` in either direction.
 fn is_timely(ends: WallTime, now: WallTime) -> bool {
     ends.0.checked_sub(now.0).is_some_and(|remaining| u128::from(remaining) <= 2 * LIFETIME.as_millis())
 }

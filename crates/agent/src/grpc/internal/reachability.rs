@@ -13,7 +13,7 @@ use crate::{
     cluster::link::Link, grpc::auth::principal::Principal, membership::handle::AgentHandle, system::witness,
 };
 
-/// Bounds the `ssh` processes that other hosts can cause.
+/// Limits the number of `ssh` processes that other hosts' requests can start.
 const MAX_CONCURRENT_CHECKS: usize = 16;
 
 pub(crate) struct ReachabilityService {
@@ -27,7 +27,7 @@ impl ReachabilityService {
     }
 }
 
-/// An agent without a replica knows only the members, and only members ask it.
+/// Whether `address` is another host of the fleet. An agent without a replica knows only the members, but only members call it.
 fn is_known(link: &Link, host: &HostId, address: SocketAddr) -> bool {
     let is_enrolled =
         link.node().state().borrow().present().any(|(name, it)| name == host && it.address == address);

@@ -67,7 +67,7 @@ struct Batch {
     failing: Option<Failing>,
 }
 
-/// A run of failed deliveries to one leader.
+/// Consecutive failed deliveries to one leader.
 #[derive(Clone, Copy)]
 struct Failing {
     leader: SocketAddr,
@@ -98,7 +98,7 @@ impl Relay {
     pub(crate) fn may_relay(&self, principal: &Principal) -> bool {
         let is_member = || match principal {
             Principal::Host(host) => self.0.link.member_hosts().contains(host),
-            // These may act for any host anyway.
+            // These callers may already act for any host.
             principal => matches!(principal, Principal::Anyone | Principal::Plaintext),
         };
         self.is_large() && is_member()

@@ -131,7 +131,7 @@ impl InternalService {
         )))
     }
 
-    /// The hosts in this host's inventory. Empty for a shared inventory, where listing costs other hosts too.
+    /// The hosts in this host's inventory. Empty for a shared inventory, whose rate limit applies to all hosts together.
     async fn local_inventory(&self) -> Vec<String> {
         let inventory = &self.backend.handle.context().inventory;
         let listed = if inventory.is_shared() { None } else { inventory.list().await.ok() };

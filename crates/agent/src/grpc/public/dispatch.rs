@@ -104,7 +104,7 @@ impl<M> Incoming<M> {
         }
     }
 
-    /// Checks the caller's role for the further services of a request.
+    /// Checks the caller's role for the additional services that a request names.
     pub(crate) fn check_scope(&self, services: &[&str]) -> Result<(), Status> {
         services.iter().try_for_each(|service| check_role(self, Some(service)))
     }
@@ -114,7 +114,7 @@ impl<M> Incoming<M> {
         matches!(&self.principal, Principal::Person(person) if !person.services.is_empty())
     }
 
-    /// Checks the reason, and adds the authenticated caller for the record.
+    /// Validates the operator's reason, and attaches the authenticated caller for the event log.
     pub(crate) fn by(&self, by: Operator) -> Result<Operator, Status> {
         self.check_reason(&by.reason)?;
         Ok(Operator { caller: Some(Box::new(self.caller.clone())), ..by })

@@ -119,7 +119,7 @@ async fn simulate(
     let snapshot = fleet.clone();
     let simulated = tokio::task::spawn_blocking(move || {
         let Push { service, policy, options, .. } = &push;
-        // The leader has read only the windows of stored policies.
+        // The leader has readings only for the windows of stored policies, so add those of the pushed policy.
         for window in policy.iter().flat_map(|it| &it.gates).filter_map(|gate| gate.window.as_ref()) {
             sightings.record_window(window, sight_window(window), now);
         }

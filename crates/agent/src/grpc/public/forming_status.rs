@@ -172,7 +172,7 @@ async fn connect(from: Option<IpAddr>, to: SocketAddr) -> io::Result<TcpStream> 
     socket.connect(to).await
 }
 
-/// `theirs` is the host's inventory. It is empty for a shared inventory, where listing costs other hosts too.
+/// Classifies a host's response. `theirs` is the host's inventory; it is empty if the inventory is shared and rate-limited.
 fn classify(host: &HostId, answer: &Answer, theirs: &BTreeSet<String>, ours: &BTreeSet<String>) -> Finding {
     if answer.from.host != *host {
         return Finding::Failed(format!("is {}: correct the inventory", answer.from.host));

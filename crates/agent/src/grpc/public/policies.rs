@@ -15,7 +15,8 @@ impl Dispatcher {
         policy: &Policy,
         rights: Rights,
     ) -> Result<(), Status> {
-        // CI sends the stored policy with each push. If that has stopped working, its gate holds the rollout and says why.
+        // CI resends the stored policy with each push, so accept it even if a gate no longer works. That gate holds
+        // the rollout and says why.
         if let Err(problem) = gates::check_policy(policy, &self.context().configuration.settings())
             && self.stored_policy(service).await?.as_ref() != Some(policy)
         {
@@ -54,7 +55,8 @@ impl Dispatcher {
     }
 }
 
-/// The keys in use that clients before 0.3.0 cannot send. `schema_of` is not listed, because omitting it separates no database.
+/// The policy's keys that clients before 0.3.0 cannot send. `schema_of` is not listed, because omitting it does not
+/// detach a service from its database.
 fn newer_keys(policy: &Policy) -> Vec<&'static str> {
     let keys = [
         (!policy.gates.is_empty(), "gates"),

@@ -133,8 +133,8 @@ impl Dispatcher {
     }
 }
 
-/// Unless hosts pass it on, a joined rollout keeps fetching the release from its original source. Reports that to a caller who pushes an archive
-/// because a host cannot fetch from there.
+/// Fails if a pushed archive joins a rollout whose own source a host cannot fetch. Unless hosts share the archive, the
+/// rollout keeps using its original source, so the push would not help.
 pub(crate) fn check_joined(
     membership: &Membership,
     service: &ServiceName,

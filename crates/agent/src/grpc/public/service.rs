@@ -25,7 +25,7 @@ use crate::{
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// A cluster that has just formed raises its fleet level once its voters have enrolled.
+/// How long to wait for the fleet level to rise. A new cluster raises it once its voters have enrolled.
 const LEVEL_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
 
 impl Dispatcher {
@@ -76,7 +76,7 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// A host without TLS would be cut off, and an agent of the first release could not read the entry.
+    /// Refuses to require TLS if that would cut off a host without TLS, or if an agent is too old to read the log entry.
     async fn check_all_have_tls(&self, required: bool) -> Result<(), Status> {
         if required {
             let cluster =
@@ -132,7 +132,7 @@ impl Dispatcher {
         let release = self.resolve_release(&incoming, &push).await?;
         let (membership, mut unshared) = (self.membership()?, Vec::new());
         for service in push.services() {
-            // A push by id has fetched nothing.
+            // A push by release id has fetched no archive to share.
             if push.source != release.source
                 || !membership.distribution.share_archive(service, &release).await
             {

@@ -24,7 +24,7 @@ use crate::distribution::{
 
 /// How long to look for a leader if the push can do without an upload. The push itself then looks for longer.
 const QUICK_LEADER_TIMEOUT: Duration = Duration::from_millis(700);
-/// A host must hash its directory to answer.
+/// The timeout for asking hosts whether they have the source. It is long, because each must hash the directory.
 const SOURCE_SURVEY_TIMEOUT: Duration = Duration::from_secs(50);
 const COPY_SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_SEED_ATTEMPTS: usize = 3;
@@ -153,7 +153,7 @@ impl Dispatcher {
     }
 }
 
-/// Whether the other hosts have the source too. An unreachable one is assumed to be like those that answer.
+/// Whether the other hosts have the source too. Unreachable hosts are assumed to match those that respond.
 fn have_source(others: &[v1::HostCopy]) -> bool {
     let mut answers = others.iter().filter(|host| host.error.is_empty()).peekable();
     others.is_empty() || (answers.peek().is_some() && answers.all(|host| host.present))

@@ -1,4 +1,4 @@
-//! Lets a command line be the witness of a fleet's only host.
+//! Lets a CLI client act as the witness of a fleet's only host.
 
 use std::{net::SocketAddr, time::Duration};
 

@@ -19,7 +19,7 @@ use crate::{cluster::link::Link, context::Context};
 
 /// Minimum time between two scans of the fleet.
 const MIN_SCAN_INTERVAL: Duration = Duration::from_millis(200);
-/// A reading expires after this many polls that each reach their time limit.
+/// A reading stays valid for as long as this many polls would take if each timed out.
 const VALID_POLLS: u32 = 3;
 
 /// Aborts the task when dropped, which also kills any alarm program that is running.
@@ -62,7 +62,8 @@ pub(crate) async fn run(context: &Arc<Context>, link: &Link) {
     }
 }
 
-/// A reading runs to its end even if the query changes, or a slow source would never be read during a fast wave.
+/// Polls one alarm. A changed query does not cancel a read in progress, or a slow source would never be read during a
+/// fast wave.
 async fn poll(context: Arc<Context>, link: Link, queries: watch::Receiver<AlarmQuery>) {
     let mut logged: Option<AlarmReading> = None;
     loop {

@@ -1,4 +1,4 @@
-//! Feeds the planner with readings of time windows and alarms. The planner decides what follows from them.
+//! Supplies the planner with readings of time windows and alarms. The planner makes all decisions.
 
 pub(super) mod alarms;
 

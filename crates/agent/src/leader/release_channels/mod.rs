@@ -122,8 +122,8 @@ async fn wait_for_hosts(state: &mut watch::Receiver<Arc<Fleet>>, expected: usize
     let _ = timeout(ENROLMENT_TIMEOUT, state.wait_for(is_ready)).await;
 }
 
-/// Whether a single non-member declares `url` and must not be trusted with it. It must not choose what other hosts run,
-/// or make the leader read the leader's own files and ports.
+/// Whether `url` must be ignored because only one non-member declares it. Such a host must not choose the release of
+/// other hosts, or make the leader read its local files and ports.
 fn is_untrusted(fleet: &Fleet, service: &ServiceName, url: &str, members: &[HostId]) -> bool {
     let mut hosts =
         fleet.declaring(service).filter(|(_, here)| here.declaration.channel.as_deref() == Some(url));

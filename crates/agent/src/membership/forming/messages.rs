@@ -22,7 +22,8 @@ use tracing::warn;
 use super::Driver;
 use crate::cluster::link::VERSION;
 
-/// Timeout of one question. A host that many ask at once is slow; the connection to a dead host fails sooner.
+/// Timeout of one question. It is long, because a host responds slowly if many ask at once. Connecting to a dead host
+/// fails sooner.
 const QUESTION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A serialized question. It is cached because, with a roster of hundreds of hosts, serializing takes longer than

@@ -93,7 +93,7 @@ pub(crate) struct Driver {
     last_question: Option<EncodedQuestion>,
     /// The inventory's last list.
     listed: Vec<Listed>,
-    /// The inventory's last logged error, until it lists again.
+    /// The inventory's last logged error. Cleared when listing succeeds.
     list_error: Option<String>,
     /// The last logged refusal of each host.
     refusals: Arc<Mutex<BTreeMap<HostId, String>>>,

@@ -140,7 +140,7 @@ mod tests {
         // Here, most of the nodes answer, but they are not a majority of the second set.
         let apart = ["a b c", "c d e"];
         assert_eq!(elected(&[holds("a", 5, &apart), holds("b", 5, &apart), holds("d", 5, &apart)]), None);
-        // A change that only one node has does not bind the nodes that have not seen it.
+        // A membership change that only one node has logged does not apply to the other nodes.
         let begun = ["a b c", "a d e"];
         let rest = [holds("a", 6, &begun), holds("b", 5, &three), holds("c", 5, &three)];
         assert_eq!(elected(&rest).as_deref(), Some("b"));

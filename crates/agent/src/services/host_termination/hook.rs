@@ -93,7 +93,7 @@ async fn delay_termination(
                 return;
             }
             Ok(true) => hook.heartbeat_interval(),
-            // The group drains its own registrations before it waits on the hook, so retry until it does.
+            // The group drains its own registrations before it activates the hook, so retry until the hook is active.
             Ok(false) => RETRY_DELAY.min(hook.heartbeat_interval()),
             Err(fault) => {
                 last_warning.warn_if_new(&fault);

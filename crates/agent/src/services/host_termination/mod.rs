@@ -138,7 +138,8 @@ impl NoticeWatcher {
         }
     }
 
-    /// Makes sure that every service drains, leaving that to the fleet while `is_asked`. Returns the remaining step of each.
+    /// Drains every service, and returns the remaining step of each. While `is_asked` is set, the host waits for the
+    /// fleet to drain it instead of deregistering itself.
     async fn drain_all(&self, is_asked: bool) -> Vec<Remaining> {
         let known = self.assigned.borrow().clone();
         let drainables = self.drainables();
@@ -165,7 +166,7 @@ impl Drainable {
 
     async fn drain(&self, is_asked: bool) -> Remaining {
         let Some(seen) = self.seen.borrow().clone() else { return Remaining::Wait };
-        // The old release would keep serving until the new one has joined, which is not allowed now.
+        // The old release would keep serving until the new one has joined the balancer, but a terminating host may not join.
         let old_is_serving = seen.health.other.is_some_and(|other| other.step == Retirement::Serving);
         let phase = if old_is_serving { PhaseKind::Steady } else { seen.phase };
         let leaving = termination::TerminatingService {

@@ -222,7 +222,7 @@ impl Readers {
     }
 
     fn hold(&mut self, log_key: &LogKey, of: Attempt, lines: Vec<Line>) {
-        // Each side counts its own attempts, so only grants put them in order.
+        // Each side numbers its own attempts, so only the grants' fences order attempts across sides.
         let has_sides = self.instances.contains(&LogKey::BESIDE);
         let age = if has_sides { (Some(of.fence), 0) } else { (None, of.number) };
         let batch = LogLines {
@@ -239,7 +239,7 @@ impl Readers {
         self.held.insert(log_key.clone(), (age, batch));
     }
 
-    /// Takes the oldest held line, and those after it in its batch that no other batch precedes.
+    /// Removes and returns the oldest held line, with the following lines of its batch up to the first line of any other batch.
     fn take_oldest(&mut self) -> Option<LogLines> {
         let order = |(age, batch): &(Age, LogLines)| (first_time(batch), *age);
         let log_key = self.held.iter().min_by_key(|(_, held)| order(held))?.0.clone();

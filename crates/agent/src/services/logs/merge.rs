@@ -120,7 +120,7 @@ impl Merge {
     }
 }
 
-/// The time by which a batch is merged. Lines without one come first.
+/// The timestamp by which a batch is ordered. Lines without a timestamp come first.
 pub(super) fn first_time(batch: &LogLines) -> u64 {
     batch.lines.first().and_then(|line| line.at_ms).unwrap_or(0)
 }

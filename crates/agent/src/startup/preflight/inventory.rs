@@ -15,7 +15,7 @@ pub(super) fn static_warning(settings: &Settings) -> Option<String> {
 pub(crate) async fn program_warnings(settings: &Settings) -> Vec<String> {
     let Inventory::Program { program, poll, port } = &settings.inventory else { return Vec::new() };
     let inventory = adapters::program_inventory(settings, program, *poll, *port);
-    // The notice describes a failure.
+    // Ignore a listing error here; the inventory's notice reports it.
     let all = ports::inventory::present(&inventory.list().await.unwrap_or_default()).count();
     let notice = inventory.notice().map(|notice| format!("this host {notice}"));
     notice

@@ -26,7 +26,7 @@ use crate::{
 };
 
 const WITNESSES_PER_ATTEMPT: usize = 3;
-/// The time that one witness has before the next is asked too.
+/// How long to wait for one witness before also asking the next.
 const STAGGER: Duration = Duration::from_millis(700);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const KNOCK_TIMEOUT: Duration = Duration::from_secs(3);
@@ -84,7 +84,8 @@ pub(crate) fn peers(link: &Link) -> Vec<SocketAddr> {
     others.iter().map(|other| other.address).collect()
 }
 
-/// Returns the first pass. A failed check explains more than an unreachable witness, so it is preferred as the error.
+/// Asks the witnesses, and returns the first successful result. If all fail, reports a failed check in preference to an
+/// unreachable witness.
 async fn ask(
     context: &Context,
     peers: &[SocketAddr],
@@ -130,7 +131,7 @@ pub(crate) async fn examine(
     ssh::check(&context.witnesses.pacing, address.ip(), request).await
 }
 
-/// Always opens a new connection, because a firewall lets established ones pass.
+/// Always opens a new connection, because a firewall may block new connections while allowing established ones.
 fn connect(context: &Context, address: SocketAddr, host: Option<HostId>) -> ReachabilityClient<Channel> {
     ReachabilityClient::new(
         context.connections.connect(address, host, |it| it.connect_timeout(CONNECT_TIMEOUT)),

@@ -1,4 +1,4 @@
-//! Reads the settings of this host's sshd that take effect only after a key was accepted, so that a witness cannot see them.
+//! Reads the settings of this host's sshd that apply only after a key is accepted. A witness cannot detect these.
 
 use std::{collections::BTreeMap, net::SocketAddr, process::Stdio, time::Duration};
 

@@ -89,7 +89,7 @@ fn effect_on_system(status: &StatusResponse, host: &HostId) -> Option<&'static s
     }
 }
 
-/// Removing the only host that has passed its trial also halts a system rollout.
+/// Whether the system rollout has halted since `before`. Removing the only host that has passed its trial causes that.
 async fn has_system_halted(context: &Context, before: &StatusResponse) -> bool {
     let phase = |system: Option<&ServiceStatus>| Some(system?.active.as_ref()?.phase_word());
     phase(before.system.as_ref()) == Some(RolloutWord::Rolling)

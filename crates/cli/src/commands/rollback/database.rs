@@ -13,7 +13,7 @@ pub(super) fn check(view: ServiceView, plan: &Plan) -> Result<(), Failure> {
     let (Some(now), Some(target)) = (view.now, plan.target()) else { return Ok(()) };
     match plan {
         Plan::Start(_) => check_floor(view, now, target).and_then(|()| check_no_downtime(now, target)),
-        // An abort starts the previous release only if hosts have left it.
+        // An abort starts the previous release only if some hosts have stopped running it.
         Plan::Abort(active) if 0 < active.waves || active.downtime.is_some_and(|it| it.stopped) => {
             check_floor(view, now, target)
         }

@@ -10,7 +10,7 @@ impl<'a> ServiceView<'a> {
         let is_staging = rollout.phase_word() == RolloutWord::Staging;
         // Only the gates of another service keep a staged rollout waiting for that service.
         let is_partner = |hold: &Hold| is_staging && hold.name == "other_service";
-        // There is no such hold yet while hosts fetch the release, or after a change of leader.
+        // Check the gates too: a closed gate has no hold yet while hosts fetch the release, or just after a leader change.
         let will_hold = |gate: &GateStatus| {
             matches!(gate.at(), GatePoint::Start | GatePoint::Unspecified)
                 && matches!(gate.state(), GateState::Closed | GateState::Firing)

@@ -110,7 +110,7 @@ impl<'a> ServiceView<'a> {
                         );
                         refuse(why, format!("see why: `deployinator status {service}`"))
                     }
-                    // Do not join it: a gate can hold it for days, whereas a rollback ignores gates.
+                    // Do not join the active rollout: a gate can hold it for days, whereas a rollback ignores gates.
                     None if self.is_held_at_gate(active) => {
                         let why = format!(
                             "{} would replace {}, but is held at a gate",

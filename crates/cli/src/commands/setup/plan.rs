@@ -205,7 +205,8 @@ impl Planner<'_> {
         Ok(())
     }
 
-    /// A member keeps its value while that is a majority, because a change needs a restart of its agent.
+    /// The host's `bootstrap_expect`. A member keeps its current value while that is a majority of `hosts`, because
+    /// changing it requires an agent restart.
     fn bootstrap_expect(&self, host: &Host, hosts: usize) -> usize {
         let is_member = self.members.map_or(self.record.formed, |_| self.is_member(host));
         let current = configured_expect(&host.facts.files);

@@ -83,7 +83,7 @@ impl Ssh {
         command
     }
 
-    /// The DNS name or address behind an alias.
+    /// Resolves an SSH alias to its DNS name or address.
     pub(super) fn hostname(&self, host: &Destination) -> Option<String> {
         let output = self.command().args(["-G", "--", &host.to_string()]).output().ok()?;
         let settings = String::from_utf8_lossy(&output.stdout);
@@ -114,7 +114,8 @@ impl Ssh {
     }
 }
 
-/// Reads the script from standard input. It is one line in single quotes, so that any login shell accepts it.
+/// The remote command, which reads the script from standard input. It is one single-quoted line, so that any login
+/// shell accepts it.
 fn login_command(script_bytes: usize) -> String {
     let load = format!(r#"eval \"\$(dd bs=1 count={script_bytes} 2>/dev/null)\""#);
     format!(
@@ -126,7 +127,7 @@ fn exchange(mut command: Command, script: &str, requests: &Requests<'_>) -> io::
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
     let input = child.stdin.take().expect("standard input is piped");
     thread::scope(|scope| {
-        // A write fails if the other end has exited, and its output then has the cause.
+        // Ignore write errors: they mean that `ssh` has exited, and its output then gives the cause.
         scope.spawn(|| drop(send(input, script, requests)));
         child.wait_with_output()
     })

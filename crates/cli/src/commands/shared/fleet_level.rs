@@ -40,7 +40,7 @@ fn first_used<const N: usize>(features: [(bool, &'static str); N]) -> Option<&'s
     features.into_iter().find_map(|(is_used, name)| is_used.then_some(name))
 }
 
-/// An invalid file counts, because only a new agent would refuse it.
+/// Whether the release has a non-default manifest. An invalid one counts too, because only a new agent would refuse it.
 fn has_manifest(root: &Path) -> bool {
     let nix_store = root.parent().filter(|_| is_store_path(root));
     root.join(manifest::FILE).symlink_metadata().is_ok()

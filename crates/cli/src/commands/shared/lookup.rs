@@ -54,12 +54,12 @@ pub(crate) fn invalid_id(error: &InvalidId) -> Failure {
     )
 }
 
-/// Whether `typed` is a prefix of the release's id, or of the short form that `status` prints.
+/// Whether the user's input is a prefix of the release's id, or of the short form that `status` prints.
 pub(crate) fn matches_prefix(release: &str, typed: &str) -> bool {
     release.starts_with(typed) || short(release).starts_with(typed)
 }
 
-/// Resolves `typed` to exactly one of the `known` release ids.
+/// Resolves the user's input to exactly one of the `known` release ids.
 pub(crate) fn release<'a>(
     known: impl Iterator<Item = &'a String>,
     typed: &str,

@@ -58,7 +58,7 @@ pub(crate) async fn attach(
     let _raw = has_terminal.then(RawMode::enter).transpose().map_err(failed("set up the terminal"))?;
     let (done, read) = oneshot::channel();
     let sender = input.clone();
-    // Not a blocking task: the runtime would wait for its read before exiting.
+    // Use a plain thread: with a blocking task, the runtime would wait for the stdin read before exiting.
     std::thread::spawn(move || done.send(send_input(&sender)));
     tokio::select! {
         status = printing => status,

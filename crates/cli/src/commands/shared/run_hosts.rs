@@ -23,7 +23,7 @@ impl Hosts {
         Ok(Self { client: client.clone(), service: service.clone(), connected, all: None })
     }
 
-    /// Fetched only when needed, so that the connected host works without a quorum.
+    /// The service's hosts. They are fetched lazily, so that commands for the connected host work without a quorum.
     pub(crate) async fn all(&mut self) -> Result<&[HostStatus], Failure> {
         if self.all.is_none() {
             self.all = into_service(self.client.status(Some(&self.service)).await?, &self.service)
@@ -32,7 +32,8 @@ impl Hosts {
         Ok(self.all.as_deref().unwrap_or_default())
     }
 
-    /// Prefers the connected host. Excluded and drained hosts come last, because their release may be outdated.
+    /// Chooses a host, preferring the connected one. Excluded and drained hosts come last, because their release may be
+    /// outdated.
     pub(crate) async fn choose(&mut self) -> Result<String, Failure> {
         let connected = self.connected.0.clone();
         let best = self.all().await?.iter().min_by_key(|it| {

@@ -17,7 +17,7 @@ const HEAD_BYTES: u64 = 1024;
 /// Maximum number of scripts to list in the warning.
 const MAX_LISTED_SCRIPTS: usize = 5;
 
-/// Only warns, because most such scripts are never run.
+/// Warns about scripts that would run code from outside the release. This is not an error, because most are never run.
 pub(crate) fn warn(root: &Path) {
     if let Some(text) = warning(root) {
         render::warn(&text);

@@ -45,8 +45,8 @@ pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<String, F
     found.into_os_string().into_string().map_err(|_| failed("the path is not valid UTF-8".into()))
 }
 
-/// Makes a path absolute and resolves symlinks, because agents share neither with this process. Stops at a store path,
-/// which need not exist locally.
+/// Makes a path absolute and resolves symlinks, because agents do not share this process's working directory or
+/// symlinks. Stops at a store path, which need not exist locally.
 pub(crate) fn absolute(argument: &Path) -> Result<PathBuf, String> {
     let mut path = argument.to_owned();
     for _ in 0..MAX_SYMLINKS {

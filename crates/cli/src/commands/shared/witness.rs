@@ -23,7 +23,7 @@ pub(crate) async fn check(context: &Context, service: &ServiceName, is_witness: 
         let text = format!("--witness applies only to the system, and {service} is a service");
         return Err(Failure::new(Exit::Usage, text, Some("use --wait instead")));
     }
-    // Finds an agent that answers, because a witness calls only the preferred one.
+    // This call makes a responding agent the client's preferred one. The witness calls only that agent.
     context.client.status(Some(service)).await?;
     context.client.witness(WitnessRequest::default()).await?;
     Ok(())

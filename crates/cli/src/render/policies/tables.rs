@@ -11,7 +11,7 @@ use model::output;
 struct Table<'a> {
     kind: &'static str,
     name: &'a str,
-    /// All keys of its kind, each with its TOML value if it is set.
+    /// All keys of this kind of table, each with its TOML value if it is set.
     keys: Vec<(&'static str, Option<String>)>,
 }
 

@@ -28,7 +28,7 @@ fn clear_timers(service: &mut ServiceStatus) {
         (hold.lasted_ms, hold.ends_in_ms) = (0, hold.ends_in_ms.and(Some(0)));
     }
     if let Some(contract) = service.database.as_mut().and_then(|database| database.contract.as_mut()) {
-        // Becoming due is a change.
+        // Ignore the countdown, but keep whether the contract is due.
         contract.due_in_ms = contract.due_in_ms.map(|left| left.min(1));
     }
     for host in &mut service.hosts {
@@ -51,7 +51,7 @@ fn without_durations(text: &str) -> String {
     text.split(' ').filter(|word| !is_duration(word)).collect::<Vec<_>>().join(" ")
 }
 
-/// Empty if nothing has changed.
+/// Renders the changes between two statuses. Empty if there are none.
 pub(super) fn between(before: &StatusResponse, current: &StatusResponse, options: RenderOptions) -> String {
     if before.stale && !current.stale {
         return status::status(current, options);
@@ -100,7 +100,7 @@ impl Versions<'_> {
         }
     }
 
-    /// The new lines of one part of a service.
+    /// Renders one section of a service's status, and returns the lines that are new.
     fn part(&self, render: fn(&ServiceStatus, RenderOptions, &mut String)) -> String {
         let rendered = |service| {
             let mut text = String::new();

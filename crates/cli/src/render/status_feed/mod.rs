@@ -64,7 +64,8 @@ impl<'a> StatusFeed<'a> {
         self.is_unavailable = true;
     }
 
-    /// Also polls stdout: an idle fleet causes no writes, so the exit of `| grep -m1` would go unnoticed.
+    /// Whether stdout is still open. Polls it, because an idle fleet causes no writes that would detect the exit of `|
+    /// grep -m1`.
     pub(crate) fn has_reader(&self) -> bool {
         let stdout = std::io::stdout();
         let mut watched = [PollFd::new(&stdout, PollFlags::empty())];

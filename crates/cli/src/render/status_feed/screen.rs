@@ -1,6 +1,7 @@
 //! Fits a status to the terminal, and draws it from the top left corner.
 //!
-//! Absolute positions survive a resize or a stray key. No terminal mode is set, so no signal can leave one behind.
+//! Absolute cursor positions stay correct after a resize or a stray key. No terminal mode is set, so none needs
+//! restoring after a signal.
 
 use api::{
     v1::{Availability, StatusResponse},
@@ -102,7 +103,8 @@ fn split(text: &str, width: usize) -> Vec<String> {
     lay_out(text, Some(width), 4).lines().map(str::to_owned).collect()
 }
 
-/// The terminal wraps a long command by itself, so that it can still be copied.
+/// The number of terminal rows that a line occupies. Long commands are left for the terminal to wrap, so that they can
+/// be copied.
 fn rows(line: &str, width: usize) -> usize {
     columns(line).div_ceil(width).max(1)
 }

@@ -44,7 +44,7 @@ impl World {
                 Event::StagedRead { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::Stage { ticket, release, preflight } => {
-                // No host is disturbed while any host could not be drained or admitted again (P9).
+                // Check the balancer now, so that no host is changed unless every host can be drained and readmitted (P9).
                 let usable = if preflight { self.check_balancer().await } else { Ok(()) };
                 let result = match usable {
                     Ok(()) => self.stage(&release).await,
@@ -170,7 +170,7 @@ impl World {
         prober.probe(spec, self.address).await.map_err(|failure| convert::miss(failure, &self.mask()))
     }
 
-    /// The check responder sees only whether a port is open.
+    /// Sends each instance's readiness to the check responder, which cannot see `READY=1` notifications itself.
     async fn report_readiness(&self, seen: &Observation) {
         let Some(responder) = &self.responder else { return };
         let probe_reports = self.prober.as_ref().is_some_and(|(_, spec)| crate::responder::is_reported(spec));

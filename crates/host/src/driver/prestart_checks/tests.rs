@@ -85,7 +85,7 @@ async fn a_listener_that_appears_with_the_start_belongs_to_the_service() {
 async fn an_answer_does_not_count_while_it_may_be_that_of_another_program() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let world = world(listener.local_addr().unwrap()).await;
-    // As after the service's port was changed to one that is taken.
+    // Simulate a change of the service's port to one that is in use.
     world.site.lock().untried = vec![world.address];
     assert_eq!(start(&world).await, Ok(()), "a rollback is attempted regardless of the checks");
     let Err(ProbeError::NotRun(why)) = world.check_responder() else { panic!("its answer counts") };

@@ -114,7 +114,7 @@ impl<S: Supervisor> Supervisors<S> {
     }
 }
 
-/// The fence under which to start all `present` instances. Fails while something else runs.
+/// The fence under which to start all `present` instances. Fails if the launch is stale, or conflicts with a running instance.
 fn plan(all: &[Observation], present: usize, launch: &Launch) -> Result<Fence, SupervisorError> {
     let newest = all.iter().filter_map(|one| one.fence).max();
     if let Some(newest) = newest.filter(|newest| launch.fence < *newest) {
@@ -192,7 +192,7 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
             if self.selected.contains(number) { keeper.stop(fence, grace) } else { keeper.observe() }
         });
         let seen = self.all(asked, join_all(stopped).await)?;
-        // The other instances were observed before the grace period.
+        // For a partial stop, observe again: the other instances were last observed before the grace period.
         if self.selected.is_all() { Ok(self.combined(&seen)) } else { self.observe().await }
     }
 

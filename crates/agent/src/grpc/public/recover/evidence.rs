@@ -41,7 +41,7 @@ pub(super) async fn survey_agents(
             SurveyResponse::Holds { address, holds } => {
                 responses.insert(address, holds);
             }
-            // That cluster is checked separately.
+            // This agent's own cluster is checked separately.
             SurveyResponse::Succeeded(successor) if is_own(&successor, own.as_ref()) => {}
             SurveyResponse::Succeeded(Successor { succession, .. }) => {
                 let text =

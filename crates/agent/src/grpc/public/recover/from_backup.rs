@@ -69,8 +69,8 @@ pub(super) async fn from_backup(
     let responses: BTreeMap<SocketAddr, HoldsResponse> =
         responses.into_iter().chain(other.iter().flat_map(|other| other.responses.clone())).collect();
     let mut voters = voters(context, &backup, &responses)?;
-    // A cluster that is closed first needs its own majority to commit that. Any other cluster may have a majority that
-    // is unreachable from here, possibly of voters that the backup does not list.
+    // Closing a cluster needs a commit by its majority, so no further check is needed. A cluster that is not closed
+    // may have a majority that is unreachable from here, possibly of voters that the backup does not list.
     if let Some(membership) = membership.as_deref().filter(|_| !closes) {
         let unreachable = unreachable_voters(context, membership, &backup, &responses).await?;
         voters.extend(unreachable.into_iter().map(|row| (false, row)));
@@ -123,7 +123,7 @@ struct OtherCluster {
     cluster: ClusterId,
     /// No reachable agent has any of its log. The operator must name the unreachable ones.
     is_lost: bool,
-    /// The survey responses of the agents in it.
+    /// The survey responses of that cluster's agents.
     responses: BTreeMap<SocketAddr, HoldsResponse>,
 }
 

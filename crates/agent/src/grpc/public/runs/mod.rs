@@ -25,7 +25,8 @@ const MAX_NAME_BYTES: usize = 256;
 
 type Input = Streaming<v1::RunRequest>;
 
-/// Reads the first message, which names the service to authorise. An unusable one becomes an empty one, so that its refusal is audited.
+/// Reads the first message, which names the service to authorise. An invalid message is replaced with an empty one, so
+/// that its refusal is audited.
 pub(super) async fn split_start(request: Request<Input>) -> (Request<v1::RunStart>, Input) {
     let (metadata, extensions, mut input) = request.into_parts();
     let is_bounded =
@@ -135,7 +136,8 @@ fn allowed_service(dispatcher: &Dispatcher, service: &ServiceName) -> Result<Run
             Some("choose another host with --host"),
         ));
     };
-    // Either can be the newer one: a reload waits for a change to end, and a start reads the files without a reload.
+    // Check both the reloaded and the running settings, as either can be newer: a reload waits for a change to end,
+    // and a start reads the files without a reload.
     let Some(forbidding) = [reloaded, &running.table.settings].into_iter().find(|it| !it.allows_run()) else {
         return Ok(running);
     };
@@ -156,7 +158,7 @@ fn runs_of(
     supervisor::runs::list(&dir).map_err(|error| unreadable(&error))
 }
 
-/// Searches the list, so that a caller's id never becomes a path.
+/// Finds a run by searching the list of runs, so that a caller's id is never used as a path.
 fn find(dispatcher: &Dispatcher, service: &ServiceName, id: &str) -> Result<Run, Status> {
     let found = runs_of(dispatcher, service)?.into_iter().map(|(run, _)| run).find(|run| run.id() == id);
     let next = format!("check the id: `deployinator runs list --service {service}`");

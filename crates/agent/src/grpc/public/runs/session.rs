@@ -47,11 +47,12 @@ impl Session {
         Box::pin(ReceiverStream::new(responses))
     }
 
-    /// Serves a new command. Cancelling this closes an attached command's output, and its keeper then stops it.
+    /// Streams a new command's I/O. Cancelling the future closes an attached command's output, which makes its keeper
+    /// stop the command.
     pub(super) async fn attend(self, attachment: Option<Attachment>, requests: Input) -> io::Result<()> {
         self.send_status(self.run.status()?).await?;
         let Some(Attachment { input, output, errors }) = attachment else { return Ok(()) };
-        // An error there only means that the command or its caller has gone.
+        // Input errors are ignored: they only mean that the command has exited or the caller has disconnected.
         let _input = AbortOnDropHandle::new(tokio::spawn(copy_input(self.run.clone(), requests, input)));
         tokio::try_join!(self.copy(Some(&output), Item::Output), self.copy(errors.as_ref(), Item::Errors))?;
         self.send_status(exited(&self.run).await?).await
@@ -102,7 +103,7 @@ async fn copy_input(run: Run, mut requests: Input, input: Stream) -> io::Result<
     loop {
         match requests.message().await.map(|request| request.map(|it| it.item)) {
             Ok(Some(Some(run_request::Item::Input(bytes)))) => input.write(&bytes).await?,
-            // A pipe has no size.
+            // Ignore the error: resizing fails if the input is a pipe.
             Ok(Some(Some(run_request::Item::Resize(size)))) => drop(input.resize(window(size))),
             Ok(Some(Some(run_request::Item::EndOfInput(true)))) => return run.confirm_end_of_input(),
             Ok(Some(_)) => (),

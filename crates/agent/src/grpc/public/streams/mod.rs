@@ -245,8 +245,8 @@ async fn find_rollout(
     let _ =
         tokio::time::timeout(CATCH_UP_TIMEOUT, state.wait_for(|fleet| required <= fleet.revision.0)).await;
     let fleet = state.borrow().clone();
-    // A lagging replica would deny a rollout that it has not seen, or report an earlier one's outcome. Without a
-    // leader, its last rollout is the best available.
+    // A lagging replica would report a new rollout as missing, or return an earlier one's outcome. Without a leader,
+    // the replica's last rollout is the best available.
     let misleads = id.map_or(has_leader, |id| has_leader || fleet.revision.0 < id.0);
     if fleet.revision.0 < required && misleads {
         let stale = if has_leader { None } else { Some(stale(membership).await) };

@@ -80,7 +80,7 @@ impl Order {
         });
     }
 
-    /// The next item, if it is time to send it. A line that is due takes all older ones with it.
+    /// The next item, if it is time to send it. When a line is due, all older lines become due too.
     pub(super) fn pop(&mut self, now: Instant) -> Option<Item> {
         let needs_no_merge = self.by_time.first()?.0.is_none() || self.sources.len() == 1;
         let is_due = self.awaited.is_empty() && self.by_deadline.first()?.0 <= now;
@@ -114,7 +114,7 @@ impl Order {
         wait_budget.unwrap_or_else(|| deadline.saturating_duration_since(now))
     }
 
-    /// Charges a wait to the sources that kept others' lines from being sent.
+    /// Deducts `time` from the wait budget of each source that delayed other sources' lines.
     pub(super) fn waited(&mut self, time: Duration) {
         if self.by_time.is_empty() {
             return;
@@ -172,7 +172,7 @@ mod tests {
 
     use super::*;
 
-    /// Two hosts, of which each may have three items held back.
+    /// A merge of two hosts, each of which may have three items held back.
     struct Rig {
         order: Order,
         now: Instant,

@@ -24,7 +24,8 @@ const IDLE_LIMIT: Duration = Duration::from_secs(45);
 const LOST_AFTER: Duration = Duration::from_secs(3);
 
 impl Upload {
-    /// Uploads again if the only host with the release is lost. Shows progress on `meter`.
+    /// Waits until enough hosts have the release, showing progress on `meter`. Uploads again if the only host with a
+    /// copy is lost.
     pub(in crate::commands) async fn wait_for_copies(
         &mut self,
         rollout: RolloutId,
@@ -64,7 +65,7 @@ impl Upload {
         }
     }
 
-    /// Hosts do not fetch the release of a rollout that was superseded or aborted.
+    /// Fails if the rollout has ended unsuccessfully. Hosts do not fetch the release of a superseded or aborted rollout.
     async fn check_not_ended(&self, id: RolloutId) -> Result<(), Failure> {
         let history = self.client.history(&self.service, RECENT_ROLLOUTS).await.unwrap_or_default();
         let Some(rollout) = history.rollouts.iter().find(|rollout| rollout.id == id.0) else { return Ok(()) };

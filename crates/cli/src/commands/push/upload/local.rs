@@ -51,7 +51,7 @@ impl Local {
         Ok(Self { id: release.id(), kind: Kind::Files(release.into()), scratch })
     }
 
-    /// The members of an index that are on this machine, as names by store path. The others may be in a cache.
+    /// Maps the store path of each index member on this machine to its name. Other members may be in a cache.
     pub(super) fn members(&self) -> Result<BTreeMap<String, String>, Failure> {
         let Kind::Closure(closure) = &self.kind else { return Ok(BTreeMap::new()) };
         let index = closure.index().map_err(|fault| {
@@ -104,7 +104,7 @@ fn meter(verb: &'static str) -> Progress {
     Progress::new(move |so_far| meter.lock().unwrap_or_else(PoisonError::into_inner).show(verb, so_far))
 }
 
-/// The runtime's only thread must stay free to answer the agent's keepalives.
+/// Runs work on a blocking thread, so that the runtime's only thread can answer the agent's keepalives.
 async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, NotARelease> + Send + 'static,
 ) -> Result<T, Failure> {

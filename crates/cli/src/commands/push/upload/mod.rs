@@ -91,7 +91,7 @@ pub(super) async fn deliver(
     run_all(uploads, local.id.clone()).await
 }
 
-/// A push has one source, so if any of its services needs an upload, all do.
+/// Runs the uploads of all services. A push has a single source, so if one service needs an upload, all do.
 async fn run_all(mut uploads: Vec<Upload>, id: ReleaseId) -> Result<Delivery, Failure> {
     let mut plans = Vec::new();
     for upload in &mut uploads {
@@ -164,7 +164,7 @@ impl Upload {
         for (name, member) in &mut self.members {
             if !member.run_alone().await?.in_place {
                 summaries.push(format!("{name}: {}; ", member.summary));
-                // The index then counts as an upload, so that the push waits for copies and hosts keep spares.
+                // Upload the index too, so that the push waits for copies and hosts keep spares.
                 self.force = true;
             }
         }

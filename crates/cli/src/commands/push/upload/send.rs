@@ -18,7 +18,7 @@ use crate::{failure::Failure, render::ProgressMeter};
 
 const MIN_CHUNK_BYTES: u64 = 16 << 10;
 const MAX_CHUNK_BYTES: u64 = 2 << 20;
-/// Chunks grow until one takes this long. Longer ones would delay the connection's keepalives.
+/// The chunk size grows until sending one takes this long. Larger chunks would delay the connection's keepalives.
 const CHUNK_TIME: Duration = Duration::from_millis(400);
 /// How long to wait for a receiving host that is down while other agents answer.
 const HOST_TIMEOUT: Duration = Duration::from_secs(10);
