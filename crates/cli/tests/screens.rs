@@ -1,4 +1,4 @@
-//! Screens of a troubled fleet: commands can be copied at 80 columns, ids are short, and short ids are accepted.
+//! Output for an unhealthy fleet: commands can be copied at 80 columns, and short ids are printed and accepted.
 
 use std::{env, process::Stdio};
 

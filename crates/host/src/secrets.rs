@@ -40,7 +40,7 @@ const MAX_AGE_AFTER_EXIT: Duration = Duration::from_secs(10);
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long to wait for missing values.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// The least delay before a throttled read is retried. The source adds its own backoff.
+/// The minimum delay before a throttled read is retried. The source adds its own backoff.
 const THROTTLED_DELAY: Duration = Duration::from_millis(100);
 /// An outage fails every read, so failures are logged only this often.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);

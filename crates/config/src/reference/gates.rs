@@ -1,4 +1,4 @@
-//! Reference of a policy's `[[gate]]` and `[[alarm]]` tables, and of a host's `[alarms]`.
+//! Reference documentation for a policy's `[[gate]]` and `[[alarm]]` tables, and a host's `[alarms]`.
 
 use model::policy::{AlarmAction, DEFAULT_LASTING, GatePoint};
 

@@ -67,7 +67,7 @@ impl User {
         self.own.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Checks the source again: the agent that accepted the push may not run this service, and so not know its sources.
+    /// Rechecks the source, because the agent that accepted the push might not know this service's allowed sources.
     fn admit(&self, release: &Release) -> Result<(), Fault> {
         let mut own = self.own();
         match sources::outside(&self.sources, &self.service, &release.source) {

@@ -33,7 +33,7 @@ impl SystemStore {
     /// The list of signed releases cannot be read or written.
     ///
     /// # Panics
-    /// `settings`, or those that `store` was opened with, have no `[system]`.
+    /// `[system]` is missing from `settings`, or from the settings of `store`.
     pub fn open(
         store: &HostStore,
         settings: &Settings,

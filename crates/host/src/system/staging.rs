@@ -23,7 +23,7 @@ const STAGE_TIMEOUT: Duration = Duration::from_secs(1800);
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 const LAST_RETRY: Duration = Duration::from_secs(30);
 
-/// The results so far.
+/// The staging results collected so far.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Staged {
     pub(super) verdicts: BTreeMap<ReleaseId, Verdict>,

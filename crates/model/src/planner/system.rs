@@ -180,7 +180,7 @@ impl ServicePlanner<'_> {
         })
     }
 
-    /// Returns the `hosts` that get the first system that no host has passed yet. Each system of an index needs its own canary.
+    /// Finds the first unproven system, and returns its `hosts`. Each system of an index needs its own canary.
     pub(super) fn system_canaries<'h>(
         &self,
         rollout: &Rollout,

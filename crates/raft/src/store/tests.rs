@@ -218,7 +218,7 @@ async fn a_late_snapshot_does_not_replace_a_newer_one() {
     assert_eq!(kept.meta.last_log_id, Some(log_id(160)));
 }
 
-/// Copies the open file after a vote, as a kill would leave it, and corrupts each page that the vote changed in turn.
+/// Simulates a crash by copying the open file after a vote, then corrupts the changed pages one at a time.
 #[tokio::test]
 async fn a_vote_is_not_forgotten_when_the_last_flush_is_damaged() {
     let dir = filled().await;

@@ -1,4 +1,4 @@
-//! Handles other agents' calls for the transfer of releases.
+//! Handles release transfer RPCs from other agents.
 
 use std::sync::Arc;
 

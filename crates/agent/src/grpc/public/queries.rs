@@ -48,7 +48,7 @@ impl Dispatcher {
         .await
     }
 
-    /// The cluster's members. Before it has formed, fails with the listed hosts and which of them respond.
+    /// The cluster's members. Until the cluster has formed, returns an error that says which listed hosts respond.
     pub(crate) async fn query_cluster(
         &self,
         incoming: Incoming<v1::ClusterShowRequest>,

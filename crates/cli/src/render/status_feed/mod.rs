@@ -49,7 +49,7 @@ impl<'a> StatusFeed<'a> {
         self.show(Some(&before).filter(|_| !was_unavailable));
     }
 
-    /// Reports that no agent answers. A pipe gets one line for each outage.
+    /// Reports that no agent responds. If the output is piped, prints one line per outage.
     pub(crate) fn unavailable(&mut self, error: &str) {
         let error = output::redact(error);
         let warning = self.options.paint.bad(&format!("UNAVAILABLE, retrying: {}", output::neutral(&error)));

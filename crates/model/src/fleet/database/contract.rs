@@ -55,7 +55,7 @@ impl ServiceContext<'_> {
             return;
         }
         if let Some(contract) = &mut self.service.contract {
-            // A fix of a failed contract comes as a new release of the same generation.
+            // A failed contract is fixed by pushing a new release of the same generation.
             if contract.release.generation() == generation
                 && !matches!(contract.state, MigrationState::Running { .. })
             {

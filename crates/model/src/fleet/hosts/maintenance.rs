@@ -17,7 +17,7 @@ impl HostService {
         self.parked.is_some() || service.stopped.is_some()
     }
 
-    /// Whether the host is waiting for a slot to drain.
+    /// Whether the host needs a slot before it can start draining.
     pub(crate) fn awaits_drain(&self, service: &Service) -> bool {
         let has_slot = self.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park);
         self.parked.is_some() && service.stopped.is_none() && !has_slot

@@ -86,7 +86,7 @@ pub enum Effect {
     Signal(Signal),
     /// Has a witness reach this host over a new connection, for this trial and step. Answered by [`Machine::witnessed`].
     Witness(Fence, u32),
-    /// Proposes a report until the fleet answers. Answered by [`Machine::answered`].
+    /// Proposes a report, retrying until the fleet replies. The reply goes to [`Machine::answered`].
     Report(Box<SystemReport>),
 }
 
