@@ -25,7 +25,10 @@ pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
     tomldepth::check(&text)
         .map_err(|error| Error::new(format!("line {}: {error}", error.line), CORRECT_IT))?;
     let document: Table = text.parse().map_err(|error: toml::de::Error| {
-        let before = text.bytes().take(error.span().map_or(0, |span| span.start));
+        let Some(span) = error.span() else {
+            return Error::new(format!("is not valid TOML: {}", error.message()), CORRECT_IT);
+        };
+        let before = text.bytes().take(span.start);
         let line = 1 + before.filter(|byte| *byte == b'\n').count();
         Error::new(format!("line {line} is not valid TOML: {}", error.message()), CORRECT_IT)
     })?;

@@ -59,6 +59,7 @@ fn errors_name_the_cause_and_quote_no_value() {
         ("[environment.a.b]", "is a table"),
         (&"#".repeat(MAX_BYTES + 1), "larger than"),
         (&format!("a = {}", "[".repeat(60_000)), "128 levels deep"),
+        (&nested(81, 0), "toml: is not valid TOML"),
         (&nested(78, 78), "line 1: keys and values are nested more than 128 levels deep"),
     ] {
         let error = parse(text.as_bytes()).unwrap_err().to_string();

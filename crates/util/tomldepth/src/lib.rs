@@ -6,8 +6,8 @@
 use std::{cell::OnceCell, mem};
 
 use toml_parser::{
-    ErrorSink, ParseError, Source, Span,
-    lexer::TokenKind,
+    ErrorSink, Expected, ParseError, Source, Span,
+    lexer::{Token, TokenKind},
     parser::{EventReceiver, parse_document},
 };
 
@@ -27,9 +27,7 @@ pub struct Error {
 /// document has too few brackets and dots to be deep.
 pub fn check(text: &str) -> Result<(), Error> {
     let tokens = Source::new(text).lex().into_vec();
-    let nests =
-        |kind| matches!(kind, TokenKind::Dot | TokenKind::LeftCurlyBracket | TokenKind::LeftSquareBracket);
-    if tokens.iter().filter(|token| nests(token.kind())).count() < MAX_DEPTH {
+    if upper_bound(&tokens) <= MAX_DEPTH {
         return Ok(());
     }
     let first_error = OnceCell::new();
@@ -38,7 +36,28 @@ pub fn check(text: &str) -> Result<(), Error> {
     let Some(error) = first_error.get() else { return Ok(()) };
     let offset = error.unexpected().or(error.context()).map_or(0, |span| span.start());
     let line = 1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count();
-    Err(Error { line, problem: error.description().to_owned() })
+    Err(Error { line, problem: describe(error) })
+}
+
+/// The depth if all brackets were nested, and every inline table had the longest key.
+fn upper_bound(tokens: &[Token]) -> usize {
+    let count = |tokens: &[Token], kind| tokens.iter().filter(|token| token.kind() == kind).count();
+    let keys = tokens.split(|token| token.kind() == TokenKind::Equals);
+    let longest_key = keys.map(|key| 1 + count(key, TokenKind::Dot)).max().unwrap_or(1);
+    let tables = 1 + count(tokens, TokenKind::LeftCurlyBracket);
+    longest_key.saturating_mul(tables).saturating_add(count(tokens, TokenKind::LeftSquareBracket))
+}
+
+fn describe(error: &ParseError) -> String {
+    let expected = error.expected().unwrap_or_default().iter().filter_map(|expected| match expected {
+        Expected::Literal(text) => Some(format!("`{}`", text.escape_debug())),
+        Expected::Description(text) => Some((*text).to_owned()),
+        _ => None,
+    });
+    match expected.collect::<Vec<_>>().join(" or ").as_str() {
+        "" => error.description().to_owned(),
+        expected => format!("{}, expected {expected}", error.description()),
+    }
 }
 
 struct Depth<'a> {
@@ -122,6 +141,13 @@ mod tests {
             assert_eq!(check(&format!("a={}", step.repeat(10))), Ok(()));
             assert!(check(&format!("a={}", step.repeat(100_000))).is_err());
         }
+    }
+
+    #[test]
+    fn a_typo_in_a_large_file_keeps_its_explanation() {
+        assert_eq!(check(&("a.b = 1\n".repeat(500) + "user 'x'")), Ok(()), "the parser reports it");
+        let error = check(&("a = [1]\n".repeat(500) + "user 'x'")).unwrap_err();
+        assert_eq!((error.line, error.to_string().as_str()), (501, "key with no value, expected `=`"));
     }
 
     #[test]
