@@ -19,7 +19,7 @@ use super::{
     runs, streams,
 };
 use crate::{
-    grpc::auth::{principal::Principal, revocation::RoleWatch, scope},
+    grpc::auth::{principal::Principal, scope},
     membership::forming::request::FormingRequest,
 };
 
@@ -337,10 +337,7 @@ impl Deployinator for Dispatcher {
     type RunStream = Streamed<v1::RunResponse>;
 
     async fn run(&self, request: Request<Streaming<v1::RunRequest>>) -> RpcResult<Self::RunStream> {
-        let (request, input) = runs::split_start(request).await;
-        let role = RoleWatch::new(Call::Run, &request);
-        self.handle_for(Call::Run, request, |it| Some(&it.service), |it| runs::start(self, it, input, role))
-            .await
+        runs::handle_run(self, request).await
     }
 
     async fn list_runs(&self, request: Request<v1::ListRunsRequest>) -> RpcResult<v1::ListRunsResponse> {
@@ -350,8 +347,7 @@ impl Deployinator for Dispatcher {
     type ReadRunStream = Streamed<v1::RunResponse>;
 
     async fn read_run(&self, request: Request<v1::ReadRunRequest>) -> RpcResult<Self::ReadRunStream> {
-        let role = RoleWatch::new(Call::ReadRun, &request);
-        self.handle_for(Call::ReadRun, request, |it| Some(&it.service), |it| runs::read(self, it, role)).await
+        runs::handle_read(self, request).await
     }
 
     async fn stop_run(&self, request: Request<v1::StopRunRequest>) -> RpcResult<v1::RunStatus> {

@@ -4,13 +4,13 @@ mod session;
 
 use std::{io, time::Duration};
 
-use api::{refusal::rejected, v1};
+use api::{Call, refusal::rejected, v1};
 use host::runs::{Command, RunError};
 use model::ServiceName;
 use ports::fault::Chain;
 use supervisor::runs::{Mode, Run};
 use tokio::time::timeout;
-use tonic::{Request, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 
 use self::session::Session;
 use super::{
@@ -24,10 +24,29 @@ const MAX_COMMAND_BYTES: usize = 64 << 10;
 const MAX_NAME_BYTES: usize = 256;
 
 type Input = Streaming<v1::RunRequest>;
+type Output = Response<Streamed<v1::RunResponse>>;
+
+pub(super) async fn handle_run(dispatcher: &Dispatcher, request: Request<Input>) -> Result<Output, Status> {
+    let (request, input) = split_start(request).await;
+    let role = RoleWatch::new(Call::Run, &request);
+    dispatcher
+        .handle_for(Call::Run, request, |it| Some(&it.service), |it| start(dispatcher, it, input, role))
+        .await
+}
+
+pub(super) async fn handle_read(
+    dispatcher: &Dispatcher,
+    request: Request<v1::ReadRunRequest>,
+) -> Result<Output, Status> {
+    let role = RoleWatch::new(Call::ReadRun, &request);
+    dispatcher
+        .handle_for(Call::ReadRun, request, |it| Some(&it.service), |it| read(dispatcher, it, role))
+        .await
+}
 
 /// Reads the first message, which names the service to authorise. An invalid message is replaced with an empty one, so
 /// that its refusal is audited.
-pub(super) async fn split_start(request: Request<Input>) -> (Request<v1::RunStart>, Input) {
+async fn split_start(request: Request<Input>) -> (Request<v1::RunStart>, Input) {
     let (metadata, extensions, mut input) = request.into_parts();
     let is_bounded =
         |it: &v1::RunStart| [&it.service, &it.host, &it.term].iter().all(|it| it.len() <= MAX_NAME_BYTES);
@@ -39,7 +58,7 @@ pub(super) async fn split_start(request: Request<Input>) -> (Request<v1::RunStar
     (Request::from_parts(metadata, extensions, start), input)
 }
 
-pub(super) async fn start(
+async fn start(
     dispatcher: &Dispatcher,
     incoming: Incoming<v1::RunStart>,
     input: Input,
@@ -94,7 +113,7 @@ pub(super) async fn list(
     })
 }
 
-pub(super) async fn read(
+async fn read(
     dispatcher: &Dispatcher,
     incoming: Incoming<v1::ReadRunRequest>,
     role: RoleWatch,
