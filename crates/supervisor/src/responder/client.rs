@@ -183,11 +183,10 @@ impl ResponderClient {
         }
     }
 
-    /// Sends a request, and retries after a disconnect, because the request may have reached a responder that was
-    /// exiting. `Exit` and `Replace` are not retried, because they would also stop the successor.
+    /// A responder that exits or is replaced closes its sockets in no fixed order, so a request can still reach its old
+    /// listener. Such a request was never read, and goes to the successor.
     async fn exchange(&self, request: &Request) -> io::Result<Reply> {
-        let mut retries =
-            if matches!(request.action, Action::Exit | Action::Replace(_)) { 0 } else { RETRIES };
+        let mut retries = RETRIES;
         loop {
             let mut stream = self.connect_or_start().await?;
             let reply = async {
@@ -195,7 +194,7 @@ impl ResponderClient {
                 protocol::receive(&mut stream).await
             };
             match reply.await {
-                Err(error) if 0 < retries && is_disconnect(&error) => retries -= 1,
+                Err(error) if 0 < retries && is_unread(&error) => retries -= 1,
                 result => return result,
             }
         }
@@ -248,9 +247,9 @@ impl ResponderClient {
     }
 }
 
-fn is_disconnect(error: &io::Error) -> bool {
-    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
-    matches!(error.kind(), BrokenPipe | ConnectionReset | UnexpectedEof)
+/// A Unix socket whose peer has read the request ends with EOF instead.
+fn is_unread(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::ConnectionReset)
 }
 
 fn cannot_listen(address: SocketAddr, error: &io::Error) -> io::Error {
