@@ -286,7 +286,7 @@ mod tests {
             other.args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")]);
             other
                 .arg(std::env::current_exe().unwrap())
-                .args(["--exact", "startup::state_dir::tests::other_users_can_read_only_releases"]);
+                .args(["--exact", "state_dir::tests::other_users_can_read_only_releases"]);
             let ran = other.output().unwrap();
             let stdout = String::from_utf8_lossy(&ran.stdout);
             assert!(ran.status.success() && stdout.contains("1 passed"), "{umask}: {stdout}");
