@@ -219,6 +219,21 @@ async fn a_fleet_with_an_older_agent_refuses_what_it_would_ignore() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
+    let stage = started(Stage::headless(1, WORKER)?).await?;
+    let (old, new) = (release(&stage, 1, 0)?, release(&stage, 2, 2)?);
+    done(&stage, &[0], &format!("push {old} {BOTH}")).await?;
+    set_policy(&stage, "web", "downtime = true").await?;
+    set_policy(&stage, "worker", "downtime = true\n[[gate]]\nname = 'review'\napprovals = 1").await?;
+    ends_with(&stage, &[], 0, &format!("push {new} worker --until held"), (3, "review")).await?;
+    for option in ["--dry-run", "--until held"] {
+        let output = ends_with(&stage, &[], 0, &format!("push {new} web {option}"), (3, "review")).await?;
+        assert!(output.contains("--service worker"), "{output}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn separate_pushes_share_migration_and_floor_by_schema_of() -> Result<()> {
     let mut stage = started(Stage::headless(1, WORKER)?).await?;
     set_policy(&stage, "worker", "schema_of = 'web'").await?;

@@ -109,6 +109,7 @@ impl From<&TimedHold> for v1::Hold {
             ends_in_ms: ends_in.map(millis),
             host: hold.why.host().map(ToString::to_string),
             rollout: hold.rollout.map(|rollout| rollout.0),
+            behind: hold.behind().map(ToString::to_string),
             gate: if let Why::Gate { wait } = &hold.why { Some(wait.gate().to_owned()) } else { None },
         }
     }

@@ -109,8 +109,9 @@ impl Printer {
     }
 
     fn hold_lines(&self, all: &[(&str, &Hold)], detailed: bool) -> String {
+        let names_services = self.names_services || all.windows(2).any(|pair| pair[0].0 != pair[1].0);
         let named = |&(service, hold): &(&str, &Hold)| {
-            let prefix = if self.names_services { format!("{service}: ") } else { String::new() };
+            let prefix = if names_services { format!("{service}: ") } else { String::new() };
             Hold { text: prefix + &hold.text, ..hold.clone() }
         };
         let (options, mut text) =

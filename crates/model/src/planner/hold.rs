@@ -31,6 +31,23 @@ pub struct Hold {
 }
 
 impl Hold {
+    /// The other service whose rollout or contract this hold waits for.
+    #[must_use]
+    pub fn behind(&self) -> Option<&ServiceName> {
+        match &self.why {
+            Why::Blocked {
+                obstacle:
+                    Obstacle::OtherService { service }
+                    | Obstacle::OldRelease { service, .. }
+                    | Obstacle::ContractPending { service, .. },
+            }
+            | Why::System { wait: SystemWait::ServicesFirst(service) } => {
+                Some(service).filter(|other| **other != self.service)
+            }
+            _ => None,
+        }
+    }
+
     /// Creates a hold for the service, or for one of its rollouts.
     #[must_use]
     pub fn of(service: &ServiceName, state: &Service, rollout: Option<&Rollout>, why: Why) -> Self {

@@ -108,12 +108,15 @@ async fn stream_until_done(
         match step {
             Step::Item(Item::Event(event)) => context.printer.event(&event),
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
-            Step::Item(Item::Picture(snapshot)) => {
+            Step::Item(Item::Picture(mut snapshot)) => {
                 context.printer.live_status(&snapshot);
                 rollout = rollout.or_else(|| active_rollout(&snapshot, service));
                 if !snapshot.stale {
                     missing.quorum = None;
                     soaked = is_past_canary(&snapshot, rollout);
+                    if options.until == Until::Held {
+                        held::add_blockers(&context.client, &mut snapshot, rollout).await;
+                    }
                     let holds = held::holds_of(&snapshot, rollout);
                     held_snapshots = if held::needs_person(&holds) { held_snapshots + 1 } else { 0 };
                     // Wait for a second snapshot: the first may still have holds from before an approval or a thaw.

@@ -172,10 +172,9 @@ impl Simulation<'_> {
 
     /// Records the holds of a stalled simulation. Returns the time until the earliest deadline, if any.
     fn record_holds(&mut self, holds: Vec<(Hold, Option<Duration>)>) -> Option<Duration> {
-        let ours = holds.into_iter().filter(|(hold, _)| {
+        let (ours, others): (Vec<_>, Vec<_>) = holds.into_iter().partition(|(hold, _)| {
             hold.service == *self.sandbox.service || self.sandbox.others.contains(&&hold.service)
         });
-        let ours: Vec<_> = ours.collect();
         let mut next: Option<Duration> = None;
         for (hold, ends_in) in ours {
             let left = ends_in.filter(|left| !left.is_zero());
@@ -190,6 +189,15 @@ impl Simulation<'_> {
                 }
                 _ if self.preview.holds.iter().any(|(other, _)| other.why == hold.why) => (),
                 _ => self.preview.holds.push((hold, left)),
+            }
+        }
+        // Name the gate or freeze that holds a service ahead of this push.
+        for (hold, ends_in) in others.into_iter().filter(|(hold, _)| matches!(hold.why, Why::Gate { .. })) {
+            let recorded = || self.preview.holds.iter().map(|(recorded, _)| recorded);
+            if recorded().any(|own| own.behind() == Some(&hold.service))
+                && recorded().all(|known| *known != hold)
+            {
+                self.preview.holds.push((hold, ends_in));
             }
         }
         next

@@ -1,6 +1,9 @@
 //! Decides when `--until held` stops waiting.
 
-use api::v1::{Hold, RolloutWord, StatusResponse};
+use api::{
+    Client,
+    v1::{Hold, RolloutWord, StatusResponse},
+};
 use model::RolloutId;
 
 /// Short-lived holds that may decide the outcome. Waiting for them avoids asking for approval of a canary that an alarm
@@ -16,7 +19,7 @@ const IN_PROGRESS: [&str; 8] = [
     "wave_soak",
 ];
 
-/// Returns the holds of a rollout, of its rollback, and of the rollout or contract ahead of it, each with its service.
+/// Returns the holds of a rollout, of its rollback, and of the rollouts or contracts ahead of it, each with its service.
 /// Empty if the rollout is halted, because the watch then ends with a fuller report.
 pub(super) fn holds_of(status: &StatusResponse, rollout: Option<RolloutId>) -> Vec<(&str, &Hold)> {
     let Some(RolloutId(id)) = rollout else { return Vec::new() };
@@ -36,11 +39,51 @@ pub(super) fn holds_of(status: &StatusResponse, rollout: Option<RolloutId>) -> V
         let awaits_contract = has("contract_pending");
         let applies = |hold: &&Hold| match hold.rollout {
             Some(held) => held == id || Some(held) == ahead,
-            None => awaits_contract && matches!(hold.name.as_str(), "contract_failed" | "frozen"),
+            None => awaits_contract && holds_contract(hold),
         };
         holds.extend(service.holds.iter().filter(applies).map(|hold| (service.service.as_str(), hold)));
     }
+    let mut next = 0;
+    while let Some(&(_, hold)) = holds.get(next) {
+        for cause in causes(status, hold, id) {
+            if !holds.contains(&cause) {
+                holds.push(cause);
+            }
+        }
+        next += 1;
+    }
     holds
+}
+
+/// The holds of the service that `hold` waits for, unless that service takes part in the push `id`.
+fn causes<'a>(status: &'a StatusResponse, hold: &Hold, id: u64) -> Vec<(&'a str, &'a Hold)> {
+    let Some(other) = hold.behind.as_deref().and_then(|name| status.service(name)) else { return Vec::new() };
+    let active = other.active.as_ref().map(|active| active.id);
+    let awaits_contract = hold.name == "contract_pending";
+    let applies = |cause: &&Hold| match cause.rollout {
+        Some(_) => cause.rollout == active,
+        None => IN_PROGRESS.contains(&cause.name.as_str()) || (awaits_contract && holds_contract(cause)),
+    };
+    let holds = other.holds.iter().filter(|_| active != Some(id));
+    holds.filter(applies).map(|cause| (other.service.as_str(), cause)).collect()
+}
+
+fn holds_contract(hold: &Hold) -> bool {
+    matches!(hold.name.as_str(), "contract_failed" | "frozen")
+}
+
+/// Adds the services that the rollout waits for, because a watch reports only those of its own push. After a failed
+/// query, the next snapshot tries again.
+pub(super) async fn add_blockers(client: &Client, status: &mut StatusResponse, rollout: Option<RolloutId>) {
+    loop {
+        let mut ahead = holds_of(status, rollout).into_iter().filter_map(|(_, hold)| hold.behind.as_deref());
+        let Some(Ok(name)) = ahead.find(|name| status.service(name).is_none()).map(str::parse) else {
+            return;
+        };
+        let Ok(other) = client.status(Some(&name)).await else { return };
+        let Some(service) = other.service(name.as_str()) else { return };
+        status.services.push(service.clone());
+    }
 }
 
 /// Whether only a person can continue a rollout with these holds.
