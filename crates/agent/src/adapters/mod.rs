@@ -51,6 +51,7 @@ use crate::{
 pub(crate) enum AdapterError {
     /// This build has no AWS clients.
     #[error("{}", NeedsAws(.0))]
+    #[cfg_attr(feature = "aws", allow(dead_code, reason = "only a build without AWS returns it"))]
     NoAws(&'static str),
     /// No region is configured or discoverable.
     #[error(
