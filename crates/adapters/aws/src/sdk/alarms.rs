@@ -76,6 +76,7 @@ fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
     let found = lists.flatten().find(|entry| entry["AlarmArn"] == alarm.arn);
     let evaluation = found.and_then(|entry| entry["EvaluationState"].as_str());
     let reason = match found.map(|entry| entry["StateValue"].as_str()) {
+        Some(Some("ALARM")) => return AlarmReading::Firing,
         _ if evaluation == Some("PARTIAL_DATA") => {
             "CloudWatch has read only a part of the data; narrow the alarm's query"
         }
@@ -86,7 +87,6 @@ fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
             "CloudWatch is temporarily unable to evaluate the alarm"
         }
         Some(Some("OK")) => return AlarmReading::Quiet,
-        Some(Some("ALARM")) => return AlarmReading::Firing,
         Some(Some("INSUFFICIENT_DATA")) => {
             "CloudWatch has insufficient data; check the alarm's metric, and how it treats missing data"
         }

@@ -19,6 +19,7 @@ const RESPONSE_LIMIT_BYTES: usize = 64 << 10;
 const ENCODED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 const TOO_LONG: &str = "the query is too long with this many hosts; use $changed and $unchanged less often";
+const INCOMPLETE: &str = "the server warns that the result is incomplete; run the query there to see why";
 const AGGREGATE: &str = "reduce it to one number with sum() or max()";
 const NOT_PROMETHEUS: &str = "the response is not a query result; set `prometheus` to the server's base URL";
 
@@ -49,9 +50,6 @@ fn number(body: &[u8]) -> Result<f64, String> {
     let data = &response["data"];
     let result =
         data["result"].as_array().filter(|_| response["status"] == "success").ok_or(NOT_PROMETHEUS)?;
-    if is_partial(&response) {
-        return Err("the server warns that the result is incomplete; run the query there to see which data is missing".into());
-    }
     let value = match (data["resultType"].as_str(), &result[..]) {
         (Some("scalar"), [_time, value]) => value,
         (Some("vector"), [sample]) => &sample["value"][1],
@@ -67,6 +65,7 @@ fn number(body: &[u8]) -> Result<f64, String> {
         Some(number) if number.is_nan() => {
             Err("the query's result is NaN; check whether it divides 0 by 0".into())
         }
+        Some(number) if number == 0.0 && is_partial(&response) => Err(INCOMPLETE.into()),
         Some(number) => Ok(number),
         None => Err("the query returns a range, a histogram or text; it must return one number".into()),
     }
@@ -113,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_incomplete_result_has_no_value() {
+    fn an_incomplete_result_can_fire_but_is_never_quiet() {
         for (field, is_complete) in [
             (r#""isPartial": false"#, true),
             (r#""warnings": ["PromQL info: metric might not be a counter"]"#, true),
@@ -124,6 +123,7 @@ mod tests {
                 r#"{{"status": "success", "data": {{"resultType": "scalar", "result": [1, "0"]}}, {field}}}"#
             );
             assert_eq!(number(body.as_bytes()).is_ok(), is_complete, "{field}");
+            assert_eq!(number(body.replace('0', "1").as_bytes()), Ok(1.0));
         }
     }
 
