@@ -59,6 +59,10 @@ pub(super) fn lines(service: &ServiceStatus, paint: Paint) -> Vec<String> {
     lines
 }
 
+fn spans_services(holds: &[(&str, &Hold)]) -> bool {
+    holds.windows(2).any(|pair| pair[0].0 != pair[1].0)
+}
+
 fn hold_json(service: &str, hold: &Hold) -> Value {
     let mut object = json::hold(hold);
     object["service"] = service.into();
@@ -71,6 +75,7 @@ impl Printer {
         if self.live.is_some() {
             return;
         }
+        self.names_services |= spans_services(all);
         let before = std::mem::take(&mut self.announced);
         for &(service, hold) in all.iter().filter(|(_, hold)| hold.gate.is_some()) {
             let key = (service.to_owned(), hold.text.clone());
@@ -109,7 +114,7 @@ impl Printer {
     }
 
     fn hold_lines(&self, all: &[(&str, &Hold)], detailed: bool) -> String {
-        let names_services = self.names_services || all.windows(2).any(|pair| pair[0].0 != pair[1].0);
+        let names_services = self.names_services || spans_services(all);
         let named = |&(service, hold): &(&str, &Hold)| {
             let prefix = if names_services { format!("{service}: ") } else { String::new() };
             Hold { text: prefix + &hold.text, ..hold.clone() }

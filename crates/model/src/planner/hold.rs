@@ -40,10 +40,7 @@ impl Hold {
                     Obstacle::OtherService { service }
                     | Obstacle::OldRelease { service, .. }
                     | Obstacle::ContractPending { service, .. },
-            }
-            | Why::System { wait: SystemWait::ServicesFirst(service) } => {
-                Some(service).filter(|other| **other != self.service)
-            }
+            } => Some(service).filter(|other| **other != self.service),
             _ => None,
         }
     }

@@ -61,8 +61,10 @@ fn causes<'a>(status: &'a StatusResponse, hold: &Hold, id: u64) -> Vec<(&'a str,
     let active = other.active.as_ref().map(|active| active.id);
     let awaits_contract = hold.name == "contract_pending";
     let applies = |cause: &&Hold| match cause.rollout {
-        Some(_) => cause.rollout == active,
-        None => IN_PROGRESS.contains(&cause.name.as_str()) || (awaits_contract && holds_contract(cause)),
+        _ if IN_PROGRESS.contains(&cause.name.as_str()) && !cause.waits_for_person() => true,
+        // A contract can run while its service's rollout is held.
+        Some(_) => !awaits_contract && cause.rollout == active,
+        None => awaits_contract && holds_contract(cause),
     };
     let holds = other.holds.iter().filter(|_| active != Some(id));
     holds.filter(applies).map(|cause| (other.service.as_str(), cause)).collect()
@@ -94,9 +96,39 @@ pub(super) fn needs_person(holds: &[(&str, &Hold)]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use api::v1::ServiceStatus;
+    use api::v1::{Rollout, ServiceStatus};
 
     use super::*;
+
+    #[test]
+    fn only_the_blocking_holds_of_another_service_count() {
+        let hold = |name: &str, rollout| Hold {
+            name: name.into(),
+            rollout,
+            needs_person: Some(["gate_approval", "frozen"].contains(&name)),
+            ..Hold::default()
+        };
+        let is_held = |name, holds| {
+            let own = Hold { behind: Some("worker".into()), ..hold(name, Some(9)) };
+            let active = Some(Rollout { id: 1, ..Rollout::default() });
+            let services = vec![
+                ServiceStatus { holds: vec![own], ..ServiceStatus::default() },
+                ServiceStatus { service: "worker".into(), active, holds, ..ServiceStatus::default() },
+            ];
+            needs_person(&holds_of(
+                &StatusResponse { services, ..StatusResponse::default() },
+                Some(RolloutId(9)),
+            ))
+        };
+        let gate = || hold("gate_approval", Some(1));
+        assert!(is_held("other_service", vec![gate()]));
+        assert!(
+            !is_held("other_service", vec![gate(), hold("staging", Some(2))]),
+            "a newer push may replace it"
+        );
+        assert!(!is_held("contract_pending", vec![gate()]));
+        assert!(is_held("contract_pending", vec![hold("frozen", None)]));
+    }
 
     #[test]
     fn a_joint_push_is_held_if_any_of_its_services_needs_a_person() {
