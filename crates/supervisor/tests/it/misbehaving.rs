@@ -47,6 +47,8 @@ async fn what_keeps_a_service_from_coming_back_is_said() {
     let world = World::new();
     let serve = world.script("serve", "exit 3");
     world.client.start(&world.launch(5, "a", &serve)).await.unwrap();
+    // The shell must have read the script before it is removed.
+    end(&world).await;
     fs::remove_file(&serve).unwrap();
     world.client.keep_running(fence(5), true).await.unwrap();
     let tried = world
