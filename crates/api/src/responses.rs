@@ -183,14 +183,14 @@ impl v1::ClusterShowResponse {
 impl v1::Rollout {
     /// Whether this rollout reverts another one that failed or was aborted.
     #[must_use]
-    pub fn is_rollback(&self) -> bool {
+    pub fn is_undo(&self) -> bool {
         self.kind() == RolloutKind::RollbackOf
     }
 
     /// The rollout that a watch without an id follows while this one is active. For a rollback, that is the reverted rollout.
     #[must_use]
     pub fn followed(&self) -> RolloutId {
-        RolloutId(self.rollback_of.filter(|_| self.is_rollback()).unwrap_or(self.id))
+        RolloutId(self.rollback_of.filter(|_| self.is_undo()).unwrap_or(self.id))
     }
 
     /// The phase, without its details.

@@ -33,7 +33,7 @@ pub(super) async fn run(context: &mut Context, args: Abort) -> Result<u8, Failur
     let now = context.try_status(&service).await;
     let aborted = before.as_ref().map(|before| RolloutId(before.id));
     let named = aborted.map_or_else(|| "the rollout".to_owned(), |rollout| rollout.to_string());
-    let rollback = now.as_ref().and_then(|now| now.active.as_ref()).filter(|active| active.is_rollback());
+    let rollback = now.as_ref().and_then(|now| now.active.as_ref()).filter(|active| active.is_undo());
     let mut done = Done::of("abort", service.clone(), revision);
     done.rollout = aborted;
     done.rollback = rollback.map(|rollback| RolloutId(rollback.id));

@@ -15,6 +15,7 @@ mod event;
 mod gates;
 mod hosts;
 mod migration;
+mod rollback;
 mod rollout;
 mod service;
 mod slots;
@@ -39,7 +40,7 @@ pub use self::{
     },
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
     cluster::{
-        levels::{LEVEL_3, SUPPORTED_LEVEL, UnsupportedLevel},
+        levels::{LEVEL_3, LEVEL_4, SUPPORTED_LEVEL, UnsupportedLevel},
         mock_upgrade::{support_next_level, supported_level},
         recovery::{Predecessor, RebuildParams},
     },
@@ -47,6 +48,7 @@ pub use self::{
         Act, Command, Evidence,
         operator::{Caller, Operator},
         precondition::Basis,
+        rejection::Rejection,
         reply::{Refusal, Reply},
         report::{Cause, Failure, MigrationEnd, Report},
         request::{Lock, Request},
@@ -64,6 +66,11 @@ pub use self::{
     gates::{Approval, Freeze, Gating, Rights},
     hosts::{Availability, Declaration, Host, HostService, enrolment::Enrolment},
     migration::{MigrationLock, MigrationState, Migrations, Verdict},
+    rollback::{
+        intent::Intent,
+        lineage::Retreat,
+        plan::{Ambiguity, Revert, RevertAction, RevertInput, RevertPlan},
+    },
     rollout::{
         EXIT_HALTED, Outcome, Part, PartState, Rollout, RolloutKind, RolloutPhase, Timer,
         channel::{CHANNELS_KEPT, ChannelReading, ChannelState, Found},
@@ -71,6 +78,7 @@ pub use self::{
         provenance::Provenance,
         push::PushOptions,
         quarantine::Quarantine,
+        warning::Warning,
     },
     service::{COMPLETED_KEPT, ROLLOUTS_KEPT, Service},
     slots::{
@@ -135,7 +143,8 @@ impl Fleet {
         }
         let mut writer = EventWriter::new(revision, self.incarnation, command.at);
         let reply = self.dispatch_once(command, &mut writer).unwrap_or_else(Reply::Refused);
-        self.unblock_queued_rollbacks(&mut writer);
+        let reply = if LEVEL_4 <= self.level { reply } else { reply.without_codes() };
+        self.review_queues(&mut writer);
         self.propagate_joint_failures(&mut writer);
         self.append_events(writer);
         self.proposals.cache_reply(command, revision, &reply);
@@ -173,10 +182,15 @@ impl Fleet {
                 self.check_readable(act)?;
                 let (basis, rights, by) =
                     (by.basis, by.rights, Operator { basis: None, ..self.recorded(by) });
+                self.check_approver(request, &by)?;
                 let mut context = self.context(service, writer)?;
                 basis.map_or(Ok(()), |basis| context.check_basis(basis))?;
                 context.check_rights(request, rights)?;
-                context.apply_request(&by, request, proposer)
+                context
+                    .protect_partners(request, rights, |context| {
+                        context.apply_request(&by, request, proposer)
+                    })
+                    .map_err(|refusal| context.view().name_rollback(refusal))
             }
             Act::DrainHost { host, services, by } => {
                 self.check_not_replaced()?;

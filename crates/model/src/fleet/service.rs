@@ -11,14 +11,15 @@ use crate::{
     HostId, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
         ChannelState, Contract, Database, EventKind, MigrationLock, MigrationState, Migrations, Operator,
-        Quarantine, Refusal, Reply, Rollout, RolloutKind, RolloutPhase, Submitted, context::ServiceContext,
+        Quarantine, Refusal, Reply, Retreat, Rollout, RolloutKind, RolloutPhase, Submitted,
+        context::ServiceContext,
     },
     policy::MigratePer,
 };
 
 /// The number of rollouts to retain for `history`.
 pub const ROLLOUTS_KEPT: usize = 50;
-/// The number of completed releases to retain as rollback targets.
+/// The number of completed releases to retain independently of the history.
 pub const COMPLETED_KEPT: usize = 10;
 
 /// The replicated state of one service.
@@ -61,6 +62,9 @@ pub struct Service {
     /// For `@system`: the fleet level that an operator has allowed, although previous systems have older agents.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub allowed_level: u32,
+    /// The releases that the service has gone back from. Recorded from fleet level 4 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub retreats: BTreeMap<ReleaseId, Retreat>,
 }
 
 impl Service {

@@ -13,6 +13,7 @@ pub(crate) struct View<'a> {
     pub(super) service: &'a Service,
     pub(super) all: Vec<Named<'a>>,
     pub(super) hosts: &'a BTreeMap<HostId, Arc<Host>>,
+    pub(super) level: u32,
     pub(super) freeze: Option<&'a Freeze>,
 }
 
@@ -23,6 +24,7 @@ impl Fleet {
             service,
             all: self.services.iter().collect(),
             hosts: &self.hosts,
+            level: self.level,
             freeze: self.freeze.as_ref(),
         }
     }
@@ -33,7 +35,14 @@ impl ServiceContext<'_> {
         let others = self.others.iter().map(|(name, service)| (*name, &**service));
         let mut all: Vec<Named<'_>> = others.chain([(self.name, &*self.service)]).collect();
         all.sort_by_key(|(name, _)| *name);
-        View { name: self.name, service: self.service, all, hosts: self.hosts, freeze: self.freeze }
+        View {
+            name: self.name,
+            service: self.service,
+            all,
+            hosts: self.hosts,
+            level: self.level,
+            freeze: self.freeze,
+        }
     }
 }
 
@@ -57,5 +66,10 @@ impl<'a> View<'a> {
 
     pub(super) fn service_of(&self, rollout: &Rollout) -> &'a Service {
         self.named(&rollout.service).map_or(self.service, |(_, service)| service)
+    }
+
+    /// The service's hosts that are neither excluded nor drained.
+    pub(super) fn included(&self, name: &ServiceName) -> impl Iterator<Item = (&'a HostId, &'a HostService)> {
+        self.members(name).filter(|(_, here)| here.excluded.is_none() && here.parked.is_none())
     }
 }

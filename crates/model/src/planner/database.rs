@@ -160,7 +160,7 @@ impl ServicePlanner<'_> {
     fn grant_contract(&mut self, release: &Release) {
         let is_taken = self.steps.iter().any(|step| matches!(step, Step::GrantMigration { .. }));
         if is_taken
-            || self.is_contract_frozen()
+            || self.is_contract_held()
             || !self.is_unblocked(None, self.view.check_task(Task::Contract, release))
         {
             return;

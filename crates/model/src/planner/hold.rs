@@ -55,7 +55,7 @@ impl Hold {
             why => why,
         };
         let is_active = |rollout: &Rollout| state.active == Some(rollout.id);
-        let abortable = rollout.is_some_and(|rollout| is_active(rollout) && !rollout.is_rollback());
+        let abortable = rollout.is_some_and(|rollout| is_active(rollout) && !rollout.is_protected());
         Self {
             service: service.clone(),
             rollout: rollout.map(|rollout| rollout.id),
@@ -73,7 +73,9 @@ impl Hold {
             (Halt::MigrationUnknown { host }, Some(release)) => {
                 Why::MigrationUnknown { host: host.clone(), release: release.clone() }
             }
-            (Halt::NoWayBack { .. } | Halt::Failed { .. }, _) if !state.may_undo(rollout) => {
+            (Halt::NoWayBack { .. } | Halt::Failed { .. }, _)
+                if !state.may_undo(rollout) && !rollout.is_protected() =>
+            {
                 let generation =
                     rollout.before.as_ref().filter(|it| !state.allows(it)).map(|it| it.generation());
                 let backup = if generation.is_some() {

@@ -77,7 +77,7 @@ impl ServicePlanner<'_> {
         if let Some(lock) = &self.service.migration_lock {
             return self.hold(rollout, self.why_locked(&lock.host));
         }
-        if !self.is_responsive(rollout, host) {
+        if self.is_migration_frozen(rollout) || !self.is_responsive(rollout, host) {
             return;
         }
         // A migration must be compatible with the release in service, but may break an older one that is still

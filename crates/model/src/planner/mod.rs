@@ -28,8 +28,8 @@ use std::{collections::BTreeSet, time::Duration};
 use self::budget::CapacityBudget;
 pub use self::{
     gates::{
-        AlarmQuery, AlarmReading, GateState, GateStatus, WINDOW_READING_TTL, WindowReading, gate_statuses,
-        wanted_alarms, wanted_windows,
+        AlarmQuery, AlarmReading, AlarmStatus, GateState, GateStatus, WINDOW_READING_TTL, WindowReading,
+        gate_statuses, wanted_alarms, wanted_windows,
     },
     handoff::Successors,
     hold::{GateWait, Hold, SystemWait, TimedHold, Why},
@@ -39,8 +39,8 @@ pub use self::{
 use crate::{
     HostId, Release, ServiceName, Timestamp,
     fleet::{
-        Act, Availability, Fleet, HANDOFF_LEVEL, HostService, PhaseKind, Rollout, RolloutPhase, Service,
-        Step, Timer, View, supported_level,
+        Act, Availability, Fleet, HANDOFF_LEVEL, HostService, LEVEL_4, PhaseKind, Rollout, RolloutPhase,
+        Service, Step, Timer, View, supported_level,
     },
 };
 
@@ -92,7 +92,11 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
         {
             plan.successors.0.insert(name.clone(), (active, planner.next));
         }
-        if !planner.steps.is_empty() {
+        // Any log entry starts a deferred undo, so an empty plan is enough.
+        let awaits_undo = service
+            .active()
+            .is_some_and(|active| LEVEL_4 <= fleet.level && planner.view.ended_member(active).is_some());
+        if !planner.steps.is_empty() || awaits_undo {
             plan.acts.push(Act::Plan {
                 service: name.clone(),
                 planned_at: service.changed,
@@ -179,10 +183,15 @@ impl<'a> ServicePlanner<'a> {
     fn plan_joiners_and_contract(&mut self) {
         self.plan_joiners();
         self.contract();
+        self.record_held();
         self.hold_changing_hosts(self.service.active());
     }
 
     fn advance(&mut self, rollout: &Rollout) {
+        let is_rolling = rollout.phase == RolloutPhase::Rolling && rollout.paused.is_none();
+        if !is_rolling && self.stop_for_alarm(rollout) {
+            return;
+        }
         if let Some(by) = &rollout.paused {
             self.hold(Some(rollout), Why::Paused { by: by.attribution() });
             return;

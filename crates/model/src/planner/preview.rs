@@ -19,7 +19,7 @@ use crate::{
     HostId, Policy, Release, Revision, RolloutId, ServiceName, Timestamp,
     fleet::{
         Act, Command, Fleet, MigrationState, Operator, PartState, PushOptions, Refusal, Reply, Request,
-        Rights, Rollout, Service,
+        Rights, Rollout, Service, Warning,
     },
     time::WallTime,
 };
@@ -34,6 +34,7 @@ pub struct Preview {
     pub ahead: Forecast,
     /// The gates and alarms that would apply, in their current state.
     pub gates: Vec<GateStatus>,
+    pub warnings: Vec<Warning>,
     /// The holds that the rollout would encounter, in order, each with the time until its deadline if it has one.
     pub holds: Vec<(Hold, Option<Duration>)>,
 }
@@ -124,8 +125,14 @@ pub(super) fn preview_with_limit(
         .rollout(rollout)
         .map(|it| gate_statuses(&sandbox.fleet, &sandbox.sightings, now, it))
         .unwrap_or_default();
-    let mut simulation =
-        Simulation { sandbox, rollout, work_left, preview: Preview { ahead, gates, holds: Vec::new() } };
+    let open = sandbox.rollout(rollout).filter(|rollout| rollout.outcome().is_none());
+    let warnings = open.map(|rollout| rollout.warnings.clone()).unwrap_or_default();
+    let mut simulation = Simulation {
+        sandbox,
+        rollout,
+        work_left,
+        preview: Preview { ahead, gates, warnings, holds: Vec::new() },
+    };
     simulation.hold_for_first_reports(sightings);
     simulation.preview.ahead.end = simulation.run();
     Ok(simulation.finish(accepted))

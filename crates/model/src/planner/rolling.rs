@@ -172,7 +172,7 @@ impl ServicePlanner<'_> {
         if self.may_advance(rollout, advance) {
             self.steps.push(Step::StartWave { rollout: rollout.id, hosts: wave });
             self.grant_each(rollout, &hosts);
-        } else if advance == Advance::Wave && self.view.progress(rollout).next == Advance::Start {
+        } else if advance == Advance::Wave && self.may_pass_start(rollout) {
             self.steps.push(Step::PassStart { rollout: rollout.id });
         }
     }
@@ -249,7 +249,7 @@ impl ServicePlanner<'_> {
         if any(PartState::Changing) {
             return;
         }
-        let step = match (rollout.is_rollback(), any(PartState::Failed)) {
+        let step = match (rollout.is_undo(), any(PartState::Failed)) {
             (true, true) => Step::GiveUp { rollout: rollout.id },
             (true, false) => Step::Complete { rollout: rollout.id },
             (false, _)
@@ -286,7 +286,7 @@ impl ServicePlanner<'_> {
         let mut blockers = out.filter(|(host, here)| !waits(host, here));
         // A system rollback may instead be waiting for a service or a voter, which is temporary.
         let blocked = blocked && !(self.name.is_system() && self.budget.holders.is_empty());
-        if rollout.is_rollback() && stuck && blocked && blockers.all(|(_, here)| is_stuck(here)) {
+        if rollout.is_undo() && stuck && blocked && blockers.all(|(_, here)| is_stuck(here)) {
             self.steps.push(Step::GiveUp { rollout: rollout.id });
         }
     }

@@ -137,7 +137,7 @@ impl ServicePlanner<'_> {
 
     /// P18: halts the rollout if a host has not come back from its trial. Returns whether it did.
     pub(super) fn halt_if_lost(&mut self, rollout: &Rollout) -> bool {
-        if !self.name.is_system() || rollout.is_rollback() {
+        if !self.name.is_system() || rollout.is_undo() {
             return false;
         }
         let is_lost = |(host, here): &(&HostId, &HostService)| {

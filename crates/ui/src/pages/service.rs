@@ -88,7 +88,7 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         _ if service.stopped.is_some() => advice.push(format!("Start it `deployinator start {name}`")),
         Some(active) => {
             advice.push(format!("Follow the rollout `deployinator watch --service {name}`"));
-            if !active.is_rollback() && rollout::state(active).0 == Tone::Busy {
+            if !active.is_undo() && rollout::state(active).0 == Tone::Busy {
                 advice.push(format!("Pause it `deployinator pause --service {name}`"));
                 advice.extend(
                     abort_label(service, active)

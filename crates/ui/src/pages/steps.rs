@@ -44,13 +44,13 @@ pub(super) fn render(rollout: &Rollout, rollback: Option<&Rollout>, held: Option
         if 2 < rollout.waves { format!("Waves 1–{}", rollout.waves - 1) } else { "Other hosts".into() };
     html! {
         ol.steps {
-            @if !rollout.is_rollback() {
+            @if !rollout.is_undo() {
                 (item(Step::Stage, "Stage", None))
                 @if migrates || reached == Step::Migrate { (item(Step::Migrate, "Migrate", None)) }
                 (item(Step::Canary, "Canary", hosts(&canaries)))
                 @if !rest.is_empty() { (item(Step::Waves, &waves, hosts(&rest))) }
             }
-            @if let Some(back) = rollback.or(rollout.is_rollback().then_some(rollout)) {
+            @if let Some(back) = rollback.or(rollout.is_undo().then_some(rollout)) {
                 @let (tone, word) = rollout::state(back);
                 (entry(tone, "Roll back", &word, Some(progress(back.parts.iter()))))
             } @else { (item(Step::Done, "Finish", None)) }

@@ -130,7 +130,7 @@ impl<'a> Timeline<'a> {
                 self.staging_since_ms = Some(self.length_ms);
                 self.phase = Some(match rollout.phase_word() {
                     RolloutWord::Queued => RolloutWord::Queued,
-                    _ if rollout.is_rollback() => RolloutWord::Rolling,
+                    _ if rollout.is_undo() => RolloutWord::Rolling,
                     _ => RolloutWord::Staging,
                 });
             }

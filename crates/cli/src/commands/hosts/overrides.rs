@@ -82,7 +82,7 @@ fn effect_on_system(status: &StatusResponse, host: &HostId) -> Option<&'static s
     let system = status.system.as_ref()?;
     let change = system.host(host.as_str())?.change.as_ref().filter(|it| it.phase() != HostPhase::Granted)?;
     let (granted_by, active) = (change.rollout?, system.active.as_ref()?);
-    if active.is_rollback() {
+    if active.is_undo() {
         (granted_by == active.id).then_some("the system's rollback fails")
     } else {
         Some(SYSTEM_HALTS)

@@ -37,7 +37,7 @@ pub(super) async fn rollback(
     }
     // After a failed joint push, some services are rolling back, and the unchanged ones already run the target.
     let returning = services.iter().filter_map(|it| status.service(it.as_str())?.active.as_ref());
-    let mut returning = returning.filter(|it| it.is_rollback() && to.is_none() && from.is_none());
+    let mut returning = returning.filter(|it| it.is_undo() && to.is_none() && from.is_none());
     let destination = returning.find_map(|it| it.target.as_ref());
     let mut plans = Vec::new();
     for (service, history) in services.iter().zip(&histories) {

@@ -98,7 +98,7 @@ impl<'a> ServiceView<'a> {
         match self.active() {
             Some(active) if !is_from(active.target.as_ref()) && !drops_waiting => {
                 // If the active rollout fails, the service returns to its previous release.
-                let may_return = !active.is_rollback() && is_from(active.before.as_ref());
+                let may_return = !active.is_undo() && is_from(active.before.as_ref());
                 match to {
                     _ if !still_runs && !may_return => Ok(Plan::AlreadyLeft(from)),
                     Some(_) => Ok(Plan::Start(choose_target(service, now, history, to)?)),
@@ -213,7 +213,7 @@ impl<'a> ServiceView<'a> {
     pub(super) fn already_rolled_back_notice(self) -> Option<String> {
         let waiting = self.droppable_rollout().map(|it| it.id);
         let mut rollouts =
-            self.history.rollouts.iter().filter(|it| !it.is_rollback() && Some(it.id) != waiting);
+            self.history.rollouts.iter().filter(|it| !it.is_undo() && Some(it.id) != waiting);
         let last =
             rollouts.next().filter(|last| last.exit_code() == Some(1) && last.kind() == RolloutKind::Push)?;
         let (service, failed, present) =

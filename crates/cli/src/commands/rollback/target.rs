@@ -19,7 +19,7 @@ pub(super) fn is_rollback(rollout: &Rollout) -> bool {
             .as_ref()
             .is_some_and(|by| model::fleet::Rollout::is_rollback_reason(&by.reason, &target.id))
     };
-    rollout.is_rollback()
+    rollout.is_undo()
         || rollout.kind() == RolloutKind::Rollback
         || rollout.target.as_ref().is_some_and(is_marked)
 }
@@ -84,7 +84,7 @@ impl<'a> CompletedReleases<'a> {
     /// `rollouts` must be sorted newest first.
     fn of(rollouts: &'a [Rollout]) -> Self {
         let (mut before, mut completed): (Vec<&Release>, Vec<&Release>) = Default::default();
-        let done = |rollout: &&Rollout| rollout.exit_code() == Some(0) && !rollout.is_rollback();
+        let done = |rollout: &&Rollout| rollout.exit_code() == Some(0) && !rollout.is_undo();
         for rollout in rollouts.iter().rev().filter(done) {
             let Some(target) = &rollout.target else { continue };
             let goes_back = is_rollback(rollout);

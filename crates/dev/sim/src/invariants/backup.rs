@@ -67,7 +67,7 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
         }
         let goes_on = service.active().is_some_and(|it| {
             it.phase == RolloutPhase::Migrating
-                && !it.is_rollback()
+                && !it.is_undo()
                 && it.target.as_ref() == Some(&lock.release)
         });
         if goes_on && lock.task == Task::BackupForMigrate {

@@ -53,7 +53,7 @@ pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
         };
         let joiner = now.parts.keys().find(|host| !was.parts.contains_key(*host) && !is_stopped(*host));
         // Whoever is there when it begins to stage takes part; whoever comes later waits. What a roll back leads to has proven itself.
-        let rolls = was.phase == RolloutPhase::Rolling && !was.is_rollback();
+        let rolls = was.phase == RolloutPhase::Rolling && !was.is_undo();
         if let Some(joiner) = joiner.filter(|_| rolls && !may_take(was)) {
             return Err((
                 "P7",

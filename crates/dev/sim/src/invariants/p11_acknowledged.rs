@@ -39,7 +39,7 @@ fn joins(applied: &Applied<'_>) -> Verdict {
     };
     let Some(service) = applied.before.services.get(service) else { return Ok(()) };
     let to_it = |rollout: &model::fleet::Rollout| rollout.target.as_ref() == Some(release);
-    let moving = service.active().is_some_and(|active| !active.is_rollback() && to_it(active));
+    let moving = service.active().is_some_and(|active| !active.is_undo() && to_it(active));
     let target = match service.next() {
         Some(next) => to_it(next),
         None => moving,

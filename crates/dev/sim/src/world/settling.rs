@@ -122,7 +122,7 @@ impl World {
             leader.holds.iter().any(|hold| hold.service == *name && hold.why.name() == "budget_spent")
         });
         match service.active() {
-            Some(active) if spent && !active.is_rollback() => vec![Request::Abort { leave: false }],
+            Some(active) if spent && !active.is_undo() => vec![Request::Abort { leave: false }],
             _ if spent => {
                 let out = self
                     .fleet

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId,
-    fleet::{EventKind, Fleet, Operator, Refusal, Reply, context::EventWriter},
+    fleet::{EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, context::EventWriter},
     ids::InvalidId,
     key::KeyId,
     time::WallTime,
@@ -99,12 +99,15 @@ impl Fleet {
             return Ok(Reply::Done);
         }
         if BANS_LIMIT <= self.keyring.bans.len() {
-            let why = format!("there are {BANS_LIMIT} bans already: lift those of keys that have expired");
-            return Err(Refusal::NotNow(why));
+            return Err(Rejection::TooManyBans { limit: BANS_LIMIT }.into());
         }
         let by = self.recorded(by);
         Arc::make_mut(&mut self.keyring).bans.insert(ban.clone(), Banned { by: by.clone(), at: writer.at });
         writer.emit(None, None, None, EventKind::Asked { what: format!("{ban} banned"), by });
+        self.revoke_banned_approvals();
+        for name in self.services.keys().filter(|_| LEVEL_4 <= self.level).cloned().collect::<Vec<_>>() {
+            self.context(&name, writer)?.revoke_held_grants();
+        }
         Ok(Reply::Done)
     }
 
@@ -122,5 +125,6 @@ impl Fleet {
         for ban in bans {
             Arc::make_mut(&mut self.keyring).bans.entry(ban).or_insert_with(|| record.clone());
         }
+        self.revoke_banned_approvals();
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId,
     fleet::{
-        Ban, Banned, EventKind, Evidence, Fleet, Operator, Refusal, Reply, Ticket, Tickets,
+        Ban, Banned, EventKind, Evidence, Fleet, Operator, Refusal, Rejection, Reply, Ticket, Tickets,
         context::EventWriter,
     },
     key::{KeyId, Owner, Verified},
@@ -109,7 +109,7 @@ impl Fleet {
         let known = self.keyring.keys.get(&key).filter(|known| known.is_valid(*at)).map(|known| &known.owner);
         // A proof can name any key, and the forwarding agent may lie about who presented it.
         if known.is_some_and(|known| known.origin() != owner.origin()) {
-            return Err(Refusal::NotAllowed(format!("the key {key} has another owner")));
+            return Err(Rejection::KeyHasOwner { key }.into());
         }
         token.map_or(Ok(()), |token| self.keyring.tokens.check("token", token))?;
         let Some(host) = owner.host() else { return Ok(()) };
@@ -165,8 +165,7 @@ impl Fleet {
     }
 
     fn renew(&mut self, old: KeyId, new: KeyId) -> Result<(), Refusal> {
-        let refused =
-            || Refusal::NotAllowed(format!("the key {old} is no host's, or {new} has another owner"));
+        let refused = || Refusal::Rejected(Rejection::KeyNotRenewable { old, new });
         let known = self.keyring.keys.get(&old).cloned().ok_or_else(refused)?;
         let is_free = self.keyring.keys.get(&new).is_none_or(|other| other.owner == known.owner);
         let host = known.owner.host().filter(|_| is_free).ok_or_else(refused)?;

@@ -8,7 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, ReleaseId, ServiceName,
-    fleet::{Caller, EventKind, Fleet, Operator, Refusal, Reply, Report, Service, context::ServiceContext},
+    fleet::{
+        Caller, EventKind, Fleet, Operator, Refusal, Rejection, Reply, Report, Service,
+        context::ServiceContext,
+    },
     signature::{PEOPLE_LIMIT, Signature},
 };
 
@@ -57,15 +60,15 @@ impl ServiceContext<'_> {
         by: &Operator,
         proposer: &str,
     ) -> Result<Reply, Refusal> {
-        signature.check_form().map_err(|problem| Refusal::NotNow(problem.into()))?;
+        signature
+            .check_form()
+            .map_err(|problem| Rejection::MalformedSignature { problem: problem.into() })?;
         let open = [self.service.active(), self.service.next()].into_iter().flatten();
         let in_use = open.flat_map(|rollout| [&rollout.target, &rollout.before]).flatten();
         let in_use: BTreeSet<ReleaseId> =
             in_use.chain(&self.service.completed).map(|release| release.id.clone()).collect();
         if !in_use.contains(release) {
-            return Err(Refusal::NotNow(format!(
-                "{release} is in no rollout and has not completed: push it first"
-            )));
+            return Err(Rejection::NothingToSign { release: release.clone() }.into());
         }
         self.service.signatures.retain(|id, _| in_use.contains(id));
         let kept = Arc::make_mut(self.service.signatures.entry(release.clone()).or_default());

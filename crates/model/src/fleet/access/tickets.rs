@@ -7,7 +7,10 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{fleet::Refusal, time::WallTime};
+use crate::{
+    fleet::{Refusal, Rejection},
+    time::WallTime,
+};
 
 /// Must exceed the number of tickets that are valid at any one time.
 const TICKETS_KEPT: usize = 1024;
@@ -40,7 +43,7 @@ impl Tickets {
     /// The ticket was already used, or is so old that its record may have been evicted.
     pub fn check(&self, what: &str, ticket: &Ticket) -> Result<(), Refusal> {
         if ticket.ends <= self.forgotten || self.used.contains(ticket) {
-            return Err(Refusal::NotAllowed(format!("this {what} was used before, and counts only once")));
+            return Err(Rejection::TicketReused { kind: what.into() }.into());
         }
         Ok(())
     }

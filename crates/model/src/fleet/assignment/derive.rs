@@ -13,8 +13,11 @@ use crate::{
     },
 };
 
-/// The number of completed releases that always count as in use: the current one and the target of `rollback`.
-const COMPLETED_IN_USE: usize = 2;
+/// The completed releases that always count as in use: the current one and the target of `rollback`.
+fn completed_in_use(service: &Service) -> impl Iterator<Item = &Release> {
+    let previous = rollback_targets(service).rev().skip(1).find(|release| !service.is_rejected(&release.id));
+    service.last_completed().into_iter().chain(previous)
+}
 
 /// The possible targets of `rollback`, oldest first.
 fn rollback_targets(service: &Service) -> impl DoubleEndedIterator<Item = &Release> {
@@ -103,8 +106,7 @@ impl Fleet {
             let Some(service) = self.services.get(name).filter(|_| LEVEL_3 <= self.level) else { continue };
             let wanted = service.wanted();
             // Assign no rollback targets to a new host until it has staged the release that it must serve.
-            let earlier =
-                rollback_targets(service).rev().take(COMPLETED_IN_USE).filter(|_| !here.staged.is_empty());
+            let earlier = completed_in_use(service).filter(|_| !here.staged.is_empty());
             let releases = queued_upload(service).into_iter().chain(earlier);
             spares.extend(releases.filter(|it| !wanted.contains(it)).map(|it| (name.clone(), it.clone())));
         }
@@ -118,7 +120,7 @@ impl Fleet {
             let Some(service) = self.services.get(name) else { continue };
             let wanted = service.wanted();
             let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
-            let last = rollback_targets(service).rev().take(COMPLETED_IN_USE);
+            let last = completed_in_use(service);
             let all =
                 wanted.iter().chain(changing).chain(&here.current).chain(last).chain(queued_upload(service));
             kept.extend(all.map(|release| release.id.clone()).chain(here.overlap.retiring.clone()));

@@ -7,17 +7,21 @@
 use crate::{
     HostId,
     fleet::{
-        Act, ChannelReading, EventKind, Fleet, Found, HANDOFF_LEVEL, Refusal, Reply, Report, Request,
-        access::signatures::SIGNATURES_LEVEL, context::EventWriter, slots::overlap::OVERLAP_LEVEL,
+        Act, ChannelReading, EventKind, Fleet, Found, HANDOFF_LEVEL, Refusal, Rejection, Reply, Report,
+        Request, access::signatures::SIGNATURES_LEVEL, context::EventWriter, slots::overlap::OVERLAP_LEVEL,
         supported_level,
     },
 };
 
 /// The highest fleet level that this release supports. Increment it in each release that changes `apply`.
-pub const SUPPORTED_LEVEL: u32 = 3;
+pub const SUPPORTED_LEVEL: u32 = 4;
 /// The level of release 0.3.0. Its rules: requests with a [basis](crate::fleet::Basis), `stop` and `start`, drains
 /// of several services at once, first overlaps, bans, gates, and the changes that name this constant.
 pub const LEVEL_3: u32 = 3;
+
+/// The level of release 0.4.0. Its rules: the request `Revert`, intents and retreats, gates that apply until a host
+/// begins, refusal codes, and the changes that name this constant.
+pub const LEVEL_4: u32 = 4;
 
 /// The fleet level is higher than this build supports.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -67,6 +71,7 @@ impl Act {
     #[must_use]
     pub fn needs(&self) -> Option<(&'static str, u32)> {
         match self {
+            Self::Ask { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
             Self::Ask { service, .. } | Self::Report { service, .. } if service.is_system() => {
                 Some(("system releases", LEVEL_3))
             }
@@ -141,12 +146,20 @@ impl Fleet {
         }
         let present = self.hosts.iter().filter(|(_, host)| host.departed.is_none());
         if let Some((host, behind)) = present.clone().find(|(_, host)| host.level < level) {
-            return Err(Refusal::NotNow(format!("host {host} supports level {} only", behind.level)));
+            return Err(Rejection::HostBelowLevel { host: host.clone(), level: behind.level }.into());
         }
         if self.level_limit() < level {
-            return Err(Refusal::NotNow("a host may have to go back to a system with an older agent".into()));
+            return Err(Rejection::SystemBelowLevel.into());
         }
+        let reaches_level_4 = self.level < LEVEL_4 && LEVEL_4 <= level;
         self.level = level;
+        if reaches_level_4 {
+            for service in self.services.values_mut().filter(|service| !service.rollouts.is_empty()) {
+                service.derive_lineage();
+                service.changed = writer.revision;
+            }
+            self.revoke_banned_approvals();
+        }
         writer.emit(None, None, None, EventKind::LevelRaised { level });
         Ok(Reply::Done)
     }

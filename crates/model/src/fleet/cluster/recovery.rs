@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     ClusterId, Fence, HostId, Incarnation, Release, ReleaseId, Revision, ServiceName,
     fleet::{
-        Availability, EventKind, Evidence, Fleet, MigrationState, Migrations, Operator, PhaseKind,
+        Availability, EventKind, Evidence, Fleet, MigrationState, Migrations, Operator, PartState, PhaseKind,
         RolloutPhase, Task,
         context::{EventWriter, ServiceContext},
     },
@@ -99,6 +99,11 @@ impl ServiceContext<'_> {
     fn rebuild(&mut self, from: &Predecessor) {
         self.touch();
         self.mark_hosts_unknown();
+        let granted = self
+            .service
+            .active()
+            .filter(|active| active.parts.values().any(|part| part.state == PartState::Changing));
+        self.on_host_begun(granted.map(|active| active.id));
         self.assume_lock_used();
         for release in self.migrating_releases() {
             self.mark_release_migrations_unknown(&release, from);

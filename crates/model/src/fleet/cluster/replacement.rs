@@ -5,7 +5,7 @@
 
 use crate::{
     ClusterId,
-    fleet::{Fleet, Operator, Refusal, Reply},
+    fleet::{Fleet, Operator, Refusal, Rejection, Reply},
 };
 
 impl Fleet {
@@ -18,9 +18,7 @@ impl Fleet {
             return Err(Refusal::ReasonMissing);
         }
         if let Some((service, _)) = self.services.iter().find(|(_, known)| !known.rollouts.is_empty()) {
-            return Err(Refusal::NotNow(format!(
-                "{service} was rolled out in this cluster, which does not give way to {to}"
-            )));
+            return Err(Rejection::ClusterInUse { service: service.clone(), to: to.clone() }.into());
         }
         self.gives_way = Some(to.clone());
         Ok(Reply::Done)

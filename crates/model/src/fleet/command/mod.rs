@@ -3,6 +3,7 @@
 pub(super) mod deduplication;
 pub(super) mod operator;
 pub(super) mod precondition;
+pub(super) mod rejection;
 pub(super) mod reply;
 pub(super) mod report;
 pub(super) mod request;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, HostId, ReleaseId, RolloutId, ServiceName};
+use crate::{ClusterId, HostId, ReleaseId, RolloutId, ServiceName, fleet::Rejection};
 
 /// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -119,12 +119,44 @@ pub enum Refusal {
         by: String,
         reason: String,
     },
-    /// The request is not valid in the current state.
+    #[error(transparent)]
+    Rejected(#[from] Rejection),
+    /// A [`Rejection`] as text: stored below fleet level 4, or raised before a command reaches the log.
     #[error("{0}")]
     NotNow(String),
 }
 
+impl Reply {
+    /// The form that agents below fleet level 4 store and understand.
+    pub(in crate::fleet) fn without_codes(self) -> Self {
+        match self {
+            Self::Refused(refusal) => Self::Refused(refusal.without_code()),
+            Self::Planned(steps) => {
+                Self::Planned(steps.into_iter().map(|step| step.map_err(Refusal::without_code)).collect())
+            }
+            other => other,
+        }
+    }
+}
+
 impl Refusal {
+    fn without_code(self) -> Self {
+        match self {
+            Self::Rejected(rejection) if rejection.is_denial() => Self::NotAllowed(rejection.to_string()),
+            Self::Rejected(rejection) => Self::NotNow(rejection.to_string()),
+            other => other,
+        }
+    }
+
+    /// Whether the caller is not authenticated or not authorized.
+    #[must_use]
+    pub fn is_denial(&self) -> bool {
+        match self {
+            Self::Rejected(rejection) => rejection.is_denial(),
+            other => matches!(other, Self::NotAllowed(_)),
+        }
+    }
+
     /// The stable name used in replies and output.
     #[must_use]
     pub fn word(&self) -> &'static str {
@@ -152,12 +184,13 @@ impl Refusal {
             Self::Stopped { .. } => "stopped",
             Self::BelowFloor { .. } => "below floor",
             Self::NotTolerated { .. } => "not tolerated",
-            Self::NotNow(_) => "not now",
+            Self::Rejected(rejection) if rejection.is_denial() => "not allowed",
+            Self::Rejected(_) | Self::NotNow(_) => "not now",
         }
     }
 }
 
-fn list<T: ToString>(items: &[T]) -> String {
+pub(super) fn list<T: ToString>(items: &[T]) -> String {
     if items.is_empty() {
         "none".to_owned()
     } else {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Fence, HostId, Release, ReleaseId, RolloutId,
-    fleet::{Availability, Overlap, PhaseKind, Refusal, Reply, context::ServiceContext},
+    fleet::{Availability, Overlap, PhaseKind, Refusal, Rejection, Reply, context::ServiceContext},
     system::SystemReport,
 };
 
@@ -150,7 +150,7 @@ impl ServiceContext<'_> {
             Report::NotStaged { release, reason } => self.on_not_staged(host, release, reason)?,
             Report::System(report) => self.system_report(host, report)?,
             _ if self.name.is_system() => {
-                return Err(Refusal::NotNow("this applies only to services".into()));
+                return Err(Rejection::ServiceReportForSystem.into());
             }
             Report::Runs { release } => self.on_running_release(host, release.as_ref())?,
             Report::Moved { fence, from, to, reason } => {

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Policy, Release, ReleaseId, RolloutId,
     fleet::{
-        ChannelReading, Operator, Provenance, PushOptions, Refusal, Reply, Verdict, context::ServiceContext,
-        rollout::push::Push,
+        ChannelReading, Operator, Provenance, PushOptions, Refusal, Reply, Revert, Verdict,
+        context::ServiceContext, rollout::push::Push,
     },
     signature::Signature,
 };
@@ -27,7 +27,9 @@ pub enum Request {
     },
     /// Push the release that a channel names, unless that content was already handled.
     Follow(ChannelReading),
-    /// Move the service to the previous completed release.
+    /// Roll back. The fleet chooses the target, unless the request names one.
+    Revert(Revert),
+    /// Abort the active rollout, or move the service to the previous completed release.
     Rollback,
     /// Restart the current release on all hosts, within the usual slot limit.
     Restart,
@@ -136,6 +138,7 @@ impl Request {
                 | Self::BreakMigrationLock
                 | Self::BreakGrant { .. }
                 | Self::Exclude { .. }
+                | Self::Revert(Revert { quarantine: true, .. })
                 | Self::Stop
                 | Self::AllowLevel
                 | Self::OpenGate { .. }
@@ -172,6 +175,7 @@ impl ServiceContext<'_> {
                 self.push(&Push { release, policy: policy.as_ref(), provenance, options, by })
             }
             Request::Follow(reading) => self.follow_channel(reading, by),
+            Request::Revert(revert) => self.atomically(|context| context.revert(revert, by)),
             Request::Rollback => self.atomically(|context| {
                 context.start_if_restored(None, by)?;
                 context.request_rollback(by)

@@ -28,6 +28,9 @@ pub enum Step {
     /// Record that the start gates were passed, without starting a wave. Used if the first wave extends an earlier
     /// push's canary, and so must also wait for the wave gates.
     PassStart { rollout: RolloutId },
+    /// Record whether gates hold a rollout that has changed no host. A rollback depends on it, and only the leader
+    /// knows the windows and alarms.
+    SetHeld { rollout: RolloutId, is_held: bool },
     /// End the staging phase.
     EndStaging {
         rollout: RolloutId,
@@ -91,6 +94,7 @@ impl ServiceContext<'_> {
             Step::StopHost { rollout, host } => self.stop_host(*rollout, host),
             Step::SwapIn { rollout, host, replaces } => self.swap_in(*rollout, host, replaces),
             Step::EndMigrating { rollout } => self.end_migrating(*rollout),
+            Step::SetHeld { rollout, is_held } => self.set_held(*rollout, *is_held),
             Step::PassStart { rollout } => self.pass_start(*rollout),
             Step::StartWave { rollout, hosts } => self.start_wave(*rollout, hosts),
             Step::EndWave { rollout } => self.end_wave(*rollout),

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 use super::Task;
 use crate::{
     HostId, Policy, Release, ReleaseId, RolloutId,
-    fleet::{EventKind, MigrationState, Operator, Refusal, Reply, Verdict, context::ServiceContext},
+    fleet::{
+        EventKind, MigrationState, Operator, Refusal, Rejection, Reply, Verdict, context::ServiceContext,
+    },
     policy::ContractAfter,
 };
 
@@ -95,10 +97,7 @@ impl ServiceContext<'_> {
         let Some(skipped) = skipped.filter(|_| self.view().check_contracted(release).is_ok()) else {
             return Ok(());
         };
-        Err(Refusal::NotNow(format!(
-            "bin/contract of generation {} has not run; complete a push or restart of that generation first",
-            skipped.generation()
-        )))
+        Err(Rejection::ContractSkipped { generation: skipped.generation() }.into())
     }
 
     pub(in crate::fleet) fn grant_contract(&mut self, host: &HostId, backed_up: bool) -> Result<(), Refusal> {
@@ -160,13 +159,12 @@ impl ServiceContext<'_> {
                 release,
                 ..
             }) => {
-                let resolve = format!(
-                    "deployinator migration resolve {} retry --service {} --reason WHY",
-                    release.id, context.name
-                );
-                result = result.clone().or(Err(Refusal::NotNow(format!(
-                    "the result of bin/contract is \"{state}\"; to run it again: `{resolve}`"
-                ))));
+                result = result.clone().or(Err(Rejection::ContractUnresolved {
+                    service: context.name.clone(),
+                    release: release.id.clone(),
+                    state: state.to_string(),
+                }
+                .into()));
             }
             Some(contract) => {
                 contract.requested = true;
@@ -248,5 +246,5 @@ impl ServiceContext<'_> {
 }
 
 fn nothing_to_contract() -> Refusal {
-    Refusal::NotNow("no bin/contract is waiting".into())
+    Rejection::NoContract.into()
 }

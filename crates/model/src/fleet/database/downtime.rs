@@ -7,7 +7,7 @@ use crate::{
     HostId, Release, RolloutId,
     fleet::{
         Advance, Availability, Change, HostService, LEVEL_3, MigrationState, Part, PartState, Purpose,
-        Refusal, Rollout, RolloutPhase, Service, context::ServiceContext,
+        Refusal, Rejection, Rollout, RolloutPhase, Service, context::ServiceContext,
     },
 };
 
@@ -36,7 +36,7 @@ impl Rollout {
     pub(crate) fn may_swap_in(&self, host: &HostId, here: &HostService) -> bool {
         let waits = match self.parts.get(host) {
             None | Some(Part { state: PartState::Dropped, .. }) => {
-                self.downtime.stopped && !self.takes_joiners() && !self.is_rollback()
+                self.downtime.stopped && !self.takes_joiners() && !self.is_undo()
             }
             Some(part) => *part == Part { wave: None, state: PartState::Pending },
         };
@@ -49,7 +49,7 @@ impl Service {
     /// Whether hosts were stopped for the active rollout. Those hosts may start only its target release.
     #[must_use]
     pub fn is_down(&self) -> bool {
-        self.active().is_some_and(|active| active.downtime.stopped && !active.is_rollback())
+        self.active().is_some_and(|active| active.downtime.stopped && !active.is_undo())
     }
 
     /// Whether a downtime keeps a drained host from starting `release` again.
@@ -105,14 +105,15 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn stop_host(&mut self, id: RolloutId, host: &HostId) -> Result<(), Refusal> {
         if self.service.active != Some(id) || !self.service.is_stopping() || !self.host(host)?.awaits_stop() {
-            return Err(Refusal::NotNow(format!("{id} does not stop {host} now")));
+            return Err(Rejection::NotStopping { rollout: id, host: host.clone() }.into());
         }
         if self.rollout(id)?.target.as_ref().is_some_and(|target| self.service.awaits_verdict(target)) {
-            return Err(Refusal::NotNow("the migration must be resolved first".into()));
+            return Err(Rejection::MigrationAwaitsVerdict.into());
         }
         self.view().check_stop(self.rollout(id)?)?;
         self.check_gates(id, Advance::Start)?;
         self.mark_started(id);
+        self.disarm_for_downtime(id);
         self.rollout_mut(id)?.downtime.stopped = true;
         // All hosts will stop, so the fleet is no longer mixed.
         self.service.mixed = false;
@@ -134,7 +135,7 @@ impl ServiceContext<'_> {
             || rollout.parts.get(replaces) != Some(&in_turn)
             || !rollout.may_swap_in(host, self.host(host)?)
         {
-            return Err(Refusal::NotNow(format!("{host} cannot take the turn of {replaces}")));
+            return Err(Rejection::CannotSwap { host: host.clone(), replaces: replaces.clone() }.into());
         }
         let parts = &mut self.rollout_mut(id)?.parts;
         parts.insert(replaces.clone(), Part { wave: None, state: PartState::Pending });

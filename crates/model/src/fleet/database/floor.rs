@@ -7,17 +7,17 @@ use crate::{
     HostId, Incarnation, Release, ReleaseId, ServiceName,
     fleet::{
         Availability, EventKind, Halt, Halting, HostService, MigrationState, Operator, Outcome, Refusal,
-        Reply, Rollout, RolloutPhase, context::ServiceContext,
+        Rejection, Reply, Rollout, RolloutPhase, Service, context::ServiceContext,
     },
     policy::MigratePer,
 };
 
-impl ServiceContext<'_> {
+impl Service {
     pub(in crate::fleet) fn check_floor(&self, release: &Release) -> Result<(), Refusal> {
-        if self.service.allows(release) {
+        if self.allows(release) {
             return Ok(());
         }
-        let Floor { generation: floor, backup, .. } = self.service.database.floor.clone();
+        let Floor { generation: floor, backup, .. } = self.database.floor.clone();
         // The backup dates from the last floor increase, so it only suits the generation just below the floor.
         let backup = backup.filter(|_| release.generation() + 1 == floor);
         Err(Refusal::BelowFloor {
@@ -26,6 +26,12 @@ impl ServiceContext<'_> {
             floor,
             backup,
         })
+    }
+}
+
+impl ServiceContext<'_> {
+    pub(in crate::fleet) fn check_floor(&self, release: &Release) -> Result<(), Refusal> {
+        self.service.check_floor(release)
     }
 
     /// Refuses a push whose migration would break a release that is known to be running. `stopping` lists the services
@@ -125,20 +131,21 @@ impl ServiceContext<'_> {
         let is_recorded =
             |id| self.service.migrations.get(id).is_some_and(|known| known.per == MigratePer::Fleet);
         if let Some(id) = undo.iter().find(|id| !is_recorded(*id)) {
-            return Err(Refusal::NotNow(format!(
-                "{} has no fleet-wide migration of {id} to undo",
-                self.name
-            )));
+            return Err(
+                Rejection::NoMigrationToUndo { service: self.name.clone(), release: id.clone() }.into()
+            );
         }
         let is_undone = |id: &ReleaseId, of_release: u32| {
             (generation < of_release && !keep_migrations) || undo.contains(id)
         };
         let is_halted = |it: &Rollout| matches!(it.phase, RolloutPhase::Halted { .. });
-        let is_running = |it: &&Rollout| it.is_rollback() || (it.paused.is_none() && !is_halted(it));
+        let is_running = |it: &&Rollout| it.is_undo() || (it.paused.is_none() && !is_halted(it));
         let view = self.view();
         for named @ (name, service) in view.sharing() {
             if let Some(lock) = &service.migration_lock {
-                return Err(Refusal::NotNow(format!("{} has the migration lock of {name}", lock.host)));
+                return Err(
+                    Rejection::MigrationLockHeld { host: lock.host.clone(), service: name.clone() }.into()
+                );
             }
             // A running rollout would immediately migrate the restored database.
             if let Some(active) = service.active().filter(is_running)

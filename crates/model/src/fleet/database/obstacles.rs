@@ -9,8 +9,8 @@ use super::Task;
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Availability, HostService, MigrationState, Migrations, PhaseKind, Purpose, Refusal, Rollout,
-        RolloutPhase, Service,
+        Availability, HostService, MigrationState, Migrations, PhaseKind, Purpose, Refusal, Rejection,
+        Rollout, RolloutPhase, Service,
         view::{Named, View},
     },
 };
@@ -61,7 +61,7 @@ impl Obstacle {
 
 impl From<Obstacle> for Refusal {
     fn from(obstacle: Obstacle) -> Self {
-        Self::NotNow(obstacle.to_string())
+        Rejection::Blocked(obstacle).into()
     }
 }
 

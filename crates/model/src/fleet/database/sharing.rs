@@ -4,14 +4,12 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use crate::{
     HostId, Policy, Release, ServiceName,
-    fleet::{MigrationState, Migrations, Refusal, context::ServiceContext},
+    fleet::{MigrationState, Migrations, Refusal, Rejection, context::ServiceContext},
     policy::MigratePer,
 };
 
 pub(in crate::fleet) fn per_host_refusal(service: &ServiceName) -> Refusal {
-    Refusal::NotNow(format!(
-        "[schema], downtime and a shared database need one migration for the fleet, but {service} has migrate.per = \"host\""
-    ))
+    Rejection::MigratesPerHost { service: service.clone() }.into()
 }
 
 impl ServiceContext<'_> {
@@ -53,7 +51,7 @@ impl ServiceContext<'_> {
         let view = self.view();
         let locked =
             names.iter().filter_map(|name| view.named(name)).find(|(_, it)| it.migration_lock.is_some());
-        locked.map_or(Ok(()), |(name, _)| Err(Refusal::NotNow(format!("a migration of {name} is running"))))
+        locked.map_or(Ok(()), |(name, _)| Err(Rejection::MigrationRunning { service: name.clone() }.into()))
     }
 
     /// Detaches the service from its partners. It keeps its copy of the floor and the migration records.

@@ -146,7 +146,7 @@ impl ServiceContext<'_> {
         let is_running =
             |phase: &RolloutPhase| matches!(phase, RolloutPhase::Migrating | RolloutPhase::Rolling);
         let Some(rollout) =
-            self.rollout_to(&lock.release.id).filter(|it| is_running(&it.phase) && !it.is_rollback())
+            self.rollout_to(&lock.release.id).filter(|it| is_running(&it.phase) && !it.is_undo())
         else {
             // A host that migrates outside a rollout retries after a pause.
             if let Ok(here) = self.host_mut(&lock.host) {

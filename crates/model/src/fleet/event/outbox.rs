@@ -260,7 +260,7 @@ impl Fleet {
             };
             // An automatic rollback ends together with the push that caused it, whose outcome covers both.
             let known = self.services.get(service).and_then(|it| it.rollouts.get(&rollout));
-            if self.outbox.wants_endings() && !known.is_some_and(|it| it.is_rollback()) {
+            if self.outbox.wants_endings() && !known.is_some_and(|it| it.is_undo()) {
                 let outbox = Arc::make_mut(&mut self.outbox);
                 outbox.endings.push_back(Ending {
                     service: service.clone(),

@@ -1,12 +1,15 @@
 //! Approvals and overrides. Each belongs to one gate of one rollout.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use super::Advance;
 use crate::{
     RolloutId,
     fleet::{
-        EventKind, Operator, Refusal, Reply, Rollout, RolloutKind, RolloutPhase, context::ServiceContext,
+        Ban, EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, Request, Rollout, RolloutKind,
+        RolloutPhase, context::ServiceContext,
     },
     policy::{FREEZE, Gate},
 };
@@ -19,11 +22,15 @@ pub struct Approval {
     pub by: Operator,
     /// The approver is authenticated, and has not pushed the release. Other approvals count only with `self_approval`.
     pub is_independent: bool,
+    /// The approver was banned while the rollout was open. Lifting the ban does not restore the approval.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_revoked: bool,
 }
 
 impl Operator {
     /// The caller's configured name, which is the same for all of a person's keys. `None` if unauthenticated.
-    pub(crate) fn person(&self) -> Option<&str> {
+    #[must_use]
+    pub fn person(&self) -> Option<&str> {
         let caller = self.caller.as_deref()?;
         (!matches!(caller.known_by.as_str(), "loopback" | "address" | "agent"))
             .then_some(caller.name.as_str())
@@ -36,7 +43,7 @@ impl Rollout {
         self.gating
             .approvals
             .iter()
-            .filter(|it| it.gate == gate.name && (it.is_independent || gate.self_approval))
+            .filter(|it| it.gate == gate.name && !it.is_revoked && (it.is_independent || gate.self_approval))
     }
 
     pub(crate) fn lacks_approvals(&self, gate: &Gate) -> bool {
@@ -44,7 +51,58 @@ impl Rollout {
     }
 }
 
+impl Fleet {
+    /// Revokes the approvals that banned people have given to open rollouts.
+    pub(in crate::fleet) fn revoke_banned_approvals(&mut self) {
+        if self.level < LEVEL_4 {
+            return;
+        }
+        let is_banned = |approval: &Approval| {
+            !approval.is_revoked
+                && approval
+                    .by
+                    .person()
+                    .is_some_and(|person| self.keyring.bans.contains_key(&Ban::Person(person.into())))
+        };
+        for service in self.services.values_mut() {
+            let open = service.rollouts.values_mut().filter(|rollout| rollout.outcome().is_none());
+            for rollout in open.filter(|rollout| rollout.gating.approvals.iter().any(is_banned)) {
+                for approval in &mut Arc::make_mut(rollout).gating.approvals {
+                    approval.is_revoked |= is_banned(approval);
+                }
+                service.changed = self.revision;
+            }
+        }
+    }
+
+    /// Refuses an approval that an agent accepted before it learned of the approver's ban.
+    pub(in crate::fleet) fn check_approver(&self, request: &Request, by: &Operator) -> Result<(), Refusal> {
+        match by.person().filter(|_| LEVEL_4 <= self.level && matches!(request, Request::Approve { .. })) {
+            Some(person) if self.keyring.bans.contains_key(&Ban::Person(person.into())) => {
+                Err(Rejection::Banned { person: person.into() }.into())
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
 impl ServiceContext<'_> {
+    /// Counts a person whose push has joined an open rollout as its pusher, also for approvals already given.
+    pub(in crate::fleet) fn record_pusher(&mut self, id: RolloutId, by: &Operator) {
+        let Some(person) = by.person().filter(|_| LEVEL_4 <= self.level) else { return };
+        // A rollout that has ended needs no record.
+        let _ = self.for_joint(id, |context| {
+            let rollout = context.rollout_mut(id)?;
+            if rollout.by.person() != Some(person) && rollout.gating.pushers.insert(person.to_owned()) {
+                for approval in &mut rollout.gating.approvals {
+                    approval.is_independent &= approval.by.person() != Some(person);
+                }
+                context.touch();
+            }
+            Ok(())
+        });
+    }
+
     pub(in crate::fleet) fn approve(
         &mut self,
         id: RolloutId,
@@ -68,7 +126,12 @@ impl ServiceContext<'_> {
                 None,
                 EventKind::Asked { what: format!("approve gate {gate}"), by: by.clone() },
             );
-            self.rollout_mut(id)?.gating.approvals.push(Approval { gate, by: by.clone(), is_independent });
+            self.rollout_mut(id)?.gating.approvals.push(Approval {
+                gate,
+                by: by.clone(),
+                is_independent,
+                is_revoked: false,
+            });
         }
         Ok(Reply::Done)
     }
@@ -90,10 +153,14 @@ impl ServiceContext<'_> {
             .chain(policy.alarms.iter().map(|it| it.name.as_str()));
         let names: Vec<&str> = names.chain(self.freeze.map(|_| FREEZE)).collect();
         if !names.contains(&name) {
-            return Err(Refusal::NotNow(match name {
-                FREEZE => "the fleet is not frozen".to_owned(),
-                _ if names.is_empty() => format!("{} has no gates or alarms", self.name),
-                _ => format!("{} has no gate or alarm {name:?}; it has {}", self.name, names.join(", ")),
+            return Err(Refusal::Rejected(match name {
+                FREEZE => Rejection::NotFrozen,
+                _ if names.is_empty() => Rejection::NoGates { service: self.name.clone() },
+                _ => Rejection::UnknownGate {
+                    service: self.name.clone(),
+                    gate: name.into(),
+                    known: names.into_iter().map(Into::into).collect(),
+                },
             }));
         }
         self.rollout_mut(id)?.gating.opened.insert(name.to_owned(), by.clone());
@@ -103,14 +170,14 @@ impl ServiceContext<'_> {
 
     fn rollout_at_gates(&self, id: RolloutId) -> Result<&Rollout, Refusal> {
         let problem = match self.service.rollouts.get(&id) {
-            None => format!("{} has no rollout {id}", self.name),
+            None => Rejection::UnknownRollout { service: self.name.clone(), rollout: id },
             Some(it) if matches!(it.phase, RolloutPhase::Ended { .. } | RolloutPhase::RollingBack { .. }) => {
-                format!("{id} is no longer under way: {}", it.phase)
+                Rejection::RolloutEnded { rollout: id, phase: it.phase.to_string() }
             }
-            Some(it) if self.service.is_exempt(it) => format!("{id} is a rollback, which no gate holds"),
+            Some(it) if self.service.is_exempt(it) => Rejection::RollbackHasNoGates { rollout: id },
             Some(it) => return Ok(it),
         };
-        Err(Refusal::NotNow(problem))
+        Err(problem.into())
     }
 
     /// The gates that an approval applies to. Without `name`, these are the gates that block the rollout now, or else
@@ -118,13 +185,13 @@ impl ServiceContext<'_> {
     fn gates_to_approve(&self, rollout: &Rollout, name: Option<&str>) -> Result<Vec<&Gate>, Refusal> {
         let mut gates: Vec<&Gate> =
             self.service.policy.gates.iter().filter(|gate| 0 < gate.approvals).collect();
-        let names = gates.iter().map(|gate| gate.name.as_str()).collect::<Vec<_>>().join(", ");
+        let names = gates.iter().map(|gate| gate.name.clone()).collect();
         let Some(first) = gates.iter().map(|gate| gate.at).min() else {
-            return Err(Refusal::NotNow(format!("no gate of {} needs approvals", self.name)));
+            return Err(Rejection::NoApprovalGates { service: self.name.clone() }.into());
         };
         if let Some(name) = name {
             let gate = gates.into_iter().find(|gate| gate.name == name);
-            let unknown = || Refusal::NotNow(format!("no gate {name:?} needs approvals; these do: {names}"));
+            let unknown = || Rejection::UnknownApprovalGate { gate: name.into(), known: names }.into();
             return gate.map(|gate| vec![gate]).ok_or_else(unknown);
         }
         let view = self.view();
@@ -138,9 +205,7 @@ impl ServiceContext<'_> {
         }
         if gates.iter().filter(|gate| rollout.lacks_approvals(gate)).map(|gate| gate.at).min() > Some(first) {
             let id = rollout.id;
-            return Err(Refusal::NotNow(format!(
-                "{id} is not waiting for an approval; to approve in advance, name one of its gates: {names}"
-            )));
+            return Err(Rejection::NoApprovalDue { rollout: id, known: names }.into());
         }
         gates.retain(|gate| gate.at == first);
         Ok(gates)
@@ -150,20 +215,17 @@ impl ServiceContext<'_> {
     /// the author could have CI or a channel push the release again, and approve that rollout.
     fn check_independent(&self, rollout: &Rollout, by: &Operator) -> Result<(), Refusal> {
         let Some(person) = by.person() else {
-            return Err(Refusal::NotAllowed(
-                "an approval needs an authenticated caller; set up TLS, or set self_approval = true for the gate".into(),
-            ));
+            return Err(Rejection::AnonymousApproval.into());
         };
         let pushed = |other: &Rollout| {
             other.target.as_ref().filter(|_| other.kind == RolloutKind::Push).map(|target| target.id.clone())
         };
         let is_same =
             |it: &Rollout| it.id == rollout.id || (pushed(it).is_some() && pushed(it) == pushed(rollout));
-        match self.service.rollouts.values().rfind(|it| it.by.person() == Some(person) && is_same(it)) {
-            Some(own) => Err(Refusal::NotAllowed(format!(
-                "{person} is the pusher of this release ({}), so another deployer must approve it",
-                own.id
-            ))),
+        let is_pusher =
+            |other: &Rollout| other.by.person() == Some(person) || other.gating.pushers.contains(person);
+        match self.service.rollouts.values().rfind(|it| is_pusher(it) && is_same(it)) {
+            Some(own) => Err(Rejection::SelfApproval { person: person.into(), rollout: own.id }.into()),
             None => Ok(()),
         }
     }

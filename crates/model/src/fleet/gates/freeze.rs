@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Advance;
 use crate::{
     ServiceName,
-    fleet::{EventKind, Fleet, Operator, Refusal, Reply, context::EventWriter},
+    fleet::{EventKind, Fleet, Operator, Refusal, Rejection, Reply, context::EventWriter},
     policy::FREEZE,
     time::WallTime,
 };
@@ -22,7 +21,7 @@ pub struct Freeze {
 
 impl Freeze {
     pub(in crate::fleet) fn refusal(&self) -> Refusal {
-        Refusal::NotNow(format!("{} has frozen the fleet: {}", self.by.attribution(), self.by.reason))
+        Rejection::Frozen { by: self.by.attribution(), reason: self.by.reason.clone() }.into()
     }
 }
 
@@ -47,11 +46,7 @@ impl Fleet {
         for name in self.services.keys().cloned().collect::<Vec<ServiceName>>() {
             let mut context = self.context(&name, writer)?;
             context.touch();
-            if let Some(id) =
-                context.service.active.filter(|id| context.check_gates(*id, Advance::Turn).is_err())
-            {
-                context.revoke_unstarted(id);
-            }
+            context.revoke_held_grants();
         }
         Ok(Reply::Done)
     }

@@ -2,8 +2,10 @@
 //!
 //! Out of scope: windows and alarms. Only the leader knows their state, so the planner checks them.
 
+mod alarms;
 mod approvals;
 mod freeze;
+mod partners;
 mod rights;
 mod steps;
 
@@ -12,7 +14,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 pub use self::{approvals::Approval, freeze::Freeze, rights::Rights};
-use super::{Availability, Change, HostService, Operator, PartState, Rollout, RolloutKind, Service, View};
+use super::{
+    Availability, Change, HostService, LEVEL_4, Operator, PartState, Rollout, RolloutKind, RolloutPhase,
+    Service, View,
+};
 use crate::{
     HostId, Release,
     policy::{FREEZE, Gate, GatePoint},
@@ -34,12 +39,24 @@ pub struct Gating {
     pub compared: BTreeSet<String>,
     /// The alarm that caused a halt or rollback.
     pub fired: Option<String>,
+    /// A wave is planned, but no host has begun, so the start gates still apply.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub awaits_start: bool,
+    /// No host of the current wave has begun, so the wave gates still apply.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub awaits_wave: bool,
+    /// The leader last saw the rollout held before its first host.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_held: bool,
+    /// The people whose pushes joined this rollout.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub pushers: BTreeSet<String>,
 }
 
 /// The kinds of step that a gate, an alarm or a freeze can hold.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Advance {
-    /// The end of staging, and the first migration, stop or wave.
+    /// The end of staging, and the first migration, stop or host.
     Start,
     /// The canary wave, or a grant within any wave.
     Turn,
@@ -79,14 +96,17 @@ impl Rollout {
 }
 
 impl Service {
-    /// Whether the rollout goes back to a release that has completed before, so that no gate, alarm or freeze holds it.
+    /// Whether no gate, alarm or freeze holds the rollout: it is a rollback, or a push of an earlier good release.
     #[must_use]
     pub fn is_exempt(&self, rollout: &Rollout) -> bool {
         match rollout.kind {
             RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => true,
             RolloutKind::Restart => false,
             RolloutKind::Push => rollout.target.as_ref().is_some_and(|target| {
-                self.has_completed(target) && !self.is_migration_undone(target) && !rollout.downtime.requested
+                self.has_completed(target)
+                    && !self.retreats.contains_key(&target.id)
+                    && !self.is_migration_undone(target)
+                    && !rollout.downtime.requested
             }),
         }
     }
@@ -95,10 +115,15 @@ impl Service {
         self.completed.iter().any(|it| it.id == release.id)
     }
 
-    /// Whether the host runs, or is changing to, a release that has never completed.
+    /// Whether the host runs, or is changing to, a release that has yet to pass the gates.
     pub(crate) fn is_exposed(&self, here: &HostService) -> bool {
         let next = here.change.as_ref().and_then(|change| change.to.as_ref());
-        here.current.iter().chain(next).any(|release| !self.has_completed(release))
+        here.current.iter().chain(next).any(|release| self.is_unapproved(release))
+    }
+
+    fn is_unapproved(&self, release: &Release) -> bool {
+        let is_current = self.last_completed().is_some_and(|current| current.id == release.id);
+        !self.has_completed(release) || (self.retreats.contains_key(&release.id) && !is_current)
     }
 
     /// Whether a pending host counts as unchanged in an alarm's comparison. A host on a superseded release does not,
@@ -125,7 +150,7 @@ impl<'a> View<'a> {
         let has_downtime = rollout.downtime.requested || service.is_down();
         let is_due = |gate: &&Gate| match advance {
             Advance::Start => gate.at == GatePoint::Start || (gate.at == GatePoint::Wave && has_downtime),
-            Advance::Turn => false,
+            Advance::Turn => gate.at == GatePoint::Wave && rollout.gating.awaits_wave,
             Advance::Wave => gate.at == GatePoint::Wave,
             Advance::Done => gate.at == GatePoint::Done,
         };
@@ -136,18 +161,40 @@ impl<'a> View<'a> {
             .clone()
             .filter(|gate| (is_due(gate) || is_overdue(gate)) && rollout.lacks_approvals(gate))
             .collect();
+        let freeze = self.freeze.filter(|_| !rollout.has_opened(FREEZE));
+        // Only an active rollout can keep a partner's stopped hosts waiting.
+        let is_urgent = service.is_down() || service.active == Some(rollout.id) || self.level < LEVEL_4;
         match advance {
-            Advance::Start if self.has_outage(rollout) && !self.follows_ended_outage(service, rollout) => {
-                Conditions { unapproved, ..Conditions::default() }
+            Advance::Start
+                if is_urgent && self.has_outage(rollout) && !self.follows_ended_outage(service, rollout) =>
+            {
+                // A freeze may protect a restore, so it holds any push that does not join a running downtime.
+                let is_running =
+                    |other: &&Rollout| other.gating.started && other.phase == RolloutPhase::Migrating;
+                let is_new = LEVEL_4 <= self.level && !self.companions(rollout).iter().any(is_running);
+                Conditions { unapproved, freeze: freeze.filter(|_| is_new), ..Conditions::default() }
             }
             Advance::Turn | Advance::Wave if self.has_outage(rollout) => Conditions::default(),
-            _ => Conditions {
-                freeze: self.freeze.filter(|_| !rollout.has_opened(FREEZE)),
-                unapproved,
-                windows: gates.filter(is_due).collect(),
-                needs_quiet: true,
-            },
+            _ => {
+                Conditions { freeze, unapproved, windows: gates.filter(is_due).collect(), needs_quiet: true }
+            }
         }
+    }
+
+    /// The freeze that holds the migration of a rollout that has started, for example with its backup.
+    pub(crate) fn migration_freeze(&self, rollout: &Rollout) -> Option<&'a Freeze> {
+        self.conditions(rollout, Advance::Turn).freeze.filter(|_| LEVEL_4 <= self.level)
+    }
+
+    /// Whether hosts of the rollout's service run a release that has yet to pass the gates, without an operator's consent.
+    fn has_canaries(&self, rollout: &Rollout) -> bool {
+        let service = self.service_of(rollout);
+        let is_target = |here: &HostService| service.is_exempt(rollout) && here.current == rollout.target;
+        !service.mixed
+            && self.included(&rollout.service).any(|(_, here)| {
+                here.current.as_ref().is_some_and(|current| service.is_unapproved(current))
+                    && !is_target(here)
+            })
     }
 
     /// Whether a downtime keeps hosts stopped until this rollout proceeds.
@@ -195,8 +242,7 @@ impl<'a> View<'a> {
     /// Otherwise repeated pushes could update the whole fleet without passing a wave gate.
     pub(crate) fn wave_advance(&self, rollout: &Rollout, hosts: &[HostId]) -> Advance {
         let spreads = |(name, service): (_, &Service)| {
-            let included =
-                self.members(name).filter(|(_, here)| here.excluded.is_none() && here.parked.is_none());
+            let included = self.included(name);
             let exposed: BTreeSet<&HostId> =
                 included.filter(|(_, here)| service.is_exposed(here)).map(|(host, _)| host).collect();
             let added = hosts.iter().filter(|host| !exposed.contains(host)).count();

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Policy, ServiceName,
-    fleet::{Act, Refusal, Request, Service, context::ServiceContext},
+    fleet::{Act, LEVEL_4, Refusal, Rejection, Request, Rollout, Service, context::ServiceContext},
 };
 
 /// The rights of a caller over gates.
@@ -22,11 +22,11 @@ impl Rights {
     /// An operator with a current client.
     pub const ALL: Self = Self { is_operator: true, knows_gates: true };
 
-    fn check_operator(self, action: &str) -> Result<(), Refusal> {
+    pub(super) fn check_operator(self, action: &str) -> Result<(), Refusal> {
         if self.is_operator {
             return Ok(());
         }
-        Err(Refusal::NotAllowed(format!("the role operator is required to {action}")))
+        Err(Rejection::OperatorRequired { action: action.into() }.into())
     }
 }
 
@@ -48,15 +48,13 @@ impl Service {
     /// The new policy is invalid, or the change affects a policy with gates and the caller lacks the required rights.
     pub fn check_policy_change(&self, new: &Policy, rights: Rights) -> Result<(), Refusal> {
         if let Some((key, text)) = new.problems().first() {
-            return Err(Refusal::NotNow(format!("invalid policy: {key}: {text}")));
+            return Err(Rejection::InvalidPolicy { setting: key.clone(), problem: text.clone() }.into());
         }
         if self.policy == *new || (!self.policy.is_gated() && !new.is_gated()) {
             return Ok(());
         }
         if !new.is_gated() && !rights.knows_gates {
-            return Err(Refusal::NotNow(
-                "the stored policy has gates or alarms, which this client would drop; upgrade it, or push without a policy".into(),
-            ));
+            return Err(Rejection::ClientDropsGates.into());
         }
         rights.check_operator(
             "change a policy that has gates or alarms; push without a policy, or with the stored one",
@@ -84,7 +82,23 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn check_rights(&self, request: &Request, rights: Rights) -> Result<(), Refusal> {
         let view = self.view();
         let is_gated = |name: &ServiceName| view.named(name).is_some_and(|(_, it)| it.policy.is_gated());
+        // No alarm guards a canary during a rollback, so the rollback must go on.
+        let removes_canary = |rollout: &Rollout| {
+            LEVEL_4 <= self.level
+                && is_gated(&rollout.service)
+                && !view.is_gated(rollout)
+                && view.has_canaries(rollout)
+        };
         match request {
+            Request::Revert(revert) if revert.quarantine => rights.check_operator("quarantine a release"),
+            Request::Pause
+                if self
+                    .service
+                    .active()
+                    .is_some_and(|active| view.whole_push(active).any(removes_canary)) =>
+            {
+                rights.check_operator("pause the rollback of a release that has not passed its gates")
+            }
             // The API already requires the operator role for this call.
             Request::SetPolicy { policy } => {
                 self.service.check_policy_change(policy, Rights { is_operator: true, ..rights })
@@ -125,10 +139,9 @@ impl ServiceContext<'_> {
                 Ok(())
             }
             Request::Abort { leave: true } if let Some(active) = self.service.active() => {
-                if view
-                    .whole_push(active)
-                    .any(|it| 0 < it.waves && is_gated(&it.service) && view.is_gated(it))
-                {
+                if view.whole_push(active).any(|it| {
+                    (0 < it.waves && is_gated(&it.service) && view.is_gated(it)) || removes_canary(it)
+                }) {
                     rights.check_operator(
                         "leave hosts on a release that has not passed its gates; abort without --leave",
                     )?;

@@ -1,35 +1,43 @@
-//! Checks the planner's steps against the freeze and the approvals, and reacts to alarms.
+//! Checks the planner's steps against the freeze and the approvals.
 
 use super::Advance;
 use crate::{
-    HostId, Policy, RolloutId,
-    fleet::{
-        EventKind, Halt, Halting, LEVEL_3, Operator, Outcome, PartState, Refusal, Rollout, RolloutKind,
-        RolloutPhase, context::ServiceContext,
-    },
-    policy::AlarmAction,
+    HostId, RolloutId,
+    fleet::{LEVEL_3, LEVEL_4, Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext},
 };
 
-impl ServiceContext<'_> {
-    /// Refuses a step that is blocked by a freeze or a missing approval.
-    pub(in crate::fleet) fn check_gates(&self, id: RolloutId, advance: Advance) -> Result<(), Refusal> {
-        let (view, rollout) = (self.view(), self.rollout(id)?);
-        if advance == Advance::Start && view.progress(rollout).next != Advance::Start {
+impl View<'_> {
+    fn check_gates(&self, rollout: &Rollout, advance: Advance) -> Result<(), Refusal> {
+        if advance == Advance::Start && self.progress(rollout).next != Advance::Start {
             return Ok(());
         }
-        for rollout in view.advancing_with(rollout, advance).into_iter().chain([rollout]) {
-            let conditions = view.conditions(rollout, advance);
+        for rollout in self.advancing_with(rollout, advance).into_iter().chain([rollout]) {
+            let conditions = self.conditions(rollout, advance);
             if let Some(freeze) = conditions.freeze {
                 return Err(freeze.refusal());
             }
             if let Some(gate) = conditions.unapproved.first() {
-                return Err(Refusal::NotNow(format!(
-                    "gate {} of {} lacks approvals",
-                    gate.name, rollout.service
-                )));
+                return Err(Rejection::ApprovalsMissing {
+                    gate: gate.name.clone(),
+                    service: rollout.service.clone(),
+                }
+                .into());
             }
         }
         Ok(())
+    }
+
+    /// Whether a gate, an alarm or a freeze holds a rollout that has changed and stopped no host.
+    pub(in crate::fleet) fn is_held_at_start(&self, rollout: &Rollout) -> bool {
+        self.whole_push(rollout).all(|member| member.has_changed_no_host() && !member.downtime.stopped)
+            && (rollout.gating.is_held || self.check_gates(rollout, self.progress(rollout).next).is_err())
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Refuses a step that is blocked by a freeze or a missing approval.
+    pub(in crate::fleet) fn check_gates(&self, id: RolloutId, advance: Advance) -> Result<(), Refusal> {
+        self.view().check_gates(self.rollout(id)?, advance)
     }
 
     pub(in crate::fleet) fn check_wave_gates(&self, id: RolloutId, hosts: &[HostId]) -> Result<(), Refusal> {
@@ -39,13 +47,19 @@ impl ServiceContext<'_> {
 
     /// Records that the rollout and its companions have passed their start gates, so that those gates no longer block them.
     pub(in crate::fleet) fn mark_started(&mut self, id: RolloutId) {
-        if self.level < LEVEL_3 || self.rollout(id).is_ok_and(|it| it.gating.started || 1 < it.waves) {
+        if self.level < LEVEL_3
+            || self.rollout(id).is_ok_and(|it| it.gating.started || (1 < it.waves && !it.gating.awaits_start))
+        {
             return;
         }
         self.for_companions(id, |context, id| {
-            let is_starting = |it: &&mut Rollout| it.waves == 0 && it.phase != RolloutPhase::Staging;
+            let is_starting =
+                |it: &&mut Rollout| it.has_changed_no_host() && it.phase != RolloutPhase::Staging;
             if let Some(rollout) = context.rollout_mut(id).ok().filter(is_starting) {
                 rollout.gating.started = true;
+                if std::mem::take(&mut rollout.gating.awaits_start) && !rollout.is_proven() {
+                    context.arm_alarms(id);
+                }
             }
         });
     }
@@ -58,7 +72,7 @@ impl ServiceContext<'_> {
             && rollout.paused.is_none()
             && self.view().progress(rollout).next == Advance::Start;
         if !is_due {
-            return Err(Refusal::NotNow(format!("{id} is not at its start gates")));
+            return Err(Rejection::NotAtStart { rollout: id }.into());
         }
         self.view().check_turn(rollout)?;
         self.check_gates(id, Advance::Start)?;
@@ -67,59 +81,26 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
-    /// Arms the alarms when a wave begins, unless the wave is exempt from alarms. The planner has just checked that
-    /// they are quiet.
-    pub(in crate::fleet) fn arm_alarms(&mut self, id: RolloutId) -> Result<(), Refusal> {
-        if self.view().conditions(self.rollout(id)?, Advance::Turn).needs_quiet {
-            let names = self.service.policy.alarms.iter().map(|alarm| alarm.name.clone()).collect();
-            let has_unchanged = self.members().any(|(host, here)| {
-                self.part(id, host) == Some(PartState::Pending) && self.service.is_comparable(here)
-            });
-            let rollout = self.rollout_mut(id)?;
-            rollout.gating.armed = names;
-            if has_unchanged && rollout.is_proven() {
-                rollout.gating.compared.clone_from(&rollout.gating.armed);
-            }
+    pub(in crate::fleet) fn set_held(&mut self, id: RolloutId, is_held: bool) -> Result<(), Refusal> {
+        if self.level < LEVEL_4 {
+            return Err(Rejection::NotAtStart { rollout: id }.into());
         }
+        self.rollout_mut(id)?.gating.is_held = is_held;
+        if is_held && self.rollout(id)?.gating.awaits_start {
+            // A host that was away must not use its grant after the window has closed.
+            self.revoke_unstarted(id);
+        }
+        self.touch();
         Ok(())
     }
 
-    /// Disarms the alarms whose source differs in the `new` policy, because the new source may already have been firing.
-    pub(in crate::fleet) fn disarm_changed(&mut self, new: &Policy) {
-        let source = |policy: &Policy, name: &str| {
-            policy.alarms.iter().find(|it| it.name == name).map(|it| it.source.clone())
-        };
-        let old = self.service.policy.clone();
-        if let Some(rollout) = self.service.active.and_then(|id| self.rollout_mut(id).ok()) {
-            rollout.gating.armed.retain(|name| source(&old, name) == source(new, name));
-            rollout.gating.compared.retain(|name| rollout.gating.armed.contains(name));
+    /// Revokes the unstarted grants of a rollout that a new freeze or a revoked approval now holds.
+    pub(in crate::fleet) fn revoke_held_grants(&mut self) {
+        let Some(active) = self.service.active() else { return };
+        let (id, advance) =
+            (active.id, if active.gating.awaits_start { Advance::Start } else { Advance::Turn });
+        if self.check_gates(id, advance).and(self.check_gates(id, Advance::Turn)).is_err() {
+            self.revoke_unstarted(id);
         }
-    }
-
-    /// P20: halts or rolls back for an armed alarm. An alarm does not prove the release bad, so nothing is quarantined.
-    pub(in crate::fleet) fn alarm_fired(&mut self, id: RolloutId, name: &str) -> Result<(), Refusal> {
-        let rollout = self.rollout(id)?;
-        let applies = rollout.phase == RolloutPhase::Rolling
-            && rollout.paused.is_none()
-            && rollout.gating.armed.contains(name)
-            && !rollout.has_opened(name);
-        let Some(alarm) = self.service.policy.alarms.iter().find(|alarm| applies && alarm.name == name)
-        else {
-            return Err(Refusal::NotNow(format!("alarm {name} is not armed for {id}")));
-        };
-        let (then, kind, may_undo) = (alarm.then, rollout.kind, self.service.may_undo(rollout));
-        self.rollout_mut(id)?.gating.fired = Some(name.to_owned());
-        self.emit(Some(id), None, EventKind::AlarmFired { alarm: name.to_owned() });
-        match then {
-            AlarmAction::Rollback if kind == RolloutKind::Restart => self.finish(id, &Outcome::Failed),
-            AlarmAction::Rollback if !may_undo => {
-                self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: format!("alarm {name} fired") });
-            }
-            AlarmAction::Rollback if !self.lacks_previous_apply(id) => {
-                self.roll_back(id, false, &Operator::default());
-            }
-            _ => self.halt(id, Halting::Rolling, Halt::Alarm { alarm: name.to_owned() }),
-        }
-        Ok(())
     }
 }

@@ -104,7 +104,7 @@ impl ServiceContext<'_> {
         let is_barred = to.is_some_and(|to| {
             self.service.keeps_down(to) || !self.service.allows(to) || self.service.is_migration_undone(to)
         });
-        let rollback = self.service.active().filter(|active| active.is_rollback());
+        let rollback = self.service.active().filter(|active| active.is_undo());
         let is_rolled_back = rollback.is_some_and(|rollback| rollback.target.as_ref() != to);
         let here = self.host_mut(host)?;
         if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::Park) {

@@ -54,6 +54,9 @@ impl ServiceContext<'_> {
         let starting = rollout
             .filter(|_| !self.is_last_completed(&release.id) || self.service.is_migration_undone(&release));
         starting.map_or(Ok(()), |id| self.check_gates(id, Advance::Start))?;
+        if let Some(freeze) = starting.and_then(|id| self.view().migration_freeze(self.rollout(id).ok()?)) {
+            return Err(freeze.refusal());
+        }
         let is_granted = self.lock_for(Task::Migrate, host, &release, backed_up)?;
         if let Some(id) = starting {
             self.mark_started(id);

@@ -59,7 +59,7 @@ impl ServiceContext<'_> {
         if matches!(phase, RolloutPhase::Halted { during: Halting::Rolling, why: Halt::Failed { .. } }) {
             return;
         }
-        if self.rollout(id).is_ok_and(Rollout::is_rollback) {
+        if self.rollout(id).is_ok_and(Rollout::is_undo) {
             self.set_part(id, host, PartState::Failed);
             if phase != RolloutPhase::Rolling {
                 self.set_phase(id, RolloutPhase::Rolling);

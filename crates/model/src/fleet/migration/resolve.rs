@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use crate::{
     ReleaseId,
-    fleet::{EventKind, LEVEL_3, MigrationState, Operator, Refusal, Reply, Verdict, context::ServiceContext},
+    fleet::{
+        EventKind, LEVEL_3, MigrationState, Operator, Refusal, Rejection, Reply, Verdict,
+        context::ServiceContext,
+    },
 };
 
 impl ServiceContext<'_> {
@@ -30,8 +33,7 @@ impl ServiceContext<'_> {
     ) -> Result<Reply, Refusal> {
         let verdict_text = self.verdict_reason(by);
         let known = self.service.migrations.get_mut(release).map(Arc::make_mut);
-        let known =
-            known.ok_or_else(|| Refusal::NotNow(format!("no migration of {release} was ever started")))?;
+        let known = known.ok_or_else(|| Rejection::MigrationNeverStarted { release: release.clone() })?;
         let open = |state: &MigrationState| match state {
             MigrationState::Unknown { .. } => true,
             MigrationState::Failed { .. } => verdict == Verdict::Retry,
@@ -52,7 +54,7 @@ impl ServiceContext<'_> {
             resolved = true;
         }
         if !resolved {
-            return Err(Refusal::NotNow(format!("no migration of {release} waits for a word")));
+            return Err(Rejection::NothingToResolve { release: release.clone() }.into());
         }
         let id = self.rollout_to(release).map(|rollout| rollout.id);
         self.emit(id, None, EventKind::Migration { release: release.clone(), state: new });

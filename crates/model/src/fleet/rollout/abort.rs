@@ -3,7 +3,7 @@
 use super::admission::Claim;
 use crate::{
     RolloutId,
-    fleet::{EventKind, Operator, Outcome, Refusal, Reply, RolloutKind, context::ServiceContext},
+    fleet::{EventKind, Operator, Outcome, Refusal, Rejection, Reply, RolloutKind, context::ServiceContext},
 };
 
 impl ServiceContext<'_> {
@@ -19,27 +19,30 @@ impl ServiceContext<'_> {
     /// prevents new hosts from starting the old release.
     fn check_may_leave(&self, id: RolloutId) -> Result<(), Refusal> {
         let rollout = self.rollout(id)?;
-        if rollout.downtime.irreversible && rollout.before.is_some() && self.check_may_roll_back(id).is_ok() {
-            return Err(Refusal::NotNow(
-                "new hosts would start the old release on the migrated database; push a fix, or roll back"
-                    .into(),
-            ));
+        let has_way_back = rollout.is_protected() || self.check_may_roll_back(id).is_ok();
+        if rollout.downtime.irreversible && rollout.before.is_some() && has_way_back && !rollout.is_undo() {
+            return Err(Rejection::LeaveAfterMigration.into());
         }
         self.check_claim(rollout, Claim::Abort)
     }
 
     /// Whether an operator may roll this rollout back.
-    pub(super) fn check_may_roll_back(&self, id: RolloutId) -> Result<(), Refusal> {
+    fn check_may_roll_back(&self, id: RolloutId) -> Result<(), Refusal> {
         self.check_claim(self.rollout(id)?, Claim::Abort)?;
         let Some(before) = self.rollout(id)?.before.as_ref().filter(|_| self.needs_rollback(id)) else {
             return Ok(());
         };
         self.check_floor(before)?;
         if self.service.is_migration_undone(before) {
-            return Err(Refusal::NotNow(format!(
-                "the restored database lacks the migration of {}; use `deployinator abort --leave --service {}`, then push a release",
-                before.id, self.name
-            )));
+            return Err(Rejection::MigrationUndone {
+                release: before.id.clone(),
+                service: self.name.clone(),
+            }
+            .into());
+        }
+        // Undoing a rollback would deploy the release that it leaves.
+        if self.rollout(id)?.is_protected() {
+            return Err(Rejection::RollingBack { rollout: id }.into());
         }
         Ok(())
     }
@@ -62,9 +65,19 @@ impl ServiceContext<'_> {
             self.roll_back(id, true, by);
         } else {
             // A restart leaves every host on the release that it had.
-            self.service.mixed |= touched && !restarts;
+            self.service.mixed |= (touched && !restarts) || self.is_partly_rolled_back();
             self.finish(id, &Outcome::Aborted);
         }
         Ok(())
+    }
+
+    /// Whether an unfinished rollback has moved some hosts. They must not converge to the release that it left.
+    fn is_partly_rolled_back(&self) -> bool {
+        let Some(bad) = self.service.last_completed().filter(|current| self.service.is_rejected(&current.id))
+        else {
+            return false;
+        };
+        let mut running = self.members().filter_map(|(_, here)| here.current.as_ref());
+        running.any(|release| release.id != bad.id && self.service.is_behind(release))
     }
 }

@@ -3,20 +3,25 @@
 use super::progress::{Impact, MigrationStage};
 use crate::{
     ServiceName,
-    fleet::{Fleet, Refusal, Rollout, RolloutKind, RolloutPhase, View, context::ServiceContext},
+    fleet::{
+        Fleet, LEVEL_4, MigrationState, PartState, Refusal, Rejection, Rollout, RolloutKind, RolloutPhase,
+        View, context::ServiceContext,
+    },
 };
 
 /// A request that would replace or end the active rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Claim {
+pub(in crate::fleet) enum Claim {
     /// A new push to one service.
     Push,
     /// A new push to several services.
     JointPush,
     /// The rollout in the queue, before it has staged.
     Queued,
-    /// A queued rollout that returns to a completed release.
+    /// A queued push of an earlier good release.
     QueuedRollback,
+    /// A requested rollback, from fleet level 4 on.
+    Revert,
     /// The rollout in the queue, once it has staged.
     Staged,
     /// `abort`, or `rollback` during a rollout.
@@ -25,7 +30,7 @@ pub(super) enum Claim {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Admission {
+pub(in crate::fleet) enum Admission {
     /// The active rollout ends in this log entry.
     Now,
     /// The new rollout stages while the active one continues.
@@ -37,12 +42,18 @@ pub(super) enum Admission {
 
 impl View<'_> {
     /// Decides whether and when a claim may replace or end `active`. The first matching row applies.
-    pub(super) fn admit(&self, active: &Rollout, claim: Claim) -> Admission {
+    pub(in crate::fleet) fn admit(&self, active: &Rollout, claim: Claim) -> Admission {
         use Admission::{AfterStaging, Now, Queue};
-        use Claim::{Abort, JointPush, Push, Queued, QueuedRollback, Staged, Stop};
+        use Claim::{Abort, JointPush, Push, Queued, QueuedRollback, Revert, Staged, Stop};
 
         let progress = self.progress(active);
-        let is_halted = |rollout: &Rollout| matches!(rollout.phase, RolloutPhase::Halted { .. });
+        let is_stalled = self.is_stalled_rollback(active);
+        // A retry of the rolled-back release is no fix, and must not profit from a passing problem.
+        let is_retry = self
+            .service
+            .next()
+            .and_then(|next| next.target.as_ref())
+            .is_some_and(|to| self.service.retreats.contains_key(&to.id));
         let (is_paused, is_joint) = (active.paused.is_some(), !active.joint.is_empty());
         let is_unstarted = progress.is_preparing
             && progress.migration != MigrationStage::Locked
@@ -52,16 +63,25 @@ impl View<'_> {
             && self
                 .whole_push(active)
                 .all(|member| self.progress(member).is_preparing && member.paused.is_none());
-        let is_interruptible = matches!(active.kind, RolloutKind::Push | RolloutKind::Restart)
+        let is_interruptible = (matches!(active.kind, RolloutKind::Push | RolloutKind::Restart)
+            || is_stalled)
             && matches!(progress.migration, MigrationStage::Idle | MigrationStage::AwaitsContract)
             && !matches!(active.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. });
         // Replacing one rollout of a joint push rolls the others back.
-        let yields = is_interruptible && (!is_joint || is_halted(active));
+        let yields = is_interruptible && (!is_joint || active.is_halted() || is_stalled);
         let has_gated_companion = || self.companions(active).into_iter().any(|other| self.is_gated(other));
         let busy =
             |phase: &str| Admission::Refuse(Refusal::Busy { rollout: active.id, phase: phase.to_owned() });
 
         match claim {
+            Revert if progress.is_down_for_migration || (active.is_undo() && !is_stalled && !is_paused) => {
+                Queue
+            }
+            Revert => Now,
+
+            Queued | QueuedRollback if is_stalled && is_retry && !active.is_halted() => Queue,
+            // Replacing it at once would restart the watch of alarms that guard an earlier canary.
+            Push if LEVEL_4 <= self.level && !active.gating.armed.is_empty() && yields => AfterStaging,
             // Otherwise both pushes would run when the gates open.
             Push if is_before_gates && !is_joint => Now,
             Push | Queued | QueuedRollback if yields => AfterStaging,
@@ -80,18 +100,65 @@ impl View<'_> {
 
             // A joint push cannot queue, because its rollouts would become active at different times.
             JointPush if is_before_gates => Now,
-            JointPush if is_interruptible && !is_paused && self.whole_push(active).any(is_halted) => Now,
+            JointPush
+                if is_interruptible && !is_paused && self.whole_push(active).any(Rollout::is_halted) =>
+            {
+                Now
+            }
+            JointPush if is_interruptible && !is_paused && is_stalled => Now,
             JointPush => busy(&format!("{} in {}", active.phase, active.service)),
 
-            Abort if active.is_rollback() => busy("a roll back, which cannot be aborted"),
+            Abort if active.is_undo() => busy("a roll back, which cannot be aborted"),
+            Abort if active.is_protected() && !is_stalled && !is_paused => busy("a rollback"),
             Abort if progress.is_down_for_migration => {
                 busy("migrating, and the old release must not start meanwhile")
             }
             Abort => Now,
 
             // A gate must not delay maintenance.
-            Stop if is_before_gates && progress.impact == Impact::None => Now,
+            Stop if is_before_gates && (progress.impact == Impact::None || active.gating.awaits_start) => Now,
             Stop => busy(active.phase.word()),
+        }
+    }
+
+    /// Whether this rollback has halted, or cannot change a host because of its target. Lack of capacity does not
+    /// count, because a fix would have to wait too.
+    fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
+        let is_stalled = |member: &Rollout| {
+            let (service, Some(target)) = (self.service_of(member), &member.target) else { return false };
+            let has_state = |host, state| member.parts.get(host).is_some_and(|part| part.state == state);
+            let is_changing = member.parts.values().any(|part| part.state == PartState::Changing);
+            let pending =
+                self.members(&member.service).filter(|(host, _)| has_state(*host, PartState::Pending));
+            let blocked: Vec<bool> = pending
+                .map(|(host, here)| {
+                    !service.allows(target)
+                        || here.stage_trouble.contains_key(&target.id)
+                        || matches!(
+                            service.migration(target, host),
+                            MigrationState::Failed { .. } | MigrationState::Unknown { .. }
+                        )
+                })
+                .collect();
+            // Before its first wave, one host blocks all.
+            let can_continue =
+                member.phase == RolloutPhase::Rolling && (is_changing || blocked.contains(&false));
+            member.is_halted() || (blocked.contains(&true) && !can_continue)
+        };
+        LEVEL_4 <= self.level && rollout.is_protected() && self.whole_push(rollout).any(is_stalled)
+    }
+
+    /// Gives a conflict with a rollback its own code, because the advice for a busy rollout is to abort it.
+    pub(in crate::fleet) fn name_rollback(&self, refusal: Refusal) -> Refusal {
+        let mut active = self.all.iter().filter_map(|(_, service)| service.active());
+        match refusal {
+            Refusal::Busy { rollout, .. }
+                if LEVEL_4 <= self.level
+                    && active.any(|active| active.id == rollout && active.is_protected()) =>
+            {
+                Rejection::RollingBack { rollout }.into()
+            }
+            other => other,
         }
     }
 

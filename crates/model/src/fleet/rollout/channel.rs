@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Release, ReleaseId, Revision,
     fleet::{
-        EventKind, LEVEL_3, Operator, Provenance, PushOptions, Refusal, Reply, Rollout, RolloutKind,
-        context::ServiceContext, rollout::push::Push,
+        EventKind, LEVEL_3, Operator, Provenance, PushOptions, Refusal, Rejection, Reply, Rollout,
+        RolloutKind, context::ServiceContext, rollout::push::Push,
     },
 };
 
@@ -106,15 +106,20 @@ impl ServiceContext<'_> {
                     self.record_reading(reading, None, false);
                     Ok(reply)
                 }
-                // The incompatible release may be replaced soon, so keep retrying.
-                Err(refusal @ Refusal::NotTolerated { .. }) => {
+                // These conflicts may end soon, so keep retrying.
+                Err(
+                    refusal @ (Refusal::NotTolerated { .. }
+                    | Refusal::Rejected(Rejection::RollingBack { .. })),
+                ) => {
                     if refused_before != Some(refusal.to_string()) {
                         self.refuse(reading, refusal.to_string(), true);
                     }
                     Ok(Reply::Done)
                 }
                 Err(
-                    refusal @ (Refusal::Quarantined { .. } | Refusal::BelowFloor { .. } | Refusal::NotNow(_)),
+                    refusal @ (Refusal::Quarantined { .. }
+                    | Refusal::BelowFloor { .. }
+                    | Refusal::Rejected(_)),
                 ) => {
                     self.refuse(reading, refusal.to_string(), false);
                     Ok(Reply::Done)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Failure, Halt, Halting, Operator, Outcome, PartState, Refusal, RolloutKind, RolloutPhase,
+        Failure, Halt, Halting, Operator, Outcome, PartState, Refusal, Rejection, RolloutKind, RolloutPhase,
         context::ServiceContext,
     },
     policy::OnFailure,
@@ -65,7 +65,7 @@ impl ServiceContext<'_> {
             _ if self.rollout(id).is_ok_and(|it| !self.service.may_undo(it)) => {
                 self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: format!("failed on {host}") });
             }
-            _ if self.lacks_previous_apply(id) => {
+            _ if self.rollout(id).is_ok_and(|rollout| self.view().lacks_previous_apply(rollout)) => {
                 let reason = "no release has completed, so there is no bin/apply to roll back to".into();
                 self.halt(id, Halting::Rolling, Halt::Trial { host: host.clone(), reason });
             }
@@ -79,11 +79,11 @@ impl ServiceContext<'_> {
         let rollout = self.rollout(id)?;
         let any = |state| rollout.parts.values().any(|part| part.state == state);
         let (failed, changing) = (any(PartState::Failed), any(PartState::Changing));
-        let may_succeed = !rollout.is_rollback() && (any(PartState::Pending) || rollout.is_proven());
+        let may_succeed = !rollout.is_undo() && (any(PartState::Pending) || rollout.is_proven());
         if !failed || changing || may_succeed {
-            return Err(Refusal::NotNow("it can go on".into()));
+            return Err(Rejection::CanContinue.into());
         }
-        if rollout.is_rollback() {
+        if rollout.is_undo() {
             self.finish(id, &Outcome::RollbackFailed);
         } else if let Some((host, failure)) = rollout.failures.last().cloned() {
             self.fail(id, &host, &failure.reason);

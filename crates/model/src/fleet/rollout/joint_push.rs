@@ -4,8 +4,8 @@
 use crate::{
     RolloutId, ServiceName,
     fleet::{
-        Fleet, Halt, Halting, Obstacle, Operator, Outcome, PartState, Refusal, Rollout, RolloutPhase,
-        Service, View,
+        Fleet, Halt, Halting, LEVEL_4, Obstacle, Operator, Outcome, PartState, Refusal, Rollout,
+        RolloutPhase, Service, View,
         context::{EventWriter, ServiceContext},
     },
 };
@@ -27,6 +27,13 @@ impl<'a> View<'a> {
     /// The rollout itself, and the other rollouts of its joint push.
     pub(in crate::fleet) fn whole_push(&self, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
         self.joint_members(rollout).filter(|other| other.service != rollout.service).chain([rollout])
+    }
+
+    /// A rollout of the joint push that has ended or is being undone.
+    pub(crate) fn ended_member(&self, rollout: &Rollout) -> Option<&'a Rollout> {
+        self.joint_members(rollout).find(|member| {
+            matches!(member.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. })
+        })
     }
 
     /// Checks that all rollouts of the joint push are rolling and not paused, and that the earlier ones have updated their hosts.
@@ -53,15 +60,18 @@ impl Fleet {
     pub(in crate::fleet) fn propagate_joint_failures(&mut self, writer: &mut EventWriter) {
         let failed = |(name, service): (&ServiceName, &Service)| {
             let active = service.active().filter(|active| !active.joint.is_empty())?;
-            let is_over = |it: &&Rollout| {
-                matches!(it.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. })
-            };
-            let cause = self.view(name, service).joint_members(active).find(is_over)?;
-            Some((name.clone(), active.id, format!("the rollout of {} is {}", cause.service, cause.phase)))
+            let cause = self.view(name, service).ended_member(active)?;
+            let is_replaced = matches!(cause.outcome(), Some(Outcome::Superseded { .. }));
+            Some((
+                name.clone(),
+                active.id,
+                is_replaced,
+                format!("the rollout of {} is {}", cause.service, cause.phase),
+            ))
         };
-        for (name, id, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {
+        for (name, id, is_replaced, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {
             if let Ok(mut context) = self.context(&name, writer) {
-                context.fail_joint_member(id, cause);
+                context.fail_joint_member(id, is_replaced, cause);
             }
         }
     }
@@ -69,7 +79,7 @@ impl Fleet {
 
 impl ServiceContext<'_> {
     /// Runs `work` for each service of the rollout's push, in order, until one fails.
-    pub(super) fn for_joint(
+    pub(in crate::fleet) fn for_joint(
         &mut self,
         id: RolloutId,
         mut work: impl FnMut(&mut Self) -> Result<(), Refusal>,
@@ -80,9 +90,18 @@ impl ServiceContext<'_> {
         }
     }
 
-    fn fail_joint_member(&mut self, id: RolloutId, cause: String) {
-        if !self.needs_rollback(id) {
+    fn fail_joint_member(&mut self, id: RolloutId, is_replaced: bool, cause: String) {
+        if let Some(rollback) =
+            self.rollout_mut(id).ok().filter(|rollout| is_replaced && rollout.is_protected())
+        {
+            // A fix for one service must not return the others to the bad release.
+            rollback.joint.clear();
+            self.touch();
+        } else if !self.needs_rollback(id) {
             self.finish(id, &Outcome::Failed);
+        } else if LEVEL_4 <= self.level && self.service.rollouts.contains_key(&self.new_rollout_id()) {
+            // The undo would overwrite the rollout that this entry began. The planner proposes another entry for it.
+            self.touch();
         } else if self.rollout(id).is_ok_and(|it| self.service.may_undo(it)) {
             self.roll_back(id, false, &Operator::default());
         } else if let Ok(rollout) = self.rollout_mut(id) {

@@ -5,13 +5,18 @@ use std::sync::Arc;
 use crate::{
     Release, RolloutId,
     fleet::{
-        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, Halting, Host, Operator, Outcome,
-        PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rollout, RolloutKind, RolloutPhase, Timer,
-        context::ServiceContext,
+        Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, Halting, Host, LEVEL_4, Operator,
+        Outcome, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout, RolloutKind,
+        RolloutPhase, Timer, context::ServiceContext,
     },
 };
 
 impl ServiceContext<'_> {
+    /// A rollout is named after its log entry, so one entry can begin only one rollout per service.
+    pub(in crate::fleet) fn new_rollout_id(&self) -> RolloutId {
+        RolloutId(self.writer.revision.0)
+    }
+
     /// Creates a rollout in `phase`. Hosts that need no update start as changed.
     pub(in crate::fleet) fn begin(
         &mut self,
@@ -20,7 +25,7 @@ impl ServiceContext<'_> {
         by: &Operator,
         phase: RolloutPhase,
     ) -> RolloutId {
-        let id = RolloutId(self.writer.revision.0);
+        let id = self.new_rollout_id();
         let rollout = Rollout {
             id,
             service: self.name.clone(),
@@ -42,6 +47,8 @@ impl ServiceContext<'_> {
             reboot: None,
             gating: Gating::default(),
             quarantines: None,
+            intent: (LEVEL_4 <= self.level).then(|| kind.into()),
+            warnings: Vec::new(),
             target,
         };
         let release = rollout.target.as_ref().map(|release| release.id.clone());
@@ -85,7 +92,7 @@ impl ServiceContext<'_> {
         };
         self.check_phase(id, &phase)?;
         match why {
-            Halt::Trial { host, reason } if self.rollout(id)?.is_rollback() => {
+            Halt::Trial { host, reason } if self.rollout(id)?.is_undo() => {
                 self.skip_in_rollback(id, host, reason)?;
             }
             _ => self.halt(id, during, why.clone()),
@@ -117,12 +124,12 @@ impl ServiceContext<'_> {
             return Err(Refusal::HostNotFree { host: host.clone(), state: part.state.word().into() });
         }
         let failed = rollout.parts.values().any(|part| part.state == PartState::Failed);
-        if failed && rollout.is_rollback() {
-            return Err(Refusal::NotNow("not every host came back".into()));
+        if failed && rollout.is_undo() {
+            return Err(Rejection::HostsNotRestored.into());
         }
         // P7: new hosts must not get a release that has never run.
-        if !rollout.is_proven() && !rollout.is_rollback() {
-            return Err(Refusal::NotNow("no host has changed".into()));
+        if !rollout.is_proven() && !rollout.is_undo() {
+            return Err(Rejection::NoHostChanged.into());
         }
         self.view().check_completes(rollout)?;
         self.check_gates(id, Advance::Done)?;
@@ -135,6 +142,9 @@ impl ServiceContext<'_> {
     /// Ends a rollout, and promotes the queued one. Ending a rollback also ends the rollout that it undid.
     pub(in crate::fleet) fn finish(&mut self, id: RolloutId, outcome: &Outcome) {
         self.revoke_unstarted(id);
+        if LEVEL_4 <= self.level && *outcome == Outcome::Completed {
+            self.service.record_arrival(id);
+        }
         let at = self.writer.at;
         let Ok(rollout) = self.rollout_mut(id) else { return };
         rollout.phase = RolloutPhase::Ended { outcome: outcome.clone() };

@@ -1,7 +1,7 @@
 //! Rollouts: their state, and the commands that drive them.
 
 mod abort;
-mod admission;
+pub(super) mod admission;
 pub(super) mod channel;
 mod failure;
 pub(super) mod halt;
@@ -16,8 +16,8 @@ pub(super) mod push;
 pub(super) mod quarantine;
 mod queue;
 mod restart;
-mod rollback;
 mod staging;
+pub(super) mod warning;
 mod waves;
 
 use std::{collections::BTreeMap, fmt, time::Duration};
@@ -26,7 +26,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, Policy, Release, RolloutId, ServiceName,
-    fleet::{Downtime, Failure, Gating, Halt, Halting, Operator, Provenance},
+    fleet::{Downtime, Failure, Gating, Halt, Halting, Intent, Operator, Provenance, Warning},
     system::Reboot,
     time::WallTime,
 };
@@ -73,23 +73,22 @@ pub struct Rollout {
     /// If set, this rollback quarantines `before` on completion, with this reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quarantines: Option<String>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub intent: Option<Intent>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub warnings: Vec<Warning>,
 }
 
 impl Rollout {
-    /// The CLI sends some rollbacks as pushes, whose reason is this prefix followed by the release's id.
-    pub const ROLLBACK_PREFIX: &str = "roll back to ";
-
-    /// Whether `reason` marks a push of `release` as a rollback.
     #[must_use]
-    pub fn is_rollback_reason(reason: &str, release: &str) -> bool {
-        let rest = reason.strip_prefix(Self::ROLLBACK_PREFIX).and_then(|rest| rest.strip_prefix(release));
-        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(':'))
+    pub fn is_halted(&self) -> bool {
+        matches!(self.phase, RolloutPhase::Halted { .. })
     }
 
-    /// Whether the rollout is a rollback of any kind: automatic, requested, or sent as a push.
-    pub(crate) fn goes_back(&self) -> bool {
-        let is_marked = |target: &Release| Self::is_rollback_reason(&self.by.reason, target.id.as_str());
-        !self.has_canary() || self.target.as_ref().is_some_and(is_marked)
+    /// Whether no host has begun its update.
+    #[must_use]
+    pub fn has_changed_no_host(&self) -> bool {
+        self.waves == 0 || self.gating.awaits_start
     }
 
     /// Whether the host takes part in this rollout.
@@ -108,7 +107,7 @@ impl Rollout {
 
     /// Whether this rollout undoes a failed or aborted one.
     #[must_use]
-    pub fn is_rollback(&self) -> bool {
+    pub fn is_undo(&self) -> bool {
         matches!(self.kind, RolloutKind::RollbackOf { .. })
     }
 
@@ -154,7 +153,9 @@ impl Rollout {
         let soaked = self.is_proven() && (1 < self.waves || (self.waves == 1 && self.wave_soaked));
         match self.phase {
             RolloutPhase::Rolling if self.kind == RolloutKind::Push => soaked || self.has_no_hosts(),
-            RolloutPhase::Rolling | RolloutPhase::Staging => !self.is_rollback() && self.has_no_hosts(),
+            // Otherwise the new host would get the release that is being rolled back.
+            RolloutPhase::Rolling if self.is_protected() && !self.is_undo() => true,
+            RolloutPhase::Rolling | RolloutPhase::Staging => !self.is_undo() && self.has_no_hosts(),
             _ => false,
         }
     }
@@ -166,8 +167,11 @@ impl Rollout {
         self.gating.fired = None;
         if let Some(parts) = parts {
             (self.parts, self.waves, self.wave_soaked) = (parts, 0, true);
-            self.gating.started = false;
-            self.gating.armed.clear();
+            (self.gating.started, self.gating.awaits_start, self.gating.awaits_wave) = (false, false, false);
+            // From fleet level 4, the alarms keep guarding the canary of an earlier push.
+            if self.intent.is_none() || self.downtime.stopped {
+                self.gating.armed.clear();
+            }
             self.gating.compared.clear();
         }
     }
@@ -192,7 +196,7 @@ pub enum RolloutKind {
         /// True if that rollout was aborted, false if it failed.
         aborted: bool,
     },
-    /// An operator requested the previous release.
+    /// An operator requested an earlier release.
     Rollback,
     /// An operator asked for a restart.
     Restart,

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Availability, HostService, Part, PartState, PhaseKind, Refusal, RolloutKind, context::ServiceContext,
+        Availability, HostService, Part, PartState, PhaseKind, Refusal, Rejection, RolloutKind,
+        context::ServiceContext,
     },
 };
 
@@ -17,7 +18,7 @@ impl ServiceContext<'_> {
         kind: RolloutKind,
     ) -> BTreeMap<HostId, Part> {
         let members = self.members().filter(|(_, here)| here.excluded.is_none() && here.parked.is_none());
-        let is_rollback = matches!(kind, RolloutKind::RollbackOf { .. });
+        let is_undo = matches!(kind, RolloutKind::RollbackOf { .. });
         let was_stopped = |cause| self.service.rollouts.get(&cause).is_some_and(|it| it.downtime.stopped);
         let restarts_all = matches!(kind, RolloutKind::RollbackOf { rollout, .. } if was_stopped(rollout));
         // If a restore has undone the release's migration, hosts that already run the release must be updated too.
@@ -28,14 +29,14 @@ impl ServiceContext<'_> {
             let is_on_target = here.change.is_none()
                 && here.current.as_ref() == target
                 && !restarts
-                && !here.needs_repair(is_rollback);
+                && !here.needs_repair(is_undo);
             let serves = target.is_none() || here.availability == Availability::In;
             match &here.change {
                 _ if is_on_target && serves => Some(PartState::Changed),
-                Some(change) if is_rollback && change.phase == PhaseKind::Stuck => Some(PartState::Failed),
-                None if here.needs_repair(is_rollback) => Some(PartState::Pending),
+                Some(change) if is_undo && change.phase == PhaseKind::Stuck => Some(PartState::Failed),
+                None if here.needs_repair(is_undo) => Some(PartState::Pending),
                 // A rollback skips hosts that the failed rollout did not change, even if they are unhealthy or new.
-                None if is_rollback && (is_on_target || (here.current.is_none() && !restarts_all)) => None,
+                None if is_undo && (is_on_target || (here.current.is_none() && !restarts_all)) => None,
                 _ => Some(PartState::Pending),
             }
         };
@@ -84,9 +85,7 @@ impl ServiceContext<'_> {
         let rollout = self.rollout_mut(id)?;
         let absent = rollout.parts.get(host).is_none_or(|part| part.state == PartState::Dropped);
         if !rollout.takes_joiners() || !absent {
-            return Err(Refusal::NotNow(
-                "the canary wave has not soaked, or the host takes part already".into(),
-            ));
+            return Err(Rejection::CannotAdopt.into());
         }
         rollout.parts.insert(host.clone(), Part { wave: None, state: PartState::Pending });
         self.resume_downtime(id);
@@ -125,11 +124,11 @@ impl ServiceContext<'_> {
             let open = match self.part(id, host) {
                 Some(PartState::Pending) => true,
                 // A host that failed to roll back may have recovered.
-                Some(PartState::Failed) => rollout.is_rollback() && !changing,
+                Some(PartState::Failed) => rollout.is_undo() && !changing,
                 _ => false,
             };
             let is_on_target = rollout.target == current && (serves || current.is_none());
-            let is_intact = self.host(host).is_ok_and(|here| !here.needs_repair(rollout.is_rollback()));
+            let is_intact = self.host(host).is_ok_and(|here| !here.needs_repair(rollout.is_undo()));
             if open && is_on_target && is_intact && rollout.kind != RolloutKind::Restart {
                 self.set_part(id, host, PartState::Changed);
             }

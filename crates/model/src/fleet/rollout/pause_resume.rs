@@ -3,8 +3,8 @@
 use crate::{
     HostId, RolloutId,
     fleet::{
-        Change, EventKind, Halt, Halting, Operator, PartState, Refusal, Reply, Rollout, RolloutPhase,
-        context::ServiceContext,
+        Change, EventKind, Halt, Halting, Operator, PartState, Refusal, Rejection, Reply, Rollout,
+        RolloutPhase, context::ServiceContext,
     },
 };
 
@@ -45,23 +45,27 @@ impl ServiceContext<'_> {
             RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {
                 Some(if rollout.waves == 0 { RolloutPhase::Staging } else { RolloutPhase::Rolling })
             }
-            // These messages are part of the replicated state, so they must not change.
             RolloutPhase::Halted { during: Halting::Migrating, .. } => {
                 let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
                 let of = self.name;
-                return Err(Refusal::NotNow(format!(
-                    "the end of the migration is unknown; say how it ended: \
-                     `deployinator migration resolve {release} succeeded|failed|retry --service {of} --reason WHY`"
-                )));
+                return Err(Rejection::MigrationResultUnknown {
+                    target: release.into(),
+                    service: of.clone(),
+                }
+                .into());
             }
             RolloutPhase::Halted { during: Halting::Rolling, .. } => {
                 let target = rollout.target.as_ref().map(|target| &target.id);
+                if let Some(target) = target.filter(|_| rollout.is_protected()) {
+                    self.check_not_quarantined(target)?;
+                }
                 if let Some(release) = target.filter(|target| self.service.quarantine.contains_key(*target)) {
                     let of = self.name;
-                    return Err(Refusal::NotNow(format!(
-                        "the release is quarantined; `deployinator abort --service {of}` rolls back, or release it first: \
-                         `deployinator quarantine release {release} --service {of} --reason WHY`"
-                    )));
+                    return Err(Rejection::TargetQuarantined {
+                        release: release.clone(),
+                        service: of.clone(),
+                    }
+                    .into());
                 }
                 // After a downtime, a failed or undone migration must run again with all hosts stopped.
                 let starts_over = rollout.waves == 0
@@ -74,7 +78,7 @@ impl ServiceContext<'_> {
             }
             RolloutPhase::Halted { during: Halting::Staging, .. } => Some(RolloutPhase::Staging),
             _ if rollout.paused.is_none() => {
-                return Err(Refusal::NotNow("it is neither paused nor halted".into()));
+                return Err(Rejection::NothingToResume.into());
             }
             _ => None,
         };

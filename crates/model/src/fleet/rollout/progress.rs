@@ -3,7 +3,7 @@
 use crate::{
     RolloutId,
     fleet::{
-        Advance, Halt, Halting, HostService, PartState, Rollout, RolloutPhase, Service, Task, View,
+        Advance, Halt, Halting, HostService, LEVEL_4, PartState, Rollout, RolloutPhase, Service, Task, View,
         context::ServiceContext,
     },
 };
@@ -14,7 +14,7 @@ use crate::{
 pub(crate) struct Progress {
     /// The next step that a gate can hold.
     pub(crate) next: Advance,
-    /// The rollout is staging or about to migrate, and has not passed its start gates.
+    /// The rollout is on its way to its first migration or host, and has not passed its start gates.
     pub(super) is_preparing: bool,
     pub(super) impact: Impact,
     pub(super) migration: MigrationStage,
@@ -54,10 +54,14 @@ impl View<'_> {
             service.migration_lock.as_ref().is_some_and(|lock| lock.task == Task::Migrate)
         };
         let partners = service.database.partners.iter().filter_map(|name| Some(self.named(name)?.1));
+        let next = next_advance(rollout);
         Progress {
-            next: next_advance(rollout),
-            is_preparing: matches!(rollout.phase, RolloutPhase::Staging | RolloutPhase::Migrating)
-                && !rollout.gating.started,
+            next,
+            is_preparing: match rollout.phase {
+                RolloutPhase::Staging | RolloutPhase::Migrating => !rollout.gating.started,
+                RolloutPhase::Rolling => LEVEL_4 <= self.level && next == Advance::Start,
+                _ => false,
+            },
             impact: self.impact(service, rollout),
             migration: migration_stage(service, rollout),
             is_down_for_migration: rollout.downtime.stopped && partners.chain([service]).any(is_migrating),
@@ -91,7 +95,10 @@ fn next_advance(rollout: &Rollout) -> Advance {
     let has_no_wave_left = rollout.phase == RolloutPhase::Rolling
         && rollout.is_proven()
         && rollout.parts.values().all(|part| part.state != PartState::Pending);
+    let has_work =
+        || rollout.parts.values().any(|part| matches!(part.state, PartState::Pending | PartState::Changing));
     match rollout.waves {
+        _ if rollout.gating.awaits_start && has_work() => Advance::Start,
         _ if !rollout.wave_soaked => Advance::Turn,
         _ if has_no_wave_left => Advance::Done,
         0 if !rollout.gating.started => Advance::Start,

@@ -6,8 +6,8 @@ use super::admission::{Admission, Claim};
 use crate::{
     Policy, Release, RolloutId, ServiceName,
     fleet::{
-        Downtime, Operator, Provenance, Refusal, Reply, RolloutKind, context::ServiceContext,
-        database::per_host_refusal,
+        Downtime, LEVEL_4, Operator, Provenance, Refusal, Rejection, Reply, RolloutKind,
+        context::ServiceContext, database::per_host_refusal,
     },
     policy::MigratePer,
 };
@@ -38,7 +38,7 @@ impl ServiceContext<'_> {
                 [context.name].into_iter().chain(&push.options.also).cloned().collect();
             for (at, name) in names.iter().enumerate() {
                 if names[..at].contains(name) {
-                    return Err(Refusal::NotNow(format!("{name} is named twice")));
+                    return Err(Rejection::DuplicateService { service: name.clone() }.into());
                 }
                 context.switch_to(name, |context| context.prepare_push(push))??;
             }
@@ -48,30 +48,50 @@ impl ServiceContext<'_> {
             {
                 context.share_with(name)?;
             }
-            match context.find_joinable(push, &names)? {
-                Some(rollout) => Ok(Reply::Joined(rollout)),
-                None => context.accept(push, &names).map(Reply::Accepted),
+            if context.is_legacy_rollback(push, &names) {
+                return context.start_rollback(&names, push.release, push.by);
             }
+            let Some(rollout) = context.find_joinable(push, &names)? else {
+                return context.accept(push, &names).map(Reply::Accepted);
+            };
+            context.record_pusher(rollout, push.by);
+            Ok(Reply::Joined(rollout))
         })
+    }
+
+    /// Whether an older client has sent a rollback as this push. Its reason alone proves nothing.
+    fn is_legacy_rollback(
+        &self,
+        Push { release, options, by, .. }: &Push<'_>,
+        names: &[ServiceName],
+    ) -> bool {
+        let view = self.view();
+        let is_behind = |name| {
+            view.named(name)
+                .is_some_and(|(_, service)| service.is_behind(release) && !service.will_migrate(release))
+        };
+        LEVEL_4 <= self.level
+            && by.marks_legacy_rollback(release)
+            && !options.downtime
+            && names.iter().all(is_behind)
+    }
+
+    pub(in crate::fleet) fn check_deployable(&self, release: &Release) -> Result<(), Refusal> {
+        if self.members().next().is_none() {
+            return Err(Refusal::UnknownService { service: self.name.clone(), declared: Vec::new() });
+        }
+        self.check_not_quarantined(&release.id)
     }
 
     fn prepare_push(&mut self, Push { release, policy, options, by, .. }: &Push<'_>) -> Result<(), Refusal> {
         self.start_if_restored(Some(release), by)?;
-        if self.members().next().is_none() {
-            return Err(Refusal::UnknownService { service: self.name.clone(), declared: Vec::new() });
-        }
-        if let Some(quarantine) = self.service.quarantine.get(&release.id) {
-            return Err(Refusal::Quarantined {
-                release: release.id.clone(),
-                reason: quarantine.reason.clone(),
-            });
-        }
+        self.check_deployable(release)?;
         if release.generation() < release.tolerates() {
-            return Err(Refusal::NotNow(format!(
-                "[schema] tolerates is {}, which is above generation {}",
-                release.tolerates(),
-                release.generation()
-            )));
+            return Err(Rejection::InvalidSchema {
+                tolerates: release.tolerates(),
+                generation: release.generation(),
+            }
+            .into());
         }
         if let Some(policy) = policy {
             self.set_policy(policy, by)?;
@@ -104,9 +124,7 @@ impl ServiceContext<'_> {
         };
         let target = self.service.rollouts.get(&id).and_then(|it| it.target.as_ref());
         if push.release.schema.is_some() && target.is_some_and(|it| it.schema != push.release.schema) {
-            return Err(Refusal::NotNow(format!(
-                "{id} ignored this release's deployinator.toml; change the release so that it gets a new id, and push that"
-            )));
+            return Err(Rejection::ManifestIgnored { rollout: id }.into());
         }
         if push.options.downtime && self.rollout(id).is_ok_and(|open| !open.downtime.requested) {
             return Err(Refusal::Busy {
@@ -134,11 +152,13 @@ impl ServiceContext<'_> {
         // Check admission for all services first, because replacing one rollout of a joint push changes the result for
         // the others.
         let displaced =
-            names.iter().map(|name| self.switch_to(name, |context| context.displaced_by(claim))?);
+            names.iter().map(|name| self.switch_to(name, |context| context.displaced_by(claim, release))?);
         let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;
         let begin = |context: &mut Self, displaced| {
             let id = context.enqueue(release.clone(), RolloutKind::Push, push.by);
+            let warnings = context.push_warnings(release);
             let rollout = context.rollout_mut(id)?;
+            rollout.warnings = warnings;
             (rollout.provenance, rollout.downtime, rollout.joint) =
                 (push.provenance.clone(), downtime, joint.to_vec());
             if let Some(older) = displaced {
@@ -154,8 +174,19 @@ impl ServiceContext<'_> {
     }
 
     /// The active rollout, if a new push replaces it without staging first.
-    fn displaced_by(&self, claim: Claim) -> Result<Option<RolloutId>, Refusal> {
+    fn displaced_by(&self, claim: Claim, release: &Release) -> Result<Option<RolloutId>, Refusal> {
         let Some(active) = self.service.active() else { return Ok(None) };
+        // The queue has one place, and a push must not take it from a rollback.
+        if let Some(rollback) = self.service.next().filter(|next| next.is_protected()) {
+            return Err(Rejection::RollingBack { rollout: rollback.id }.into());
+        }
+        // A joint push replaces a stalled rollback before it has passed any gate, so it must at least be a fix.
+        if claim == Claim::JointPush
+            && active.is_protected()
+            && self.service.retreats.contains_key(&release.id)
+        {
+            return Err(Rejection::RollingBack { rollout: active.id }.into());
+        }
         match self.view().admit(active, claim) {
             Admission::Now => Ok(Some(active.id)),
             Admission::AfterStaging | Admission::Queue => Ok(None),

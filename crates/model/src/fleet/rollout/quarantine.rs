@@ -10,7 +10,8 @@ use super::progress::Impact;
 use crate::{
     HostId, ReleaseId, RolloutId,
     fleet::{
-        EventKind, MigrationState, Operator, Outcome, Refusal, Reply, RolloutKind, context::ServiceContext,
+        EventKind, LEVEL_4, MigrationState, Operator, Outcome, Refusal, Rejection, Reply, RolloutKind,
+        context::ServiceContext,
     },
 };
 
@@ -62,7 +63,7 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         if self.service.quarantine.remove(release).is_none() {
-            return Err(Refusal::NotNow(format!("{release} is not quarantined")));
+            return Err(Rejection::NotQuarantined { release: release.clone() }.into());
         }
         if let Some(known) = self.service.migrations.get_mut(release).map(Arc::make_mut) {
             let states = std::iter::once(&mut known.fleet).chain(known.hosts.values_mut());
@@ -93,10 +94,9 @@ impl ServiceContext<'_> {
             return Err(Refusal::Busy { rollout: active.id, phase: format!("deploying {release}") });
         }
         if active.is_some() || self.is_last_completed(release) {
-            return Err(Refusal::NotNow(format!(
-                "{release} is the current release or is being rolled out; use `deployinator rollback --quarantine --service {} --reason WHY`",
-                self.name
-            )));
+            return Err(
+                Rejection::ReleaseInUse { release: release.clone(), service: self.name.clone() }.into()
+            );
         }
         self.emit(None, None, EventKind::Asked { what: format!("quarantine {release}"), by: by.clone() });
         self.quarantine(release, None, &reason(by));
@@ -120,23 +120,19 @@ impl ServiceContext<'_> {
                 && view.whole_push(rollout).all(|member| view.progress(member).impact != Impact::HostsChanged)
                 && self.members().all(|(_, here)| here.current != rollout.target)
         });
+        let is_exempt = in_progress.as_ref().is_some_and(|rollout| self.service.is_exempt(rollout));
         let reply = self.request_rollback(by)?;
+        if let Some(queued) = self.service.next().filter(|next| next.is_protected()) {
+            return Err(Rejection::RollingBack { rollout: queued.id }.into());
+        }
         if let Some(rollout) = in_progress.filter(|_| !is_returning) {
-            let Some(target) = rollout
-                .target
-                .as_ref()
-                .filter(|target| !self.is_last_completed(&target.id) && !self.service.is_exempt(&rollout))
+            let Some(target) =
+                rollout.target.as_ref().filter(|target| !self.is_last_completed(&target.id) && !is_exempt)
             else {
-                return Err(Refusal::NotNow(format!(
-                    "{} deploys no new release; abort it, and then roll back",
-                    rollout.id
-                )));
+                return Err(Rejection::NoNewRelease { rollout: rollout.id }.into());
             };
             if is_waiting {
-                return Err(Refusal::NotNow(format!(
-                    "{} has not deployed {} to any host; abort it, and then roll back or quarantine the bad release",
-                    rollout.id, target.id
-                )));
+                return Err(Rejection::NotDeployed { rollout: rollout.id, release: target.id.clone() }.into());
             }
             self.quarantine(&target.id, Some(rollout.id), &reason(by));
         } else if let Some(id) = self.service.active {
@@ -152,6 +148,50 @@ impl ServiceContext<'_> {
         let rollout = self.service.rollouts.get(&id);
         if let Some((reason, before)) = rollout.and_then(|it| it.quarantines.clone().zip(it.before.clone())) {
             self.quarantine(&before.id, Some(id), &reason);
+        }
+    }
+
+    /// Quarantines the release that a rollback leaves. For the last completed release, that waits for the rollback's end.
+    pub(in crate::fleet) fn quarantine_when_left(
+        &mut self,
+        release: &ReleaseId,
+        rollback: &Reply,
+        by: &Operator,
+    ) -> Result<(), Refusal> {
+        match rollback {
+            Reply::Accepted(id) | Reply::Joined(id) if self.is_last_completed(release) => {
+                self.rollout_mut(*id)?.quarantines = Some(reason(by));
+                self.touch();
+                if let Some(retry) = self.rollout_with(release).filter(|id| self.service.next == Some(*id)) {
+                    self.finish(retry, &Outcome::Failed);
+                }
+                Ok(())
+            }
+            _ => self.add_quarantine(release, by).map(drop),
+        }
+    }
+
+    pub(super) fn inherit_quarantine(&mut self, old: RolloutId, new: RolloutId) {
+        let pending = self.rollout(old).ok().and_then(|old| old.quarantines.clone());
+        let is_return = self
+            .rollout(new)
+            .ok()
+            .and_then(|new| new.target.as_ref())
+            .is_some_and(|to| self.is_last_completed(&to.id));
+        if let Some(new) = self.rollout_mut(new).ok().filter(|new| new.quarantines.is_none() && !is_return) {
+            new.quarantines = pending;
+        }
+    }
+
+    /// Refuses a release that is quarantined, or that will be when a rollback completes.
+    pub(super) fn check_not_quarantined(&self, release: &ReleaseId) -> Result<(), Refusal> {
+        let mut open = [self.service.active(), self.service.next()].into_iter().flatten();
+        let pending = open
+            .find_map(|rollout| rollout.quarantines.as_ref())
+            .filter(|_| LEVEL_4 <= self.level && self.is_last_completed(release));
+        match self.service.quarantine.get(release).map(|quarantine| &quarantine.reason).or(pending) {
+            Some(reason) => Err(Refusal::Quarantined { release: release.clone(), reason: reason.clone() }),
+            None => Ok(()),
         }
     }
 }

@@ -4,14 +4,14 @@ use super::admission::{Admission, Claim};
 use crate::{
     Release, RolloutId,
     fleet::{
-        EventKind, Fleet, LEVEL_3, Operator, Outcome, PartState, Refusal, RolloutKind, RolloutPhase,
+        EventKind, Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PartState, Refusal, RolloutKind, RolloutPhase,
         context::{EventWriter, ServiceContext},
     },
 };
 
 impl ServiceContext<'_> {
     /// The rollout that already targets this release: queued, active, or completed with no host left to update.
-    pub(super) fn existing_rollout_to(&self, release: &Release) -> Option<RolloutId> {
+    pub(in crate::fleet) fn existing_rollout_to(&self, release: &Release) -> Option<RolloutId> {
         let same = |other: Option<&Release>| other.is_some_and(|other| other.id == release.id);
         let waiting = self.service.next().filter(|next| same(next.target.as_ref()));
         if let Some(next) = waiting {
@@ -28,19 +28,27 @@ impl ServiceContext<'_> {
                 && same(last.target.as_ref()))
             .then_some(last.id);
         };
-        let moving = !active.is_rollback() && self.service.next.is_none();
+        let moving = !active.is_undo() && self.service.next.is_none();
         (moving && same(active.target.as_ref())).then_some(active.id)
     }
 
     /// Creates a rollout, which becomes active or is queued. A queued rollout replaces any older one in the queue, and
     /// starts staging if it may supersede the active one.
-    pub(super) fn enqueue(&mut self, release: Release, kind: RolloutKind, by: &Operator) -> RolloutId {
+    pub(in crate::fleet) fn enqueue(
+        &mut self,
+        release: Release,
+        kind: RolloutKind,
+        by: &Operator,
+    ) -> RolloutId {
         let stages = self.view().may_stage_next();
         let phase = if stages { RolloutPhase::Staging } else { RolloutPhase::Queued };
         let id = self.begin(Some(release), kind, by, phase);
         if self.service.active.is_none() {
             self.service.active = Some(id);
         } else if let Some(older) = self.service.next.replace(id) {
+            if LEVEL_4 <= self.level {
+                self.inherit_quarantine(older, id);
+            }
             self.finish(older, &Outcome::Superseded { by: id });
         }
         id
@@ -82,9 +90,16 @@ impl ServiceContext<'_> {
         self.touch();
     }
 
-    /// Ends the rollout `old`, and passes its stopped hosts on to `new`.
-    pub(super) fn supersede(&mut self, old: RolloutId, new: RolloutId) {
+    /// Ends the rollout `old`, and passes its stopped hosts, armed alarms and pending quarantine on to `new`.
+    pub(in crate::fleet) fn supersede(&mut self, old: RolloutId, new: RolloutId) {
         self.inherit_downtime(old, new);
+        if LEVEL_4 <= self.level {
+            self.inherit_alarms(old, new);
+            self.inherit_quarantine(old, new);
+            if self.rollout(new).is_ok_and(|new| new.is_protected()) {
+                self.service.record_undone_push(old, new);
+            }
+        }
         self.finish(old, &Outcome::Superseded { by: new });
     }
 
@@ -118,18 +133,26 @@ impl ServiceContext<'_> {
 }
 
 impl Fleet {
-    /// Lets a queued `rollback --to` supersede a gated push. Runs after each command, because a later freeze, policy
-    /// change or `resume` can make the rollback eligible.
-    pub(in crate::fleet) fn unblock_queued_rollbacks(&mut self, writer: &mut EventWriter) {
+    /// Lets a queued rollback supersede the active rollout, and a fix stage behind a stalled rollback. Runs after each
+    /// command, because many kinds of command can make them eligible.
+    pub(in crate::fleet) fn review_queues(&mut self, writer: &mut EventWriter) {
         let blocked = self.services.iter().filter_map(|(name, service)| {
             let (active, rollback) =
                 (service.active()?, service.next().filter(|next| service.is_exempt(next))?);
-            let admission = self.view(name, service).admit(active, Claim::QueuedRollback);
+            let claim = if rollback.is_protected() { Claim::Revert } else { Claim::QueuedRollback };
+            let admission = self.view(name, service).admit(active, claim);
             (admission == Admission::Now).then(|| (name.clone(), active.id, rollback.id))
         });
         for (name, active, rollback) in blocked.collect::<Vec<_>>() {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.supersede(active, rollback);
+            }
+        }
+        let queued =
+            self.services.iter().filter(|(_, service)| LEVEL_4 <= self.level && service.next.is_some());
+        for name in queued.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            if let Ok(mut context) = self.context(&name, writer) {
+                context.start_staging_next();
             }
         }
     }

@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use crate::{
     HostId, ReleaseId, RolloutId,
-    fleet::{Advance, Availability, EventKind, PartState, Refusal, RolloutPhase, context::ServiceContext},
+    fleet::{
+        Advance, Availability, EventKind, PartState, Refusal, Rejection, RolloutPhase,
+        context::ServiceContext,
+    },
 };
 
 const STAGING_ERRORS_KEPT: usize = 16;
@@ -65,7 +68,7 @@ impl ServiceContext<'_> {
             }
         }
         if !has_hosts {
-            return Err(Refusal::NotNow("no host is left in the rollout".into()));
+            return Err(Rejection::NoHostsLeft.into());
         }
         if self.service.active != Some(id) {
             self.take_over(id)?;

@@ -2,13 +2,21 @@
 
 use crate::{
     HostId, RolloutId,
-    fleet::{Availability, EventKind, Part, PartState, Refusal, RolloutPhase, context::ServiceContext},
+    fleet::{
+        Advance, Availability, EventKind, LEVEL_4, Part, PartState, Refusal, RolloutPhase,
+        context::ServiceContext,
+    },
 };
 
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn start_wave(&mut self, id: RolloutId, hosts: &[HostId]) -> Result<(), Refusal> {
         self.check_phase(id, &RolloutPhase::Rolling)?;
         self.check_wave_gates(id, hosts)?;
+        let (view, rollout) = (self.view(), self.rollout(id)?);
+        let rechecks = LEVEL_4 <= self.level && !rollout.goes_back();
+        let awaits_start = rechecks && view.progress(rollout).next == Advance::Start;
+        let awaits_wave = rechecks && view.wave_advance(rollout, hosts) == Advance::Wave;
+        let is_proven = rollout.is_proven();
         let rollout = self.rollout_mut(id)?;
         let free = |part: Option<&Part>| part == Some(&Part { wave: None, state: PartState::Pending });
         if !rollout.wave_soaked || hosts.is_empty() || !hosts.iter().all(|host| free(rollout.parts.get(host)))
@@ -20,14 +28,33 @@ impl ServiceContext<'_> {
         let wave = rollout.waves;
         rollout.waves += 1;
         rollout.wave_soaked = false;
+        (rollout.gating.awaits_start, rollout.gating.awaits_wave) = (awaits_start, awaits_wave);
         for host in hosts {
             if let Some(part) = rollout.parts.get_mut(host) {
                 part.wave = Some(wave);
             }
         }
         self.emit(Some(id), None, EventKind::WaveStarted { wave, hosts: hosts.to_vec() });
-        self.mark_started(id);
-        self.arm_alarms(id)
+        if !awaits_start {
+            self.mark_started(id);
+        }
+        if !awaits_start || is_proven {
+            self.arm_alarms(id);
+        }
+        Ok(())
+    }
+
+    /// Records that a host has begun its change. Only now has the wave passed its gates.
+    pub(in crate::fleet) fn on_host_begun(&mut self, rollout: Option<RolloutId>) {
+        let Some(id) = rollout else { return };
+        if self.rollout(id).is_ok_and(|rollout| rollout.gating.awaits_start) {
+            self.mark_started(id);
+        }
+        if self.rollout(id).is_ok_and(|rollout| rollout.gating.awaits_wave)
+            && let Ok(rollout) = self.rollout_mut(id)
+        {
+            rollout.gating.awaits_wave = false;
+        }
     }
 
     pub(in crate::fleet) fn end_wave(&mut self, id: RolloutId) -> Result<(), Refusal> {
@@ -42,7 +69,7 @@ impl ServiceContext<'_> {
             let (assumed, actual) = ("the wave is done".into(), "not so".into());
             return Err(Refusal::Outdated { assumed, actual });
         }
-        rollout.wave_soaked = true;
+        (rollout.wave_soaked, rollout.gating.awaits_wave) = (true, false);
         self.emit(Some(id), None, EventKind::WaveSoaked { wave: wave.unwrap_or_default() });
         Ok(())
     }

@@ -3,8 +3,8 @@
 use crate::{
     Fence, HostId,
     fleet::{
-        EventKind, HostService, Lock, MigrationState, Operator, PartState, PhaseKind, Refusal, Reply,
-        context::ServiceContext,
+        EventKind, HostService, Lock, MigrationState, Operator, PartState, PhaseKind, Refusal, Rejection,
+        Reply, context::ServiceContext,
     },
 };
 
@@ -56,34 +56,28 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn break_slot(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
         let here = self.host(host)?;
         if !self.name.is_system() && self.check_no_system_change(host).is_err() {
-            return Err(Refusal::NotNow(format!(
-                "a system change holds the slots of {host}; break them with --service @system"
-            )));
+            return Err(Rejection::SlotHeldBySystem { host: host.clone() }.into());
         }
         let is_barred =
             |old| !self.service.allows(old) || here.change.as_ref().is_some_and(|change| change.to.is_none());
         if here.is_parked() && here.current.as_ref().is_some_and(is_barred) {
-            return Err(Refusal::NotNow(format!(
-                "{host} would start a release that the database has outgrown; use `deployinator hosts admit {host}`"
-            )));
+            return Err(Rejection::DrainedBelowFloor { host: host.clone() }.into());
         }
         // Without its slot, an admitted host would restart its old release.
         let is_stopped = here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked);
         let is_too_old = |old| !self.service.allows(old) || self.service.keeps_down(old);
         if is_stopped && !here.is_parked() && here.current.as_ref().is_some_and(is_too_old) {
-            return Err(Refusal::NotNow(format!(
-                "{host} would start a release that the database has outgrown; wait for its agent, or use `deployinator hosts remove {host} --reason WHY`"
-            )));
+            return Err(Rejection::AdmittedBelowFloor { host: host.clone() }.into());
         }
         let change = self.host_mut(host)?.change.take();
-        let change = change.ok_or_else(|| Refusal::NotNow(format!("{host} holds no slot")))?;
+        let change = change.ok_or_else(|| Rejection::NoSlot { host: host.clone() })?;
         self.free_services(host, &Default::default());
         let rollout = change.purpose.rollout();
         // The host must still be updated. It is already out of service, so its next slot uses none of the budget.
         // A failed host is retried only in a rollback.
         for id in [rollout, self.service.active].into_iter().flatten() {
-            let is_rollback = self.rollout(id).is_ok_and(|rollout| rollout.is_rollback());
-            if is_rollback && self.part(id, host) == Some(PartState::Failed) {
+            let is_undo = self.rollout(id).is_ok_and(|rollout| rollout.is_undo());
+            if is_undo && self.part(id, host) == Some(PartState::Failed) {
                 self.set_part(id, host, PartState::Changing);
             }
             self.requeue_host(id, host);
@@ -95,7 +89,7 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn break_migration_lock(&mut self, by: &Operator) -> Result<Reply, Refusal> {
         let lock = self.service.migration_lock.take();
-        let lock = lock.ok_or_else(|| Refusal::NotNow("nobody has the migration lock".into()))?;
+        let lock = lock.ok_or(Rejection::NoMigrationLock)?;
         let name = format!("migration lock of {} (fence {})", lock.host, lock.fence);
         self.emit(None, Some(&lock.host), EventKind::LockBroken { lock: name, by: by.clone() });
         let reason = "the lock of its host was broken".to_owned();

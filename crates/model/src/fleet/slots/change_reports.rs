@@ -46,6 +46,7 @@ impl ServiceContext<'_> {
             (change.order, change.first_overlap) = (Order::Replace, false);
         }
         let rollout = change.purpose.rollout();
+        self.on_host_begun(rollout.filter(|_| from == PhaseKind::Granted));
         let here = self.host_mut(host)?;
         here.availability = Availability::Out;
         here.out_reason = Some(format!("{to}"));
@@ -98,6 +99,7 @@ impl ServiceContext<'_> {
 
     pub(in crate::fleet) fn on_changed(&mut self, host: &HostId, fence: Fence) -> Result<(), Refusal> {
         let change = self.end_change(host, fence)?;
+        self.on_host_begun(change.purpose.rollout().filter(|_| change.phase == PhaseKind::Granted));
         self.mark_port_proven(host, &change);
         let has_completed = self.service.last_completed().is_some();
         let here = self.host_mut(host)?;
@@ -164,7 +166,7 @@ impl ServiceContext<'_> {
     fn halt_after_setbacks(&mut self, id: RolloutId, host: &HostId, limit: u32) -> Result<(), Refusal> {
         let is_rolling = self.service.active == Some(id)
             && self.rollout(id)?.phase == RolloutPhase::Rolling
-            && !self.rollout(id)?.is_rollback();
+            && !self.rollout(id)?.is_undo();
         let here = self.host_mut(host)?;
         if !is_rolling || here.setbacks < limit {
             return Ok(());
@@ -199,7 +201,7 @@ impl ServiceContext<'_> {
         // A rollback continues without the host. Any other rollout is left as it is: a failure of its release has already
         // been counted, and a failed revert is not that release's fault.
         for id in [purpose.rollout(), self.service.active].into_iter().flatten() {
-            if self.rollout(id).is_ok_and(|rollout| rollout.is_rollback()) {
+            if self.rollout(id).is_ok_and(|rollout| rollout.is_undo()) {
                 self.set_part(id, host, PartState::Failed);
             }
         }

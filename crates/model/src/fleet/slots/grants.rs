@@ -4,7 +4,7 @@ use crate::{
     HostId, Release, RolloutId,
     fleet::{
         Advance, Availability, Change, EventKind, MigrationState, PartState, PhaseKind, Purpose, Refusal,
-        RolloutPhase, context::ServiceContext,
+        Rejection, RolloutPhase, context::ServiceContext,
     },
 };
 
@@ -29,18 +29,22 @@ impl ServiceContext<'_> {
             });
         }
         self.view().check_turn(rollout)?;
+        self.check_gates(id, Advance::Start)?;
         self.check_gates(id, Advance::Turn)?;
         let to = rollout.target.clone();
         let slots = rollout.slots(&self.service.policy, self.max_unavailable());
         self.give_slot(host, Purpose::Rollout(id), to, slots)?;
         self.set_part(id, host, PartState::Changing);
+        self.rollout_mut(id)?.gating.is_held = false;
         Ok(())
     }
 
     /// Grants a slot to the first eligible host in `next`. The list may be stale; if none is eligible, the planner decides.
     pub(in crate::fleet) fn hand_off(&mut self, id: RolloutId, next: &[HostId]) {
-        // Only the planner knows whether the alarms are still quiet.
-        if !self.service.policy.alarms.is_empty()
+        // Only the planner knows whether the alarms are still quiet, and the windows still open.
+        let awaits_gates =
+            self.rollout(id).is_ok_and(|rollout| rollout.gating.awaits_start || rollout.gating.awaits_wave);
+        if (!self.service.policy.alarms.is_empty() || (awaits_gates && self.service.policy.is_gated()))
             && self.rollout(id).is_ok_and(|it| !self.service.is_exempt(it))
         {
             return;
@@ -57,7 +61,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn converge(&mut self, host: &HostId) -> Result<(), Refusal> {
         let to = self.service.last_completed().cloned().ok_or(Refusal::NothingBefore)?;
         if self.service.is_down() {
-            return Err(Refusal::NotNow("the service was stopped for a migration".into()));
+            return Err(Rejection::DownForMigration.into());
         }
         let part = self.service.active.and_then(|active| self.part(active, host));
         // A gate can hold the rollout for days, and a new host must serve meanwhile.
@@ -97,7 +101,7 @@ impl ServiceContext<'_> {
             return Ok(());
         }
         if here.parked.is_none() {
-            return Err(Refusal::NotNow(format!("nobody asked to drain {host}")));
+            return Err(Rejection::DrainNotRequested { host: host.clone() }.into());
         }
         self.check_free(host, Purpose::Park)?;
         self.check_budget(host, self.max_unavailable())

@@ -97,7 +97,7 @@ impl ServiceContext<'_> {
         }
         // A failed trial reverts and halts, so it needs a requested rollout and a release to revert to.
         let is_requested =
-            purpose.rollout().and_then(|id| self.rollout(id).ok()).is_some_and(|it| !it.is_rollback());
+            purpose.rollout().and_then(|id| self.rollout(id).ok()).is_some_and(|it| !it.is_undo());
         let halts = is_requested && !self.service.quarantine.contains_key(&from.id);
         let proven = self.service.overlapped.contains(&port);
         let doubtful = from == to || !proven;

@@ -41,8 +41,8 @@ impl HostService {
     }
 
     /// Whether the host must reapply its current release. A rollback ignores manual changes.
-    pub(super) fn needs_repair(&self, is_rollback: bool) -> bool {
-        self.system_state().is_some_and(|state| state.damaged || (state.drifted && !is_rollback))
+    pub(super) fn needs_repair(&self, is_undo: bool) -> bool {
+        self.system_state().is_some_and(|state| state.damaged || (state.drifted && !is_undo))
     }
 
     /// Whether a grant for `to` leaves the host's system as it is.

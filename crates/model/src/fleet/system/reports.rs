@@ -6,7 +6,7 @@ use crate::{
     Fence, HostId, RolloutId, ServiceName,
     fleet::{
         Availability, Cause, Change, EventKind, Failure, Halt, Halting, Outcome, PartState, PhaseKind,
-        Refusal, RolloutPhase, Settled, context::ServiceContext,
+        Refusal, Rejection, Rollout, RolloutPhase, Settled, View, context::ServiceContext,
     },
     system::{End, Kind, SystemReport, SystemState},
 };
@@ -21,13 +21,13 @@ impl ServiceContext<'_> {
         report: &SystemReport,
     ) -> Result<(), Refusal> {
         match report {
-            _ if !self.name.is_system() => Err(Refusal::NotNow("this applies only to @system".into())),
+            _ if !self.name.is_system() => Err(Rejection::SystemReportForService.into()),
             SystemReport::State(state) => {
                 if let Some(change) = &self.host(host)?.change {
                     return Err(Refusal::HostNotFree { host: host.clone(), state: change.phase.to_string() });
                 }
                 if self.host(host)?.system_state().is_some_and(|known| state.last_grant < known.last_grant) {
-                    return Err(Refusal::NotNow("the report is older than the host's last change".into()));
+                    return Err(Rejection::StaleReport.into());
                 }
                 self.record_state(host, state)?;
                 self.review_part(host, state.current.as_ref());
@@ -77,6 +77,7 @@ impl ServiceContext<'_> {
             });
         }
         change.phase = to;
+        self.on_host_begun(rollout.filter(|_| from == PhaseKind::Granted));
         let here = self.host_mut(host)?;
         (here.availability, here.out_reason) = (Availability::Out, reason.cloned());
         self.move_services(host, to)?;
@@ -98,6 +99,8 @@ impl ServiceContext<'_> {
         serving: &BTreeSet<ServiceName>,
     ) -> Result<(), Refusal> {
         let change = self.end_change(host, fence)?;
+        let has_applied = change.phase == PhaseKind::Granted && matches!(end, End::Changed | End::Failed(_));
+        self.on_host_begun(change.purpose.rollout().filter(|_| has_applied));
         self.free_services(host, serving);
         self.record_state(host, state)?;
         let (rollout, here) = (change.purpose.rollout(), self.host_mut(host)?);
@@ -178,7 +181,7 @@ impl ServiceContext<'_> {
             active.phase,
             RolloutPhase::Rolling | RolloutPhase::Halted { why: Halt::Trial { .. }, .. }
         );
-        if active.is_rollback() {
+        if active.is_undo() {
             if is_stuck || granted_by == Some(id) {
                 self.set_part(id, host, PartState::Failed);
             }
@@ -207,7 +210,7 @@ impl ServiceContext<'_> {
 
     /// P18: stops the rollout after a host was lost on trial, because the system might make every other host unreachable too.
     pub(in crate::fleet) fn lost_on_trial(&mut self, host: &HostId, rollout: RolloutId) {
-        if self.rollout(rollout).is_ok_and(|it| it.is_rollback()) {
+        if self.rollout(rollout).is_ok_and(|it| it.is_undo()) {
             // Prevent the remaining hosts from converging on the suspect system.
             self.service.mixed = true;
             self.finish(rollout, &Outcome::RollbackFailed);
@@ -219,12 +222,14 @@ impl ServiceContext<'_> {
             );
         }
     }
+}
 
+impl View<'_> {
     /// Whether this is the first rollout with `bin/apply`, so that there is no previous script to roll back with.
-    pub(in crate::fleet) fn lacks_previous_apply(&self, id: RolloutId) -> bool {
-        self.rollout(id).is_ok_and(|rollout| rollout.before.is_none())
+    pub(in crate::fleet) fn lacks_previous_apply(&self, rollout: &Rollout) -> bool {
+        rollout.before.is_none()
             && self
-                .members()
+                .members(&rollout.service)
                 .any(|(_, here)| here.system_state().is_some_and(|state| state.kind == Kind::Script))
     }
 }

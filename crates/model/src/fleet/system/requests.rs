@@ -3,7 +3,8 @@
 use crate::{
     ServiceName,
     fleet::{
-        EventKind, Operator, Refusal, Reply, Request, RolloutKind, RolloutPhase, context::ServiceContext,
+        EventKind, Operator, Refusal, Rejection, Reply, Request, RolloutKind, RolloutPhase,
+        context::ServiceContext,
     },
     system::Reboot,
 };
@@ -25,6 +26,9 @@ impl ServiceContext<'_> {
             {
                 "a system is pushed by itself, and without --downtime"
             }
+            Request::Revert(revert) if revert.also.iter().any(|other| is_system || other.is_system()) => {
+                "a system is rolled back by itself"
+            }
             Request::Reboot(_) | Request::AllowLevel if !is_system => "this applies only to @system",
             _ if !is_system => return Ok(()),
             Request::Push { release, .. } if release.migrates || release.schema.is_some() => {
@@ -38,7 +42,7 @@ impl ServiceContext<'_> {
             | Request::SetSchema { .. } => "this applies to services, not to @system",
             _ => return Ok(()),
         };
-        Err(Refusal::NotNow(problem.into()))
+        Err(Rejection::WrongServiceKind { problem: problem.into() }.into())
     }
 
     /// Begins a rolling reboot: a restart without a release.

@@ -104,6 +104,19 @@ pub(super) fn every_act() -> Vec<Act> {
     acts.extend(super::system::every_act(fence));
     acts.extend(super::outbox::every_act());
     acts.extend(gate_acts());
+    acts.extend([
+        ask(Request::Revert(Revert {
+            also: Vec::new(),
+            from: Some(id("b")),
+            to: Some(id("a")),
+            quarantine: true,
+        })),
+        Act::Plan {
+            service: web(),
+            planned_at: Revision(39),
+            steps: vec![Step::SetHeld { rollout: RolloutId(30), is_held: true }],
+        },
+    ]);
     acts
 }
 

@@ -125,7 +125,7 @@ fn back_to_what_a_host_never_had() -> (Lab, RolloutId) {
     lab.begins(2);
     lab.fails(2);
     let rollback = lab.active();
-    assert!(lab.rollout(rollback).is_rollback());
+    assert!(lab.rollout(rollback).is_undo());
     (lab, rollback)
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::readings::{
-    AlarmQuery, AlarmReading, Readings, Streak, WINDOW_READING_TTL, WindowReading, is_baseline,
+    AlarmQuery, AlarmReading, Readings, Streak, WINDOW_READING_TTL, WindowReading, reads_other_release,
 };
 use crate::{
     Timestamp,
@@ -21,7 +21,7 @@ pub(in crate::planner) struct GateCheck<'a> {
     pub(super) service: &'a Service,
     pub(super) rollout: &'a Rollout,
     pub(super) readings: &'a Readings,
-    now: Timestamp,
+    pub(super) now: Timestamp,
 }
 
 pub(super) fn frozen(freeze: &Freeze) -> GateWait {
@@ -54,7 +54,7 @@ impl<'a> GateCheck<'a> {
         let approvals = conditions.unapproved.iter().map(|gate| self.approval_wait(gate));
         let mut waits: Vec<Wait> =
             conditions.freeze.map(frozen).into_iter().chain(approvals).map(|wait| (wait, None)).collect();
-        waits.extend(conditions.windows.iter().filter_map(|gate| self.window_wait(gate)));
+        waits.extend(conditions.windows.iter().filter_map(|gate| self.readings.window_wait(gate, self.now)));
         if conditions.needs_quiet {
             waits.extend(
                 self.service.policy.alarms.iter().filter_map(|alarm| self.alarm_wait(alarm, advance)),
@@ -86,32 +86,6 @@ impl<'a> GateCheck<'a> {
         }
     }
 
-    pub(super) fn window_wait(&self, gate: &Gate) -> Option<Wait> {
-        let seen = self
-            .readings
-            .windows
-            .get(gate.window.as_ref()?)
-            .map(|(reading, at)| (reading, self.now.since(*at)));
-        let (gate, is_preview) = (gate.name.clone(), self.readings.is_preview);
-        match seen.filter(|(_, age)| is_preview || *age < WINDOW_READING_TTL) {
-            Some((WindowReading::Open { closes_in }, age)) if closes_in.is_none_or(|it| age < it) => None,
-            // Timestamps have millisecond resolution.
-            Some((WindowReading::Closed { opens_in, opens_at }, age))
-                if age.as_millis() < opens_in.as_millis() =>
-            {
-                Some((
-                    GateWait::Closed { gate, opens_at: opens_at.clone() },
-                    Some(opens_in.saturating_sub(age)),
-                ))
-            }
-            Some((WindowReading::Unreadable { reason }, _)) => {
-                Some((GateWait::Unreadable { gate, reason: Some(reason.clone()) }, None))
-            }
-            Some(_) if is_preview => None,
-            _ => Some((GateWait::Unreadable { gate, reason: None }, None)),
-        }
-    }
-
     pub(super) fn alarm_wait(&self, definition: &Alarm, advance: Advance) -> Option<Wait> {
         if self.rollout.has_opened(&definition.name) {
             return None;
@@ -131,8 +105,10 @@ impl<'a> GateCheck<'a> {
             _ if streak.expires <= self.now => {
                 GateWait::Unknown { alarm, reason: "its last reading is too old".into(), is_lasting: true }
             }
-            // The old release may not have the metric.
-            AlarmReading::Unknown { .. } if is_baseline(self.rollout, definition) && !streak.has_fired => {
+            // Another release may not have the metric.
+            AlarmReading::Unknown { .. }
+                if reads_other_release(self.rollout, definition) && !streak.has_fired =>
+            {
                 return None;
             }
             AlarmReading::Quiet if self.watch_left(&query, streak, advance).is_none() => return None,
@@ -187,5 +163,29 @@ impl<'a> GateCheck<'a> {
         };
         let until = from + query.alarm.lasting;
         (streak.last < until || !is_current).then(|| until.since(self.now))
+    }
+}
+
+impl Readings {
+    pub(super) fn window_wait(&self, gate: &Gate, now: Timestamp) -> Option<Wait> {
+        let seen = self.windows.get(gate.window.as_ref()?).map(|(reading, at)| (reading, now.since(*at)));
+        let (gate, is_preview) = (gate.name.clone(), self.is_preview);
+        match seen.filter(|(_, age)| is_preview || *age < WINDOW_READING_TTL) {
+            Some((WindowReading::Open { closes_in }, age)) if closes_in.is_none_or(|it| age < it) => None,
+            // Timestamps have millisecond resolution.
+            Some((WindowReading::Closed { opens_in, opens_at }, age))
+                if age.as_millis() < opens_in.as_millis() =>
+            {
+                Some((
+                    GateWait::Closed { gate, opens_at: opens_at.clone() },
+                    Some(opens_in.saturating_sub(age)),
+                ))
+            }
+            Some((WindowReading::Unreadable { reason }, _)) => {
+                Some((GateWait::Unreadable { gate, reason: Some(reason.clone()) }, None))
+            }
+            Some(_) if is_preview => None,
+            _ => Some((GateWait::Unreadable { gate, reason: None }, None)),
+        }
     }
 }

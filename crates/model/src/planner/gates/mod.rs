@@ -7,10 +7,13 @@ mod status;
 pub(super) use self::{check::GateCheck, readings::Readings};
 pub use self::{
     readings::{AlarmQuery, AlarmReading, WINDOW_READING_TTL, WindowReading, wanted_alarms, wanted_windows},
-    status::{GateState, GateStatus, gate_statuses},
+    status::{AlarmStatus, GateState, GateStatus, gate_statuses},
 };
 use super::{GateWait, ServicePlanner, Why};
-use crate::fleet::{Advance, Obstacle, Rollout, RolloutPhase, Step};
+use crate::{
+    fleet::{Advance, LEVEL_4, Obstacle, Rollout, RolloutPhase, Step},
+    policy::GatePoint,
+};
 
 impl ServicePlanner<'_> {
     pub(super) fn gates<'r>(&'r self, rollout: &'r Rollout) -> GateCheck<'r> {
@@ -31,11 +34,16 @@ impl ServicePlanner<'_> {
     /// Like [`Self::may_advance`], without the gates of the push's other services.
     pub(super) fn own_gates_are_open(&mut self, rollout: &Rollout, advance: Advance) -> bool {
         let waits = if self.view.is_gated(rollout) { self.gates(rollout).waits(advance) } else { Vec::new() };
+        self.hold_at_gates(Some(rollout), waits)
+    }
+
+    /// Records each wait as a hold. Returns whether there is none.
+    fn hold_at_gates(&mut self, rollout: Option<&Rollout>, waits: Vec<check::Wait>) -> bool {
         let is_open = waits.is_empty();
         for (wait, ends_in) in waits {
             // Readings expire, and the wall clock may jump.
             self.wake_in(WINDOW_READING_TTL / 2);
-            self.hold_until(Some(rollout), Why::Gate { wait }, ends_in);
+            self.hold_until(rollout, Why::Gate { wait }, ends_in);
         }
         is_open
     }
@@ -89,15 +97,77 @@ impl ServicePlanner<'_> {
             _ => None,
         });
         // A rollback takes precedence over a halt.
-        let Some((_, alarm)) = fired.max() else { return false };
+        let Some((_, alarm)) = fired.filter(|(_, alarm)| self.view.reaction(rollout, alarm).is_some()).max()
+        else {
+            return false;
+        };
         self.steps.push(Step::AlarmFired { rollout: rollout.id, alarm });
         true
     }
 
-    /// Whether a freeze blocks the contract. If so, records a hold.
-    pub(super) fn is_contract_frozen(&mut self) -> bool {
-        let Some(freeze) = &self.fleet.freeze else { return false };
-        self.hold(None, Why::Gate { wait: check::frozen(freeze) });
+    /// Whether a first wave that the wave gates hold may pass its start gates now. Its first host then needs no start
+    /// window, so the release must already run on a canary, or a wave gate must have a window of its own.
+    pub(super) fn may_pass_start(&self, rollout: &Rollout) -> bool {
+        let has_wave_window =
+            self.view.conditions(rollout, Advance::Wave).windows.iter().any(|gate| gate.window.is_some());
+        self.view.progress(rollout).next == Advance::Start && (rollout.is_proven() || has_wave_window)
+    }
+
+    /// Keeps the log's record of whether the active rollout is held before its first host.
+    pub(super) fn record_held(&mut self) {
+        let is_idle = LEVEL_4 <= self.fleet.level && self.steps.is_empty();
+        let Some(active) = self.service.active().filter(|active| is_idle && active.has_changed_no_host())
+        else {
+            return;
+        };
+        let own = self.holds.iter().filter_map(|(hold, _)| match &hold.why {
+            Why::Gate { wait } if hold.rollout == Some(active.id) => Some(wait.clone()),
+            _ => None,
+        });
+        // A closed gate has no hold yet while hosts fetch the release.
+        let starting =
+            self.view.companions(active).into_iter().filter(|member| {
+                self.view.is_gated(member) && self.view.progress(member).next == Advance::Start
+            });
+        let waits: Vec<GateWait> = starting
+            .flat_map(|member| self.gates(member).waits(Advance::Start))
+            .map(|(wait, _)| wait)
+            .chain(own)
+            .collect();
+        let is_held = waits.iter().any(|wait| !matches!(wait, GateWait::Watching { .. }));
+        // A new leader has yet to read the alarms.
+        let is_certain = is_held || waits.is_empty();
+        if is_certain && is_held != active.gating.is_held {
+            self.steps.push(Step::SetHeld { rollout: active.id, is_held });
+        }
+    }
+
+    /// Whether a freeze blocks the rollout's migration. If so, records a hold.
+    pub(super) fn is_migration_frozen(&mut self, rollout: Option<&Rollout>) -> bool {
+        let Some(freeze) = rollout.and_then(|rollout| self.view.migration_freeze(rollout)) else {
+            return false;
+        };
+        self.hold(rollout, Why::Gate { wait: check::frozen(freeze) });
         true
+    }
+
+    /// Whether a freeze blocks the contract, or a start window of a service on its database. If so, records the holds.
+    /// An operator's request needs no window.
+    pub(super) fn is_contract_held(&mut self) -> bool {
+        let is_timed = self.service.contract.as_ref().is_some_and(|contract| !contract.requested);
+        let gates = self
+            .view
+            .sharing()
+            .flat_map(|(_, service)| &service.policy.gates)
+            .filter(|gate| is_timed && gate.at == GatePoint::Start);
+        let windows = gates.filter_map(|gate| self.sightings.readings.window_wait(gate, self.now)).map(
+            |(wait, ends_in)| match wait {
+                GateWait::Closed { gate, opens_at } => (GateWait::ContractWindow { gate, opens_at }, ends_in),
+                other => (other, ends_in),
+            },
+        );
+        let waits: Vec<_> =
+            self.fleet.freeze.iter().map(|freeze| (check::frozen(freeze), None)).chain(windows).collect();
+        !self.hold_at_gates(None, waits)
     }
 }

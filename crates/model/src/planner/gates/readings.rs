@@ -7,7 +7,7 @@ use std::{
 
 use crate::{
     HostId, RolloutId, ServiceName, Timestamp,
-    fleet::{Fleet, PartState, Rollout, RolloutPhase},
+    fleet::{Fleet, HostService, LEVEL_4, PartState, Rollout, RolloutPhase},
     planner::Sightings,
     policy::{Alarm, CHANGED, UNCHANGED, Window},
 };
@@ -52,7 +52,7 @@ pub struct AlarmQuery {
     pub service: ServiceName,
     pub rollout: RolloutId,
     pub alarm: Alarm,
-    /// The hosts that have soaked on the release. Before the first wave, all hosts in service.
+    /// The hosts that have soaked on the release, or on one that it superseded. Before the first host, all hosts in service.
     pub changed: Vec<HostId>,
     /// The pending hosts that still serve a completed release.
     pub unchanged: Vec<HostId>,
@@ -62,11 +62,22 @@ impl AlarmQuery {
     /// `None` if the query needs a group of hosts that is empty.
     pub(super) fn of(fleet: &Fleet, rollout: &Rollout, alarm: &Alarm) -> Option<Self> {
         let (mut changed, mut unchanged) = (Vec::new(), Vec::new());
-        let (service, is_baseline) = (&fleet.services[&rollout.service], is_baseline(rollout, alarm));
+        let is_armed = rollout.gating.armed.contains(&alarm.name);
+        // Before the first host, `$changed` is the old release, to detect an alarm that is already firing.
+        let (service, is_baseline) = (
+            &fleet.services[&rollout.service],
+            reads_other_release(rollout, alarm) && rollout.has_changed_no_host() && !is_armed,
+        );
+        let is_earlier_canary = |here: &HostService| {
+            is_armed && LEVEL_4 <= fleet.level && !service.mixed && !here.is_out() && service.is_exposed(here)
+        };
         for (host, here) in fleet.declaring(&rollout.service) {
             match rollout.parts.get(host).map(|part| part.state) {
                 Some(PartState::Changed) => changed.push(host.clone()),
                 Some(PartState::Pending) if is_baseline && !here.is_out() => changed.push(host.clone()),
+                Some(PartState::Pending | PartState::Failed) if is_earlier_canary(here) => {
+                    changed.push(host.clone())
+                }
                 Some(PartState::Pending) if service.is_comparable(here) => unchanged.push(host.clone()),
                 _ => (),
             }
@@ -87,9 +98,9 @@ impl AlarmQuery {
     }
 }
 
-/// Whether a `$changed` query runs against the old release instead, to detect an alarm that is already firing.
-pub(super) fn is_baseline(rollout: &Rollout, alarm: &Alarm) -> bool {
-    rollout.waves == 0 && !rollout.is_proven() && alarm.source.mentions(CHANGED)
+/// Whether no host in a `$changed` query runs the rollout's release yet.
+pub(super) fn reads_other_release(rollout: &Rollout, alarm: &Alarm) -> bool {
+    !rollout.is_proven() && alarm.source.mentions(CHANGED)
 }
 
 /// The windows to evaluate before each plan.
@@ -123,6 +134,8 @@ pub fn wanted_alarms(fleet: &Fleet) -> Vec<AlarmQuery> {
 pub(super) struct Streak {
     pub(super) query: AlarmQuery,
     pub(super) reading: AlarmReading,
+    /// The source's last answer, for display.
+    pub(super) value: Option<String>,
     pub(super) first: Timestamp,
     pub(super) last: Timestamp,
     pub(super) expires: Timestamp,
@@ -208,11 +221,20 @@ impl Sightings {
         alarms.push(Streak {
             query: query.clone(),
             reading,
+            value: None,
             first,
             last: asked_at,
             expires: asked_at + valid_for,
             has_fired,
             breaks,
         });
+    }
+
+    /// Attaches the source's answer to the reading that was just recorded.
+    pub fn record_alarm_value(&mut self, query: &AlarmQuery, value: Option<String>) {
+        if let Some(streak) = self.readings.alarms.iter_mut().find(|streak| streak.query.is_same_alarm(query))
+        {
+            streak.value = value;
+        }
     }
 }

@@ -1,14 +1,16 @@
 //! Describes all gates of a rollout, including those that do not hold it now.
 
+use std::time::Duration;
+
 use super::{
     check::{GateCheck, frozen},
-    readings::AlarmQuery,
+    readings::{AlarmQuery, AlarmReading, Streak},
 };
 use crate::{
     Timestamp,
     fleet::{Advance, Fleet, Rollout},
     planner::{GateWait, Sightings},
-    policy::{Alarm, FREEZE, Gate, GatePoint},
+    policy::{Alarm, AlarmSource, FREEZE, Gate, GatePoint},
 };
 
 /// A gate, an alarm or the freeze, as it applies to one rollout.
@@ -20,6 +22,17 @@ pub struct GateStatus {
     pub state: GateState,
     /// A description of the state, for display.
     pub text: String,
+    pub alarm: Option<AlarmStatus>,
+}
+
+/// An alarm's source and last reading.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AlarmStatus {
+    pub source: AlarmSource,
+    /// The last answer, if the source gives more than a state.
+    pub value: Option<String>,
+    /// How long this leader has seen the current state. `None` before the first reading.
+    pub lasted: Option<Duration>,
 }
 
 /// The state of a gate or an alarm.
@@ -79,7 +92,9 @@ pub fn gate_statuses(
         let (state, text) = rollout.gating.opened.get(name).map_or(found, |by| {
             (GateState::Overridden, format!("{name} was overridden by {}: {}", by.attribution(), by.reason))
         });
-        GateStatus { name: name.to_owned(), at, state, text }
+        let alarm =
+            policy.alarms.iter().find(|alarm| alarm.name == name).map(|alarm| check.alarm_status(alarm));
+        GateStatus { name: name.to_owned(), at, state, text, alarm }
     });
     statuses.collect()
 }
@@ -89,7 +104,8 @@ impl GateCheck<'_> {
         let (advance, lacks_approvals) =
             (self.view().progress(self.rollout).next, self.rollout.lacks_approvals(gate));
         let approval = lacks_approvals.then(|| self.approval_wait(gate));
-        let waits = approval.into_iter().chain(self.window_wait(gate).map(|(wait, _)| wait));
+        let waits =
+            approval.into_iter().chain(self.readings.window_wait(gate, self.now).map(|(wait, _)| wait));
         let waits: Vec<String> = waits.map(|wait| wait.to_string()).collect();
         let state = match gate.at {
             GatePoint::Start if advance != Advance::Start => GateState::Passed,
@@ -102,6 +118,16 @@ impl GateCheck<'_> {
         (state, format!("gate {} is {}{approved}{}", gate.name, state.word(), approvers.join(", ")))
     }
 
+    fn alarm_status(&self, alarm: &Alarm) -> AlarmStatus {
+        let streak =
+            AlarmQuery::of(self.fleet, self.rollout, alarm).and_then(|query| self.readings.streak(&query));
+        AlarmStatus {
+            source: alarm.source.clone(),
+            value: streak.and_then(|streak| streak.value.clone()),
+            lasted: streak.map(|streak| self.now.since(streak.first)),
+        }
+    }
+
     fn alarm_state(&self, alarm: &Alarm) -> (GateState, String) {
         let (state, text) = match AlarmQuery::of(self.fleet, self.rollout, alarm) {
             _ if self.readings.is_preview => (GateState::NotAsked, "is read only during a rollout"),
@@ -112,9 +138,17 @@ impl GateCheck<'_> {
             Some(query) if self.readings.streak(&query).is_none() => {
                 (GateState::NotAsked, "has not been read yet")
             }
-            Some(_) => match self.alarm_wait(alarm, Advance::Turn) {
+            Some(query) => match self.alarm_wait(alarm, Advance::Turn) {
                 Some((wait @ GateWait::Firing { .. }, _)) => return (GateState::Firing, wait.to_string()),
                 Some((wait @ GateWait::Unknown { .. }, _)) => return (GateState::Unknown, wait.to_string()),
+                _ if let Some(Streak { reading: AlarmReading::Unknown { reason }, .. }) =
+                    self.readings.streak(&query) =>
+                {
+                    return (
+                        GateState::Unknown,
+                        format!("alarm {} is unknown, which does not hold the canary: {reason}", alarm.name),
+                    );
+                }
                 _ => (GateState::Quiet, "is quiet"),
             },
         };

@@ -32,6 +32,8 @@ pub enum GateWait {
         /// The next opening, in the window's zone.
         opens_at: String,
     },
+    /// A contract is due, but a start window is closed.
+    ContractWindow { gate: String, opens_at: String },
     /// The leader does not know when a gate's window is open.
     Unreadable {
         gate: String,
@@ -63,7 +65,10 @@ impl GateWait {
     pub fn gate(&self) -> &str {
         match self {
             Self::Frozen { .. } => FREEZE,
-            Self::Approval { gate, .. } | Self::Closed { gate, .. } | Self::Unreadable { gate, .. } => gate,
+            Self::Approval { gate, .. }
+            | Self::Closed { gate, .. }
+            | Self::ContractWindow { gate, .. }
+            | Self::Unreadable { gate, .. } => gate,
             Self::Firing { alarm, .. } | Self::Unknown { alarm, .. } | Self::Watching { alarm } => alarm,
         }
     }
@@ -72,7 +77,7 @@ impl GateWait {
         match self {
             Self::Frozen { .. } => "frozen",
             Self::Approval { .. } => "gate_approval",
-            Self::Closed { .. } | Self::Unreadable { .. } => "gate_closed",
+            Self::Closed { .. } | Self::ContractWindow { .. } | Self::Unreadable { .. } => "gate_closed",
             Self::Firing { .. } => "alarm_firing",
             Self::Unknown { .. } => "alarm_unknown",
             Self::Watching { .. } => "alarm_watch",
@@ -82,7 +87,7 @@ impl GateWait {
     pub(in crate::planner) fn needs_person(&self) -> bool {
         match self {
             Self::Frozen { .. } | Self::Approval { .. } => true,
-            Self::Closed { .. } | Self::Watching { .. } => false,
+            Self::Closed { .. } | Self::ContractWindow { .. } | Self::Watching { .. } => false,
             Self::Unreadable { reason, .. } => reason.is_some(),
             Self::Firing { then, is_lasting, .. } => then.is_none() && *is_lasting,
             Self::Unknown { is_lasting, .. } => *is_lasting,
@@ -98,6 +103,9 @@ impl fmt::Display for GateWait {
                 write!(f, "gate {gate} has {has} of {needs} approvals")
             }
             Self::Closed { gate, opens_at } => write!(f, "gate {gate} is closed until {opens_at}"),
+            Self::ContractWindow { gate, opens_at } => {
+                write!(f, "bin/contract is due, but gate {gate} is closed until {opens_at}")
+            }
             Self::Unreadable { gate, reason: Some(reason) } => write!(f, "gate {gate} is closed: {reason}"),
             Self::Unreadable { gate, reason: None } => {
                 write!(f, "the window of gate {gate} has not been checked yet")
@@ -126,6 +134,10 @@ impl Hold {
             GateWait::Closed { .. } | GateWait::Unreadable { reason: None, .. } => {
                 advice!["the window is open"]
             }
+            GateWait::ContractWindow { .. } => advice![
+                "the window is open; to run it now and give up the way back: ",
+                Remedy::Contract(self.service.clone())
+            ],
             GateWait::Unreadable { .. } => advice!["an operator corrects the window in the policy"],
             GateWait::Firing { then: None, .. } => advice!["it is quiet again"],
             GateWait::Firing { then: Some(AlarmAction::Halt), .. } => {

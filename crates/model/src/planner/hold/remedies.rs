@@ -142,7 +142,13 @@ impl Hold {
             Why::RetryLater { .. } => self.or_abort("the retry delay has passed".into()),
             Why::WaveSoak { .. } => self.or_abort("wave_soak has passed".into()),
             Why::Paused { .. } => advice!["you resume it: ", resume()],
-            // `abort` would apply to the active rollout, not to this queued one.
+            // This is a rollback, or a queued rollout that `abort` would not apply to.
+            Why::Halted { quarantined: Some(release), .. } if !self.abortable => advice![
+                "you push a fix, or roll back further; or lift the quarantine: ",
+                Remedy::ReleaseQuarantine(release.clone(), service_name()),
+                " and then resume: ",
+                resume()
+            ],
             Why::Halted { .. } if !self.abortable => {
                 advice!["you push a newer release, or fix the cause and resume: ", resume()]
             }

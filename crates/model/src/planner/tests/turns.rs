@@ -130,7 +130,7 @@ fn a_roll_back_waits_for_a_sick_host_that_may_get_well_although_another_is_stuck
         run_commands("fleet hosts=4 running=r1 max_unavailable=2\nhost h2 fails=r2 stuck\npush r2");
     let web = "web".parse().unwrap();
     let rolls_back =
-        |play: &Harness| play.fleet.services[&web].active().is_some_and(|active| active.is_rollback());
+        |play: &Harness| play.fleet.services[&web].active().is_some_and(|active| active.is_undo());
     while !rolls_back(&play) {
         assert!(play.step(Timestamp(600_000)), "r2 does not fail");
     }
@@ -144,7 +144,7 @@ fn a_roll_back_waits_for_a_sick_host_that_may_get_well_although_another_is_stuck
     }
     let service = &play.fleet.services[&web];
     let rollback = service.active().expect("a roll back under way");
-    assert!(rollback.is_rollback());
+    assert!(rollback.is_undo());
     assert_eq!(rollback.phase, RolloutPhase::Rolling);
     assert_eq!(rollback.parts[&host("h2")].state, PartState::Failed);
     assert_eq!(rollback.parts[&host("h1")].state, PartState::Pending);

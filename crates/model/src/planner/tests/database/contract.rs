@@ -96,3 +96,22 @@ fn a_higher_generation_cannot_supersede_a_release_with_a_contract() {
     rig.ask(WEB, push(contracting("b")));
     assert!(rig.refusal(WEB, push(schema(2, 0))).to_string().contains("bin/contract of generation 1"));
 }
+
+#[test]
+fn its_timer_waits_for_a_window_but_an_operator_does_not() {
+    use crate::{
+        planner::WindowReading,
+        policy::{Gate, Window},
+    };
+
+    let mut rig = waiting();
+    let gate = Gate { name: "hours".into(), window: Some(Window::default()), ..Gate::default() };
+    rig.ask(WORKER, set_policy(|policy| (policy.schema_of, policy.gates) = (Some(name(WEB)), vec![gate])));
+    rig.ask(WORKER, Request::Stop);
+    assert_eq!(rig.wait(DAY), "");
+    let closed = WindowReading::Closed { opens_in: Duration::from_secs(DAY), opens_at: "Monday".into() };
+    rig.play.sightings.record_window(&Window::default(), closed, rig.play.now);
+    assert_eq!(rig.run(), "");
+    rig.assert_held("gate_closed");
+    assert_eq!(rig.ask(WEB, Request::Contract), "h1 bin/contract");
+}

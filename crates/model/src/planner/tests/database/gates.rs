@@ -145,3 +145,39 @@ fn partners_agree_on_the_gates_of_a_shared_downtime() {
         assert!(conditions.freeze.is_none(), "{name} would keep the stopped hosts down");
     }
 }
+
+#[test]
+fn a_deployer_changes_nothing_of_a_gated_service_through_its_partner() {
+    let mut rig = gated(WEB, GatePoint::Start);
+    rig.enrol(4, "api", false);
+    let edits: [fn(&mut Policy); 4] = [
+        |policy| policy.schema_of = Some(name("api")),
+        |policy| policy.schema_of = Some(name(WORKER)),
+        |policy| policy.downtime = true,
+        |policy| policy.contract_after = crate::policy::ContractAfter::Manual,
+    ];
+    for edit in edits {
+        let mut policy = rig.service(WORKER).policy.clone();
+        edit(&mut policy);
+        let request = Request::Push {
+            release: plain("b"),
+            policy: Some(policy),
+            provenance: Provenance::default(),
+            options: PushOptions::default(),
+        };
+        assert!(rig.refusal(WORKER, request).is_denial());
+    }
+}
+
+#[test]
+fn a_freeze_holds_the_fix_of_a_failed_downtime() {
+    let mut rig = Rig::new();
+    rig.fails = "h1 bin/migrate";
+    rig.ask(WEB, push_with(plain("m1"), &[], true));
+    rig.fails = "";
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    assert_eq!(rig.ask(WEB, push(plain("m2"))), "");
+    rig.assert_held("frozen");
+    let open = Request::OpenGate { rollout: rig.service(WEB).next.unwrap(), gate: "freeze".into() };
+    assert_eq!(rig.ask(WEB, open), "h1 bin/migrate, h1 m2, h2 m2");
+}

@@ -75,7 +75,7 @@ fn a_rollback_does_not_queue_behind_it_during_a_freeze() {
     rig.play.apply(Act::Freeze { by: Operator::new("olga", "an incident") });
     assert_eq!(rig.run(), "h1 a, h2 a");
     assert_eq!(rig.phase(WEB), "completed");
-    assert!(rig.service(WORKER).active().unwrap().is_rollback());
+    assert!(rig.service(WORKER).active().unwrap().is_undo());
 }
 
 #[test]
@@ -103,6 +103,9 @@ fn a_deployer_cannot_get_round_alarms_through_a_partner() {
     ] {
         rig.ask(WEB, set_policy(|it| it.alarms.clone_from(&alarms)));
         let reply = rig.play.apply(Act::Ask { service: name(WORKER), by: Operator::default(), request });
-        assert!(matches!(reply, Reply::Refused(Refusal::NotAllowed(_))), "{reply:?}");
+        assert!(
+            matches!(reply, Reply::Refused(Refusal::Rejected(Rejection::OperatorRequired { .. }))),
+            "{reply:?}"
+        );
     }
 }

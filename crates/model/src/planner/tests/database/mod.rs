@@ -9,6 +9,7 @@ mod joint;
 mod needs_person;
 mod partners;
 mod recovery;
+mod rollbacks;
 
 use std::time::Duration;
 

@@ -2,11 +2,11 @@
 
 use super::*;
 
-fn closed() -> WindowReading {
+pub(super) fn closed() -> WindowReading {
     WindowReading::Closed { opens_in: 3600 * SECOND, opens_at: "Monday".into() }
 }
 
-fn office_hours() -> Rig {
+pub(super) fn office_hours() -> Rig {
     let gate = Gate { name: "hours".into(), window: Some(Window::default()), ..Gate::default() };
     Rig::new(3, |it| (it.gates, it.deadlines.stage) = (vec![gate], 30 * SECOND))
 }

@@ -2,8 +2,10 @@
 
 mod alarms;
 mod approvals;
+mod at_the_act;
 mod closures;
 mod policies;
+mod rollbacks;
 
 use std::time::Duration;
 
@@ -103,7 +105,7 @@ impl Rig {
             steps: vec![step],
         });
         assert!(
-            matches!(&reply, Reply::Planned(results) if matches!(results[..], [Err(Refusal::NotNow(_))])),
+            matches!(&reply, Reply::Planned(results) if matches!(results[..], [Err(Refusal::Rejected(_))])),
             "{reply:?}"
         );
     }

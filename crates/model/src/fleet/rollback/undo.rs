@@ -1,41 +1,15 @@
-//! Starts rollbacks: on request, or after a rollout has failed or was aborted.
+//! Starts the rollback of a rollout that has failed or was aborted.
 
 use std::sync::Arc;
 
 use crate::{
-    HostId, Release, RolloutId,
+    HostId, RolloutId,
     fleet::{
-        Host, LEVEL_3, Operator, Outcome, PartState, PhaseKind, Refusal, Reply, RolloutKind, RolloutPhase,
-        context::ServiceContext,
+        Host, LEVEL_3, Operator, PartState, PhaseKind, RolloutKind, RolloutPhase, context::ServiceContext,
     },
 };
 
 impl ServiceContext<'_> {
-    pub(in crate::fleet) fn request_rollback(&mut self, by: &Operator) -> Result<Reply, Refusal> {
-        if let Some(active) = self.service.active() {
-            let id = active.id;
-            // Aborting a manual rollback would roll forward again.
-            if active.is_rollback() || (LEVEL_3 <= self.level && active.kind == RolloutKind::Rollback) {
-                return Ok(Reply::Joined(id));
-            }
-            self.for_joint(id, |context| context.check_may_roll_back(id))?;
-            // Abort the queued push too, or it would start after this newer request.
-            if let Some(next) = self.service.next {
-                self.finish(next, &Outcome::Aborted);
-            }
-            self.abort(false, by)?;
-            return Ok(Reply::Accepted(self.service.active.unwrap_or(id)));
-        }
-        let present = self.service.last_completed().map(|release| release.id.clone());
-        let mut earlier = self.service.completed.iter().rev();
-        let fits = |release: &&Release| {
-            Some(&release.id) != present.as_ref() && !self.service.quarantine.contains_key(&release.id)
-        };
-        let release = earlier.find(fits).cloned().ok_or(Refusal::NothingBefore)?;
-        self.check_floor(&release)?;
-        Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Rollback, by)))
-    }
-
     /// Starts the rollback of a failed or aborted rollout. It skips staging, because the previous release is pinned.
     pub(in crate::fleet) fn roll_back(&mut self, id: RolloutId, aborted: bool, by: &Operator) {
         self.revoke_unstarted(id);
@@ -44,11 +18,12 @@ impl ServiceContext<'_> {
         self.request_reverts(id);
         let kind = RolloutKind::RollbackOf { rollout: id, aborted };
         let rollback = self.begin(before, kind, by, RolloutPhase::Rolling);
+        self.service.record_undone_push(id, rollback);
         self.inherit_downtime(id, rollback);
         self.set_phase(id, RolloutPhase::RollingBack { by: rollback });
         self.service.active = Some(rollback);
         if let Some(next) = self.service.next {
-            // A rollback is never superseded, so the queued push must wait.
+            // A push does not supersede a running rollback.
             self.set_phase(next, RolloutPhase::Queued);
         }
     }

@@ -1,0 +1,146 @@
+//! Tracks the releases that a service has gone back from, so that returning to one is a step forward.
+
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Release, ReleaseId, RolloutId,
+    fleet::{Intent, Outcome, ROLLOUTS_KEPT, Rollout, RolloutKind, Service},
+};
+
+/// The record of a release that the service has gone back from. A push of it must pass all gates.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Retreat {
+    /// The rollout that went back.
+    pub rollout: RolloutId,
+    /// A requested rollback left the release, so no rollback returns to it. If a push of an earlier release left it,
+    /// `rollback` can still revert that push, which may have come from an outdated CI job.
+    pub is_rejected: bool,
+}
+
+impl Service {
+    /// All known completed releases, ordered by their last completion.
+    pub(super) fn lineage(&self) -> Vec<&Release> {
+        let mut releases = Vec::new();
+        for release in self.completions().filter_map(|rollout| rollout.target.as_ref()).chain(&self.completed)
+        {
+            releases.retain(|known: &&Release| known.id != release.id);
+            releases.push(release);
+        }
+        releases
+    }
+
+    fn completions(&self) -> impl Iterator<Item = &Arc<Rollout>> {
+        self.rollouts
+            .values()
+            .filter(|rollout| rollout.outcome() == Some(&Outcome::Completed) && !rollout.is_undo())
+    }
+
+    pub(in crate::fleet) fn is_rejected(&self, release: &ReleaseId) -> bool {
+        self.retreats.get(release).is_some_and(|retreat| retreat.is_rejected)
+    }
+
+    /// Whether moving to this release is a rollback.
+    pub(in crate::fleet) fn is_behind(&self, release: &Release) -> bool {
+        !self.is_rejected(&release.id) && self.lineage().iter().any(|known| known.id == release.id)
+    }
+
+    /// The release that a plain rollback from the last completed one returns to.
+    #[must_use]
+    pub fn rollback_target(&self) -> Option<&Release> {
+        let mut earlier = self.lineage().into_iter().rev().skip(1);
+        earlier.find(|release| !self.is_rejected(&release.id) && !self.quarantine.contains_key(&release.id))
+    }
+
+    /// The target of the request `Rollback` below fleet level 4. After a rollback, it is the rolled-back release.
+    #[must_use]
+    pub fn legacy_rollback_target(&self) -> Option<&Release> {
+        self.completed.iter().rev().skip(1).find(|release| !self.quarantine.contains_key(&release.id))
+    }
+
+    /// Records that `rollback` takes the hosts off the release of the unfinished rollout `push`.
+    pub(in crate::fleet) fn record_undone_push(&mut self, push: RolloutId, rollback: RolloutId) {
+        let push =
+            self.rollouts.get(&push).filter(|push| push.intent == Some(Intent::Deploy) && 0 < push.waves);
+        let is_kept = |release: &Release| {
+            let target = self.rollouts.get(&rollback).and_then(|rollback| rollback.target.as_ref());
+            target.into_iter().chain(self.last_completed()).any(|kept| kept.id == release.id)
+        };
+        if let Some(release) = push.and_then(|push| push.target.as_ref()).filter(|release| !is_kept(release))
+        {
+            self.record_retreat(release.id.clone(), Retreat { rollout: rollback, is_rejected: false });
+        }
+    }
+
+    fn record_retreat(&mut self, release: ReleaseId, retreat: Retreat) {
+        if !self.is_rejected(&release) {
+            self.retreats.insert(release, retreat);
+        }
+        // A release that has left the history counts as new, so it passes all gates without a record.
+        let mut retreats = std::mem::take(&mut self.retreats);
+        retreats.retain(|release, _| self.release(release).is_some());
+        self.retreats = retreats;
+    }
+
+    /// Updates the retreats for a rollout that is about to complete.
+    pub(in crate::fleet) fn record_arrival(&mut self, id: RolloutId) {
+        let lineage: Vec<ReleaseId> = self.lineage().into_iter().map(|release| release.id.clone()).collect();
+        if let Some(rollout) = self.rollouts.get(&id).cloned() {
+            self.record_passed_releases(&rollout, &lineage);
+        }
+    }
+
+    /// `lineage` is the order of releases before the rollout completed.
+    fn record_passed_releases(&mut self, rollout: &Rollout, lineage: &[ReleaseId]) {
+        let (Some(target), RolloutKind::Push | RolloutKind::Rollback) = (&rollout.target, rollout.kind)
+        else {
+            return;
+        };
+        let goes_back = rollout.goes_back();
+        if self.retreats.remove(&target.id).is_some_and(|retreat| retreat.is_rejected || !goes_back) {
+            return;
+        }
+        let predates_history =
+            goes_back && (rollout.kind == RolloutKind::Rollback || ROLLOUTS_KEPT <= self.rollouts.len());
+        let passed = match lineage.iter().position(|release| *release == target.id) {
+            Some(position) => &lineage[position + 1..],
+            None if predates_history => lineage,
+            None => &[],
+        };
+        for release in passed {
+            self.record_retreat(release.clone(), Retreat { rollout: rollout.id, is_rejected: goes_back });
+        }
+    }
+
+    /// Rejects the current release as soon as its rollback is accepted, so that a push of it cannot slip in behind.
+    pub(in crate::fleet) fn reject_current(&mut self, rollback: RolloutId, target: &Release) {
+        if let Some(current) = self.last_completed().filter(|current| current.id != target.id) {
+            self.record_retreat(current.id.clone(), Retreat { rollout: rollback, is_rejected: true });
+        }
+    }
+
+    /// Derives the retreats, and the intents of open rollouts, from a history that was recorded below fleet level 4.
+    pub fn derive_lineage(&mut self) {
+        let mut lineage = Vec::new();
+        for rollout in self.completions().cloned().collect::<Vec<_>>() {
+            let Some(target) = &rollout.target else { continue };
+            self.record_passed_releases(&rollout, &lineage);
+            lineage.retain(|release| *release != target.id);
+            lineage.push(target.id.clone());
+        }
+        for mut rollout in [self.active().cloned(), self.next().cloned()].into_iter().flatten() {
+            if let Some(target) = &rollout.target
+                && rollout.goes_back()
+                && !rollout.is_undo()
+                && self.is_behind(target)
+                && !rollout.downtime.requested
+            {
+                self.reject_current(rollout.id, target);
+                rollout.kind = RolloutKind::Rollback;
+            }
+            rollout.intent = Some(Intent::from(rollout.kind));
+            self.rollouts.insert(rollout.id, Arc::new(rollout));
+        }
+    }
+}

@@ -1,0 +1,330 @@
+//! Decides what a rollback request does. The fleet, its preview and the CLI's support for older fleets all use this.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Release, ReleaseId, ServiceName,
+    fleet::{Refusal, Rejection, Rollout, RolloutKind, Service},
+};
+
+/// A request to roll back.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct Revert {
+    /// Further services that roll back after the first, in this order.
+    pub also: Vec<ServiceName>,
+    /// Do nothing if the service has already left this release.
+    pub from: Option<ReleaseId>,
+    /// Defaults to the newest earlier release that was neither rolled back nor quarantined.
+    pub to: Option<ReleaseId>,
+    /// Also quarantine the release that the service leaves.
+    pub quarantine: bool,
+}
+
+/// The state of one service, as far as it affects a rollback.
+#[derive(Debug, Clone)]
+pub struct RevertInput<'a> {
+    pub name: &'a ServiceName,
+    pub service: &'a Service,
+    /// The releases that hosts run or are changing to, except on drained and excluded hosts.
+    pub running: BTreeSet<ReleaseId>,
+    /// Gates, alarms or a freeze apply to the active rollout.
+    pub is_gated: bool,
+    /// One of them holds the active rollout, which has changed no host.
+    pub is_held: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum RevertAction<'a> {
+    /// The service has already left the release.
+    Nothing,
+    /// Follow this rollout, which already has the requested effect.
+    Join(&'a Rollout),
+    /// Abort this rollout, and undo its changes.
+    Abort(&'a Rollout),
+    RollBack(&'a Release),
+    /// The named target is a step forward, so it is pushed and must pass all gates.
+    Deploy(&'a Release),
+}
+
+/// The effect of a rollback request on one service.
+#[derive(Debug, Clone)]
+pub struct RevertPlan<'a> {
+    pub input: &'a RevertInput<'a>,
+    pub action: RevertAction<'a>,
+    /// The release that the service leaves.
+    pub from: Option<ReleaseId>,
+    pub quarantine: Option<ReleaseId>,
+}
+
+/// Why a rollback cannot tell which release to quarantine.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[serde(rename_all = "snake_case")]
+pub enum Ambiguity {
+    #[error("the service is already rolling back")]
+    RollingBack,
+    #[error("a rollout has not reached any host yet, so its release or the running one could be meant")]
+    NotStarted,
+    #[error("the last push did not complete, so this would quarantine the release before it")]
+    LastPushFailed,
+    #[error("this rollback leaves no release")]
+    NothingLeft,
+}
+
+impl<'a> RevertAction<'a> {
+    /// The release that the service moves to.
+    #[must_use]
+    pub fn target(self) -> Option<&'a Release> {
+        match self {
+            Self::Nothing => None,
+            Self::Join(rollout) => rollout.target.as_ref(),
+            Self::Abort(rollout) => rollout.before.as_ref(),
+            Self::RollBack(release) | Self::Deploy(release) => Some(release),
+        }
+    }
+}
+
+impl Revert {
+    /// Whether the request names no release.
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.from.is_none() && self.to.is_none()
+    }
+
+    /// Plans the request for each of its services.
+    ///
+    /// # Errors
+    /// A service cannot roll back, or one rollout cannot carry out all plans.
+    pub fn plan<'a>(&self, inputs: &'a [RevertInput<'a>]) -> Result<Vec<RevertPlan<'a>>, Refusal> {
+        // After a failed joint push, some services are rolling back, and the unchanged ones already run the target.
+        let undo = inputs.iter().filter_map(|input| input.service.active()).find(|active| active.is_undo());
+        let destination = undo.filter(|_| self.is_plain()).and_then(|undo| undo.target.as_ref());
+        let has_arrived = |service: &Service| {
+            destination.is_some() && service.active.is_none() && service.last_completed() == destination
+        };
+        let moving = inputs.iter().filter(|input| !has_arrived(input.service));
+        let mut plans = moving.map(|input| input.plan(self)).collect::<Result<Vec<_>, _>>()?;
+        if plans.iter().any(|plan| matches!(plan.action, RevertAction::Deploy(_))) {
+            // A joint rollout is held as a whole, so a step forward for one service is one for all.
+            for plan in &mut plans {
+                if let RevertAction::RollBack(target) = plan.action {
+                    plan.action = RevertAction::Deploy(target);
+                }
+            }
+        }
+        check_joint(&plans)?;
+        Ok(plans)
+    }
+}
+
+fn check_joint(plans: &[RevertPlan<'_>]) -> Result<(), Rejection> {
+    use RevertAction::{Abort, Deploy, Join, Nothing, RollBack};
+
+    let plans: Vec<_> = plans.iter().filter(|plan| plan.action != Nothing).collect();
+    let [first, others @ ..] = &plans[..] else { return Ok(()) };
+    let services = plans.iter().map(|plan| plan.input.name.clone()).collect();
+    let agree = others.iter().all(|other| match (first.action, other.action) {
+        (Join(one), Join(other)) => one.id == other.id && one.is_undo() == other.is_undo(),
+        (Abort(one), Abort(other)) => one.id == other.id && one.joint.contains(&other.service),
+        (RollBack(one), RollBack(other)) | (Deploy(one), Deploy(other)) => one.id == other.id,
+        _ => false,
+    });
+    if !agree {
+        let describe = |plan: &&RevertPlan<'_>| {
+            let verb = match plan.action {
+                Join(_) => "is already moving",
+                Abort(_) => "would abort its own rollout and go",
+                _ => "would go",
+            };
+            format!(
+                "{} {verb} to {}",
+                plan.input.name,
+                plan.action.target().map_or("no release", |to| to.id.as_str())
+            )
+        };
+        return Err(Rejection::RollbacksDiffer { services, plans: plans.iter().map(describe).collect() });
+    }
+    // Such a joint rollout needs a shared database, and a rollback must not link services as a side effect.
+    let has_database =
+        matches!(first.action, RollBack(to) | Deploy(to) if to.migrates || 0 < to.generation());
+    if has_database
+        && others.iter().any(|other| !first.input.service.database.partners.contains(other.input.name))
+    {
+        return Err(Rejection::SeparateDatabases { services });
+    }
+    Ok(())
+}
+
+impl<'a> RevertInput<'a> {
+    /// The active rollout, if it is held and no host runs its release. Aborting it would roll nothing back, so a
+    /// rollback drops it and leaves the completed release.
+    #[must_use]
+    pub fn dropped(&self) -> Option<&'a Rollout> {
+        let lineage = self.service.lineage();
+        let has_no_canary = self.running.iter().all(|id| lineage.iter().any(|release| release.id == *id));
+        let active =
+            self.service.active().filter(|active| active.paused.is_none() && active.reboot.is_none())?;
+        (self.is_held && has_no_canary && !lineage.is_empty() && !active.goes_back()).then_some(active)
+    }
+
+    /// The rollout that determines where the service is going.
+    fn rollout(&self) -> Option<&'a Rollout> {
+        let queued_rollback = self.service.next().filter(|next| next.goes_back());
+        queued_rollback.or(self.service.active().filter(|_| self.dropped().is_none()))
+    }
+
+    /// The release that the service runs or is moving to.
+    #[must_use]
+    pub fn current(&self) -> Option<&'a Release> {
+        self.rollout().map_or(self.service.last_completed(), |rollout| rollout.target.as_ref())
+    }
+
+    /// The last push, if it was already undone. A plain rollback then goes further back than the caller may expect.
+    #[must_use]
+    pub fn failed_push(&self) -> Option<&'a Rollout> {
+        let (service, dropped) = (self.service, self.dropped().map(|rollout| rollout.id));
+        let last =
+            service.rollouts.values().rfind(|rollout| !rollout.is_undo() && Some(rollout.id) != dropped)?;
+        let is_settled = self.rollout().is_none() && !service.mixed && service.last_completed().is_some();
+        (is_settled && last.kind == RolloutKind::Push && last.outcome()?.exit_code() == 1).then_some(last)
+    }
+
+    fn plan(&'a self, request: &Revert) -> Result<RevertPlan<'a>, Refusal> {
+        let to = request
+            .to
+            .as_ref()
+            .map(|to| self.service.release(to).ok_or_else(|| self.unknown(to)))
+            .transpose()?;
+        let action = match (&request.from, to, self.rollout()) {
+            (Some(from), ..) => self.leave(from, to)?,
+            (None, None, Some(rollout)) if self.is_failed_revert(rollout) => self.start(None)?,
+            (None, None, Some(rollout)) if rollout.goes_back() => RevertAction::Join(rollout),
+            (None, None, Some(rollout)) => RevertAction::Abort(rollout),
+            (None, ..) => self.start(to)?,
+        };
+        self.check_database(action)?;
+        let from = request.from.clone().or_else(|| Some(self.current()?.id.clone()));
+        if request.quarantine {
+            self.check_quarantine(request, from.as_ref(), action).map_err(Rejection::AmbiguousQuarantine)?;
+        }
+        Ok(RevertPlan { input: self, action, quarantine: from.clone().filter(|_| request.quarantine), from })
+    }
+
+    /// Whether this rollback has halted because its own target failed. Another request then goes further back.
+    fn is_failed_revert(&self, rollout: &Rollout) -> bool {
+        rollout.kind == RolloutKind::Rollback
+            && rollout.target.as_ref().is_some_and(|to| self.service.quarantine.contains_key(&to.id))
+    }
+
+    fn leave(&self, from: &ReleaseId, to: Option<&'a Release>) -> Result<RevertAction<'a>, Refusal> {
+        let (service, release) = (self.service, from.clone());
+        let is_from = |release: Option<&Release>| release.is_some_and(|release| release.id == *from);
+        let (still_runs, is_completed) = (self.running.contains(from), is_from(service.last_completed()));
+        if !still_runs
+            && service.release(from).is_none()
+            && !service.rollouts.values().any(|old| is_from(old.before.as_ref()))
+        {
+            return Err(self.unknown(from));
+        }
+        let is_leaving =
+            is_completed && self.rollout().is_some_and(|rollout| rollout.kind == RolloutKind::Rollback);
+        if let Some(next) = service.next().filter(|next| is_from(next.target.as_ref()) && !is_leaving) {
+            return Err(Rejection::ReleaseQueued { release, rollout: next.id }.into());
+        }
+        match self.rollout().or(self.dropped().filter(|_| !is_completed)) {
+            Some(rollout) if !is_from(rollout.target.as_ref()) => match to {
+                // If the rollout fails, the service returns to the completed release.
+                _ if !still_runs && !is_completed => Ok(RevertAction::Nothing),
+                Some(_) => self.start(to),
+                // Do not join a rollout that a gate can hold for days.
+                None if self.is_gated && !rollout.goes_back() => {
+                    self.start(service.last_completed().filter(|_| !is_completed))
+                }
+                None if self.is_failed_revert(rollout) => self.start(None),
+                None if rollout.paused.is_some() || rollout.is_halted() => {
+                    Err(Rejection::ReplacementStalled { rollout: rollout.id, release }.into())
+                }
+                None => Ok(RevertAction::Join(rollout)),
+            },
+            None if !is_completed && !still_runs => Ok(RevertAction::Nothing),
+            _ if is_completed || to.is_some() => self.start(to),
+            Some(rollout) if rollout.goes_back() => {
+                Err(Rejection::RollingBackTo { rollout: rollout.id, release }.into())
+            }
+            Some(rollout) => Ok(RevertAction::Abort(rollout)),
+            // Only some hosts run the release, after `abort --leave` or a failed rollback.
+            None => self.start(service.last_completed()),
+        }
+    }
+
+    fn start(&self, to: Option<&'a Release>) -> Result<RevertAction<'a>, Refusal> {
+        Ok(match to {
+            None => RevertAction::RollBack(self.service.default_target()?),
+            Some(to) if self.service.is_behind(to) && !self.service.is_migration_undone(to) => {
+                RevertAction::RollBack(to)
+            }
+            Some(to) => RevertAction::Deploy(to),
+        })
+    }
+
+    fn check_database(&self, action: RevertAction<'_>) -> Result<(), Refusal> {
+        let (service, Some(target)) = (self.service, action.target()) else { return Ok(()) };
+        match action {
+            RevertAction::RollBack(_) | RevertAction::Deploy(_) => {
+                service.check_floor(target)?;
+                if service.will_migrate(target)
+                    && (service.policy.downtime || !service.database.partners.is_empty())
+                {
+                    return Err(Rejection::RollbackNeedsDowntime { release: target.id.clone() }.into());
+                }
+                Ok(())
+            }
+            // An abort starts the previous release only if some hosts have stopped running it.
+            RevertAction::Abort(active) if 0 < active.waves || active.downtime.stopped => {
+                service.check_floor(target)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn check_quarantine(
+        &self,
+        request: &Revert,
+        bad: Option<&ReleaseId>,
+        action: RevertAction<'_>,
+    ) -> Result<(), Ambiguity> {
+        match (&request.from, self.rollout()) {
+            (None, Some(rollout)) if rollout.goes_back() => Err(Ambiguity::RollingBack),
+            (None, Some(rollout)) if rollout.has_changed_no_host() => Err(Ambiguity::NotStarted),
+            (None, None) if self.failed_push().is_some() || self.service.mixed => {
+                Err(Ambiguity::LastPushFailed)
+            }
+            _ if bad.is_none() || bad == action.target().map(|target| &target.id) => {
+                Err(Ambiguity::NothingLeft)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn unknown(&self, release: &ReleaseId) -> Refusal {
+        Rejection::UnknownRelease { service: self.name.clone(), release: release.clone() }.into()
+    }
+}
+
+impl Service {
+    /// Like [`Self::rollback_target`], but explains why there is none.
+    pub(super) fn default_target(&self) -> Result<&Release, Refusal> {
+        self.rollback_target().ok_or_else(|| {
+            let mut ids = self.lineage().into_iter().rev().map(|release| release.id.clone());
+            let current = ids.next();
+            let releases: Vec<_> = ids.filter(|id| !self.quarantine.contains_key(id)).collect();
+            match current {
+                Some(current) if !releases.is_empty() => {
+                    Rejection::AllRolledBack { current, releases }.into()
+                }
+                _ => Refusal::NothingBefore,
+            }
+        })
+    }
+}

@@ -1,0 +1,197 @@
+//! Carries out rollback requests.
+
+use crate::{
+    Release, ReleaseId, RolloutId, ServiceName,
+    fleet::{
+        Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PhaseKind, Provenance, PushOptions, Refusal, Rejection,
+        Reply, Revert, RevertAction, RevertInput, RolloutKind, View,
+        context::ServiceContext,
+        rollout::{
+            admission::{Admission, Claim},
+            push::Push,
+        },
+    },
+};
+
+impl Fleet {
+    /// The input for [`Revert::plan`].
+    ///
+    /// # Errors
+    /// A service is unknown, or is named twice.
+    pub fn revert_inputs<'a>(
+        &'a self,
+        first: &'a ServiceName,
+        request: &Revert,
+    ) -> Result<Vec<RevertInput<'a>>, Refusal> {
+        let unknown = || Refusal::UnknownService {
+            service: first.clone(),
+            declared: self.services.keys().cloned().collect(),
+        };
+        self.view(first, self.services.get(first).ok_or_else(unknown)?).revert_inputs(request)
+    }
+}
+
+impl<'a> View<'a> {
+    fn revert_inputs(&self, request: &Revert) -> Result<Vec<RevertInput<'a>>, Refusal> {
+        let mut inputs: Vec<RevertInput<'a>> = Vec::new();
+        for name in [self.name].into_iter().chain(&request.also) {
+            let (name, service) = self.named(name).ok_or_else(|| Refusal::UnknownService {
+                service: name.clone(),
+                declared: self.all.iter().map(|(name, _)| (*name).clone()).collect(),
+            })?;
+            if inputs.iter().any(|input| input.name == name) {
+                return Err(Rejection::DuplicateService { service: name.clone() }.into());
+            }
+            let running = self.included(name).flat_map(|(_, here)| {
+                let started = here.change.iter().filter(|change| change.phase != PhaseKind::Granted);
+                here.current.iter().chain(started.flat_map(|change| &change.to))
+            });
+            inputs.push(RevertInput {
+                name,
+                service,
+                running: running.map(|release| release.id.clone()).collect(),
+                is_gated: service
+                    .active()
+                    .is_some_and(|active| self.companions(active).iter().any(|member| self.is_gated(member))),
+                is_held: service.active().is_some_and(|active| self.is_held_at_start(active)),
+            });
+        }
+        Ok(inputs)
+    }
+}
+
+impl ServiceContext<'_> {
+    /// On a refusal, the caller must undo any partial changes.
+    pub(in crate::fleet) fn revert(&mut self, request: &Revert, by: &Operator) -> Result<Reply, Refusal> {
+        let inputs = self.view().revert_inputs(request)?;
+        let plans = request.plan(&inputs)?;
+        let quarantines: Vec<(ServiceName, ReleaseId)> = plans
+            .iter()
+            .filter_map(|plan| Some((plan.input.name.clone(), plan.quarantine.clone()?)))
+            .collect();
+        let mut moving = plans.iter().filter(|plan| plan.action != RevertAction::Nothing);
+        let names: Vec<ServiceName> = moving.clone().map(|plan| plan.input.name.clone()).collect();
+        let reply = match moving.next().map_or(RevertAction::Nothing, |plan| plan.action) {
+            RevertAction::Nothing => Reply::Done,
+            RevertAction::Join(rollout) => Reply::Joined(rollout.id),
+            RevertAction::Abort(rollout) => Reply::Accepted(self.abort_all(&names, rollout.id, by)?),
+            RevertAction::RollBack(target) => {
+                let target = target.clone();
+                let named = request.to.as_ref().map(|_| &target);
+                for name in &names {
+                    self.switch_to(name, |context| context.start_if_restored(named, by))??;
+                }
+                self.start_rollback(&names, &target, by)?
+            }
+            RevertAction::Deploy(target) => {
+                let options = PushOptions { also: names[1..].to_vec(), downtime: false };
+                let push = Push {
+                    release: &target.clone(),
+                    policy: None,
+                    provenance: &Provenance::default(),
+                    options: &options,
+                    by,
+                };
+                self.switch_to(&names[0], |context| context.push(&push))??
+            }
+        };
+        for (name, release) in &quarantines {
+            self.switch_to(name, |context| context.quarantine_when_left(release, &reply, by))??;
+        }
+        Ok(reply)
+    }
+
+    /// Aborts the services' common rollout and their queued pushes. Returns the undo, or `id` if none is needed.
+    fn abort_all(
+        &mut self,
+        names: &[ServiceName],
+        id: RolloutId,
+        by: &Operator,
+    ) -> Result<RolloutId, Refusal> {
+        for name in names {
+            self.switch_to(name, Self::abort_queued)?;
+        }
+        self.switch_to(&names[0], |context| context.abort(false, by))??;
+        let view = self.view();
+        Ok(names.iter().find_map(|name| view.named(name)?.1.active).unwrap_or(id))
+    }
+
+    /// A queued push would start after the rollback, although it is the older request.
+    fn abort_queued(&mut self) {
+        if let Some(next) = self.service.next {
+            self.finish(next, &Outcome::Aborted);
+        }
+    }
+
+    /// Starts a rollback of these services, or joins one that has the same effect.
+    pub(in crate::fleet) fn start_rollback(
+        &mut self,
+        names: &[ServiceName],
+        target: &Release,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        let existing =
+            names.iter().map(|name| self.switch_to(name, |context| context.check_rollback_target(target))?);
+        let existing = existing.collect::<Result<Vec<_>, _>>()?;
+        if let Some(id) = existing[0].filter(|id| existing.iter().all(|other| *other == Some(*id))) {
+            return Ok(Reply::Joined(id));
+        }
+        let joint = if names.len() == 1 { &[] } else { names };
+        for name in names {
+            self.switch_to(name, |context| context.begin_rollback(target, joint, by))??;
+        }
+        Ok(Reply::Accepted(self.new_rollout_id()))
+    }
+
+    /// Returns the rollout to join, if there is one.
+    fn check_rollback_target(&self, target: &Release) -> Result<Option<RolloutId>, Refusal> {
+        self.check_deployable(target)?;
+        self.check_floor(target)?;
+        let must_replace = |id| self.rollout(id).is_ok_and(|open| !open.goes_back() || open.is_halted());
+        Ok(self.existing_rollout_to(target).filter(|id| !must_replace(*id)))
+    }
+
+    fn begin_rollback(
+        &mut self,
+        target: &Release,
+        joint: &[ServiceName],
+        by: &Operator,
+    ) -> Result<(), Refusal> {
+        let displaced = match self.service.active() {
+            Some(active) if self.view().admit(active, Claim::Revert) == Admission::Now => Some(active.id),
+            // A joint rollout cannot queue, because its parts would become active at different times.
+            _ if !joint.is_empty() => self.check_idle().map(|()| None)?,
+            _ => None,
+        };
+        // Each service fetches the release from its own recorded source.
+        let target = self.service.release(&target.id).unwrap_or(target).clone();
+        self.service.reject_current(self.new_rollout_id(), &target);
+        let id = self.enqueue(target, RolloutKind::Rollback, by);
+        self.rollout_mut(id)?.joint = joint.to_vec();
+        if let Some(displaced) = displaced {
+            self.supersede(displaced, id);
+        }
+        Ok(())
+    }
+
+    /// The request `Rollback`, which predates [`Revert`]. It aborts any active push, even one that is held.
+    pub(in crate::fleet) fn request_rollback(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        let names = [self.name.clone()];
+        if let Some(active) = self.service.next().filter(|next| next.is_protected()).or(self.service.active())
+        {
+            let id = active.id;
+            // Aborting a manual rollback would roll forward again.
+            if active.is_undo() || (LEVEL_3 <= self.level && active.kind == RolloutKind::Rollback) {
+                return Ok(Reply::Joined(id));
+            }
+            return self.abort_all(&names, id, by).map(Reply::Accepted);
+        }
+        if LEVEL_4 <= self.level {
+            let target = self.service.default_target()?.clone();
+            return self.start_rollback(&names, &target, by);
+        }
+        let release = self.service.legacy_rollback_target().cloned().ok_or(Refusal::NothingBefore)?;
+        self.check_floor(&release)?;
+        Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Rollback, by)))
+    }
+}
