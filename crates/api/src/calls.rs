@@ -84,6 +84,8 @@ table! {
     Upload                 Deployer  Receiver       Idempotent  false   30
     CountCopies            Viewer    Receiver       ReadOnly    false   15
     PreviewPush            Deployer  Leader         ReadOnly    false   120
+    Revert                 Deployer  Leader         Never       false   10
+    PreviewRevert          Viewer    Leader         ReadOnly    false   10
     Rollback               Deployer  Leader         Never       false   5
     RollbackAndQuarantine  Operator  Leader         Never       true    5
     Restart                Deployer  Leader         Never       false   5

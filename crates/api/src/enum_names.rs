@@ -20,7 +20,7 @@ macro_rules! impl_display {
 
 impl_display! {
     AlarmAction Availability Cause GatePoint GateState HostOrder HostPhase LogStream MigratePer MigrationAheadWord MigrationWord OnFailure
-    Outcome PartState PreviewEnd PreviewStart RolloutKind RolloutWord SettledWord Verdict
+    Outcome PartState PreviewEnd PreviewStart RevertAction RolloutKind RolloutWord SettledWord Verdict
 }
 
 /// Strips the enum's prefix from a value name: `HOST_PHASE_PARKED` becomes "parked".

@@ -227,6 +227,14 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         response.map(Response::new)
     }
 
+    async fn revert(&self, _: Request<v1::RevertRequest>) -> RpcResult<v1::RevertResponse> {
+        Err(unscripted())
+    }
+
+    async fn preview_revert(&self, _: Request<v1::RevertRequest>) -> RpcResult<v1::PreviewRevertResponse> {
+        Err(unscripted())
+    }
+
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> RpcResult<v1::PushResponse> {
         self.script().rolled_back.push(request.into_inner());
         self.pushed()
@@ -365,7 +373,7 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
     async fn list_bans(&self, _: Request<v1::ListBansRequest>) -> RpcResult<v1::ListBansResponse> {
         let by = Some(model::fleet::Operator::new("ann", "lost laptop").into());
         let [kind, name, note] = ["person", "bob", "deployer"].map(str::to_owned);
-        let bans = vec![v1::Ban { kind, name, by, at_ms: 0, note }];
+        let bans = vec![v1::Ban { pending: Vec::new(), kind, name, by, at_ms: 0, note }];
         Ok(Response::new(v1::ListBansResponse { bans, answered_by: "h1".into(), ..Default::default() }))
     }
 

@@ -2,7 +2,12 @@
 
 use std::net::SocketAddr;
 
-use model::{ServiceName, fleet::Refusal, output::redact};
+use model::{
+    ServiceName,
+    fleet::{Refusal, Rejection},
+    output::redact,
+};
+use serde_json::Value;
 use tonic::{Code, Status, metadata::MetadataValue};
 
 use crate::{
@@ -16,6 +21,10 @@ pub const EXIT_KEY: &str = "deployinator-exit";
 /// Metadata key of the suggested next step. ASCII only.
 pub const NEXT_KEY: &str = "deployinator-next";
 
+/// Metadata key of a refusal's stable code, such as `below_floor`.
+pub const CODE_KEY: &str = "deployinator-code";
+/// Metadata key of a refusal's fields, as JSON.
+pub const FIELDS_KEY: &str = "deployinator-fields-bin";
 /// Metadata key that marks an unknown result: a leader may have accepted the request, but its response was lost.
 pub const RESULT_UNKNOWN_KEY: &str = "deployinator-unsure";
 /// Metadata key of the address of an agent that accepts the call without a signature.
@@ -23,6 +32,7 @@ pub const REDIRECT_KEY: &str = "deployinator-ask";
 
 /// The message is sent in a header. Clients accept 16 KiB of headers, and percent-encoding triples each non-ASCII byte.
 const TEXT_LIMIT_BYTES: usize = 4096;
+const FIELDS_LIMIT_BYTES: usize = 1024;
 
 fn truncated(mut text: String) -> String {
     if TEXT_LIMIT_BYTES < text.len() {
@@ -139,12 +149,67 @@ fn to_status(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
     }
     let code = match refusal {
         Refusal::UnknownService { .. } | Refusal::UnknownHost { .. } => Code::NotFound,
-        Refusal::NotAllowed(_) => Code::PermissionDenied,
+        _ if refusal.is_denial() => Code::PermissionDenied,
         Refusal::ReasonMissing => Code::InvalidArgument,
         Refusal::Outdated { .. } => Code::Aborted,
         _ => Code::FailedPrecondition,
     };
-    status(code, Exit::Rejected, refusal.to_string(), next(refusal, service).as_deref())
+    with_code(refusal, status(code, Exit::Rejected, refusal.to_string(), next(refusal, service).as_deref()))
+}
+
+/// Adds the name and the fields of the refusal's variant, as the fleet stores them.
+fn with_code(refusal: &Refusal, mut status: Status) -> Status {
+    let stored = match refusal {
+        Refusal::Rejected(rejection) => serde_json::to_value(rejection),
+        other => serde_json::to_value(other),
+    };
+    let (code, fields) = match stored.unwrap_or_default() {
+        Value::Object(variant) => variant.into_iter().next().unwrap_or_default(),
+        unit => (unit.as_str().unwrap_or_default().to_owned(), Value::Null),
+    };
+    if let Ok(code) = code.parse() {
+        status.metadata_mut().insert(CODE_KEY, code);
+    }
+    let json = redact(&fields.to_string()).into_owned();
+    if fields.is_object() && json.len() <= FIELDS_LIMIT_BYTES {
+        status.metadata_mut().insert_bin(FIELDS_KEY, MetadataValue::from_bytes(json.as_bytes()));
+    }
+    status
+}
+
+fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
+    let separately = |services: &[ServiceName]| {
+        let commands: Vec<_> =
+            services.iter().map(|name| format!("`deployinator rollback {name}`")).collect();
+        format!("roll back each service: {}", commands.join(" and "))
+    };
+    let with_target = format!("`deployinator rollback {of} --to RELEASE`");
+    Some(match rejection {
+        Rejection::RollingBack { rollout } => format!(
+            "wait for it: `deployinator watch {rollout} --service {of}`. If it has halted, push a fix, or choose another target: {with_target}"
+        ),
+        Rejection::AllRolledBack { .. } => format!("name a target: {with_target}"),
+        Rejection::ReleaseQueued { .. } => format!("replace it: {with_target}"),
+        Rejection::RollingBackTo { .. } => format!("wait for it to finish, or name a target: {with_target}"),
+        Rejection::ReplacementStalled { .. } => format!("see why: `deployinator status {of}`"),
+        Rejection::UnknownRelease { service, .. } => {
+            format!("list past releases: `deployinator history {service}`")
+        }
+        Rejection::AmbiguousQuarantine(_) => format!(
+            "name the bad release: `deployinator rollback {of} --from RELEASE --quarantine --reason WHY`"
+        ),
+        Rejection::RollbackNeedsDowntime { .. } => {
+            "choose another release with --to, or push this one".into()
+        }
+        Rejection::RollbacksDiffer { services, .. } => {
+            format!("name one release for all with --to RELEASE; or {}", separately(services))
+        }
+        Rejection::SeparateDatabases { services } => separately(services),
+        Rejection::OperatorRequired { .. } => {
+            "nothing was changed; ask an operator, or check your role: `deployinator whoami`".into()
+        }
+        _ => return None,
+    })
 }
 
 /// The suggested next step for a refusal.
@@ -160,6 +225,7 @@ fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
              differ: `deployinator status`"
                 .into()
         }
+        Refusal::Rejected(rejection) => return after_rejection(rejection, of),
         Refusal::NoRollout => {
             format!("list past rollouts: `deployinator history --service {of}`")
         }
@@ -226,6 +292,12 @@ pub fn exit_of(status: &Status) -> Option<Exit> {
     Exit::from_code(text.parse().ok()?)
 }
 
+/// The refusal's code in a status's metadata, if any.
+#[must_use]
+pub fn code_of(status: &Status) -> Option<&str> {
+    status.metadata().get(CODE_KEY)?.to_str().ok()
+}
+
 /// The suggested next step in a status's metadata, if any.
 #[must_use]
 pub fn next_of(status: &Status) -> Option<String> {
@@ -235,6 +307,16 @@ pub fn next_of(status: &Status) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_refusal_has_a_code_and_fields() {
+        let status =
+            refused(&Rejection::SelfApproval { person: "Zoë".into(), rollout: model::RolloutId(7) }.into());
+        assert_eq!((status.code(), code_of(&status)), (Code::PermissionDenied, Some("self_approval")));
+        let fields = status.metadata().get_bin(FIELDS_KEY).unwrap().to_bytes().unwrap();
+        assert_eq!(fields, r#"{"person":"Zoë","rollout":7}"#);
+        assert_eq!(code_of(&refused(&Refusal::NothingBefore)), Some("nothing_before"));
+    }
 
     #[test]
     fn a_refusal_brings_its_exit_code_and_next_step() {

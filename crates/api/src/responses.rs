@@ -187,6 +187,12 @@ impl v1::Rollout {
         self.kind() == RolloutKind::RollbackOf
     }
 
+    /// Whether this is a rollback, automatic or requested.
+    #[must_use]
+    pub fn goes_back(&self) -> bool {
+        self.is_undo() || self.kind() == RolloutKind::Rollback
+    }
+
     /// The rollout that a watch without an id follows while this one is active. For a rollback, that is the reverted rollout.
     #[must_use]
     pub fn followed(&self) -> RolloutId {
@@ -222,6 +228,19 @@ impl fmt::Display for v1::RolloutPhase {
             RolloutWord::Ended => f.pad(&word::<Outcome>(self.outcome)),
             _ => f.pad(&word::<RolloutWord>(self.word)),
         }
+    }
+}
+
+impl v1::GateStatus {
+    /// An alarm's last reading and its age, for people.
+    #[must_use]
+    pub fn reading(&self) -> Option<String> {
+        let value = self.value.as_ref().map(|value| format!(", last value {value}")).unwrap_or_default();
+        Some(format!(
+            "{} for {}{value}",
+            word::<v1::GateState>(self.state),
+            crate::format::seconds(self.lasted_ms?)
+        ))
     }
 }
 

@@ -147,6 +147,7 @@ impl Signed {
                 let push: Push = v1::PushRequest::decode(request).ok()?.try_into().ok()?;
                 release(&push).map(|release| push.into_act(release))
             }
+            Call::Revert => v1::RevertRequest::decode(request).ok()?.try_into().ok(),
             Call::Rollback => v1::RollbackRequest::decode(request).ok()?.try_into().ok(),
             Call::RollbackAndQuarantine => {
                 crate::rollback_and_quarantine(Message::decode(request).ok()?).ok()

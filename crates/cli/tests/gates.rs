@@ -54,6 +54,9 @@ pub(crate) fn status(holds: &[&str]) -> StatusResponse {
         ..Hold::default()
     };
     let review = GateStatus {
+        query: None,
+        value: None,
+        lasted_ms: None,
         name: "review".into(),
         at: GatePoint::Wave.into(),
         state: GateState::Closed.into(),

@@ -141,7 +141,13 @@ async fn words_of_newer_agents_are_told_by_their_number() {
 async fn pushing_what_runs_says_so_and_names_nothing_to_follow() {
     let release = Some(fleet::release("dir-1111"));
     let script = || Script {
-        push: Some(Ok(PushResponse { rollout: 30, joined: true, release: release.clone(), after: None })),
+        push: Some(Ok(PushResponse {
+            warnings: Vec::new(),
+            rollout: 30,
+            joined: true,
+            release: release.clone(),
+            after: None,
+        })),
         status: Some(Ok(fleet::status())),
         ..Script::default()
     };
@@ -150,7 +156,13 @@ async fn pushing_what_runs_says_so_and_names_nothing_to_follow() {
     assert_contains(&output, &["web already runs dir-1111: r30 has completed"]);
     assert!(!output.out.contains("follow it"), "{}", output.out);
     let under_way = Script {
-        push: Some(Ok(PushResponse { rollout: 42, joined: true, release: release.clone(), after: None })),
+        push: Some(Ok(PushResponse {
+            warnings: Vec::new(),
+            rollout: 42,
+            joined: true,
+            release: release.clone(),
+            after: None,
+        })),
         ..script()
     };
     let output = run(&[&FakeAgent::start(under_way).await], &["deploy", ".", "web"]).await;

@@ -215,3 +215,16 @@ async fn a_large_policy_is_forwarded_and_shown_unchanged_and_invalid_calls_are_r
     );
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_ban_revokes_approvals_and_lists_pending_requests() -> Result<()> {
+    let mut stage = Stage::headless(2, PEOPLE)?;
+    start(&mut stage).await?;
+    stage.set_policy(REVIEW).await?;
+    run_as(&stage, "ci", 0, &push(&stage, "second", "--until held")?, (3, "0 of 2")).await?;
+    let approve = format!("approve r{}", stage.held_by("gate_approval").await?.rollout());
+    run_as(&stage, "bob", 0, &approve, (0, "")).await?;
+    ends_with(&stage, &[], 0, "ban add --person bob", (0, "approved gate review (revoked)")).await?;
+    run_as(&stage, "eve", 0, &approve, (0, "1 of 2")).await?;
+    ends_with(&stage, &[], 0, "ban add --person ci", (0, "deployinator abort --service web")).await.map(drop)
+}

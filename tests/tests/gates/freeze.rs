@@ -59,3 +59,25 @@ async fn a_plain_rollback_drops_a_frozen_push_and_goes_back() -> Result<()> {
     assert_eq!((stage.migrations_of("third"), hosts_on(&stage, &first).await?), (0, 1));
     ends_with(&stage, &[], 0, &format!("watch r{waiting}"), (4, "")).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_retried_job_does_not_undo_a_rollback() -> Result<()> {
+    let mut stage = Stage::headless(2, "")?;
+    let first = start(&mut stage).await?;
+    let job = push(&stage, "second", "--until held")?;
+    done(&stage, &[0], &job).await?;
+    let second = stage.answers().await?.remove(0);
+    done(&stage, &[0], "rollback --reason loses-orders --wait").await?;
+    done(&stage, &[0], "freeze --reason incident").await?;
+
+    ends_with(&stage, &[], 0, &push(&stage, "second", "--dry-run")?, (3, "loses-orders")).await?;
+    for agent in [0, 1] {
+        for forward in [&job, &format!("rollback --to {second} --until held")] {
+            ends_with(&stage, &[], agent, forward, (3, "was rolled back from")).await?;
+            done(&stage, &[agent], "abort").await?;
+        }
+    }
+    assert_eq!(hosts_on(&stage, &first).await?, 2);
+    done(&stage, &[0], "thaw").await?;
+    ends_with(&stage, &[], 0, &job, (0, "loses-orders")).await.map(drop)
+}

@@ -67,7 +67,7 @@ async fn a_deployer_is_refused_before_the_rollback_begins() -> Result<()> {
         done(&stage, &[0], &push(&stage, name, "--wait")?).await?;
     }
     let rollback = format!("rollback --to {first} --quarantine --reason wrong-prices");
-    ends_with(&stage, &stage.person("ci")?, 0, &rollback, (5, "needs operator")).await?;
+    ends_with(&stage, &stage.person("ci")?, 0, &rollback, (5, "role operator")).await?;
     assert_eq!(stage.history_at(0).await?.len(), 3);
     Ok(())
 }

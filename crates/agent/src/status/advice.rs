@@ -43,6 +43,9 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
     let service = &rollout.service;
     let ends = api::advised(&Hold::of_halt(service, known, rollout, halt).ends_when());
     match halt {
+        Halt::BackupFailed { .. } | Halt::WrongSystem { .. } if rollout.is_protected() => {
+            format!("the halt lasts until {ends}")
+        }
         Halt::BackupFailed { host, .. } => format!(
             "bin/migrate was not started. Fix the backup on {host}, and retry: `deployinator resume --service {service}`; \
              or give up: `deployinator abort --service {service}`"

@@ -103,6 +103,12 @@ fn service_status(
             program: lock.task.to_string(),
         }),
         mixed: service.mixed,
+        rollback_target: service
+            .rollback_target()
+            .filter(|_| model::fleet::LEVEL_4 <= fleet.level)
+            .cloned()
+            .map(Into::into),
+        rolled_back: rolled_back(service),
         database: database(context, fleet, name, service),
         stopped: service.stopped.clone().map(Into::into),
         last_good_push: service
@@ -115,6 +121,12 @@ fn service_status(
             .map_or(0, |it| it.id.0),
         channel: channel(fleet, name, service, view),
     }
+}
+
+fn rolled_back(service: &Service) -> Vec<String> {
+    let mut retreats: Vec<_> = service.retreats.iter().collect();
+    retreats.sort_by_key(|(_, retreat)| std::cmp::Reverse(retreat.rollout));
+    retreats.into_iter().map(|(release, _)| release.to_string()).collect()
 }
 
 fn hold(timed: &TimedHold, service: &Service, view: Option<&View>) -> v1::Hold {

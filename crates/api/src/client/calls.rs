@@ -128,6 +128,28 @@ impl Client {
         self.call(CallInfo::query(Call::PreviewPush, what), call).await
     }
 
+    /// Rolls services back. Needs fleet level 4.
+    ///
+    /// # Errors
+    /// Fails if the request is refused, there is no quorum, no agent is reachable, or the response is lost.
+    pub async fn revert(&self, request: &v1::RevertRequest) -> Result<v1::RevertResponse, ClientError> {
+        let call = async |mut stub: Stub<Signing>| stub.revert(request.clone()).await;
+        let (what, check_command) = (format!("roll back {}", request.service), history_of(&request.service));
+        self.call(CallInfo::change(Call::Revert, what, check_command), call).await
+    }
+
+    /// Plans a rollback without changing anything. Needs fleet level 4.
+    ///
+    /// # Errors
+    /// Fails if the request would be refused, there is no quorum, or no agent is reachable.
+    pub async fn preview_revert(
+        &self,
+        request: &v1::RevertRequest,
+    ) -> Result<v1::PreviewRevertResponse, ClientError> {
+        let call = async |mut stub: Stub<Signing>| stub.preview_revert(request.clone()).await;
+        self.call(CallInfo::query(Call::PreviewRevert, format!("roll back {}", request.service)), call).await
+    }
+
     /// Rolls a service back to its previous completed release.
     ///
     /// # Errors
@@ -254,8 +276,8 @@ impl Client {
                     failures.attempts.push(self.agents.attempt(agent, reason));
                     break;
                 }
-                Disposition::Refused { reason, exit, next } => {
-                    return Err(ClientError::Refused { attempted: what, address, reason, exit, next });
+                Disposition::Refused { reason, exit, next, code } => {
+                    return Err(ClientError::Refused { attempted: what, address, reason, exit, next, code });
                 }
                 // The receiving host has answered. Any other agent would forward to the same host.
                 Disposition::TryNext { reason, next, .. }
@@ -266,6 +288,7 @@ impl Client {
                         address,
                         reason,
                         exit: Exit::Unavailable,
+                        code: None,
                         next,
                     });
                 }
@@ -332,7 +355,14 @@ impl Failures {
         next: Option<String>,
     ) {
         let (attempted, exit) = (attempted.to_owned(), Exit::Rejected);
-        self.refused.get_or_insert(ClientError::Refused { attempted, address, reason, exit, next });
+        self.refused.get_or_insert(ClientError::Refused {
+            attempted,
+            address,
+            reason,
+            exit,
+            next,
+            code: None,
+        });
     }
 
     /// Returns the most informative error. In order: a lost response, no quorum, failed authentication, no reachable agent.

@@ -44,6 +44,8 @@ pub enum ClientError {
         address: Address,
         reason: String,
         exit: Exit,
+        /// The refusal's code, if the agent sent one.
+        code: Option<Box<str>>,
         /// The suggested next step.
         next: Option<String>,
     },
@@ -113,7 +115,7 @@ pub(super) enum Disposition {
         next: Option<String>,
     },
     /// The refusal is final.
-    Refused { reason: String, exit: Exit, next: Option<String> },
+    Refused { reason: String, exit: Exit, next: Option<String>, code: Option<Box<str>> },
 }
 
 /// Classifies a status. An agent's refusals carry an exit code; transport errors do not.
@@ -136,7 +138,12 @@ pub(super) fn classify(status: &tonic::Status) -> Disposition {
             result_unknown: refusal::is_result_unknown(status),
             next,
         },
-        (Some(exit), _) => Disposition::Refused { reason: message(), exit, next },
+        (Some(exit), _) => Disposition::Refused {
+            reason: message(),
+            exit,
+            next,
+            code: refusal::code_of(status).map(Into::into),
+        },
         (
             None,
             Code::Unavailable
@@ -155,9 +162,9 @@ pub(super) fn classify(status: &tonic::Status) -> Disposition {
         (None, Code::Unimplemented) => {
             let next =
                 Some("the agent does not support this call: upgrade it, or use an older command line".into());
-            Disposition::Refused { reason: reason(), exit: Exit::Rejected, next }
+            Disposition::Refused { reason: reason(), exit: Exit::Rejected, next, code: None }
         }
-        (None, _) => Disposition::Refused { reason: reason(), exit: Exit::Rejected, next },
+        (None, _) => Disposition::Refused { reason: reason(), exit: Exit::Rejected, next, code: None },
     }
 }
 

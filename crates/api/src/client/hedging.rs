@@ -83,8 +83,8 @@ impl Client {
             self.agents.avoid(agent);
             let address = self.agents.address(agent).clone();
             match classify(&status) {
-                Disposition::Refused { reason, exit, next } => {
-                    return Err(ClientError::Refused { attempted, address, reason, exit, next });
+                Disposition::Refused { reason, exit, next, code } => {
+                    return Err(ClientError::Refused { attempted, address, reason, exit, next, code });
                 }
                 Disposition::TryNext { reason, no_quorum, next, .. } => {
                     failures.attempts.push(self.agents.attempt(agent, reason.clone()));

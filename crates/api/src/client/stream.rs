@@ -312,7 +312,14 @@ impl<S: Source> Resuming<S> {
                     let (attempted, address, reason) =
                         (self.source.attempted(), self.address(agent), reason.clone());
                     let exit = Exit::Rejected;
-                    self.auth_errors.push(ClientError::Refused { attempted, address, reason, exit, next });
+                    self.auth_errors.push(ClientError::Refused {
+                        attempted,
+                        address,
+                        reason,
+                        exit,
+                        next,
+                        code: None,
+                    });
                 }
                 // A lagging agent still proves that the address is correct.
                 let is_behind = status.code() == Code::OutOfRange;
@@ -324,10 +331,10 @@ impl<S: Source> Resuming<S> {
                 }
                 Ok(self.client.agents.attempt(agent, reason))
             }
-            Disposition::Refused { reason, exit, next } => {
+            Disposition::Refused { reason, exit, next, code } => {
                 self.finished = true;
                 let (attempted, address) = (self.source.attempted(), self.address(agent));
-                Err(ClientError::Refused { attempted, address, reason, exit, next })
+                Err(ClientError::Refused { attempted, address, reason, exit, next, code })
             }
         }
     }
@@ -380,7 +387,14 @@ impl<S: Source> Resuming<S> {
                     let (attempted, exit) = (self.source.attempted(), Exit::Rejected);
                     let (address, reason) = (attempt.address.clone(), attempt.reason.clone());
                     let next = Some(AUTHENTICATION_HINT.into());
-                    self.auth_errors.push(ClientError::Refused { attempted, address, reason, exit, next });
+                    self.auth_errors.push(ClientError::Refused {
+                        attempted,
+                        address,
+                        reason,
+                        exit,
+                        next,
+                        code: None,
+                    });
                 }
                 return Ok(Err(attempt));
             }

@@ -84,8 +84,24 @@ impl TryFrom<v1::Alarm> for Alarm {
 }
 
 impl From<GateStatus> for v1::GateStatus {
-    fn from(GateStatus { name, at, state, text }: GateStatus) -> Self {
-        Self { name, at: at.map(ToWire::to_wire).unwrap_or_default(), state: state.to_wire(), text }
+    fn from(GateStatus { name, at, state, text, alarm }: GateStatus) -> Self {
+        let query = alarm.as_ref().map(|alarm| match &alarm.source {
+            AlarmSource::Prometheus { query, .. } => query.split_whitespace().collect::<Vec<_>>().join(" "),
+            AlarmSource::CloudWatch { arn: source }
+            | AlarmSource::Url { url: source }
+            | AlarmSource::Program { name: source } => source.clone(),
+        });
+        let (value, lasted_ms) =
+            alarm.map(|alarm| (alarm.value, alarm.lasted.map(super::millis))).unwrap_or_default();
+        Self {
+            name,
+            at: at.map(ToWire::to_wire).unwrap_or_default(),
+            state: state.to_wire(),
+            text,
+            query,
+            value,
+            lasted_ms,
+        }
     }
 }
 

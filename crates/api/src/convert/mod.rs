@@ -10,6 +10,7 @@ mod policy;
 mod previews;
 mod remedies;
 mod requests;
+mod reverts;
 mod rollouts;
 mod system;
 #[cfg(test)]

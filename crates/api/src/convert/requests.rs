@@ -65,6 +65,13 @@ pub(crate) fn parse_policy_operator(
     Ok(Operator { rights, ..parse_operator(by)? })
 }
 
+pub(super) fn additional_services(also: &[String]) -> Result<Vec<ServiceName>, Invalid> {
+    if MAX_ADDITIONAL_SERVICES < also.len() {
+        return Err(Invalid::new("also", format!("must name at most {MAX_ADDITIONAL_SERVICES} services")));
+    }
+    also.iter().map(|name| parse_id("also", name)).collect()
+}
+
 impl TryFrom<v1::PushRequest> for Push {
     type Error = Invalid;
     fn try_from(wire: v1::PushRequest) -> Result<Self, Invalid> {
@@ -74,13 +81,7 @@ impl TryFrom<v1::PushRequest> for Push {
                 "must be a store path, an absolute directory, or the address of an archive",
             ));
         }
-        if MAX_ADDITIONAL_SERVICES < wire.also.len() {
-            return Err(Invalid::new(
-                "also",
-                format!("must name at most {MAX_ADDITIONAL_SERVICES} services"),
-            ));
-        }
-        let also = wire.also.iter().map(|name| parse_id("also", name)).collect::<Result<_, _>>()?;
+        let also = additional_services(&wire.also)?;
         Ok(Self {
             service: parse_id("service", &wire.service)?,
             source: check_length("source", wire.source, SOURCE_LIMIT_BYTES)?,

@@ -43,8 +43,16 @@ impl From<Rollout> for v1::Rollout {
             joint: super::convert_all(rollout.joint),
             downtime: (requested || stopped).then_some(v1::Downtime { stopped, irreversible }),
             gates: Vec::new(),
-            approvals: super::convert_all(rollout.gating.approvals.into_iter().map(|it| (it.gate, it.by))),
+            approvals: super::convert_all(
+                rollout
+                    .gating
+                    .approvals
+                    .into_iter()
+                    .filter(|approval| !approval.is_revoked)
+                    .map(|it| (it.gate, it.by)),
+            ),
             overrides: super::convert_all(rollout.gating.opened),
+            warnings: rollout.warnings.iter().map(ToString::to_string).collect(),
             fired_alarm: rollout.gating.fired,
         }
     }

@@ -1,6 +1,6 @@
 //! `approve`: approves a rollout's gates.
 
-use api::{Operation, v1::ApproveRequest};
+use api::{ClientError, Operation, v1::ApproveRequest};
 
 use super::{
     Context, operator,
@@ -26,7 +26,7 @@ pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Fail
         gate,
     };
     let answer = context.client.operate(Operation::Approve(request)).await;
-    let revision = answer.map_err(|error| with_approval_hint(error.into(), &command))?;
+    let revision = answer.map_err(|error| with_approval_hint(error, &command))?;
     let now = context.try_status(&service).await;
     let (before, after) = (find(status.service(service.as_str()), rollout), find(now.as_ref(), rollout));
     let named = describe(&service, rollout, before);
@@ -44,13 +44,13 @@ pub(super) async fn run(context: &mut Context, args: Approve) -> Result<u8, Fail
     Ok(0)
 }
 
-/// Adds advice to a refused self-approval. Only the error text distinguishes that refusal from a missing role.
-fn with_approval_hint(failure: Failure, command: &str) -> Failure {
-    if !failure.text.contains("another deployer must approve") {
-        return failure;
+/// Adds advice to a refused self-approval.
+fn with_approval_hint(error: ClientError, command: &str) -> Failure {
+    if !matches!(&error, ClientError::Refused { code: Some(code), .. } if &**code == "self_approval") {
+        return error.into();
     }
     let next = format!(
         "ask another deployer to run `{command}`; a team of one can set self_approval = true for the gate"
     );
-    Failure { next: Some(next), ..failure }
+    Failure { next: Some(next), ..error.into() }
 }

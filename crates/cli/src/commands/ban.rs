@@ -34,11 +34,19 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     if let Some(entry) = find(&list, &ban).filter(|entry| !entry.note.is_empty()) {
         done = done.line(format!("{}: {}", entry.name, entry.note));
     }
+    for pending in find(&list, &ban).into_iter().flat_map(|entry| &entry.pending) {
+        done = done.line(format!("pending: {pending}"));
+    }
     Ok(match ban {
         Ban::Host(host) => done.line("its services keep running, and it keeps its locks").next(format!(
             "shut the machine down, then remove it: `deployinator hosts remove {host} --reason WHY`"
         )),
-        Ban::Person(_) | Ban::Key(_) => done,
+        Ban::Person(_) => done.next(
+            "detached commands keep running; look for them: `deployinator runs list --service SERVICE`",
+        ),
+        Ban::Key(_) => {
+            done.line("approvals that were given with this key still count; banning the person revokes them")
+        }
     })
 }
 

@@ -37,8 +37,14 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
             context.printer.done(&if args.wait.wait { done } else { done.next(next) });
         }
         // The contract has already run, perhaps on its timer. Still report its result.
-        Err(ClientError::Refused { reason, .. })
-            if args.wait.wait && generation.is_some() && reason.contains("bin/contract") => {}
+        Err(error @ ClientError::Refused { .. }) if args.wait.wait && generation.is_some() => {
+            let pending = context.try_status(&service).await.and_then(|now| now.database?.contract);
+            if pending.is_some_and(|contract| {
+                contract.state.is_none_or(|state| state.word() == api::v1::MigrationWord::Never)
+            }) {
+                return Err(error.into());
+            }
+        }
         Err(error) => return Err(error.into()),
     }
     if args.wait.wait {

@@ -32,10 +32,10 @@ pub(super) async fn run(context: &mut Context, args: RolloutControl) -> Result<u
     for line in now.iter().flat_map(describe_effect) {
         done = done.line(line);
     }
-    let next = format!(
-        "to continue: `deployinator resume --service {service}`; or to roll back: \
-         `deployinator abort --service {service}`"
-    );
+    let mut next = format!("to continue: `deployinator resume --service {service}`");
+    if !active.is_some_and(api::v1::Rollout::goes_back) {
+        next += &format!("; or to roll back: `deployinator abort --service {service}`");
+    }
     context.printer.done(&done.next(next));
     Ok(0)
 }

@@ -38,7 +38,7 @@ pub(super) fn painted(gate: &GateStatus, paint: Paint) -> String {
     }
 }
 
-/// The gates of a service's rollouts, except those that a hold shows. Without a rollout, only their names are known.
+/// The gates, alarm readings and warnings of a service's rollouts. Omits gates that a hold shows.
 pub(super) fn lines(service: &ServiceStatus, paint: Paint) -> Vec<String> {
     let mut lines = Vec::new();
     for rollout in service.active.iter().chain(&service.next) {
@@ -49,6 +49,12 @@ pub(super) fn lines(service: &ServiceStatus, paint: Paint) -> Vec<String> {
         };
         let gates = rollout.gates.iter().filter(|gate| !has_hold(&gate.name));
         lines.extend(gates.map(|gate| format!("{prefix}{}", painted(gate, paint))));
+        for alarm in &rollout.gates {
+            if let (Some(reading), Some(query)) = (alarm.reading(), &alarm.query) {
+                lines.push(paint.faint(&format!("{prefix}alarm {}: {reading}; reads {query}", alarm.name)));
+            }
+        }
+        lines.extend(rollout.warnings.iter().map(|warning| format!("{prefix}{}", paint.busy(warning))));
     }
     if let (None, Some(policy)) = (&service.active, &service.policy) {
         let gates: Vec<&str> = policy.gates.iter().map(|gate| gate.name.as_str()).collect();

@@ -23,6 +23,7 @@ mod preview;
 mod progress;
 mod quarantine;
 mod recovery;
+mod rollback;
 mod runs;
 mod stale;
 mod status;
@@ -89,18 +90,6 @@ fn lay_out(text: &str, width: Option<usize>, indent: usize) -> String {
 pub(crate) fn warn(text: &str) {
     // A failure to print a warning is not fatal.
     let _ = writeln!(std::io::stderr(), "{}", format_for_stderr(&format!("warning: {text}")));
-}
-
-/// The plan of a `rollback`.
-pub(crate) struct RollbackPlan {
-    pub(crate) service: ServiceName,
-    pub(crate) action: &'static str,
-    pub(crate) to: Option<String>,
-    /// Releases whose migration is not undone.
-    pub(crate) migrations: Vec<String>,
-    pub(crate) quarantine: Option<String>,
-    pub(crate) text: Vec<String>,
-    pub(crate) warnings: Vec<String>,
 }
 
 /// The result of `pack`.
@@ -273,18 +262,12 @@ impl Printer {
         self.print(json, |paint| format!("{subject} is {}", paint.good(shown)));
     }
 
-    pub(crate) fn rollback_plan(&mut self, plan: &RollbackPlan, dry_run: bool) {
-        let RollbackPlan { service, action, to, migrations, quarantine, text, warnings } = plan;
-        let json = || json!({ "item": "rollback_plan", "service": service, "action": action, "to": to, "migrations": migrations, "quarantine": quarantine, "dry_run": dry_run });
-        let end = dry_run.then(|| "nothing was changed (dry run)".to_owned());
-        self.print(json, |_| text.iter().chain(warnings).cloned().chain(end).collect::<Vec<_>>().join("\n"));
-    }
-
     pub(crate) fn preview(&mut self, shown: &PreviewPushResponse) {
         self.print(|| json::preview(shown), |paint| preview::text(shown, paint));
     }
 
     pub(crate) fn rollout_started(&mut self, services: &[ServiceName], pushed: &PushResponse, waits: bool) {
+        pushed.warnings.iter().for_each(|warning| warn(warning));
         if self.json {
             self.write(&json::begun(services, pushed).to_string());
         } else {

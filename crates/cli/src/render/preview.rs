@@ -44,6 +44,7 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
             let _ = writeln!(text, "  {} {how}", pad(&paint.faint(what), 15));
         }
     };
+    ahead.warnings.iter().for_each(|warning| line("warning", &paint.busy(warning)));
     line("out of service", &reasons(&ahead.out));
     line("updating", &busy(&ahead.busy));
     line("up to date", &some_of(&ahead.there, HOSTS_SHOWN));

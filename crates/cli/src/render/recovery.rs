@@ -118,8 +118,8 @@ pub(super) fn next(RecoveryResult { recovery, answers }: &RecoveryResult) -> Vec
     }
     let resume = |service: &str| {
         format!(
-            "review the paused rollout, then resume it: `deployinator resume --service {service}`; or \
-             abort it: `deployinator abort --service {service}`"
+            "review the paused rollout, then resume it: `deployinator resume --service {service}`; or, if \
+             it is a push, abort it: `deployinator abort --service {service}`"
         )
     };
     next.extend(recovery.paused.iter().chain(&recovery.paused_system).map(|paused| resume(&paused.service)));

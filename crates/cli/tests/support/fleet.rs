@@ -184,6 +184,8 @@ pub(crate) fn service() -> ServiceStatus {
         next: None,
         stopped: None,
         last_good_push: 0,
+        rollback_target: None,
+        rolled_back: Vec::new(),
         completed: Some(release("dir-1111")),
         quarantine: vec![Quarantine {
             release: "dir-0bad".into(),

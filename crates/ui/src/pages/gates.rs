@@ -85,28 +85,33 @@ fn current(gate: &GateStatus, is_holding: bool) -> Markup {
         GatePoint::Done => "Before the finish",
         GatePoint::Unspecified => "Throughout",
     };
-    row(&gate.name, state, point, &gate.text)
+    let details = html! {
+        (shortened(&gate.text))
+        @if let Some(reading) = gate.reading() { div.muted { (reading) } }
+        @if let Some(query) = &gate.query { div.muted { code { (query) } } }
+    };
+    row(&gate.name, state, point, &details)
 }
 
 /// The history does not record gate states, only approvals, overrides and fired alarms.
 fn recorded(rollout: &Rollout) -> Vec<Markup> {
     let fired =
-        rollout.fired_alarm.iter().map(|name| row(name, (Tone::Bad, "fired"), "", "it stopped the rollout"));
+        rollout.fired_alarm.iter().map(|name| row(name, (Tone::Bad, "fired"), "", &"it stopped the rollout"));
     let approvals = rollout.approvals.iter().map(|it| (it, (Tone::Good, "approved")));
     let overrides = rollout.overrides.iter().map(|it| (it, (Tone::Off, "overridden")));
     let decisions = approvals.chain(overrides).filter_map(|(it, state)| {
-        Some(row(&it.gate, state, "", &format!("by {}", operator(it.by.as_ref()?))))
+        Some(row(&it.gate, state, "", &shortened(&format!("by {}", operator(it.by.as_ref()?)))))
     });
     fired.chain(decisions).collect()
 }
 
-fn row(name: &str, state: (Tone, &str), point: &str, text: &str) -> Markup {
+fn row(name: &str, state: (Tone, &str), point: &str, details: &impl maud::Render) -> Markup {
     html! {
         tr data-gate=(name) {
             th scope="row" { (name) }
             td { (badge(state)) }
             td.muted { (point) }
-            td.wide { (shortened(text)) }
+            td.wide { (details) }
         }
     }
 }

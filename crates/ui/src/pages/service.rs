@@ -88,7 +88,7 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         _ if service.stopped.is_some() => advice.push(format!("Start it `deployinator start {name}`")),
         Some(active) => {
             advice.push(format!("Follow the rollout `deployinator watch --service {name}`"));
-            if !active.is_undo() && rollout::state(active).0 == Tone::Busy {
+            if !active.goes_back() && rollout::state(active).0 == Tone::Busy {
                 advice.push(format!("Pause it `deployinator pause --service {name}`"));
                 advice.extend(
                     abort_label(service, active)
@@ -98,6 +98,15 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         }
         None if service.completed.is_some() => {
             advice.push(format!("Preview a rollback `deployinator rollback --service {name} --dry-run`"));
+            let floor = service.database.as_ref().map_or(0, |database| database.floor);
+            if let (Some(from), Some(to)) = (&service.completed, &service.rollback_target)
+                && floor <= to.generation()
+            {
+                let (from, to) = (short(&from.id), short(&to.id));
+                advice.push(format!(
+                    "Roll back to {to} `deployinator rollback --service {name} --from {from}`"
+                ));
+            }
         }
         None => advice.push(format!("Show the rollout policy `deployinator policy show --service {name}`")),
     }
@@ -140,6 +149,11 @@ fn facts(page: &Page<'_>, service: &ServiceStatus) -> Markup {
         facts.push(("Channel", channel.url.clone()));
         facts
             .extend(channel.trouble.iter().chain(&channel.refused).map(|why| ("Channel error", why.clone())));
+    }
+    let warnings = service.active.iter().chain(&service.next).flat_map(|rollout| &rollout.warnings);
+    facts.extend(warnings.map(|warning| ("Warning", warning.clone())));
+    if !service.rolled_back.is_empty() {
+        facts.push(("Rolled back from", api::format::some_of(&service.rolled_back, QUARANTINES_SHOWN)));
     }
     facts.extend(service.database.iter().flat_map(database_facts));
     let mut quarantine: Vec<_> = service.quarantine.iter().collect();

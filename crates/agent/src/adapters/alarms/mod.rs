@@ -18,27 +18,25 @@ use super::{Adapters, headers::headers_for, programs::in_table};
 
 const HEADERS_KEY: &str = "alarms.headers";
 
+/// A reading, and the answer that it was derived from.
+type Sample = (AlarmReading, Option<String>);
+
 impl Adapters {
     /// Reads an alarm once. Any failure gives an unknown reading.
-    pub(crate) async fn read_alarm(
-        &self,
-        query: &AlarmQuery,
-        fleet: &Fleet,
-        settings: &Alarms,
-    ) -> AlarmReading {
+    pub(crate) async fn read_alarm(&self, query: &AlarmQuery, fleet: &Fleet, settings: &Alarms) -> Sample {
         let http = Http { client: &self.alarm_client, settings };
         let reading = match settings.allowed(&query.alarm.source) {
             Ok(AllowedSource::Prometheus { endpoint, query: text }) => {
                 prometheus::read(&http, &endpoint, &prometheus::expand(text, query, fleet)).await
             }
             Ok(AllowedSource::Url(url)) => read_url(&http, url).await,
-            Ok(AllowedSource::CloudWatch(arn)) => Ok(self.aws().read_alarm(&arn).await),
+            Ok(AllowedSource::CloudWatch(arn)) => Ok((self.aws().read_alarm(&arn).await, None)),
             Ok(AllowedSource::Program(name, it)) => {
-                Ok(subprocess::read_alarm(&alarm_program(name, it), query).await)
+                Ok((subprocess::read_alarm(&alarm_program(name, it), query).await, None))
             }
             Err(refusal) => Err(refusal),
         };
-        reading.unwrap_or_else(|reason| AlarmReading::Unknown { reason })
+        reading.unwrap_or_else(|reason| (AlarmReading::Unknown { reason }, None))
     }
 }
 
@@ -55,10 +53,12 @@ fn alarm_program(name: &str, program: &config::Program) -> Program {
     in_table(format!("alarms.program.{name}"), program)
 }
 
-async fn read_url(http: &Http<'_>, url: &str) -> Result<AlarmReading, String> {
-    match http.get(url).await?.status() {
-        status if status.is_success() => Ok(AlarmReading::Quiet),
-        StatusCode::SERVICE_UNAVAILABLE => Ok(AlarmReading::Firing),
+async fn read_url(http: &Http<'_>, url: &str) -> Result<Sample, String> {
+    let status = http.get(url).await?.status();
+    let value = Some(status.as_u16().to_string());
+    match status {
+        status if status.is_success() => Ok((AlarmReading::Quiet, value)),
+        StatusCode::SERVICE_UNAVAILABLE => Ok((AlarmReading::Firing, value)),
         status => Err(unexpected(status, "it must answer 2xx for quiet, or 503 for firing")),
     }
 }

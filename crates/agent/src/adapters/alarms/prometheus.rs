@@ -11,7 +11,7 @@ use model::{
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use super::{Http, failed, unexpected};
+use super::{Http, Sample, failed, unexpected};
 
 /// The HTTP library rejects URLs of 64 KiB or more.
 const URL_LIMIT_BYTES: usize = 65_000;
@@ -23,7 +23,7 @@ const INCOMPLETE: &str = "the server warns that the result is incomplete; run th
 const AGGREGATE: &str = "reduce it to one number with sum() or max()";
 const NOT_PROMETHEUS: &str = "the response is not a query result; set `prometheus` to the server's base URL";
 
-pub(super) async fn read(http: &Http<'_>, endpoint: &str, query: &str) -> Result<AlarmReading, String> {
+pub(super) async fn read(http: &Http<'_>, endpoint: &str, query: &str) -> Result<Sample, String> {
     let url = format!("{endpoint}?query={}", utf8_percent_encode(query, ENCODED));
     if URL_LIMIT_BYTES < url.len() {
         return Err(TOO_LONG.into());
@@ -42,7 +42,8 @@ pub(super) async fn read(http: &Http<'_>, endpoint: &str, query: &str) -> Result
     if RESPONSE_LIMIT_BYTES < body.len() {
         return Err(format!("the query's result is too large; {AGGREGATE}"));
     }
-    Ok(if number(&body)? == 0.0 { AlarmReading::Quiet } else { AlarmReading::Firing })
+    let value = number(&body)?;
+    Ok((if value == 0.0 { AlarmReading::Quiet } else { AlarmReading::Firing }, Some(value.to_string())))
 }
 
 fn number(body: &[u8]) -> Result<f64, String> {

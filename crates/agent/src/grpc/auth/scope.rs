@@ -17,14 +17,20 @@ pub(crate) fn of_act(act: &Act) -> Vec<&str> {
             of_push(&options.also, policy.as_ref())
         }
         Act::Ask { request: Request::SetPolicy { policy }, .. } => of_push(&[], Some(policy)),
+        Act::Ask { request: Request::Revert(revert), .. } => of_push(&revert.also, None),
         _ => Vec::new(),
     }
 }
 
-/// Records whether the caller is an operator of all the act's services. A push or abort may require that role,
+/// Records whether the caller is an operator of all the act's services. These requests may require that role,
 /// depending on the gates in effect when the act is applied.
 pub(crate) fn with_rights(act: Act, is_operator_of: impl Fn(&str) -> bool) -> Act {
-    let Act::Ask { service, request: Request::Push { .. } | Request::Abort { .. }, .. } = &act else {
+    let Act::Ask {
+        service,
+        request: Request::Push { .. } | Request::Abort { .. } | Request::Revert(_) | Request::Pause,
+        ..
+    } = &act
+    else {
         return act;
     };
     let is_operator = of_act(&act).into_iter().chain([service.as_str()]).all(is_operator_of);

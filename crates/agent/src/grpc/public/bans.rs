@@ -2,7 +2,7 @@
 //! `auth::signed_calls` and the `tls` crate.
 
 use api::{Call, Stale, refusal, v1};
-use model::fleet::{Ban, Banned, Fleet};
+use model::fleet::{Ban, Banned, Fleet, Operator, Rollout};
 use tonic::Status;
 
 use super::{
@@ -87,6 +87,83 @@ impl Dispatcher {
                 ("key", key.to_string(), owner.unwrap_or_default())
             }
         };
-        v1::Ban { kind: kind.into(), name, by: Some(record.by.clone().into()), at_ms: record.at.0, note }
+        let pending = if let Ban::Person(name) = ban { pending(fleet, name) } else { Vec::new() };
+        v1::Ban {
+            kind: kind.into(),
+            name,
+            by: Some(record.by.clone().into()),
+            at_ms: record.at.0,
+            note,
+            pending,
+        }
     }
+}
+
+/// The person's requests that are still in effect.
+fn pending(fleet: &Fleet, person: &str) -> Vec<String> {
+    let is_theirs = |by: &Operator| by.person() == Some(person);
+    let mut lines = Vec::new();
+    if fleet.freeze.as_ref().is_some_and(|freeze| is_theirs(&freeze.by)) {
+        lines.push("froze the fleet; to end that: `deployinator thaw`".to_owned());
+    }
+    for (name, service) in &fleet.services {
+        for rollout in [service.active(), service.next()].into_iter().flatten() {
+            let remedy = match rollout {
+                _ if rollout.goes_back() => "it is a rollback".to_owned(),
+                _ if service.next == Some(rollout.id) => {
+                    "it is queued, and a newer push replaces it".to_owned()
+                }
+                _ => format!("to stop it: `deployinator abort --service {name}`"),
+            };
+            let (id, actions) = (rollout.id, actions_in(rollout, is_theirs).join(", "));
+            lines.extend((!actions.is_empty()).then(|| format!("{id} of {name}: {actions}; {remedy}")));
+            if rollout.paused.as_ref().is_some_and(is_theirs) {
+                lines.push(format!(
+                    "paused {id} of {name}; to end that: `deployinator resume --service {name}`"
+                ));
+            }
+        }
+        if service.stopped.as_ref().is_some_and(is_theirs) {
+            lines.push(format!("stopped {name}; to end that: `deployinator start {name}`"));
+        }
+        for (host, here) in fleet.declaring(name) {
+            if here.parked.as_ref().is_some_and(is_theirs) {
+                lines.push(format!(
+                    "drained {host}; to end that: `deployinator hosts admit {host} --service {name}`"
+                ));
+            }
+            if here.excluded.as_ref().is_some_and(is_theirs) {
+                lines.push(format!(
+                    "excluded {host}; to end that: `deployinator hosts include {host} --service {name}`"
+                ));
+            }
+        }
+        let signatures = service.signatures.values().flat_map(|signatures| signatures.iter());
+        if signatures.flat_map(|signature| &signature.caller).any(|caller| caller.name == person) {
+            lines.push(format!(
+                "signed releases of {name}; the signatures count until the hosts no longer list the key"
+            ));
+        }
+    }
+    lines
+}
+
+fn actions_in(rollout: &Rollout, is_theirs: impl Fn(&Operator) -> bool) -> Vec<String> {
+    let approvals =
+        rollout.gating.approvals.iter().filter(|approval| is_theirs(&approval.by)).map(|approval| {
+            let effect = if approval.is_revoked { "revoked" } else { "still counts below fleet level 4" };
+            format!("approved gate {} ({effect})", approval.gate)
+        });
+    let overrides = rollout
+        .gating
+        .opened
+        .iter()
+        .filter(|(_, by)| is_theirs(by))
+        .map(|(gate, _)| format!("overrode {gate}"));
+    is_theirs(&rollout.by)
+        .then(|| "requested it".to_owned())
+        .into_iter()
+        .chain(approvals)
+        .chain(overrides)
+        .collect()
 }

@@ -8,7 +8,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use api::{Push, Stale, reasons, refusal, v1};
 use model::{
     HostId, Release, Revision, ServiceName,
-    fleet::{Command, Fleet, Reply},
+    fleet::{Act, Command, Fleet, Refusal, Reply},
     planner::{
         Hold, TimedHold, Why,
         preview::{self, End, Preview, preview_each},
@@ -82,10 +82,16 @@ fn check_rights(
     release: &Release,
 ) -> Result<(), Status> {
     let act = scope::with_rights(push.clone().into_act(release.clone()), |it| caller.is_operator_of(it));
-    let mut fleet = Fleet::clone(&membership.link.node().state().borrow());
+    let fleet = membership.link.node().state().borrow().clone();
+    try_act(&fleet, act).map_err(|refused| refusal::refused_for_service(&push.service, &refused))
+}
+
+/// Applies the act to a copy of the fleet.
+pub(super) fn try_act(fleet: &Fleet, act: Act) -> Result<(), Refusal> {
+    let mut fleet = fleet.clone();
     let command = Command { proposer: "preview".into(), sequence: 1, at: WallTime::default(), act };
     match fleet.apply(Revision(fleet.revision.0 + 1), &command) {
-        Reply::Refused(refused) => Err(refusal::refused_for_service(&push.service, &refused)),
+        Reply::Refused(refused) => Err(refused),
         _ => Ok(()),
     }
 }
@@ -149,6 +155,7 @@ fn describe(
         revision: fleet.revision.0,
         holds: simulated.holds.into_iter().map(hold).collect(),
         gates: simulated.gates.into_iter().map(Into::into).collect(),
+        warnings: simulated.warnings.iter().map(ToString::to_string).collect(),
         troubles: reasons(host_problems(view, &service)),
         no_previous_apply: without_previous_apply(fleet, &service),
         ..simulated.ahead.into()

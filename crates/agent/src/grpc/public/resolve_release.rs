@@ -153,7 +153,11 @@ pub(crate) fn check_joined(
     let text = format!(
         "{rollout} is already deploying this release from {source}, and {host} cannot fetch it: {why}"
     );
-    let next = format!("run `deployinator abort --service {service}`, then push the archive again");
+    let next = if joined.is_some_and(|joined| joined.is_protected()) {
+        "make that source available again, or push a fix".to_owned()
+    } else {
+        format!("run `deployinator abort --service {service}`, then push the archive again")
+    };
     Err(refusal::rejected(text, Some(&next)))
 }
 

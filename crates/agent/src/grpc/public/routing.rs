@@ -75,6 +75,8 @@ macro_rules! impl_freshness {
 
 impl_freshness!(StatusResponse true, HistoryResponse false, ClusterShowResponse true, ListBansResponse false);
 impl Freshness for v1::PreviewPushResponse {}
+
+impl Freshness for v1::PreviewRevertResponse {}
 impl<T> Freshness for Streamed<T> {}
 
 /// Another agent's response or definite refusal. `None` if it could not answer.

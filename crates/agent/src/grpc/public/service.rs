@@ -3,8 +3,8 @@
 
 use api::{Call, Operation, Push, Texts, refusal, serve_operations, v1};
 use model::{
-    HostId, Release, Revision, RolloutId,
-    fleet::{Act, Reply, Request::SetPolicy},
+    HostId, Release, RolloutId,
+    fleet::{Act, Request::SetPolicy},
 };
 use tokio::sync::oneshot;
 use tokio_stream::StreamExt as _;
@@ -16,7 +16,9 @@ use super::{
     dry_run, logs, recover,
     resolve_release::check_joined,
     routing::Streamed,
-    runs, streams,
+    runs,
+    started::started,
+    streams,
 };
 use crate::{
     grpc::auth::{principal::Principal, scope},
@@ -51,7 +53,7 @@ impl Dispatcher {
     }
 
     /// Refuses an act that older agents could not read. The leader checks other agents' proposals, but not its own.
-    async fn check_readable(&self, act: &Act) -> Result<(), Status> {
+    pub(super) async fn check_readable(&self, act: &Act) -> Result<(), Status> {
         let Some((what, level)) = act.needs() else { return Ok(()) };
         let membership = self.membership()?;
         if membership.link.has_replica() {
@@ -113,15 +115,7 @@ impl Dispatcher {
     ) -> Result<v1::PushResponse, Status> {
         self.check_readable(&incoming.message).await?;
         let (_, reply) = self.execute(incoming).await?;
-        let (rollout, joined) = match reply {
-            Reply::Accepted(rollout) => (rollout, false),
-            Reply::Joined(rollout) => (rollout, true),
-            other => return Err(Status::internal(format!("unexpected reply {other:?}"))),
-        };
-        // A rollout's id is the revision that created it, so all its events follow the previous revision.
-        let after = Some(v1::Cursor::end_of(Revision(rollout.0.saturating_sub(1))));
-        let release = release.map(Into::into);
-        Ok(v1::PushResponse { rollout: rollout.0, joined, release, after })
+        started(&reply, release)
     }
 
     async fn start_push(&self, incoming: Incoming<v1::PushRequest>) -> Result<v1::PushResponse, Status> {
@@ -139,11 +133,13 @@ impl Dispatcher {
                 unshared.push(service.clone());
             }
         }
+        let services: Vec<String> = push.services().map(ToString::to_string).collect();
         let act = push.into_act(release.clone());
-        let response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
+        let mut response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
         for service in unshared.iter().filter(|_| response.joined) {
             check_joined(&membership, service, RolloutId(response.rollout), &release)?;
         }
+        self.add_warnings(&mut response, &services).await;
         Ok(response)
     }
 
@@ -252,6 +248,19 @@ impl Deployinator for Dispatcher {
 
     async fn statement(&self, request: Request<v1::StatementRequest>) -> RpcResult<v1::StatementResponse> {
         self.handle(Call::Statement, request, |incoming| self.statement_to_sign(incoming.message)).await
+    }
+
+    async fn revert(&self, request: Request<v1::RevertRequest>) -> RpcResult<v1::RevertResponse> {
+        let handler = |incoming| redacted(incoming, |incoming| self.start_revert(incoming));
+        self.handle_for(Call::Revert, request, |it| Some(&it.service), handler).await
+    }
+
+    async fn preview_revert(
+        &self,
+        request: Request<v1::RevertRequest>,
+    ) -> RpcResult<v1::PreviewRevertResponse> {
+        let handler = |incoming| redacted(incoming, |incoming| self.query_revert(incoming));
+        self.handle(Call::PreviewRevert, request, handler).await
     }
 
     async fn rollback(&self, request: Request<v1::RollbackRequest>) -> RpcResult<v1::PushResponse> {

@@ -70,14 +70,17 @@ async fn poll(context: Arc<Context>, link: Link, queries: watch::Receiver<AlarmQ
         let (query, settings) = (queries.borrow().clone(), context.configuration.settings());
         let (settings, asked_at) = (&settings.alarms, clock::now());
         let fleet = link.node().state().borrow().clone();
-        let reading = context.adapters.read_alarm(&query, &fleet, settings).await;
+        let (reading, value) = context.adapters.read_alarm(&query, &fleet, settings).await;
         drop(fleet);
         if logged.as_ref() != Some(&reading) {
             info!(service = %query.service, alarm = query.alarm.name, ?reading, "an alarm has a new state");
             logged = Some(reading.clone());
         }
         let valid_for = (settings.poll + time_limit(settings, &query.alarm.source)) * VALID_POLLS;
-        context.leadership.update(|state| state.sightings.record_alarm(&query, reading, asked_at, valid_for));
+        context.leadership.update(|state| {
+            state.sightings.record_alarm(&query, reading, asked_at, valid_for);
+            state.sightings.record_alarm_value(&query, value);
+        });
         context.leadership.replan.notify_one();
         sleep(settings.poll).await;
     }

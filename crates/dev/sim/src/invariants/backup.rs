@@ -66,9 +66,7 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
             return Err(("P6", format!("a failed backup quarantines {}", lock.release.id)));
         }
         let goes_on = service.active().is_some_and(|it| {
-            it.phase == RolloutPhase::Migrating
-                && !it.is_undo()
-                && it.target.as_ref() == Some(&lock.release)
+            it.phase == RolloutPhase::Migrating && !it.is_undo() && it.target.as_ref() == Some(&lock.release)
         });
         if goes_on && lock.task == Task::BackupForMigrate {
             return Err(("backup", format!("the rollout of {name} continues after a veto")));

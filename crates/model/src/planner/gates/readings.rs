@@ -76,7 +76,7 @@ impl AlarmQuery {
                 Some(PartState::Changed) => changed.push(host.clone()),
                 Some(PartState::Pending) if is_baseline && !here.is_out() => changed.push(host.clone()),
                 Some(PartState::Pending | PartState::Failed) if is_earlier_canary(here) => {
-                    changed.push(host.clone())
+                    changed.push(host.clone());
                 }
                 Some(PartState::Pending) if service.is_comparable(here) => unchanged.push(host.clone()),
                 _ => (),

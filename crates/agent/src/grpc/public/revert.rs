@@ -1,0 +1,69 @@
+//! The calls `Revert` and `PreviewRevert`.
+
+use api::{refusal, v1};
+use model::{
+    ServiceName,
+    fleet::{Act, Fleet, Operator, Refusal, Reply, Request, Revert, Rights},
+};
+use tonic::Status;
+
+use super::{
+    answers::service_name,
+    dispatch::{Dispatcher, Incoming},
+    dry_run::try_act,
+    routing::Client,
+    started::started,
+};
+use crate::grpc::auth::scope;
+
+impl Dispatcher {
+    pub(super) async fn start_revert(
+        &self,
+        incoming: Incoming<v1::RevertRequest>,
+    ) -> Result<v1::RevertResponse, Status> {
+        let mut services = [vec![incoming.message.service.clone()], incoming.message.also.clone()].concat();
+        let incoming = incoming.try_map(Act::try_from)?;
+        incoming.check_scope(&scope::of_act(&incoming.message))?;
+        self.check_readable(&incoming.message).await?;
+        let (_, reply) = self.execute(incoming).await?;
+        if reply == Reply::Done {
+            return Ok(v1::RevertResponse::default());
+        }
+        let mut started = started(&reply, None)?;
+        let rollouts = self.add_warnings(&mut started, &services).await;
+        if let Some(first) = rollouts.first() {
+            // After an abort, only the services whose hosts had changed have a rollout to follow.
+            services = rollouts.iter().map(|rollout| rollout.service.clone()).collect();
+            started.release = first.target.clone().filter(|_| first.exit_code().is_none_or(|code| code == 0));
+        }
+        Ok(v1::RevertResponse { started: Some(started), services })
+    }
+
+    pub(super) async fn query_revert(
+        &self,
+        incoming: Incoming<v1::RevertRequest>,
+    ) -> Result<v1::PreviewRevertResponse, Status> {
+        let (service, request) =
+            (service_name(&incoming.message.service)?, Revert::try_from(&incoming.message)?);
+        let forward =
+            async |mut agent: Client, request| Ok(agent.preview_revert(request).await?.into_inner());
+        self.route(&incoming, forward, async |membership, _| {
+            let fleet = membership.link.node().state().borrow().clone();
+            preview(&fleet, &service, &request)
+                .map_err(|refused| refusal::refused_for_service(&service, &refused))
+        })
+        .await
+    }
+}
+
+fn preview(
+    fleet: &Fleet,
+    service: &ServiceName,
+    request: &Revert,
+) -> Result<v1::PreviewRevertResponse, Refusal> {
+    let by = Operator { rights: Rights::ALL, ..Operator::new("", "preview") };
+    try_act(fleet, Act::Ask { service: service.clone(), by, request: Request::Revert(request.clone()) })?;
+    let inputs = fleet.revert_inputs(service, request)?;
+    let plans = request.plan(&inputs)?.iter().map(|plan| v1::RevertPlan::of(request, plan)).collect();
+    Ok(v1::PreviewRevertResponse { plans })
+}

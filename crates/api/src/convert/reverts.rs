@@ -1,0 +1,198 @@
+//! Converts rollback requests, and describes their plans.
+
+use model::{
+    Release,
+    fleet::{
+        Act, MigrationState, Operator, Request, Revert, RevertAction, RevertInput, RevertPlan, Rollout,
+        Service,
+    },
+};
+
+use super::{Invalid, parse_id, parse_operator, requests::additional_services};
+use crate::{format::short, v1};
+
+impl TryFrom<&v1::RevertRequest> for Revert {
+    type Error = Invalid;
+
+    fn try_from(wire: &v1::RevertRequest) -> Result<Self, Invalid> {
+        Ok(Self {
+            also: additional_services(&wire.also)?,
+            from: wire.from.as_ref().map(|id| parse_id("from", id)).transpose()?,
+            to: wire.to.as_ref().map(|id| parse_id("to", id)).transpose()?,
+            quarantine: wire.quarantine,
+        })
+    }
+}
+
+impl TryFrom<v1::RevertRequest> for Act {
+    type Error = Invalid;
+
+    fn try_from(wire: v1::RevertRequest) -> Result<Self, Invalid> {
+        Ok(Self::Ask {
+            service: parse_id("service", &wire.service)?,
+            request: Request::Revert((&wire).try_into()?),
+            by: Operator { basis: wire.basis.map(Into::into), ..parse_operator(wire.by)? },
+        })
+    }
+}
+
+impl v1::RevertPlan {
+    /// Describes the plan that the fleet has made for `request`.
+    #[must_use]
+    pub fn of(request: &Revert, plan: &RevertPlan<'_>) -> Self {
+        let (action, rollout) = match plan.action {
+            RevertAction::Nothing => (v1::RevertAction::Nothing, None),
+            RevertAction::Join(rollout) => (v1::RevertAction::Join, Some(rollout.id.0)),
+            RevertAction::Abort(rollout) => (v1::RevertAction::Abort, Some(rollout.id.0)),
+            RevertAction::RollBack(_) => (v1::RevertAction::RollBack, None),
+            RevertAction::Deploy(_) => (v1::RevertAction::Deploy, None),
+        };
+        let joins_push = matches!(plan.action, RevertAction::Join(rollout) if !rollout.goes_back());
+        let crossed = plan.action.target().filter(|_| !joins_push).map(|to| crossed(plan.input.service, to));
+        let quarantine = plan.quarantine.iter().map(|bad| {
+            let is_current = plan.input.service.last_completed().is_some_and(|current| current.id == *bad);
+            format!(
+                "{bad} will be quarantined{}",
+                if is_current { " once the rollback has completed" } else { "" }
+            )
+        });
+        Self {
+            service: plan.input.name.to_string(),
+            action: action.into(),
+            from: plan.from.clone().map(Into::into),
+            to: plan.action.target().cloned().map(Into::into),
+            rollout,
+            quarantine: plan.quarantine.clone().map(Into::into),
+            migrations: crossed.unwrap_or_default(),
+            text: summary(plan).into_iter().chain(quarantine).collect(),
+            warnings: already_undone(plan.input)
+                .filter(|_| request.is_plain())
+                .into_iter()
+                .chain(dropped(plan))
+                .collect(),
+        }
+    }
+}
+
+fn name(release: Option<&Release>) -> String {
+    release.map_or_else(|| "no release".to_owned(), |release| short(release.id.as_str()))
+}
+
+fn services_of(rollout: &Rollout) -> String {
+    let names: Vec<&str> = rollout.joint.iter().map(|name| name.as_str()).collect();
+    if names.is_empty() { rollout.service.to_string() } else { names.join(", ") }
+}
+
+fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> Option<String> {
+    let (service, to) = (input.name, name(action.target()));
+    Some(match action {
+        RevertAction::Nothing if let Some(bad) = quarantine => format!("{service} has already left {bad}"),
+        RevertAction::Nothing => {
+            format!(
+                "{service} has already left {} and is on {}: nothing to do",
+                short(from.as_ref()?.as_str()),
+                name(input.current())
+            )
+        }
+        RevertAction::Join(rollout) => {
+            let back = if rollout.goes_back() { " back" } else { "" };
+            let mut text = format!("{} is already moving {service}{back} to {to}", rollout.id);
+            if let Some(next) = input.service.next().filter(|next| next.id != rollout.id) {
+                text += &format!("; then {} moves it to {}", next.id, name(next.target.as_ref()));
+                if rollout.target.is_some() {
+                    text += &format!("; to prevent that: `deployinator rollback {service} --to {to}`");
+                }
+            }
+            text
+        }
+        RevertAction::Abort(rollout) if rollout.reboot.is_some() => {
+            format!("aborting the reboot {}; the hosts keep their system", rollout.id)
+        }
+        RevertAction::Abort(rollout) if input.is_held => format!(
+            "aborting {}, which waits at a gate: {service} stays on {to}. To leave that release too, roll back again",
+            rollout.id
+        ),
+        RevertAction::Abort(rollout) => {
+            let of = if rollout.joint.is_empty() {
+                String::new()
+            } else {
+                format!(" for {}", services_of(rollout))
+            };
+            format!("aborting {}, which is in progress{of}: {service} rolls back to {to}", rollout.id)
+        }
+        RevertAction::RollBack(to) | RevertAction::Deploy(to) if from.as_ref() == Some(&to.id) => {
+            return None;
+        }
+        RevertAction::RollBack(to) => {
+            let from = from.as_ref().map(|from| format!(" from {from}")).unwrap_or_default();
+            format!("{service} rolls back{from} to {}", to.id)
+        }
+        RevertAction::Deploy(to) => {
+            format!("{service} goes forward to {}: this is a push, not a rollback", to.id)
+        }
+    })
+}
+
+/// Names the open rollouts that a new rollback replaces.
+fn dropped(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
+    let active = input
+        .service
+        .active()
+        .filter(|active| matches!(action, RevertAction::RollBack(_)) && !active.is_undo());
+    let queued =
+        input.service.next().filter(|_| matches!(action, RevertAction::RollBack(_) | RevertAction::Abort(_)));
+    let state = if input.is_held { "is held and has changed no host" } else { "has not completed" };
+    let rollouts =
+        active.map(|active| (active, state)).into_iter().chain(queued.map(|next| (next, "is queued")));
+    rollouts
+        .filter(|(rollout, _)| rollout.target.as_ref() != action.target())
+        .map(|(rollout, state)| {
+            format!(
+                "dropping {} ({}) of {}, which {state}",
+                rollout.id,
+                name(rollout.target.as_ref()),
+                services_of(rollout)
+            )
+        })
+        .collect()
+}
+
+fn already_undone(input: &RevertInput<'_>) -> Option<String> {
+    let push = input.failed_push()?;
+    let (service, failed, current) = (input.name, name(push.target.as_ref()), name(input.current()));
+    Some(format!(
+        "already rolled back: {} to {failed} did not complete, and {service} is on {current}. This command goes back \
+         one more release. To avoid that in scripts, name the failed release: \
+         `deployinator rollback {service} --from {failed}`",
+        push.id
+    ))
+}
+
+/// The migrations that ran after `target` was first pushed, oldest first.
+fn crossed(service: &Service, target: &Release) -> Vec<v1::CrossedMigration> {
+    let mut firsts: Vec<(&Release, &Rollout)> = Vec::new();
+    for rollout in service.rollouts.values() {
+        let is_new = |release: &&Release| firsts.iter().all(|(known, _)| known.id != release.id);
+        firsts.extend(rollout.target.as_ref().filter(is_new).map(|release| (release, &**rollout)));
+    }
+    // If the target predates the retained history, every migration in the history counts.
+    let oldest = service.rollouts.values().next().and_then(|oldest| oldest.before.as_ref());
+    let predates = oldest.is_some_and(|before| before.id == target.id);
+    let pushed =
+        firsts.iter().position(|(release, first)| release.id == target.id && !first.goes_back() && !predates);
+    let later =
+        firsts.into_iter().skip(pushed.map_or(0, |at| at + 1)).filter(|(release, _)| release.id != target.id);
+    later
+        .filter_map(|(release, rollout)| {
+            let mut states = service.migrations.get(&release.id)?.states().map(|(_, state)| state);
+            let state =
+                states.find(|state| !matches!(state, MigrationState::Never | MigrationState::NotNeeded))?;
+            Some(v1::CrossedMigration {
+                release: release.id.to_string(),
+                state: v1::MigrationState::from(state.clone()).word,
+                rollout: rollout.id.0,
+                began_ms: rollout.began.0,
+            })
+        })
+        .collect()
+}

@@ -1,0 +1,202 @@
+use api::v1::{HistoryResponse, HostStatus, Outcome, Release, Rollout, RolloutKind, ServiceStatus};
+
+use super::*;
+
+/// Builds a history of completed rollouts, oldest first. `a` is a push, `<a` a rollback, `!a` a rollback sent as a push,
+/// and `?a` an ordinary push whose reason resembles that of a rollback.
+fn history(words: &str) -> HistoryResponse {
+    let (word, outcome) = (RolloutWord::Ended.into(), Outcome::Completed.into());
+    let over = v1::RolloutPhase { word, outcome, ..Default::default() };
+    let rollout = |(at, word): (usize, &str)| {
+        let name = word.trim_start_matches(['<', '!', '?']);
+        let reason = match word.chars().next() {
+            Some('!') => format!("roll back to {name}: ugly"),
+            Some('?') => "roll back the price change".into(),
+            _ => String::new(),
+        };
+        let kind = if word.starts_with('<') { RolloutKind::Rollback } else { RolloutKind::Push };
+        Rollout {
+            id: at as u64 + 1,
+            service: "web".into(),
+            target: Some(Release {
+                id: name.into(),
+                source: format!("/{name}"),
+                migrates: false,
+                schema: None,
+            }),
+            kind: kind.into(),
+            by: Some(Operator::new("ann", reason).into()),
+            phase: Some(over.clone()),
+            ..Rollout::default()
+        }
+    };
+    let mut rollouts: Vec<Rollout> = words.split_whitespace().enumerate().map(rollout).collect();
+    rollouts.reverse();
+    HistoryResponse { rollouts, ..HistoryResponse::default() }
+}
+
+fn planned(
+    mut now: ServiceStatus,
+    history: HistoryResponse,
+    from: Option<&str>,
+    to: Option<&str>,
+) -> Result<(RevertPlan, bool), String> {
+    now.service = "web".into();
+    let status = v1::StatusResponse { services: vec![now], ..Default::default() };
+    let snapshot = Snapshot { status, services: vec![("web".parse().unwrap(), history)] };
+    let request = RevertRequest { from: from.map(Into::into), to: to.map(Into::into), ..Default::default() };
+    let plan = plan(&snapshot, &request).map_err(|failure| failure.text)?.remove(0);
+    let is_default = is_default(&snapshot, &plan);
+    Ok((plan, is_default))
+}
+
+fn summary(planned: Result<(RevertPlan, bool), String>) -> String {
+    planned.map_or_else(
+        |error| error,
+        |(plan, _)| {
+            format!(
+                "{} {}",
+                api::code::<RevertAction>(plan.action),
+                plan.to.map_or("no release".into(), |to| to.id)
+            )
+        },
+    )
+}
+
+fn target_of(words: &str, to: Option<&str>) -> Result<(Option<String>, bool), String> {
+    planned(ServiceStatus::default(), history(words), None, to)
+        .map(|(plan, is_default)| (plan.to.map(|to| to.id), is_default))
+}
+
+#[test]
+fn a_roll_back_goes_to_what_was_there_before_and_never_to_what_was_rolled_away_from() {
+    let to = |name: &str, is_default| Ok((Some(name.to_owned()), is_default));
+    assert_eq!(target_of("r1 r2 r3", None), to("r2", true));
+    assert_eq!(target_of("r1 r2 r3 <r2", None), to("r1", false));
+    assert_eq!(target_of("r1 r2 r3 !r2", None), to("r1", false));
+    assert_eq!(target_of("r1 r2 r3 <r2 r4", None), to("r2", true));
+    assert_eq!(target_of("r1 r2 r3 <r2 r4 <r2", None), to("r1", false));
+    assert_eq!(
+        target_of("r1 r2 r1", None),
+        to("r2", true),
+        "an older release that was pushed is the newest word"
+    );
+}
+
+#[test]
+fn a_push_with_a_reason_like_that_of_a_roll_back_is_a_push() {
+    assert_eq!(target_of("r1 r2 r3 ?r4", None), Ok((Some("r3".into()), true)));
+}
+
+#[test]
+fn back_on_what_was_rolled_away_from_all_that_was_before_it_is_there_again() {
+    assert_eq!(target_of("r1 r2 r3 <r2 <r3", None), Ok((Some("r2".into()), true)));
+    assert_eq!(target_of("r1 r2 r3 <r2 !r3", None), Ok((Some("r2".into()), true)));
+    assert_eq!(target_of("r1 r2 r3 <r2 <r3 <r2", None), Ok((Some("r1".into()), false)));
+}
+
+#[test]
+fn where_nothing_else_is_left_a_release_has_to_be_named() {
+    let refused = target_of("r1 r2 r3 <r2 !r1", None).unwrap_err();
+    assert!(refused.contains("already rolled back: r2, r3"), "{refused}");
+    assert!(target_of("r2 <r1", None).is_err(), "what is older is no longer known");
+    assert_eq!(target_of("r1 r2 r3 <r2 !r1", Some("r3")), Ok((Some("r3".into()), false)));
+    assert_eq!(target_of("r1 r2 r3 <r2 !r1", Some("r2")), Ok((Some("r2".into()), true)));
+    assert!(target_of("r1 r2", Some("x")).unwrap_err().contains("not in the history"));
+}
+
+#[test]
+fn a_first_release_has_no_target() {
+    assert!(target_of("r1", None).unwrap_err().contains("no earlier"));
+}
+
+fn release(id: &str) -> Option<Release> {
+    Some(Release { id: id.into(), source: format!("/{id}"), ..Release::default() })
+}
+
+/// Plans `--from` after r1 and r2 have completed, given each host's release and the active rollout.
+fn plan_from(from: &str, hosts: &str, active: Option<(RolloutKind, &str)>) -> String {
+    let mut history = history("r1 r2");
+    let active = active.map(|(kind, to)| Rollout {
+        id: 9,
+        service: "web".into(),
+        kind: kind.into(),
+        target: release(to),
+        before: release("r2"),
+        ..Rollout::default()
+    });
+    history.rollouts.splice(..0, active.clone());
+    let hosts =
+        hosts.split(' ').map(|id| HostStatus { current: release(id), ..HostStatus::default() }).collect();
+    let now = ServiceStatus { completed: release("r2"), active, hosts, ..ServiceStatus::default() };
+    summary(planned(now, history, Some(from), None))
+}
+
+#[test]
+fn a_plain_rollback_passes_only_a_held_push_that_has_changed_nothing() {
+    let is_default = |gate: Option<&str>, waves, running| {
+        let active = Rollout {
+            id: 9,
+            service: "web".into(),
+            target: release("r4"),
+            before: release("r2"),
+            waves,
+            ..Rollout::default()
+        };
+        let now = ServiceStatus {
+            completed: release("r2"),
+            active: Some(active),
+            hosts: vec![HostStatus { current: release(running), ..HostStatus::default() }],
+            holds: vec![api::v1::Hold {
+                rollout: Some(9),
+                name: gate.unwrap_or_default().into(),
+                gate: gate.map(Into::into),
+                ..Default::default()
+            }],
+            ..ServiceStatus::default()
+        };
+        summary(planned(now, history("r1 r2"), None, None))
+    };
+    assert_eq!(is_default(Some("night"), 0, "r2"), "roll_back r1");
+    assert_eq!(is_default(Some("alarm_watch"), 0, "r2"), "abort r2");
+    assert_eq!(is_default(None, 0, "r2"), "abort r2");
+    assert_eq!(is_default(Some("night"), 1, "r2"), "abort r2");
+    assert_eq!(is_default(Some("night"), 0, "r3"), "abort r2", "an earlier canary is left");
+}
+
+#[test]
+fn from_leaves_only_the_release_that_it_names() {
+    use RolloutKind::{Push, Restart, Rollback};
+    assert_eq!(plan_from("r2", "r2 r2", None), "roll_back r1");
+    assert_eq!(plan_from("r1", "r2 r2", None), "nothing no release");
+    assert_eq!(plan_from("r3", "r3 r2", None), "roll_back r2", "a mixed fleet has not left it");
+    assert_eq!(plan_from("r3", "r3 r2", Some((Push, "r3"))), "abort r2");
+    assert_eq!(plan_from("r2", "r3 r3", Some((Push, "r3"))), "join r3");
+    assert_eq!(plan_from("r1", "r3 r2", Some((Push, "r3"))), "nothing no release");
+    assert_eq!(plan_from("r2", "r1 r2", Some((Rollback, "r1"))), "join r1");
+    assert_eq!(plan_from("r2", "r2 r2", Some((Restart, "r2"))), "roll_back r1");
+    assert!(plan_from("r1", "r1 r2", Some((Rollback, "r1"))).contains("r9 is already rolling back to r1"));
+    assert!(plan_from("x", "r2 r2", None).contains("not in the history"));
+}
+
+/// Releases whose name begins with `m` have migrated.
+fn crosses(words: &str, target: &str) -> String {
+    let state = Some(v1::MigrationState::from(MigrationState::Succeeded));
+    let migrations = words
+        .split(' ')
+        .filter(|id| id.starts_with('m'))
+        .map(|id| v1::Migration { release: id.into(), host: None, state: state.clone() })
+        .collect();
+    let (plan, _) =
+        planned(ServiceStatus { migrations, ..Default::default() }, history(words), None, Some(target))
+            .unwrap();
+    plan.migrations.into_iter().map(|crossed| crossed.release).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn each_migration_since_the_first_push_of_the_target_is_named() {
+    assert_eq!(crosses("m1 m2 r3 m4", "m1"), "m2 m4");
+    assert_eq!(crosses("m1 m2 r3", "m2"), "");
+    assert_eq!(crosses("r1 m2 <r1 r3", "r1"), "m2", "an earlier roll back has not undone it");
+    assert_eq!(crosses("m2 <r1 r3", "r1"), "m2", "the target's first push is older than the history");
+}

@@ -1,0 +1,69 @@
+//! The plan of a rollback.
+
+use std::collections::BTreeSet;
+
+use api::v1::{CrossedMigration, MigrationWord, RevertAction, RevertPlan};
+use model::RolloutId;
+use serde_json::json;
+
+use super::{Printer, date, short, warn};
+
+impl Printer {
+    /// Prints a plan that starts no rollout.
+    pub(crate) fn rollback_plan(&mut self, plan: &RevertPlan, dry_run: bool) {
+        if self.json {
+            plan.warnings.iter().for_each(|warning| warn(warning));
+        }
+        let action = match plan.action() {
+            RevertAction::Nothing => "nothing",
+            RevertAction::Join => "join",
+            RevertAction::Abort => "abort",
+            RevertAction::RollBack | RevertAction::Deploy | RevertAction::Unspecified => "roll_back",
+        };
+        let json = || {
+            json!({
+                "item": "rollback_plan",
+                "service": plan.service,
+                "action": action,
+                "goes_forward": plan.action() == RevertAction::Deploy,
+                "to": plan.to,
+                "migrations": plan.migrations.iter().map(|crossed| &crossed.release).collect::<Vec<_>>(),
+                "quarantine": plan.quarantine,
+                "dry_run": dry_run,
+            })
+        };
+        let end = dry_run.then(|| "nothing was changed (dry run)".to_owned());
+        self.print(json, |_| {
+            plan.text.iter().cloned().chain(warnings(plan)).chain(end).collect::<Vec<_>>().join("\n")
+        });
+    }
+
+    pub(crate) fn rollback_started(&mut self, plans: &[RevertPlan]) {
+        plans.iter().flat_map(|plan| &plan.text).for_each(|line| self.progress(line));
+        let mut seen = BTreeSet::new();
+        plans
+            .iter()
+            .flat_map(warnings)
+            .filter(|line| seen.insert(line.clone()))
+            .for_each(|line| self.notice(&line));
+    }
+}
+
+fn warnings(plan: &RevertPlan) -> impl Iterator<Item = String> {
+    plan.warnings.iter().cloned().chain(plan.migrations.iter().map(migration))
+}
+
+fn migration(crossed: &CrossedMigration) -> String {
+    let how = match crossed.state() {
+        MigrationWord::Failed => "ran and failed",
+        MigrationWord::Unknown => "ran with an unknown result",
+        MigrationWord::Running => "is running",
+        _ => "ran",
+    };
+    format!(
+        "bin/migrate of {} {how}, after the release you are rolling back to ({}, {} UTC). It is not undone.",
+        short(&crossed.release),
+        RolloutId(crossed.rollout),
+        date(crossed.began_ms)
+    )
+}
