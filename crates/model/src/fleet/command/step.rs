@@ -28,7 +28,7 @@ pub enum Step {
     /// Record that the start gates were passed, without starting a wave. Used if the first wave extends an earlier
     /// push's canary, and so must also wait for the wave gates.
     PassStart { rollout: RolloutId },
-    /// Record whether gates hold a rollout that has changed no host. A rollback depends on it, and only the leader
+    /// Record whether gates hold a rollout before the first host of a wave. A rollback depends on it, and only the leader
     /// knows the windows and alarms.
     SetHeld { rollout: RolloutId, is_held: bool },
     /// End the staging phase.

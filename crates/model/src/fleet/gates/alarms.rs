@@ -19,6 +19,15 @@ pub(crate) enum Reaction {
 }
 
 impl View<'_> {
+    /// Whether this rollback has replaced a push whose canaries still serve, in a service with alarms.
+    pub(in crate::fleet) fn leaves_canaries_unguarded(&self, rollout: &Rollout) -> bool {
+        rollout.is_protected()
+            && !self.service.policy.alarms.is_empty()
+            && !rollout.downtime.stopped
+            && self.service.may_undo(rollout)
+            && self.has_canaries(rollout)
+    }
+
     /// The effect that this alarm would have on the rollout now, if any.
     pub(crate) fn reaction(&self, rollout: &Rollout, name: &str) -> Option<Reaction> {
         let is_armed = rollout.gating.armed.contains(name) && !rollout.has_opened(name);

@@ -45,7 +45,7 @@ pub struct Gating {
     /// No host of the current wave has begun, so the wave gates still apply.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub awaits_wave: bool,
-    /// The leader last saw the rollout held before its first host.
+    /// The leader last saw the rollout held before the first host of a wave.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub is_held: bool,
     /// The people whose pushes joined this rollout.

@@ -91,6 +91,14 @@ impl ServiceContext<'_> {
         };
         match request {
             Request::Revert(revert) if revert.quarantine => rights.check_operator("quarantine a release"),
+            Request::Abort { .. }
+                if self
+                    .service
+                    .active()
+                    .is_some_and(|active| active.intent.is_some() && active.quarantines.is_some()) =>
+            {
+                rights.check_operator("abort a rollout that will quarantine a release")
+            }
             Request::Pause
                 if self
                     .service

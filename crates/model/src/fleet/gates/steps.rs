@@ -86,7 +86,8 @@ impl ServiceContext<'_> {
             return Err(Rejection::NotAtStart { rollout: id }.into());
         }
         self.rollout_mut(id)?.gating.is_held = is_held;
-        if is_held && self.rollout(id)?.gating.awaits_start {
+        let gating = &self.rollout(id)?.gating;
+        if is_held && (gating.awaits_start || gating.awaits_wave) {
             // A host that was away must not use its grant after the window has closed.
             self.revoke_unstarted(id);
         }

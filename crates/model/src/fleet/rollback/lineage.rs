@@ -53,7 +53,7 @@ impl Service {
         earlier.find(|release| !self.is_rejected(&release.id) && !self.quarantine.contains_key(&release.id))
     }
 
-    /// The target of the request `Rollback` below fleet level 4. After a rollback, it is the rolled-back release.
+    /// The target of the request `Rollback`. After a rollback, it is the rolled-back release.
     #[must_use]
     pub fn legacy_rollback_target(&self) -> Option<&Release> {
         self.completed.iter().rev().skip(1).find(|release| !self.quarantine.contains_key(&release.id))
@@ -61,19 +61,23 @@ impl Service {
 
     /// Records that `rollback` takes the hosts off the release of the unfinished rollout `push`.
     pub(in crate::fleet) fn record_undone_push(&mut self, push: RolloutId, rollback: RolloutId) {
-        let push =
-            self.rollouts.get(&push).filter(|push| push.intent == Some(Intent::Deploy) && 0 < push.waves);
+        let push = self
+            .rollouts
+            .get(&push)
+            .filter(|push| push.intent == Some(Intent::Deploy) && !push.has_changed_no_host());
         let is_kept = |release: &Release| {
             let target = self.rollouts.get(&rollback).and_then(|rollback| rollback.target.as_ref());
             target.into_iter().chain(self.last_completed()).any(|kept| kept.id == release.id)
         };
         if let Some(release) = push.and_then(|push| push.target.as_ref()).filter(|release| !is_kept(release))
         {
-            self.record_retreat(release.id.clone(), Retreat { rollout: rollback, is_rejected: false });
+            // If the service has now gone back from it twice, the first time was no accident.
+            let is_rejected = self.retreats.contains_key(&release.id);
+            self.record_retreat(release.id.clone(), Retreat { rollout: rollback, is_rejected });
         }
     }
 
-    fn record_retreat(&mut self, release: ReleaseId, retreat: Retreat) {
+    pub(super) fn record_retreat(&mut self, release: ReleaseId, retreat: Retreat) {
         if !self.is_rejected(&release) {
             self.retreats.insert(release, retreat);
         }
@@ -98,7 +102,9 @@ impl Service {
             return;
         };
         let goes_back = rollout.goes_back();
-        if self.retreats.remove(&target.id).is_some_and(|retreat| retreat.is_rejected || !goes_back) {
+        let goes_forward =
+            self.retreats.remove(&target.id).is_some_and(|retreat| retreat.is_rejected || !goes_back);
+        if goes_forward {
             return;
         }
         let predates_history =

@@ -200,7 +200,7 @@ impl<'a> RevertInput<'a> {
             (Some(from), ..) => self.leave(from, to)?,
             (None, None, Some(rollout)) if self.is_failed_revert(rollout) => self.start(None)?,
             (None, None, Some(rollout)) if rollout.goes_back() => RevertAction::Join(rollout),
-            (None, None, Some(rollout)) => RevertAction::Abort(rollout),
+            (None, None, Some(rollout)) => self.abort(rollout),
             (None, ..) => self.start(to)?,
         };
         self.check_database(action)?;
@@ -252,16 +252,38 @@ impl<'a> RevertInput<'a> {
             Some(rollout) if rollout.goes_back() => {
                 Err(Rejection::RollingBackTo { rollout: rollout.id, release }.into())
             }
-            Some(rollout) => Ok(RevertAction::Abort(rollout)),
+            Some(rollout) => Ok(self.abort(rollout)),
             // Only some hosts run the release, after `abort --leave` or a failed rollback.
             None => self.start(service.last_completed()),
         }
     }
 
+    /// Undoing a fix that replaced a half-done rollback would deploy the bad release again, so that rollback is repeated.
+    fn abort(&self, rollout: &'a Rollout) -> RevertAction<'a> {
+        let is_fix = rollout.before.as_ref().is_some_and(|before| self.service.is_rejected(&before.id));
+        let target = self.service.rollback_target().filter(|_| is_fix && self.runs_earlier_release());
+        target.map_or(RevertAction::Abort(rollout), RevertAction::RollBack)
+    }
+
+    fn runs_earlier_release(&self) -> bool {
+        let mut earlier = self.service.lineage().into_iter().rev().skip(1);
+        earlier.any(|release| self.running.contains(&release.id) && !self.service.is_rejected(&release.id))
+    }
+
+    /// Whether this release is still the current one, because its rollback ended without effect.
+    fn has_stayed_on(&self, release: &Release) -> bool {
+        self.service.last_completed().is_some_and(|current| current.id == release.id)
+            && !self.runs_earlier_release()
+            && self.rollout().is_none_or(|rollout| rollout.kind != RolloutKind::Rollback)
+    }
+
     fn start(&self, to: Option<&'a Release>) -> Result<RevertAction<'a>, Refusal> {
         Ok(match to {
             None => RevertAction::RollBack(self.service.default_target()?),
-            Some(to) if self.service.is_behind(to) && !self.service.is_migration_undone(to) => {
+            Some(to)
+                if (self.service.is_behind(to) || self.has_stayed_on(to))
+                    && !self.service.is_migration_undone(to) =>
+            {
                 RevertAction::RollBack(to)
             }
             Some(to) => RevertAction::Deploy(to),
@@ -314,7 +336,7 @@ impl<'a> RevertInput<'a> {
 
 impl Service {
     /// Like [`Self::rollback_target`], but explains why there is none.
-    pub(super) fn default_target(&self) -> Result<&Release, Refusal> {
+    fn default_target(&self) -> Result<&Release, Refusal> {
         self.rollback_target().ok_or_else(|| {
             let mut ids = self.lineage().into_iter().rev().map(|release| release.id.clone());
             let current = ids.next();

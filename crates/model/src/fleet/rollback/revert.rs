@@ -4,7 +4,7 @@ use crate::{
     Release, ReleaseId, RolloutId, ServiceName,
     fleet::{
         Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PhaseKind, Provenance, PushOptions, Refusal, Rejection,
-        Reply, Revert, RevertAction, RevertInput, RolloutKind, View,
+        Reply, Retreat, Revert, RevertAction, RevertInput, RolloutKind, View,
         context::ServiceContext,
         rollout::{
             admission::{Admission, Claim},
@@ -73,7 +73,16 @@ impl ServiceContext<'_> {
         let names: Vec<ServiceName> = moving.clone().map(|plan| plan.input.name.clone()).collect();
         let reply = match moving.next().map_or(RevertAction::Nothing, |plan| plan.action) {
             RevertAction::Nothing => Reply::Done,
-            RevertAction::Join(rollout) => Reply::Joined(rollout.id),
+            RevertAction::Join(rollout) => {
+                let id = rollout.id;
+                for (name, from) in names.iter().filter_map(|name| Some((name, request.from.clone()?))) {
+                    self.switch_to(name, |context| {
+                        context.service.record_retreat(from, Retreat { rollout: id, is_rejected: true });
+                        context.touch();
+                    })?;
+                }
+                Reply::Joined(id)
+            }
             RevertAction::Abort(rollout) => Reply::Accepted(self.abort_all(&names, rollout.id, by)?),
             RevertAction::RollBack(target) => {
                 let target = target.clone();
@@ -147,7 +156,9 @@ impl ServiceContext<'_> {
     fn check_rollback_target(&self, target: &Release) -> Result<Option<RolloutId>, Refusal> {
         self.check_deployable(target)?;
         self.check_floor(target)?;
-        let must_replace = |id| self.rollout(id).is_ok_and(|open| !open.goes_back() || open.is_halted());
+        let must_replace = |id| {
+            self.rollout(id).is_ok_and(|open| !open.goes_back() || open.is_halted() || open.paused.is_some())
+        };
         Ok(self.existing_rollout_to(target).filter(|id| !must_replace(*id)))
     }
 
@@ -186,11 +197,12 @@ impl ServiceContext<'_> {
             }
             return self.abort_all(&names, id, by).map(Reply::Accepted);
         }
-        if LEVEL_4 <= self.level {
-            let target = self.service.default_target()?.clone();
-            return self.start_rollback(&names, &target, by);
-        }
         let release = self.service.legacy_rollback_target().cloned().ok_or(Refusal::NothingBefore)?;
+        if LEVEL_4 <= self.level {
+            // Older CLIs predict this target, and also send the request for `--to`. So it must stay, even if it lies ahead.
+            let to = self.service.is_rejected(&release.id).then_some(release.id);
+            return self.revert(&Revert { to, ..Revert::default() }, by);
+        }
         self.check_floor(&release)?;
         Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Rollback, by)))
     }

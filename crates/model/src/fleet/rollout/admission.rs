@@ -48,12 +48,12 @@ impl View<'_> {
 
         let progress = self.progress(active);
         let is_stalled = self.is_stalled_rollback(active);
-        // A retry of the rolled-back release is no fix, and must not profit from a passing problem.
+        // A retried job is no fix, so it replaces only a rollback that has halted.
         let is_retry = self
             .service
             .next()
             .and_then(|next| next.target.as_ref())
-            .is_some_and(|to| self.service.retreats.contains_key(&to.id));
+            .is_some_and(|to| self.service.retreats.contains_key(&to.id) || self.service.is_behind(to));
         let (is_paused, is_joint) = (active.paused.is_some(), !active.joint.is_empty());
         let is_unstarted = progress.is_preparing
             && progress.migration != MigrationStage::Locked
@@ -105,7 +105,16 @@ impl View<'_> {
             {
                 Now
             }
-            JointPush if is_interruptible && !is_paused && is_stalled => Now,
+            // The rollback's problem may pass, whereas gates could hold the push for days.
+            JointPush
+                if is_interruptible
+                    && !is_paused
+                    && is_stalled
+                    && self.freeze.is_none()
+                    && !self.service.policy.is_gated() =>
+            {
+                Now
+            }
             JointPush => busy(&format!("{} in {}", active.phase, active.service)),
 
             Abort if active.is_undo() => busy("a roll back, which cannot be aborted"),

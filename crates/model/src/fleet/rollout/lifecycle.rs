@@ -95,6 +95,10 @@ impl ServiceContext<'_> {
             Halt::Trial { host, reason } if self.rollout(id)?.is_undo() => {
                 self.skip_in_rollback(id, host, reason)?;
             }
+            // No alarm is read during a rollback. Once it has ended, the canaries return to the completed release.
+            _ if during == Halting::Staging && self.view().leaves_canaries_unguarded(self.rollout(id)?) => {
+                self.finish(id, &Outcome::Failed);
+            }
             _ => self.halt(id, during, why.clone()),
         }
         Ok(())

@@ -113,10 +113,13 @@ impl ServicePlanner<'_> {
         self.view.progress(rollout).next == Advance::Start && (rollout.is_proven() || has_wave_window)
     }
 
-    /// Keeps the log's record of whether the active rollout is held before its first host.
+    /// Keeps the log's record of whether the active rollout is held before the first host of a wave.
     pub(super) fn record_held(&mut self) {
         let is_idle = LEVEL_4 <= self.fleet.level && self.steps.is_empty();
-        let Some(active) = self.service.active().filter(|active| is_idle && active.has_changed_no_host())
+        let Some(active) = self
+            .service
+            .active()
+            .filter(|active| is_idle && (active.has_changed_no_host() || active.gating.awaits_wave))
         else {
             return;
         };

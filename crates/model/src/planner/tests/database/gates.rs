@@ -123,9 +123,15 @@ fn a_push_does_not_replace_a_downtime_that_a_partner_is_migrating_for() {
     rig.ask("wiki", set_policy(|it| (it.schema_of, it.gates) = (Some(name(WEB)), gates)));
     rig.hangs = "h1 stops";
     // `wiki` joins the downtime after its start, and has no host to stop.
-    for service in [WEB, "wiki"] {
-        rig.ask(service, push_with(plain("m1"), &[], true));
-    }
+    let request = push_with(plain("m1"), &[], true);
+    rig.ask(WEB, request.clone());
+    assert!(rig.refusal("wiki", request.clone()).is_denial());
+    rig.play.apply(Act::Ask {
+        service: name("wiki"),
+        by: Operator { rights: Rights::ALL, ..person("olga") },
+        request,
+    });
+    rig.run();
     rig.hangs = "h1 bin/migrate";
     rig.run();
     assert!(rig.service(WEB).migration_lock.is_some());

@@ -68,7 +68,7 @@ fn repeated_rollbacks_reach_the_whole_history_and_never_turn_round() {
         rig.operate(revert(None, None));
         assert_eq!(rig.wait(45), format!("{expected}{expected}"));
     }
-    assert_refused(&rig.operate(Request::Rollback), "already rolled back");
+    assert_refused(&rig.operate(revert(None, None)), "already rolled back");
 }
 
 #[test]
@@ -90,6 +90,62 @@ fn a_running_rollback_is_neither_displaced_nor_aborted() {
         assert_eq!(rig.wait(100), "dd");
         assert_eq!(rig.phase(rollout), "completed");
     }
+}
+
+#[test]
+fn the_older_request_keeps_its_target_but_passes_the_gates() {
+    let mut rig = after("b c");
+    freeze(&mut rig);
+    for _ in 0..2 {
+        rig.operate(Request::Rollback);
+        assert_eq!(rig.wait(60), "bb");
+    }
+    assert_eq!(rig.service().active().unwrap().target, Some(release("c")));
+}
+
+#[test]
+fn a_rollback_that_joins_a_push_still_rejects_its_release() {
+    let mut rig = after("b");
+    let fix = rig.push("c");
+    assert_eq!(rig.operate(revert(Some("b"), None)), Reply::Joined(fix));
+    rig.wait(60);
+    freeze(&mut rig);
+    rig.push("b");
+    assert_eq!(rig.wait(60), "cc");
+}
+
+#[test]
+fn a_rollback_of_a_fix_returns_to_where_an_unfinished_rollback_left_the_hosts() {
+    for (seconds, to, expected) in [(0, Some("b"), "bbb"), (25, None, "aaa")] {
+        let mut rig = Rig::new(3, |_| ());
+        rig.push("b");
+        rig.wait(70);
+        rig.operate(revert(None, None));
+        rig.wait(seconds);
+        rig.operate(Request::Pause);
+        rig.operate(Request::Abort { leave: true });
+        rig.wait(30);
+        rig.push("c");
+        rig.wait(8);
+        freeze(&mut rig);
+        rig.operate(revert(None, to));
+        assert_eq!(rig.wait(90), expected);
+    }
+}
+
+#[test]
+fn a_rollback_that_cannot_stage_leaves_no_canary_without_its_alarm() {
+    let mut rig = after("b");
+    rig.set_policy(|policy| {
+        (policy.gates, policy.alarms) =
+            (vec![approval(GatePoint::Wave)], vec![alarm("up", AlarmAction::Rollback)]);
+    });
+    rig.push("c");
+    assert_eq!(rig.wait(40), "cb");
+    let Reply::Accepted(rollout) = rig.operate(revert(None, Some("a"))) else { panic!("not accepted") };
+    let steps = vec![Step::Halt { rollout, why: Halt::NotStaged { hosts: Vec::new() } }];
+    rig.play.apply(Act::Plan { service: web(), planned_at: rig.service().changed, steps });
+    assert_eq!((rig.wait(40).as_str(), rig.phase(rollout)), ("bb", "failed"));
 }
 
 #[test]
