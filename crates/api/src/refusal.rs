@@ -292,10 +292,15 @@ pub fn exit_of(status: &Status) -> Option<Exit> {
     Exit::from_code(text.parse().ok()?)
 }
 
-/// The refusal's code in a status's metadata, if any.
+/// The refusal's code. For an agent that sends none, the general code that its gRPC status implies.
 #[must_use]
 pub fn code_of(status: &Status) -> Option<&str> {
-    status.metadata().get(CODE_KEY)?.to_str().ok()
+    match (status.metadata().get(CODE_KEY), status.code()) {
+        (Some(code), _) => code.to_str().ok(),
+        (None, Code::PermissionDenied) => Some("not_allowed"),
+        (None, Code::FailedPrecondition) => Some("not_now"),
+        (None, _) => None,
+    }
 }
 
 /// The suggested next step in a status's metadata, if any.

@@ -44,7 +44,7 @@ pub enum ClientError {
         address: Address,
         reason: String,
         exit: Exit,
-        /// The refusal's code, if the agent sent one.
+        /// The refusal's stable code.
         code: Option<Box<str>>,
         /// The suggested next step.
         next: Option<String>,

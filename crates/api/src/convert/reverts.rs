@@ -97,6 +97,9 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
         RevertAction::Join(rollout) => {
             let back = if rollout.goes_back() { " back" } else { "" };
             let mut text = format!("{} is already moving {service}{back} to {to}", rollout.id);
+            if rollout.is_halted() || rollout.paused.is_some() {
+                text += &format!(", but is paused or halted; see why: `deployinator status {service}`");
+            }
             if let Some(next) = input.service.next().filter(|next| next.id != rollout.id) {
                 text += &format!("; then {} moves it to {}", next.id, name(next.target.as_ref()));
                 if rollout.target.is_some() {

@@ -37,14 +37,10 @@ pub(super) async fn run(context: &mut Context, args: Contract) -> Result<u8, Fai
             context.printer.done(&if args.wait.wait { done } else { done.next(next) });
         }
         // The contract has already run, perhaps on its timer. Still report its result.
-        Err(error @ ClientError::Refused { .. }) if args.wait.wait && generation.is_some() => {
-            let pending = context.try_status(&service).await.and_then(|now| now.database?.contract);
-            if pending.is_some_and(|contract| {
-                contract.state.is_none_or(|state| state.word() == api::v1::MigrationWord::Never)
-            }) {
-                return Err(error.into());
-            }
-        }
+        Err(ClientError::Refused { code: Some(code), .. })
+            if args.wait.wait
+                && generation.is_some()
+                && matches!(&*code, "no_contract" | "contract_unresolved" | "not_now") => {}
         Err(error) => return Err(error.into()),
     }
     if args.wait.wait {

@@ -47,7 +47,7 @@ pub(super) fn render(rollout: &Rollout, rollback: Option<&Rollout>, held: Option
             @if !rollout.is_undo() {
                 (item(Step::Stage, "Stage", None))
                 @if migrates || reached == Step::Migrate { (item(Step::Migrate, "Migrate", None)) }
-                (item(Step::Canary, "Canary", hosts(&canaries)))
+                (item(Step::Canary, if rollout.goes_back() { "Hosts" } else { "Canary" }, hosts(&canaries)))
                 @if !rest.is_empty() { (item(Step::Waves, &waves, hosts(&rest))) }
             }
             @if let Some(back) = rollback.or(rollout.is_undo().then_some(rollout)) {
