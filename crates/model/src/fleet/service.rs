@@ -143,6 +143,7 @@ impl ServiceContext<'_> {
             self.service.policy = policy.clone();
             self.emit(None, None, EventKind::Asked { what: "new policy".into(), by: by.clone() });
             self.revoke_over_budget();
+            self.recheck_first_grants();
         }
         Ok(Reply::Done)
     }

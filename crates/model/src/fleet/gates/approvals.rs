@@ -98,6 +98,7 @@ impl ServiceContext<'_> {
                     approval.is_independent &= approval.by.person() != Some(person);
                 }
                 context.touch();
+                context.revoke_held_grants();
             }
             Ok(())
         });

@@ -95,6 +95,14 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
+    /// Revokes the grants of a wave that no host has begun, so that the planner checks the gates of a new policy.
+    pub(in crate::fleet) fn recheck_first_grants(&mut self) {
+        let Some(active) = self.service.active().filter(|_| LEVEL_4 <= self.level) else { return };
+        if (active.gating.awaits_start || active.gating.awaits_wave) && self.view().is_gated(active) {
+            self.revoke_unstarted(active.id);
+        }
+    }
+
     /// Revokes the unstarted grants of a rollout that a new freeze or a revoked approval now holds.
     pub(in crate::fleet) fn revoke_held_grants(&mut self) {
         let Some(active) = self.service.active() else { return };

@@ -70,6 +70,11 @@ impl View<'_> {
         // Replacing one rollout of a joint push rolls the others back.
         let yields = is_interruptible && (!is_joint || active.is_halted() || is_stalled);
         let has_gated_companion = || self.companions(active).into_iter().any(|other| self.is_gated(other));
+        let is_migration_frozen = || {
+            progress.migration == MigrationStage::Due
+                && !progress.is_down_for_migration
+                && self.companions(active).into_iter().any(|member| self.migration_freeze(member).is_some())
+        };
         let busy =
             |phase: &str| Admission::Refuse(Refusal::Busy { rollout: active.id, phase: phase.to_owned() });
 
@@ -91,6 +96,7 @@ impl View<'_> {
             QueuedRollback if is_paused || !has_gated_companion() => Queue,
             QueuedRollback if is_interruptible => Now,
             QueuedRollback if is_unstarted && active.phase == RolloutPhase::Migrating => Now,
+            QueuedRollback if is_migration_frozen() => Now,
             QueuedRollback => Queue,
 
             Staged if !yields => busy(&active.phase.to_string()),

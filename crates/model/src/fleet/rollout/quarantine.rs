@@ -10,8 +10,8 @@ use super::progress::Impact;
 use crate::{
     HostId, ReleaseId, RolloutId,
     fleet::{
-        EventKind, LEVEL_4, MigrationState, Operator, Outcome, Refusal, Rejection, Reply, RolloutKind,
-        context::ServiceContext,
+        Ambiguity, EventKind, LEVEL_4, MigrationState, Operator, Outcome, Refusal, Rejection, Reply,
+        RolloutKind, context::ServiceContext,
     },
 };
 
@@ -136,6 +136,10 @@ impl ServiceContext<'_> {
             }
             self.quarantine(&target.id, Some(rollout.id), &reason(by));
         } else if let Some(id) = self.service.active {
+            let target = self.rollout(id)?.target.as_ref();
+            if LEVEL_4 <= self.level && target.is_some_and(|target| self.is_last_completed(&target.id)) {
+                return Err(Rejection::AmbiguousQuarantine(Ambiguity::NothingLeft).into());
+            }
             self.rollout_mut(id)?.quarantines = Some(reason(by));
             self.touch();
         }
@@ -145,8 +149,12 @@ impl ServiceContext<'_> {
     /// Quarantines the previous release if the rollout asked for that. Called on completion, when hosts no longer need
     /// that release.
     pub(super) fn quarantine_predecessor(&mut self, id: RolloutId) {
-        let rollout = self.service.rollouts.get(&id);
-        if let Some((reason, before)) = rollout.and_then(|it| it.quarantines.clone().zip(it.before.clone())) {
+        let Some(rollout) = self.service.rollouts.get(&id) else { return };
+        let (own, Some(before)) = (rollout.quarantines.clone(), rollout.before.clone()) else { return };
+        // The queued rollout's request means the same release, which will no longer be its predecessor.
+        let next = self.service.next.filter(|_| LEVEL_4 <= self.level && !self.is_last_completed(&before.id));
+        let queued = next.and_then(|next| self.rollout_mut(next).ok()?.quarantines.take());
+        if let Some(reason) = own.or(queued) {
             self.quarantine(&before.id, Some(id), &reason);
         }
     }

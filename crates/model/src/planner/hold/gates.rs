@@ -138,6 +138,10 @@ impl Hold {
                 "the window is open; to run it now and give up the way back: ",
                 Remedy::Contract(self.service.clone())
             ],
+            GateWait::Unreadable { .. } if self.rollout.is_none() => advice![
+                "an operator corrects the window in the policy; to run bin/contract now and give up the way back: ",
+                Remedy::Contract(self.service.clone())
+            ],
             GateWait::Unreadable { .. } => advice!["an operator corrects the window in the policy"],
             GateWait::Firing { then: None, .. } => advice!["it is quiet again"],
             GateWait::Firing { then: Some(AlarmAction::Halt), .. } => {

@@ -187,3 +187,17 @@ fn a_freeze_holds_the_fix_of_a_failed_downtime() {
     let open = Request::OpenGate { rollout: rig.service(WEB).next.unwrap(), gate: "freeze".into() };
     assert_eq!(rig.ask(WEB, open), "h1 bin/migrate, h1 m2, h2 m2");
 }
+
+#[test]
+fn an_earlier_release_replaces_a_push_that_is_frozen_after_its_backup() {
+    let mut rig = Rig::new();
+    rig.enrol(1, WEB, true);
+    rig.hangs = "h1 before_migrate";
+    rig.ask(WEB, push(plain("m1")));
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    rig.hangs = "";
+    rig.run();
+    rig.assert_held("frozen");
+    assert_eq!(rig.ask(WEB, push(plain("a"))), "");
+    assert_eq!(rig.service(WEB).active, None);
+}

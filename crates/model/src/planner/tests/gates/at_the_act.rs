@@ -95,3 +95,24 @@ fn an_approval_stops_counting_after_a_ban_or_a_push() {
         assert_eq!(rig.wait(200), "bbb");
     }
 }
+
+#[test]
+fn an_unused_first_grant_is_revoked_by_a_new_gate_or_the_push_of_its_approver() {
+    let gates = vec![Gate { approvals: 2, ..approval(GatePoint::Start) }];
+    for request in [push("b", None), Request::SetPolicy { policy: Policy { gates, ..Policy::default() } }] {
+        let mut rig = Rig::new(1, |policy| policy.gates = vec![approval(GatePoint::Start)]);
+        let (rollout, host) = (rig.push("b"), "h1".parse::<crate::HostId>().unwrap());
+        rig.wait(10);
+        rig.approve("olga", rollout);
+        let steps = vec![
+            Step::EndStaging { rollout, dropped: Vec::new() },
+            Step::StartWave { rollout, hosts: vec![host.clone()] },
+            Step::Grant { rollout, host: host.clone() },
+        ];
+        rig.play.apply(Act::Plan { service: web(), planned_at: rig.service().changed, steps });
+        let has_grant = |rig: &Rig| rig.play.fleet.hosts[&host].services[&web()].change.is_some();
+        assert!(has_grant(&rig));
+        rig.operate(request);
+        assert!(!has_grant(&rig));
+    }
+}

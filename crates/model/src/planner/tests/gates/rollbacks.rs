@@ -217,3 +217,29 @@ fn a_rollback_from_before_the_upgrade_stays_rolled_back() {
         assert_eq!(rig.wait(60), "aa");
     }
 }
+
+#[test]
+fn a_rollback_cannot_quarantine_its_own_target() {
+    let mut rig = after("b");
+    rig.push("c");
+    rig.wait(20);
+    rig.operate(revert(None, Some("b")));
+    assert_refused(&rig.operate(Request::RollbackAndQuarantine), "leaves no release");
+    assert_eq!(rig.wait(90), "bb");
+}
+
+#[test]
+fn a_queued_request_quarantines_the_release_that_it_named() {
+    let mut rig = after("b");
+    rig.operate(revert(None, None));
+    rig.wait(45);
+    rig.push("c");
+    rig.wait(20);
+    rig.set_policy(|policy| policy.gates = vec![approval(GatePoint::Start)]);
+    let (from, to) = (Some(release("a").id), Some(release("b").id));
+    rig.operate(Request::Revert(Revert { from, to, quarantine: true, also: Vec::new() }));
+    assert_eq!(rig.wait(45), "cc");
+    rig.approve("bob", rig.service().active.unwrap());
+    assert_eq!(rig.wait(45), "bb");
+    assert!(rig.service().quarantine.keys().eq([&release("a").id]));
+}
