@@ -2,6 +2,7 @@
 //!
 //! Promise: a name that was never met is named, but for those of which `names` says why they need not be.
 
+mod exceptions;
 mod names;
 
 use std::collections::BTreeMap;
@@ -11,6 +12,7 @@ use model::{
     fleet::{Act, Fleet, Refusal, Reply, RolloutPhase},
 };
 
+pub(crate) use self::exceptions::{EXCEPTIONS, Exception};
 pub(crate) use self::names::{ALL, ELECTED, Group, effect_word, hold_word, phase_word};
 use self::names::{
     UNMET, command_word, halt_word, outcome_word, refusal_word, report_word, request_word, rollout_word,
@@ -119,7 +121,10 @@ impl Coverage {
     pub(crate) fn gaps(&self, all: Names) -> Vec<String> {
         let known: Vec<(Group, &str)> =
             all.iter().flat_map(|(group, names)| names.iter().map(|name| (*group, *name))).collect();
-        let excused = |key: (Group, &str)| UNMET.iter().any(|(group, name, _)| (*group, *name) == key);
+        let excused = |key: (Group, &str)| {
+            matches!(key.0, Group::Rare | Group::Exception)
+                || UNMET.iter().any(|(group, name, _)| (*group, *name) == key)
+        };
         let unmet = known.iter().filter(|key| self.count(**key) == 0 && !excused(**key));
         let unlisted = self.counts.keys().filter(|key| !known.contains(key));
         unmet

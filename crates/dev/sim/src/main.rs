@@ -76,6 +76,9 @@ struct Arguments {
     /// When a promise is broken, says which one and by which seed, and looks no further.
     #[arg(long)]
     brief: bool,
+    /// Plays all seeds, and prints a line for each one that breaks a promise.
+    #[arg(long)]
+    keep_going: bool,
     /// Says at the end how often everything was met. From 2000 seeds on, or 500 with --gates, what was never met is a failure.
     #[arg(long)]
     coverage: bool,
@@ -255,11 +258,14 @@ fn work(next: &AtomicU64, end: u64, arguments: &Arguments, found: &Mutex<Found>)
         found.coverage.add(&ended.coverage);
         found.rollouts += ended.rollouts;
         found.played += 1;
-        if let Some(broken) = ended.broken
-            && found.broken.as_ref().is_none_or(|(first, _)| seed < *first)
-        {
-            found.broken = Some((seed, broken));
+        let Some(broken) = ended.broken else { continue };
+        if arguments.keep_going {
+            println!("seed {seed}: {}: {}", broken.promise, broken.text.lines().next().unwrap_or_default());
+        } else {
             next.store(end, Ordering::Relaxed);
+        }
+        if found.broken.as_ref().is_none_or(|(first, _)| seed < *first) {
+            found.broken = Some((seed, broken));
         }
     }
 }

@@ -8,7 +8,7 @@ use model::{
     planner::Why,
 };
 
-use super::words;
+use super::{EXCEPTIONS, words};
 use crate::scenario::{BLOWS, ITEMS};
 
 /// What is counted together.
@@ -46,6 +46,10 @@ pub(crate) enum Group {
     System,
     /// The events of `--gates`.
     Gate,
+    /// Events of `--gates` that a short run, or one of the two worlds, may lack.
+    Rare,
+    /// Cases that an invariant accepts by exception. They are counted, but need not occur.
+    Exception,
 }
 
 impl Group {
@@ -69,6 +73,8 @@ impl Group {
             Self::Consensus => "consensus",
             Self::System => "system",
             Self::Gate => "gate",
+            Self::Rare => "gate (rare)",
+            Self::Exception => "exception",
         }
     }
 }
@@ -102,7 +108,7 @@ words! {
     Request::Follow(_) => "follow",
     Request::Reboot(_) => "reboot",
     Request::AllowLevel => "allow level",
-    Request::Rollback => "rollback",
+    Request::Rollback | Request::Revert(_) => "rollback",
     Request::Restart => "restart",
     Request::Pause => "pause",
     Request::Resume => "resume",
@@ -168,7 +174,7 @@ words! {
     Step::Complete { .. } => "complete",
     Step::GiveUp { .. } => "give up",
     Step::Elapsed { .. } => "elapsed",
-    Step::AlarmFired { .. } | Step::PassStart { .. } => "gates",
+    Step::AlarmFired { .. } | Step::PassStart { .. } | Step::SetHeld { .. } => "gates",
 }
 
 words! {
@@ -197,7 +203,8 @@ words! {
     Refusal::Stopped { .. } => "stopped",
     Refusal::BelowFloor { .. } => "below floor",
     Refusal::NotTolerated { .. } => "not tolerated",
-    Refusal::NotNow(_) => "not now",
+    refusal if refusal.is_denial() => "denied",
+    Refusal::Rejected(_) | Refusal::NotNow(_) => "not now",
 }
 
 words! {
@@ -339,6 +346,7 @@ pub(crate) const ALL: &[(Group, &[&str])] = &[
     (Group::Item, ITEMS),
     (Group::Blow, BLOWS),
     (Group::Consensus, &[ELECTED]),
+    (Group::Exception, EXCEPTIONS),
 ];
 
 /// What need not be met, and why: it cannot happen in here, or takes more seeds than are enough for all else.
@@ -359,11 +367,12 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Hold, "gates", NO_GATES),
     (Group::Item, "gates", NO_GATES),
     (Group::Command, "outbox", "no host sends notifications"),
-    (Group::Command, "ban", NO_TLS),
-    (Group::Command, "lift ban", NO_TLS),
+    (Group::Command, "ban", NO_GATES),
+    (Group::Command, "lift ban", NO_GATES),
     (Group::Command, "key", NO_TLS),
     (Group::Command, "require tls", NO_TLS),
     (Group::Refusal, "not allowed", NO_TLS),
+    (Group::Refusal, "denied", NO_GATES),
     (Group::Refusal, "second key", NO_TLS),
     (Group::Request, "break migration lock", "people break the grant that they were shown"),
     (Group::Request, "sign", "no host requires signatures"),

@@ -7,8 +7,10 @@ mod people;
 mod policies;
 mod sources;
 
+use std::collections::BTreeSet;
+
 use model::{
-    Revision,
+    HostId, ReleaseId, Revision, ServiceName,
     planner::{GateWait, Sightings},
 };
 
@@ -21,7 +23,7 @@ pub(crate) use self::{
 use crate::{
     At, Coverage,
     clock::Clock,
-    coverage::{Group, Names, words},
+    coverage::{EXCEPTIONS, Group, Names, words},
 };
 
 /// The state of gates in one run.
@@ -29,6 +31,8 @@ use crate::{
 pub(crate) struct Gates {
     pub(crate) sources: Sources,
     pub(crate) coverage: Coverage,
+    /// The releases that each host has really served.
+    pub(crate) served: BTreeSet<(ServiceName, HostId, ReleaseId)>,
     record: Record,
 }
 
@@ -49,6 +53,10 @@ pub(crate) struct Planning<'a> {
 }
 
 impl Gates {
+    fn met_rare(&mut self, name: &'static str) {
+        self.coverage.met(Group::Rare, name);
+    }
+
     fn met(&mut self, name: &'static str) {
         self.coverage.met(Group::Gate, name);
     }
@@ -59,7 +67,7 @@ words! {
     GateWait::Frozen { .. } => "hold: frozen",
     GateWait::Approval { has: 0, .. } => "hold: no approval",
     GateWait::Approval { .. } => "hold: too few approvals",
-    GateWait::Closed { .. } => "hold: closed window",
+    GateWait::Closed { .. } | GateWait::ContractWindow { .. } => "hold: closed window",
     GateWait::Unreadable { .. } => "hold: unreadable window",
     GateWait::Firing { then: None, .. } => "hold: old alarm",
     GateWait::Firing { .. } => "hold: new alarm",
@@ -76,4 +84,10 @@ pub(crate) const NAMES: Names = &[
     (Group::Gate, &["passed start", "passed wave", "passed done", "gated downtime", "gated rollback"]),
     (Group::Gate, &["approved", "overridden", "not allowed", "quarantined by a person"]),
     (Group::Gate, &["alarm halts", "alarm rolls back", "new host at a gate"]),
+    (Group::Gate, &["plain rollback", "rollback to", "rollback from", "rollback with quarantine"]),
+    (Group::Gate, &["repeated rollback", "rollback as a push", "rolled-back release at a gate"]),
+    (Group::Gate, &["approver banned", "gates change in a rollout"]),
+    (Group::Rare, &["joint rollback", "system rollback", "contract waits for a window"]),
+    (Group::Rare, &["alarm during a pause", "inherited alarm"]),
+    (Group::Exception, EXCEPTIONS),
 ];

@@ -1,13 +1,14 @@
 //! The requests of approvers and operators, and of pushers who try to get round a gate.
 
 use model::{
-    Policy, ServiceName,
+    Policy, Release, ServiceName,
     advice::Remedy,
-    fleet::{Act, Caller, Fleet, Operator, Request, Rights, Service},
+    fleet::{Act, Ban, Caller, Fleet, Operator, PushOptions, Request, Revert, Rights, Service},
     planner::{GateWait, Hold, Why},
     policy::FREEZE,
 };
 
+use super::add_gates;
 use crate::Chance;
 
 const REASON: &str = "an incident";
@@ -26,6 +27,15 @@ pub(crate) enum Action {
     RollbackAndQuarantine,
     /// Push a policy without gates, as a deployer or with an old client.
     DropGates,
+    /// Send any kind of rollback.
+    RollBack,
+    /// Push the release of an earlier rollout again.
+    RetryJob,
+    Pause,
+    /// Ban an approver, or lift that ban.
+    Ban,
+    /// Draw new gates, and set them directly or with a push.
+    AddGates,
 }
 
 /// An authenticated operator.
@@ -39,7 +49,7 @@ pub(crate) fn is_manual(reason: &str) -> bool {
     reason.ends_with(REASON)
 }
 
-/// The acts that carry out a remedy. The approvers never push.
+/// The acts that carry out a remedy. The approvers never push, and the last two are never banned.
 pub(super) fn carry_out(remedy: &Remedy) -> Vec<Act> {
     let ask = |service: &ServiceName, who, request| Act::Ask {
         service: service.clone(),
@@ -47,8 +57,9 @@ pub(super) fn carry_out(remedy: &Remedy) -> Vec<Act> {
         request,
     };
     match remedy {
+        Remedy::Contract(service) => vec![ask(service, "ann", Request::Contract)],
         Remedy::Thaw => vec![Act::Thaw { by: operator("ann") }],
-        Remedy::Approve(rollout, service) => ["dan", "eve"]
+        Remedy::Approve(rollout, service) => ["cat", "dan", "eve"]
             .map(|who| ask(service, who, Request::Approve { rollout: *rollout, gate: None }))
             .into(),
         Remedy::OpenGate(gate, rollout, service) => {
@@ -94,6 +105,17 @@ impl Action {
         }
     }
 
+    pub(crate) fn draw_incident(chance: &mut Chance) -> Self {
+        match chance.below(16) {
+            0..=5 => Self::RollBack,
+            6..=9 => Self::RetryJob,
+            10 => Self::Pause,
+            11 | 12 => Self::Ban,
+            13 => Self::Freeze,
+            _ => Self::AddGates,
+        }
+    }
+
     /// Its acts in this state. `seed` chooses the service, the gate and the person.
     pub(crate) fn acts(self, seed: u64, fleet: &Fleet, holds: &[Hold]) -> Vec<Act> {
         let mut chance = Chance::new(seed, 0);
@@ -121,21 +143,68 @@ impl Action {
             Self::Override => rollout.map(|rollout| Request::OpenGate { rollout, gate }),
             Self::Quarantine => release.map(|release| Request::Quarantine { release: release.id }),
             Self::RollbackAndQuarantine => Some(Request::RollbackAndQuarantine),
+            Self::RollBack => Some(any_rollback(&mut chance, service, &mut by)),
+            Self::RetryJob => {
+                by.rights.is_operator = false;
+                let also = any_partners(&mut chance, service);
+                any_release(&mut chance, service).map(|release| push(release, None, also))
+            }
+            Self::Pause => Some(Request::Pause),
+            Self::Ban => {
+                let ban = Ban::Person(["bob", "cat"][chance.index(2)].into());
+                return vec![if chance.one_in(4) { Act::LiftBan { ban, by } } else { Act::Ban { ban, by } }];
+            }
+            // The first push brings the scenario's policy.
+            Self::AddGates if service.policy == Policy::default() => None,
+            Self::AddGates => {
+                let mut policy = service.policy.clone();
+                add_gates(&mut chance, &mut policy);
+                Some(match release.filter(|_| chance.one_in(2)) {
+                    Some(release) => push(release, Some(policy), Vec::new()),
+                    None => Request::SetPolicy { policy },
+                })
+            }
             Self::DropGates => {
                 let is_operator = chance.one_in(2);
                 by.rights = Rights { is_operator, knows_gates: !is_operator };
                 let policy = Some(Policy { gates: Vec::new(), alarms: Vec::new(), ..service.policy.clone() });
-                let (provenance, options) = Default::default();
-                release.filter(|_| service.policy.is_gated()).map(|release| Request::Push {
-                    release,
-                    policy,
-                    provenance,
-                    options,
-                })
+                release.filter(|_| service.policy.is_gated()).map(|release| push(release, policy, Vec::new()))
             }
         };
         request.map(|request| Act::Ask { service: name.clone(), by, request }).into_iter().collect()
     }
+}
+
+fn push(release: Release, policy: Option<Policy>, also: Vec<ServiceName>) -> Request {
+    Request::Push {
+        release,
+        policy,
+        provenance: Default::default(),
+        options: PushOptions { also, downtime: false },
+    }
+}
+
+/// A release from the history, most often one that has completed.
+fn any_release(chance: &mut Chance, service: &Service) -> Option<Release> {
+    if chance.one_in(3) {
+        return service.rollouts.values().nth(chance.index(service.rollouts.len()))?.target.clone();
+    }
+    service.completed.get(chance.index(service.completed.len())).cloned()
+}
+
+fn any_partners(chance: &mut Chance, service: &Service) -> Vec<ServiceName> {
+    service.database.partners.iter().filter(|_| chance.one_in(2)).cloned().collect()
+}
+
+fn any_rollback(chance: &mut Chance, service: &Service, by: &mut Operator) -> Request {
+    let also = any_partners(chance, service);
+    by.rights.is_operator = !chance.one_in(4);
+    if let Some(release) = any_release(chance, service).filter(|_| chance.one_in(6)) {
+        by.reason = format!("{}{}", Operator::LEGACY_ROLLBACK_PREFIX, release.id);
+        return push(release, None, also);
+    }
+    let [from, to] = [(); 2].map(|()| Some(any_release(chance, service).filter(|_| chance.one_in(3))?.id));
+    Request::Revert(Revert { also, from, to, quarantine: chance.one_in(5) })
 }
 
 fn any_gate(chance: &mut Chance, Service { policy, .. }: &Service) -> String {

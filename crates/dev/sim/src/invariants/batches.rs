@@ -12,6 +12,7 @@ use model::{
 use super::Verdict;
 use crate::{
     At, HostNo, ServiceNo,
+    coverage::Exception,
     world::{Spot, World},
 };
 
@@ -58,7 +59,10 @@ impl Batches {
         let Some(change) = &world.ledger(spot).change else { return };
         let rejoins = world.keeper(spot).process().is_some_and(|process| process.fence != change.fence);
         let predates_drain = world.at < world.target(spot).left + world.balancers[spot.service].stale;
-        if change.phase.step() == Some(Step::Joining) && (rejoins || predates_drain) {
+        if change.phase.step() == Some(Step::Joining)
+            && self.out.contains_key(&spot)
+            && (rejoins || world.excuses(Exception::StaleBalancer, predates_drain))
+        {
             self.out.remove(&spot);
         }
     }

@@ -28,7 +28,10 @@ impl Intent {
         {
             let is_outdated =
                 by.basis.zip(self.began.get(service)).is_some_and(|(basis, began)| basis.revision < *began);
-            if is_outdated && before.services.get(service) != after.services.get(service) {
+            if is_outdated
+                && !applied.follows_deferred_undo()
+                && before.services.get(service) != after.services.get(service)
+            {
                 return Err((
                     "P12",
                     format!("{request:?} of {} acts on a rollout that its caller never saw", by.name),

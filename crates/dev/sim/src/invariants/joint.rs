@@ -1,17 +1,21 @@
 //! A joint push is accepted for all its services or none, rolls them in order, and completes for all or none.
 
-use model::fleet::{Outcome, PartState, Purpose, Reply, Rollout, RolloutPhase};
+use model::fleet::{Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
 use super::{Applied, Verdict};
+use crate::{coverage::Exception, world::World};
 
-pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
+pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, .. } = applied;
-    if matches!(applied.reply, Reply::Refused(_)) && before.services != after.services {
-        return Err(("joint", format!("{:?} is refused, but changes a service", applied.act)));
-    }
+
     for (name, service) in &after.services {
         for rollout in service.rollouts.values().filter(|it| !it.joint.is_empty()) {
             let id = rollout.id;
+            // An entry can begin only one rollout of a service, so the undo waits for the next entry that is no duplicate.
+            let is_deferred = || {
+                service.rollouts.keys().any(|new| new.0 == after.revision.0)
+                    || before.services == after.services
+            };
             let mut grants = after.declaring(name).filter_map(|(_, here)| applied.new_change(here));
             let mut must_be_through = grants.any(|change| change.purpose == Purpose::Rollout(id));
             for other in &rollout.joint {
@@ -20,7 +24,13 @@ pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
                     None if service.active == Some(id) => "has no such rollout",
                     Some(it) if must_be_through && !is_through(it) => "comes first and is not through",
                     Some(it) if has_completed(rollout) && !has_completed(it) => "has not completed",
-                    Some(it) if service.active == Some(id) && is_over(it) => "has ended it",
+                    Some(it)
+                        if service.active == Some(id)
+                            && is_over(it)
+                            && !world.excuses(Exception::DeferredUndo, is_deferred()) =>
+                    {
+                        "has ended it"
+                    }
                     _ => continue,
                 };
                 return Err(("joint", format!("{id} of {name} is {}, but {other} {problem}", rollout.phase)));

@@ -23,6 +23,7 @@ mod p12_caller;
 mod p13_no_gap;
 mod p14_floor;
 mod recorded;
+pub(crate) mod rollbacks;
 mod users;
 
 use model::{
@@ -52,6 +53,15 @@ impl Applied<'_> {
     fn request(&self) -> Option<&Request> {
         let Act::Ask { request, .. } = self.act else { return None };
         self.after.events.back().is_some_and(|event| event.revision == self.after.revision).then_some(request)
+    }
+
+    /// Whether the entry may start the undo that an earlier one has deferred, whatever its own command is.
+    fn follows_deferred_undo(&self) -> bool {
+        let services = &self.before.services;
+        services
+            .values()
+            .filter_map(|service| service.active())
+            .any(|active| active.joint.iter().any(|other| services[other].active != Some(active.id)))
     }
 
     /// The migration lock that this entry has granted.
@@ -111,17 +121,18 @@ impl Invariants {
         self.migrate_once.applied(world, applied)?;
         p05_evidence::applied(world, applied)?;
         self.failed.applied(world, applied)?;
-        p07_joiners::applied(applied)?;
+        p07_joiners::applied(world, applied)?;
         p09_staged_first::applied(world, applied)?;
         self.waits.applied(world, applied)?;
         self.acknowledged.applied(applied)?;
         self.intent.applied(applied)?;
         recorded::applied(applied)?;
+        rollbacks::applied(applied)?;
         if world.scenario.database.is_some() {
             self.floor.applied(applied);
             self.downtime.applied(world, applied)?;
             backup::applied(world, applied)?;
-            joint::applied(applied)?;
+            joint::applied(world, applied)?;
         }
         p12_caller::applied(world, &self.overridden, applied)
     }
@@ -131,7 +142,7 @@ impl Invariants {
         if join {
             return p04_order::joins(world, spot);
         }
-        p13_no_gap::leaves(world, spot)?;
+        p13_no_gap::leaves(world, &self.overridden, spot)?;
         self.batches.disturbs(world, spot)?;
         self.capacity.disturbs(world, &self.overridden, spot.host, spot.service)
     }

@@ -19,6 +19,8 @@ pub(crate) struct Overridden {
     hosts: BTreeSet<(ServiceNo, HostNo)>,
     /// Those of them that the fleet could not see when it granted a migration lock.
     hidden: BTreeSet<(ServiceNo, HostNo)>,
+    /// All hosts whose slot was ever broken.
+    broken: BTreeSet<(ServiceNo, HostNo)>,
     /// Releases that one said may be used again.
     released: BTreeSet<(ServiceNo, ReleaseId)>,
 }
@@ -26,6 +28,10 @@ pub(crate) struct Overridden {
 impl Overridden {
     pub(crate) fn contains(&self, service: ServiceNo, host: HostNo) -> bool {
         self.hosts.contains(&(service, host))
+    }
+
+    pub(crate) fn was_broken(&self, spot: Spot) -> bool {
+        self.broken.contains(&(spot.service, spot.host))
     }
 
     pub(crate) fn was_hidden(&self, spot: Spot) -> bool {
@@ -47,6 +53,7 @@ impl Overridden {
             && let (Some(service), Some(host)) = (world.service_number(service), world.number(host))
         {
             self.hosts.insert((service, host));
+            self.broken.insert((service, host));
         }
         if let Act::Ask { service, request: Request::ReleaseQuarantine { release }, .. } = applied.act
             && let (Some(service), Reply::Done) = (world.service_number(service), applied.reply)

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     Fence, ServiceName,
-    fleet::{Availability, Fleet, HostService, PhaseKind, Purpose, RolloutKind, Service},
+    fleet::{Availability, Fleet, HostService, PhaseKind, Purpose, Request, RolloutKind, Service},
 };
 
 use super::{Applied, Verdict, downtime::is_stop, overridden::Overridden};
-use crate::{HostNo, ServiceNo, world::World};
+use crate::{HostNo, ServiceNo, coverage::Exception, world::World};
 
 /// What it remembers.
 pub(crate) struct Capacity {
@@ -59,7 +59,7 @@ impl Capacity {
                 .filter_map(|(_, here)| applied.new_change(here))
                 .filter(|it| is_stop(service, it));
             self.stopped.extend(stops.filter_map(|change| Some((world.service_number(name)?, change.fence))));
-            as_counted(applied.before, applied.after, name, service).map_err(|text| ("P1", text))?;
+            as_counted(world, applied.before, applied.after, name, service).map_err(|text| ("P1", text))?;
         }
         Ok(())
     }
@@ -124,12 +124,18 @@ impl Capacity {
         if !counts(host)
             || !world.is_in_service(host, service)
             || self.taken[service].contains_key(&host)
-            || self.excluded.contains(&(service, host, fence))
             || overridden.contains(service, host)
         {
             return Ok(());
         }
-        if self.known_out.contains(&(service, host)) || self.stopped.contains(&(service, fence)) {
+        let exclusion = Request::Exclude { host: world.hosts[host].name.clone() };
+        let was_excluded = self.excluded.contains(&(service, host, fence))
+            && world.was_asked(|request| *request == exclusion);
+        let is_stopped = self.stopped.contains(&(service, fence)) && world.was_outage_asked();
+        if self.known_out.contains(&(service, host))
+            || world.excuses(Exception::Stop, is_stopped)
+            || world.excuses(Exception::Included, was_excluded)
+        {
             return Ok(());
         }
         let others = self.taken[service].keys().filter(|other| !overridden.contains(service, **other));
@@ -175,7 +181,13 @@ fn stays_stopped(fleet: &Fleet, name: &ServiceName, service: &Service) -> Result
     }
 }
 
-fn as_counted(before: &Fleet, after: &Fleet, name: &ServiceName, service: &Service) -> Result<(), String> {
+fn as_counted(
+    world: &World,
+    before: &Fleet,
+    after: &Fleet,
+    name: &ServiceName,
+    service: &Service,
+) -> Result<(), String> {
     for (host, here) in after.declaring(name) {
         let then = before.hosts.get(host).and_then(|record| record.services.get(name));
         let change = then.and_then(|then| then.change.as_ref());
@@ -187,7 +199,7 @@ fn as_counted(before: &Fleet, after: &Fleet, name: &ServiceName, service: &Servi
             && change.map(|change| change.fence) != Some(granted.fence)
         {
             within(after, name, here, availability, host.as_str())?;
-            slots(after, name, service, here, granted.purpose, host.as_str())?;
+            slots(world, after, name, service, here, granted.purpose, host.as_str())?;
         }
         let begun = here.change.as_ref().is_some_and(|change| change.phase == change.order.first());
         if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {
@@ -218,6 +230,7 @@ fn within(
 }
 
 fn slots(
+    world: &World,
     fleet: &Fleet,
     name: &ServiceName,
     service: &Service,
@@ -228,11 +241,8 @@ fn slots(
     // After a downtime, hosts that are out anyway start together.
     let mut recent =
         service.active().into_iter().chain(service.rollouts.values().next_back().map(AsRef::as_ref));
-    if (here.availability == Availability::Out || here.current.is_none())
-        && recent.any(|it| it.downtime.requested || it.downtime.stopped)
-    {
-        return Ok(());
-    }
+    let was_stopped = (here.availability == Availability::Out || here.current.is_none())
+        && recent.any(|it| it.downtime.requested || it.downtime.stopped);
     let policy = &service.policy;
     let back = service.active().is_some_and(|active| {
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
@@ -240,7 +250,10 @@ fn slots(
     });
     let limit = limit(fleet, name).max(if back { policy.rollback_parallel.get() } else { 0 });
     let taken = fleet.declaring(name).filter(|(_, here)| sums(here) && here.change.is_some()).count();
-    if sums(here) && (limit as usize) < taken {
+    if sums(here)
+        && (limit as usize) < taken
+        && !world.excuses(Exception::StartTogether, was_stopped && world.was_downtime_asked())
+    {
         return Err(format!("{taken} slots are taken of {limit}, the last by {host}"));
     }
     Ok(())

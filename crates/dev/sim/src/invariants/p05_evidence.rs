@@ -6,7 +6,7 @@ use model::{
 };
 
 use super::{Applied, Verdict};
-use crate::world::World;
+use crate::{coverage::Exception, world::World};
 
 pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, act, .. } = applied;
@@ -26,7 +26,10 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
             // An operator's stop or a downtime gives a stuck host a new grant in the same slot.
             let is_stopped = change.phase == PhaseKind::Stuck
                 && (service.stopped.is_some() && parks(act, host) || stops(act, host));
-            if holds(after, host, name, change.fence) || frees(act, host, change.fence) || is_stopped {
+            if holds(after, host, name, change.fence)
+                || frees(act, host, change.fence)
+                || world.excuses(Exception::StuckHostStopped, is_stopped && world.was_outage_asked())
+            {
                 continue;
             }
             return Err(("P5", format!("{host} loses the slot of fence {} by {act:?}", change.fence)));

@@ -8,7 +8,7 @@ use model::{
 };
 
 use super::{Applied, Verdict};
-use crate::{At, HostNo, ServiceNo, gates::is_manual, scenario::Item, world::World};
+use crate::{At, HostNo, ServiceNo, coverage::Exception, gates::is_manual, scenario::Item, world::World};
 
 /// From when a host was told until it does nothing any more that it had decided before, in milliseconds.
 const TOLD: u64 = 3_000;
@@ -87,7 +87,10 @@ impl FailedStaysFailed {
         let here = &world.hosts[host];
         let Some(change) = &here.disks[service].ledger.change else { return Ok(()) };
         // A rebooted host restarts what it served, and may begin a change while that call is under way.
-        if fence < change.fence && change.phase.kind() == PhaseKind::Draining {
+        if world.excuses(
+            Exception::EarlierStart,
+            fence < change.fence && change.phase.kind() == PhaseKind::Draining,
+        ) {
             return Ok(());
         }
         if *since < fence.revision {

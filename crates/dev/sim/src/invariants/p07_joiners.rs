@@ -3,6 +3,7 @@
 use model::fleet::{Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
 use super::{Applied, Verdict, downtime::is_stop};
+use crate::{coverage::Exception, world::World};
 
 /// Whether a canary wave has soaked; or nobody who was there at the push is left.
 fn may_take(rollout: &Rollout) -> bool {
@@ -11,7 +12,7 @@ fn may_take(rollout: &Rollout) -> bool {
     changed && soaked || rollout.parts.values().all(|part| part.state == PartState::Dropped)
 }
 
-pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
+pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, .. } = applied;
     for (name, service) in &after.services {
         let then = before.services.get(name);
@@ -51,10 +52,18 @@ pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
                         && here.parked.is_none()
                 })
         };
-        let joiner = now.parts.keys().find(|host| !was.parts.contains_key(*host) && !is_stopped(*host));
+        let runs_nothing = |host| {
+            let mut processes =
+                world.service_number(name).into_iter().flat_map(|number| world.processes(number));
+            processes.all(|(spot, _)| Some(spot.host) != world.number(host))
+        };
         // Whoever is there when it begins to stage takes part; whoever comes later waits. What a roll back leads to has proven itself.
-        let rolls = was.phase == RolloutPhase::Rolling && !was.is_undo();
-        if let Some(joiner) = joiner.filter(|_| rolls && !may_take(was)) {
+        let rolls = was.phase == RolloutPhase::Rolling && was.has_canary();
+        let mut early =
+            now.parts.keys().filter(|host| rolls && !was.parts.contains_key(*host) && !may_take(was));
+        if let Some(joiner) = early
+            .find(|host| !world.excuses(Exception::StoppedCanary, is_stopped(*host) && runs_nothing(*host)))
+        {
             return Err((
                 "P7",
                 format!("{joiner} takes part in {}, whose canary wave has not soaked", now.id),

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use model::fleet::{Act, Reply, Request};
+use model::fleet::{Act, Operator, Reply, Request};
 
 use super::{Applied, Verdict};
 use crate::world::World;
@@ -34,7 +34,7 @@ impl Acknowledged {
 }
 
 fn joins(applied: &Applied<'_>) -> Verdict {
-    let Act::Ask { service, request: Request::Push { release, options, .. }, .. } = applied.act else {
+    let Act::Ask { service, request: Request::Push { release, options, .. }, by } = applied.act else {
         return Ok(());
     };
     let Some(service) = applied.before.services.get(service) else { return Ok(()) };
@@ -44,8 +44,9 @@ fn joins(applied: &Applied<'_>) -> Verdict {
         Some(next) => to_it(next),
         None => moving,
     };
-    // A joint push replaces a halted rollout of one of its services.
-    if target && options.also.is_empty() && matches!(applied.reply, Reply::Accepted(_)) {
+    // A joint push replaces a halted rollout of one of its services, and an older client's rollback replaces a push.
+    let is_rollback = by.reason.starts_with(Operator::LEGACY_ROLLBACK_PREFIX);
+    if target && !is_rollback && options.also.is_empty() && matches!(applied.reply, Reply::Accepted(_)) {
         return Err((
             "P11",
             format!("{} is the target already, and its push began another rollout", release.id),
@@ -73,6 +74,9 @@ pub(crate) fn settled(world: &World) -> Verdict {
                     "P11",
                     format!("the push of {} was acknowledged as {told}, which never ended", pushed.release),
                 ));
+            }
+            Some(rollout) if rollout.target.as_ref().is_none_or(|target| target.id != pushed.release) => {
+                return Err(("P11", format!("the push of {} as {told} was overwritten", pushed.release)));
             }
             Some(_) => (),
         }

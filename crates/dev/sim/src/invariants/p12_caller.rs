@@ -1,9 +1,9 @@
 //! P12 the caller knows: what a rollout is said to have come to is what came of it.
 
-use model::fleet::{Availability, EventKind, Outcome, PartState, Rollout, Service};
+use model::fleet::{Availability, EventKind, Outcome, PartState, Rollout, RolloutPhase, Service};
 
 use super::{Applied, Verdict, overridden::Overridden};
-use crate::{ServiceNo, scenario::Ill, world::World};
+use crate::{ServiceNo, coverage::Exception, scenario::Ill, world::World};
 
 pub(crate) fn applied(world: &World, overridden: &Overridden, applied: &Applied<'_>) -> Verdict {
     let revision = applied.after.revision;
@@ -74,6 +74,28 @@ fn could_complete(world: &World, number: ServiceNo, rollout: &Rollout) -> Verdic
     }
 }
 
+/// The cause of an undo, if it is not the service's own failure: an alarm fired, or another service of the joint push
+/// ended first. Earlier failures were then tolerated.
+fn other_cause(world: &World, rollout: &Rollout) -> Option<Exception> {
+    let mut cause = None;
+    for event in world.fleet.events.iter().filter(|event| event.rollout == Some(rollout.id)) {
+        let is_own = event.service.as_ref() == Some(&rollout.service);
+        match &event.kind {
+            EventKind::AlarmFired { .. } if is_own => cause = Some(Exception::Alarm),
+            EventKind::Resumed { .. } if is_own => cause = None,
+            EventKind::RolloutMoved { phase: RolloutPhase::RollingBack { .. } }
+            | EventKind::RolloutEnded { .. } => {
+                if is_own {
+                    break;
+                }
+                cause = Some(Exception::Partner);
+            }
+            _ => (),
+        }
+    }
+    cause
+}
+
 fn truth(
     world: &World,
     overridden: &Overridden,
@@ -109,9 +131,11 @@ fn truth(
             Ok(())
         }
         Outcome::RolledBack => {
-            // A failure may have been tolerated before an alarm fired, or another service of a joint push failed.
-            let has_other_cause = rollout.gating.fired.is_some() || !rollout.joint.is_empty();
-            if !condemned && !has_other_cause && !rollout.failures.is_empty() && !released {
+            if !condemned
+                && !rollout.failures.is_empty()
+                && !released
+                && !other_cause(world, rollout).is_some_and(|cause| world.excuses(cause, true))
+            {
                 let text =
                     format!("{} was rolled back after a failure, and its release may be used", rollout.id);
                 return Err(("P12", text));

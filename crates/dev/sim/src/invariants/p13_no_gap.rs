@@ -6,8 +6,11 @@ use model::{
     fleet::{PhaseKind, Report},
 };
 
-use super::Verdict;
-use crate::world::{Spot, World};
+use super::{Verdict, overridden::Overridden};
+use crate::{
+    coverage::Exception,
+    world::{Spot, World},
+};
 
 /// The balancer still tells of the time before `at`: no host could know better.
 fn is_untold(world: &World, spot: Spot, at: u64) -> bool {
@@ -16,25 +19,26 @@ fn is_untold(world: &World, spot: Spot, at: u64) -> bool {
 }
 
 /// A target is about to be deregistered.
-pub(crate) fn leaves(world: &World, spot: Spot) -> Verdict {
+pub(crate) fn leaves(world: &World, overridden: &Overridden, spot: Spot) -> Verdict {
     let replaces = world.ledger(spot).change.as_ref().is_some_and(|change| change.order.replaces());
     if replaces || !(world.routes(spot) && world.serves(spot)) {
         return Ok(());
     }
-    // After a broken slot, a grant may name an old release that is gone. Going back to it needs the serving side.
-    let ledger = world.ledger(spot);
-    if ledger
-        .change
-        .as_ref()
-        .is_some_and(|it| it.phase.kind() == PhaseKind::Reverting && it.from != ledger.serving)
-    {
-        return Ok(());
-    }
+
     let other = world.target(spot.other());
     // It may have died and been taken out while this call was on its way.
     let just_died = !world.serves(spot.other()) && world.at <= other.left + world.scenario.noise.call;
     let took_over = other.first_in_service.is_some_and(|since| other.left < since || just_died);
     if took_over || is_untold(world, spot, other.left) {
+        return Ok(());
+    }
+    // After a broken slot, a grant may name an old release that is gone. Going back to it needs the serving side.
+    let ledger = world.ledger(spot);
+    let is_gone = ledger
+        .change
+        .as_ref()
+        .is_some_and(|change| change.phase.kind() == PhaseKind::Reverting && change.from != ledger.serving);
+    if world.excuses(Exception::BrokenSlot, is_gone && overridden.was_broken(spot)) {
         return Ok(());
     }
     Err(("P13", format!("{spot} leaves, and its other side is {:?}", world.standing(spot.other()))))

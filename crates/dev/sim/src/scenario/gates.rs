@@ -38,8 +38,23 @@ impl Scenario {
             let item = self.draw_extra(&mut chance);
             self.items.push((chance.between(15_000, end), item));
         }
+        for _ in 0..chance.below(4) {
+            self.add_incident(&mut chance, end);
+        }
         self.items.sort_by_key(|(at, _)| *at);
         self
+    }
+
+    /// Adds requests in quick succession, so that each one meets the rollout of the one before.
+    fn add_incident(&mut self, chance: &mut Chance, end: u64) {
+        let (mut at, apart) = (chance.between(20_000, end + 30_000), *chance.pick(&[500, 4000, 20_000]));
+        for _ in 0..chance.between(1, 5) {
+            at += chance.below(apart);
+            self.items.push((
+                at,
+                Item::Gates { action: Action::draw_incident(chance), seed: chance.below(1 << 32) },
+            ));
+        }
     }
 
     fn draw_extra(&self, chance: &mut Chance) -> Item {

@@ -10,7 +10,7 @@ use crate::{
     At,
     clock::Clock,
     gates::{Action, Moment, Planning, add_gates, operator},
-    invariants::Applied,
+    invariants::{Applied, rollbacks},
 };
 
 /// Leaders read true time in this world.
@@ -37,6 +37,10 @@ impl World {
         }
         for _ in 0..16 {
             let (after, action) = (self.chance.below(NOISY_FOR / 2), Action::draw(&mut self.chance));
+            self.later(after, move |world| world.act_on_gates(action));
+        }
+        for _ in 0..self.chance.below(6) {
+            let (after, action) = (self.chance.below(NOISY_FOR), Action::draw_incident(&mut self.chance));
             self.later(after, move |world| world.act_on_gates(action));
         }
         self.later(NOISY_FOR, |world| world.gates.iter_mut().for_each(|gates| gates.sources.is_calm = true));
@@ -70,7 +74,9 @@ impl World {
     pub(super) fn check_gated_entry(&mut self, before: Option<Fleet>, command: &Command, reply: &Reply) {
         let Some((gates, before)) = self.gates.as_mut().zip(before) else { return };
         let applied = Applied { before: &before, after: &self.fleet, command, act: &command.act, reply };
-        if let Err((promise, text)) = gates.applied(&applied, self.cluster.moment, self.at) {
+        if let Err((promise, text)) =
+            rollbacks::applied(&applied).and_then(|()| gates.applied(&applied, self.cluster.moment, self.at))
+        {
             self.require(false, promise, || text);
         }
     }

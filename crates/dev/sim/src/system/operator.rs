@@ -2,7 +2,9 @@
 
 use model::{
     Release, ServiceName,
-    fleet::{Act, Availability, Evidence, Halt, Operator, PushOptions, Request, RolloutPhase, Verdict},
+    fleet::{
+        Act, Availability, Evidence, Halt, Operator, PushOptions, Request, Revert, RolloutPhase, Verdict,
+    },
     planner::Why,
     system::{Kind, Reboot},
 };
@@ -19,6 +21,8 @@ use crate::{
 
 /// The time that a fleet without faults gets to settle, in milliseconds.
 const SETTLE_LIMIT: u64 = 600_000;
+/// The time after which the operator suspects the completed system, in milliseconds.
+const PATIENCE: u64 = 150_000;
 
 impl World {
     fn operator(&self) -> Operator {
@@ -236,6 +240,9 @@ impl World {
                 self.repair(host);
             }
         }
+        if since + PATIENCE < self.at {
+            self.recover_from_bad_system();
+        }
         for (service, request) in self.remedies() {
             self.ask(&service, request);
         }
@@ -243,6 +250,32 @@ impl World {
             self.act_on_gates(Action::FollowHolds);
         }
         self.later(900, move |world| world.settle(since, next));
+    }
+
+    /// A bad system can complete if its hosts were drained, or repaired at the console. New hosts then fail on it.
+    fn recover_from_bad_system(&mut self) {
+        let system = &self.fleet.services[&self.system];
+        let Some(completed) = system.last_completed().filter(|_| system.active.is_none()) else { return };
+        let mut systems = (0..self.nodes.len()).filter_map(|host| self.scenario.system_of(completed, host));
+        if systems.any(|system| self.scenario.systems[system].flaw.is_some()) {
+            // There may be no earlier system, or its agent may be too old by now.
+            if self.chance.one_in(2) {
+                return self.ask(&ServiceName::system(), Request::Revert(Revert::default()));
+            }
+            let fix = self.scenario.good_release();
+            return self.push(&ServiceName::system(), fix);
+        }
+        // A service that has failed on the bad system is retried only by another push.
+        let failed = self.cluster.holds.iter().find(|hold| {
+            self.history.has_flawed_host
+                && !hold.service.is_system()
+                && matches!(hold.why, Why::HostFailed { .. })
+        });
+        if let Some(name) = failed.map(|hold| hold.service.clone())
+            && let Some(release) = self.fleet.services[&name].last_completed().cloned()
+        {
+            self.push(&name, release);
+        }
     }
 
     fn remedies(&mut self) -> Vec<(ServiceName, Request)> {
@@ -258,9 +291,9 @@ impl World {
                     Request::ResolveMigration { release: target.id.clone(), verdict: Verdict::Succeeded }
                 }
                 RolloutPhase::Halted { .. } if self.chance.one_in(4) => Request::Resume,
-                RolloutPhase::Halted { .. } => {
-                    Request::Abort { leave: name.is_system() && self.chance.one_in(4) }
-                }
+                RolloutPhase::Halted { .. } => Request::Abort {
+                    leave: (name.is_system() || active.goes_back()) && self.chance.one_in(4),
+                },
                 _ if active.paused.is_some() && self.chance.one_in(4) => Request::Resume,
                 _ => continue,
             };

@@ -1,7 +1,7 @@
 //! Connects the leaders and the log to `gates`. Without `--gates`, nothing here has an effect.
 
 use model::{
-    fleet::{Fleet, Operator, Request, RolloutPhase},
+    fleet::{Act, Fleet, Operator, Request, RolloutPhase},
     planner::{GateWait, Plan, Why},
 };
 
@@ -78,6 +78,13 @@ impl World {
 
     pub(super) fn check_gated_entry(&mut self, applied: &Applied<'_>) {
         let Some(gates) = &mut self.gates else { return };
+        if let Act::Report { host, service, .. } = applied.act
+            && let Some(here) = self.hosts.iter().find(|here| here.name == *host)
+            && let Some(number) = self.services.iter().position(|name| name == service)
+            && let Some(release) = &here.disks[number].ledger.serving
+        {
+            gates.served.insert((service.clone(), host.clone(), release.id.clone()));
+        }
         let planned = self.planned.remove(&(applied.command.proposer.clone(), applied.command.sequence));
         let moment =
             planned.unwrap_or(Moment { reign: self.reigns, at: self.at, revision: applied.before.revision });

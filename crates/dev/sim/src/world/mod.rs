@@ -18,6 +18,7 @@ mod stores;
 mod words;
 
 use std::{
+    cell::RefCell,
     cmp::Reverse,
     collections::{BTreeMap, BTreeSet, BinaryHeap},
     sync::Arc,
@@ -41,6 +42,7 @@ pub(crate) use self::{
 };
 use crate::{
     At, Chance, Coverage, HostNo, Scenario, ServiceNo,
+    coverage::Exception,
     gates::{Gates, Moment},
     invariants::Invariants,
     scenario::Item,
@@ -119,6 +121,8 @@ pub(crate) struct World {
     pub(crate) invariants: Option<Box<Invariants>>,
     pub(crate) broken: Option<Broken>,
     pub(crate) coverage: Coverage,
+    /// The invariants count their exceptions here, although they only read the world.
+    exceptions: RefCell<Coverage>,
     pub(crate) rollouts: u64,
     pub(crate) story: Option<Vec<String>>,
     committed: Vec<Command>,
@@ -130,9 +134,11 @@ type Slot = usize;
 pub(crate) fn run(scenario: &Scenario, tell: bool) -> Ended {
     let mut world = World::new(scenario.clone(), tell);
     let events = world.play();
+    let mut coverage = world.gates.map_or(world.coverage, |gates| gates.coverage);
+    coverage.add(world.exceptions.get_mut());
     Ended {
         broken: world.broken,
-        coverage: world.gates.map_or(world.coverage, |gates| gates.coverage),
+        coverage,
         rollouts: world.rollouts,
         entries: world.fleet.revision.0,
         events,
@@ -178,6 +184,7 @@ impl World {
             invariants: Some(Box::new(Invariants::new(&scenario))),
             broken: None,
             coverage: Coverage::default(),
+            exceptions: RefCell::default(),
             rollouts: 0,
             story: tell.then(Vec::new),
             committed: Vec::new(),
@@ -311,6 +318,11 @@ impl World {
         if let Err((promise, text)) = found {
             self.break_promise(promise, text);
         }
+    }
+
+    /// See [`Coverage::excuses`].
+    pub(crate) fn excuses(&self, exception: Exception, has_cause: bool) -> bool {
+        self.exceptions.borrow_mut().excuses(exception, has_cause)
     }
 
     pub(crate) fn break_promise(&mut self, promise: &'static str, text: String) {

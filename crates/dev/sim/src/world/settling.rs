@@ -9,7 +9,7 @@ use model::{
 };
 
 use super::{Happening, Spot, World};
-use crate::{At, HostNo, ServiceNo};
+use crate::{At, HostNo, ServiceNo, coverage::Exception};
 
 /// Longest time until everything has settled, in milliseconds.
 pub(super) const LIMIT: At = 3 * 3600 * 1000;
@@ -67,7 +67,8 @@ impl World {
                         .extend(target.clone().map(|release| Request::ResolveMigration { release, verdict }));
                 }
                 RolloutPhase::Halted { during: Halting::Rolling, .. } => {
-                    requests.push(Request::Abort { leave: false });
+                    // A rollback cannot be undone.
+                    requests.push(Request::Abort { leave: rollout.goes_back() });
                 }
                 RolloutPhase::Halted { .. } => requests.push(Request::Resume),
                 _ if rollout.paused.is_some() => requests.push(Request::Resume),
@@ -122,7 +123,7 @@ impl World {
             leader.holds.iter().any(|hold| hold.service == *name && hold.why.name() == "budget_spent")
         });
         match service.active() {
-            Some(active) if spent && !active.is_undo() => vec![Request::Abort { leave: false }],
+            Some(active) if spent && !active.goes_back() => vec![Request::Abort { leave: false }],
             _ if spent => {
                 let out = self
                     .fleet
@@ -172,7 +173,11 @@ impl World {
             && ledger.change.as_ref().is_some_and(|change| change.order == Order::Trial)
             && ledger.other().is_some_and(|other| other.step == Retirement::Serving);
         let rests = ledger.change.is_none() && ledger.other().is_none()
-            || stuck && (ill || hopeless || is_locked_out || self.awaits_newer_release(number));
+            || stuck
+                && (ill
+                    || hopeless
+                    || self.awaits_newer_release(number)
+                    || self.excuses(Exception::LockedOut, is_locked_out));
         if !agent.enrolled || !rests || !ledger.reports.is_empty() {
             return false;
         }

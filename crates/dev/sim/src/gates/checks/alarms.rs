@@ -1,7 +1,8 @@
 //! P20: an alarm stops a rollout if it began during the rollout and has lasted, and only then.
 
 use model::{
-    fleet::{Fleet, Outcome, PartState, Rollout, RolloutPhase, Service},
+    RolloutId,
+    fleet::{Fleet, MigrationState, Outcome, PartState, Rollout, RolloutPhase, Service},
     planner::AlarmReading,
     policy::{Alarm, AlarmAction, AlarmSource, CHANGED},
 };
@@ -23,7 +24,55 @@ fn compares_hosts(alarm: &Alarm) -> bool {
     matches!(&alarm.source, AlarmSource::Prometheus { query, .. } if query.contains(CHANGED))
 }
 
+/// An alarm cannot halt a rollout that has halted or is running a migration, but it can still undo it.
+fn can_act(service: &Service, rollout: &Rollout, alarm: &Alarm) -> bool {
+    let has_way_back = !rollout.downtime.irreversible
+        && rollout.before.as_ref().is_some_and(|before| {
+            service.allows(before)
+                && service
+                    .migrations
+                    .get(&before.id)
+                    .is_none_or(|known| known.fleet == MigrationState::Succeeded)
+        });
+    rollout.phase == RolloutPhase::Rolling
+        || (!rollout.is_halted() && service.migration_lock.is_none())
+        || (alarm.then == AlarmAction::Rollback && has_way_back)
+}
+
 impl Gates {
+    /// From now on, the policy's alarms guard the rollout's hosts.
+    pub(super) fn guard(&mut self, fleet: &Fleet, rollout: &Rollout) {
+        if !is_down(fleet, rollout) && !self.record.goes_back(rollout) {
+            let alarms = &fleet.services[&rollout.service].policy.alarms;
+            self.record.entry(&rollout.service, rollout.id).guards =
+                alarms.iter().map(|alarm| alarm.name.clone()).collect();
+        }
+    }
+
+    /// The alarms keep guarding the hosts that a superseded rollout has changed.
+    pub(super) fn pass_on_guards(&mut self, applied: &Applied<'_>, old: &Rollout, new: RolloutId) {
+        let (fleet, name, record) = (applied.before, &old.service, self.record.of(old));
+        let successor = &applied.after.services[name].rollouts[&new];
+        let mut running = fleet.declaring(name).filter_map(|(_, here)| here.current.as_ref());
+        let has_canary = running.any(|release| !self.record.is_approved(name, release));
+        // A joint fix does not wait for the alarm that has halted its predecessor.
+        let is_joint_fix = old.is_halted() && !successor.joint.is_empty();
+        let is_exempt = is_joint_fix
+            || self.record.goes_back(successor)
+            || is_down(fleet, old)
+            || is_down(applied.after, successor);
+        let guards: Vec<_> = record
+            .guards
+            .difference(&record.overridden)
+            .filter(|_| has_canary && !is_exempt)
+            .cloned()
+            .collect();
+        let predecessors = [&record.predecessors[..], &[old.id]].concat();
+        let record = self.record.entry(name, new);
+        record.guards.extend(guards);
+        record.predecessors.extend(predecessors);
+    }
+
     /// The times of the first and last of the leader's latest readings, if they are `wanted` and leave no gap above `max_gap`.
     fn span(
         &self,
@@ -60,10 +109,13 @@ impl Gates {
         after: Option<At>,
         moment: Moment,
     ) -> bool {
-        let completed = &fleet.services[&rollout.service].completed;
         let has = |state| {
             fleet.declaring(&rollout.service).any(|(host, here)| {
-                let is_old = here.current_id().is_none_or(|id| completed.iter().any(|it| it.id == *id));
+                let is_old = here
+                    .current
+                    .iter()
+                    .chain(here.change.iter().flat_map(|change| &change.to))
+                    .all(|release| self.record.is_approved(&rollout.service, release));
                 rollout.parts.get(host).is_some_and(|it| it.state == state)
                     && (state == PartState::Changed || !here.is_out() && is_old)
             })
@@ -97,9 +149,17 @@ impl Gates {
         require(has_lasted, "P20", || {
             format!("alarm {name} stops {id} without having fired for long enough")
         })?;
-        let was_quiet = compares_hosts(alarm)
-            || self.sources.readings(rollout, alarm).any(|it| it.reading == AlarmReading::Quiet);
-        require(was_quiet && 0 < rollout.waves, "P20", || format!("the old alarm {name} stops {id}"))?;
+        let earlier = self.record.of(rollout).predecessors.iter().filter_map(|id| service.rollouts.get(id));
+        let was_quiet = earlier.map(AsRef::as_ref).chain([rollout]).any(|watched| {
+            0 < watched.waves && (compares_hosts(alarm) || self.sources.was_quiet(watched, alarm))
+        });
+        require(was_quiet, "P20", || format!("the old alarm {name} stops {id}"))?;
+        if rollout.paused.is_some() {
+            self.met_rare("alarm during a pause");
+        }
+        if rollout.waves == 0 {
+            self.met_rare("inherited alarm");
+        }
         // A newer push can supersede it in the same entry.
         let is_halted = matches!(
             service.rollouts[&id].phase,
@@ -115,17 +175,16 @@ impl Gates {
     pub(super) fn check_no_alarm_is_ignored(&self, fleet: &Fleet, moment: Moment) -> Verdict {
         for rollout in fleet.services.values().filter_map(Service::active) {
             let record = self.record.of(rollout);
-            if !record.is_watched
-                || rollout.phase != RolloutPhase::Rolling
-                || rollout.paused.is_some()
-                || is_down(fleet, rollout)
-            {
+            if self.record.goes_back(rollout) || is_down(fleet, rollout) {
                 continue;
             }
-            let alarms = &fleet.services[&rollout.service].policy.alarms;
-            for alarm in
-                alarms.iter().filter(|it| !compares_hosts(it) && !record.overridden.contains(&it.name))
-            {
+            let service = &fleet.services[&rollout.service];
+            let alarms = service
+                .policy
+                .alarms
+                .iter()
+                .filter(|alarm| record.guards.contains(&alarm.name) && can_act(service, rollout, alarm));
+            for alarm in alarms.filter(|it| !compares_hosts(it) && !record.overridden.contains(&it.name)) {
                 let has_lasted = self
                     .span(rollout, alarm, &AlarmReading::Firing, at_least(VALID_FOR), moment)
                     .is_some_and(|(first, last)| first + at_most(ms(alarm.lasting)) <= last);

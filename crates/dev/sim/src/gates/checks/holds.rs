@@ -7,12 +7,15 @@ use std::time::Duration;
 use model::{
     Revision, ServiceName,
     fleet::{Act, Availability, Command, Fleet, MigrationState, PartState, Rollout, Service, Step},
-    planner::{self, GateWait, Hold, Plan, Why, WindowReading},
+    planner::{self, GateWait, Hold, Plan, SystemWait, Why, WindowReading},
     time::WallTime,
 };
 
-use super::{Gates, Planning, Verdict, goes_back, require, together};
-use crate::gates::{people::carry_out, sources::window_at, wait_word};
+use super::{Gates, Planning, Record, Verdict, closed_contract_gate, require, together};
+use crate::{
+    coverage::Exception,
+    gates::{people::carry_out, sources::window_at, wait_word},
+};
 
 impl Planning<'_> {
     fn plan(&self, fleet: &Fleet) -> Plan {
@@ -27,8 +30,20 @@ impl Gates {
             self.met(wait_word(wait));
             let service = &fleet.services[&hold.service];
             let rollout = hold.rollout.map(|id| &*service.rollouts[&id]);
-            let is_true = rollout
-                .map_or(self.record.is_frozen, |it| self.is_true(service, it, wait, *ends_in, planning));
+            let is_true = match (rollout, wait) {
+                (Some(rollout), _) => self.is_true(service, rollout, wait, *ends_in, planning),
+                (None, GateWait::Frozen { .. }) => self.record.is_frozen,
+                (None, _) => {
+                    self.met_rare("contract waits for a window");
+                    closed_contract_gate(fleet, &hold.service, planning.moment).is_some()
+                }
+            };
+            if rollout
+                .and_then(|rollout| rollout.target.as_ref())
+                .is_some_and(|target| self.record.was_left(&hold.service, target))
+            {
+                self.met("rolled-back release at a gate");
+            }
             require(is_true, "P19", || format!("{} has a false hold: {wait}", hold.service))?;
             if self.record.tried.insert((hold.clone(), rollout.map_or(0, |it| it.waves))) {
                 check_remedies(fleet, planning, hold, wait)?;
@@ -36,14 +51,14 @@ impl Gates {
             if let Some(active) = rollout.filter(|it| service.active == Some(it.id)) {
                 self.check_not_stranded(fleet, active, wait)?;
                 self.check_new_hosts(fleet, planning, plan, &hold.service)?;
-                let is_queued = service.next().is_some_and(|it| is_rollback(service, it))
+                let is_queued = service.next().is_some_and(|it| is_rollback(&self.record, service, it))
                     && !fleet.may_stage_next(&hold.service)
                     && service.migration_lock.is_none()
                     && plan.acts.is_empty();
                 require(!is_queued, "P19", || format!("a rollback is queued behind {}: {wait}", active.id))?;
             }
         }
-        if plan.acts.is_empty() { check_exempt_work(fleet, planning) } else { Ok(()) }
+        if plan.acts.is_empty() { check_exempt_work(self, fleet, planning, plan) } else { Ok(()) }
     }
 
     fn is_true(
@@ -65,15 +80,17 @@ impl Gates {
             GateWait::Closed { .. } => {
                 matches!(window, Some(WindowReading::Closed { opens_in, .. }) if Some(opens_in) == ends_in)
             }
+            GateWait::ContractWindow { .. } => false,
             GateWait::Unreadable { .. } => matches!(window, Some(WindowReading::Unreadable { .. })),
             GateWait::Firing { .. } | GateWait::Unknown { .. } | GateWait::Watching { .. } => true,
         };
-        is_closed && !record.overridden.contains(wait.gate()) && !is_rollback(service, rollout)
+        is_closed && !record.overridden.contains(wait.gate()) && !is_rollback(&self.record, service, rollout)
     }
 
-    /// Only the approvals of a new push may keep the hosts of a downtime stopped.
+    /// Only a new push may keep the hosts of a downtime stopped, and only for its approvals or a freeze.
     fn check_not_stranded(&self, fleet: &Fleet, rollout: &Rollout, wait: &GateWait) -> Verdict {
-        let is_new = matches!(wait, GateWait::Approval { .. }) && !self.record.of(rollout).has_started;
+        let is_new = matches!(wait, GateWait::Approval { .. } | GateWait::Frozen { .. })
+            && !self.record.of(rollout).has_started;
         let has_work = rollout.parts.values().any(|it| it.state == PartState::Pending);
         let is_stopped = together(fleet, rollout).filter(|it| it.downtime.stopped).any(|it| {
             fleet.declaring(&it.service).any(|(host, here)| {
@@ -122,9 +139,9 @@ impl Gates {
 }
 
 /// A push that has to migrate again is more than a rollback.
-fn is_rollback(service: &Service, rollout: &Rollout) -> bool {
+fn is_rollback(record: &Record, service: &Service, rollout: &Rollout) -> bool {
     let migration = rollout.target.as_ref().and_then(|it| service.migrations.get(&it.id));
-    goes_back(service, rollout)
+    record.goes_back(rollout)
         && (!rollout.has_canary() || migration.is_none_or(|it| it.fleet == MigrationState::Succeeded))
 }
 
@@ -158,9 +175,9 @@ fn check_remedies(fleet: &Fleet, planning: &Planning<'_>, hold: &Hold, wait: &Ga
 }
 
 /// An idle leader would have no step for a rollback, a drain or a new host without gates and freeze either.
-fn check_exempt_work(fleet: &Fleet, planning: &Planning<'_>) -> Verdict {
+fn check_exempt_work(gates: &mut Gates, fleet: &Fleet, planning: &Planning<'_>, actual: &Plan) -> Verdict {
     let rolls_back = |service: &Service| {
-        service.active().is_some_and(|it| it.joint.is_empty() && is_rollback(service, it))
+        service.active().is_some_and(|it| it.joint.is_empty() && is_rollback(&gates.record, service, it))
     };
     let may_have_work = fleet.services.iter().any(|(name, service)| {
         rolls_back(service)
@@ -186,12 +203,19 @@ fn check_exempt_work(fleet: &Fleet, planning: &Planning<'_>) -> Verdict {
     for (name, service) in &fleet.services {
         for step in steps(&plan, name) {
             let is_exempt = match step {
-                Step::Park { .. } | Step::Converge { .. } => true,
+                Step::Park { .. } => true,
+                // Without gates, another service's rollout can block the host's system, which the host then does not wait for.
+                Step::Converge { host } => {
+                    let why = Why::System { wait: SystemWait::SystemFirst(host.clone()) };
+                    let is_waiting =
+                        actual.holds.iter().any(|(hold, _)| hold.service == *name && hold.why == why);
+                    !gates.coverage.excuses(Exception::SystemFirst, is_waiting)
+                }
                 Step::StartWave { .. } | Step::Grant { .. } | Step::Complete { .. } => rolls_back(service),
                 _ => false,
             };
             require(!is_exempt, "P19", || {
-                format!("a gate holds {step:?} of {name}; holds: {:?}", planning.plan(fleet).holds)
+                format!("a gate holds {step:?} of {name}; holds: {:?}", actual.holds)
             })?;
         }
     }

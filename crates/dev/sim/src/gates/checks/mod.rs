@@ -1,7 +1,8 @@
-//! P19 and P20. The checks keep their own record of approvals, overrides and the freeze, and never read the fleet's.
+//! P19 and P20. The checks keep their own record of approvals, overrides, rollbacks and the freeze, and never read the fleet's.
 
 mod alarms;
 mod holds;
+mod lineage;
 mod passing;
 mod requests;
 mod waves;
@@ -10,12 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
     ReleaseId, RolloutId, ServiceName,
-    fleet::{Event, Fleet, Rollout, RolloutKind, Service},
-    planner::{Hold, Plan},
-    policy::{FREEZE, Gate},
+    fleet::{Event, Fleet, Rollout, Service},
+    planner::{Hold, Plan, WindowReading},
+    policy::{FREEZE, Gate, GatePoint},
 };
 
-use super::{Gates, Moment, Planning};
+use super::{Gates, Moment, Planning, sources::window_at};
 use crate::{
     At,
     invariants::{Applied, Verdict},
@@ -25,6 +26,8 @@ use crate::{
 #[derive(Default)]
 pub(super) struct Record {
     is_frozen: bool,
+    banned: BTreeSet<String>,
+    lineages: BTreeMap<ServiceName, lineage::Lineage>,
     rollouts: BTreeMap<(ServiceName, RolloutId), RolloutRecord>,
     /// The proposer and sequence of each request, to ignore duplicates.
     requests: BTreeSet<(String, u64)>,
@@ -37,11 +40,17 @@ struct RolloutRecord {
     /// By gate: each approver, and whether that is an authenticated person other than the pusher.
     approvers: BTreeMap<String, BTreeMap<Option<String>, bool>>,
     overridden: BTreeSet<String>,
+    /// The people whose pushes have joined it.
+    pushers: BTreeSet<String>,
     has_started: bool,
+    /// No host has begun in its current wave, to which the wave gates apply.
+    awaits_wave: bool,
     /// When its latest wave had soaked.
     soaked: At,
-    /// A wave has begun under the present policy's alarms.
-    is_watched: bool,
+    /// The alarms that must stop it when they fire.
+    guards: BTreeSet<String>,
+    /// The rollouts that it has taken over from, directly or not.
+    predecessors: Vec<RolloutId>,
     /// The release that a person wants quarantined once this rollback has completed.
     quarantines: Option<ReleaseId>,
 }
@@ -72,14 +81,19 @@ impl Gates {
     pub(crate) fn applied(&mut self, applied: &Applied<'_>, moment: Moment, at: At) -> Verdict {
         self.check_request(applied)?;
         self.check_quarantines(applied)?;
-        self.check_passing(applied, moment, at)
+        self.check_passing(applied, moment, at)?;
+        self.follow_lineage(applied)
     }
 
     /// Checks a plan for the latest state of the fleet.
     pub(crate) fn planned(&mut self, fleet: &Fleet, planning: &Planning<'_>, plan: &Plan) -> Verdict {
         waves::check(fleet, planning, plan)?;
         self.check_holds(fleet, planning, plan)?;
-        if plan.acts.is_empty() { self.check_no_alarm_is_ignored(fleet, planning.moment) } else { Ok(()) }
+        if !plan.acts.is_empty() {
+            return Ok(());
+        }
+        self.check_unused_grants(fleet, planning.moment)?;
+        self.check_no_alarm_is_ignored(fleet, planning.moment)
     }
 }
 
@@ -100,18 +114,6 @@ fn new_events(fleet: &Fleet) -> Vec<&Event> {
     events
 }
 
-/// Whether the rollout returns to a release that has completed before.
-fn goes_back(service: &Service, rollout: &Rollout) -> bool {
-    match rollout.kind {
-        RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => true,
-        RolloutKind::Restart => false,
-        RolloutKind::Push => {
-            !rollout.downtime.requested
-                && rollout.target.as_ref().is_some_and(|it| service.completed.contains(it))
-        }
-    }
-}
-
 /// The rollout, and those of other services that belong to the same push or the same downtime.
 fn together<'a>(fleet: &'a Fleet, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
     let others = fleet.services.values().filter_map(Service::active).filter(|it| {
@@ -125,4 +127,21 @@ fn together<'a>(fleet: &'a Fleet, rollout: &'a Rollout) -> impl Iterator<Item = 
 
 fn is_down(fleet: &Fleet, rollout: &Rollout) -> bool {
     together(fleet, rollout).any(|it| fleet.services[&it.service].is_down())
+}
+
+fn is_closed(gate: &Gate, moment: Moment) -> bool {
+    gate.window
+        .as_ref()
+        .is_some_and(|window| !matches!(window_at(window, moment.at), WindowReading::Open { .. }))
+}
+
+/// A start gate on the service's database whose window holds a timed contract. Policies newer than the plan do not count.
+fn closed_contract_gate<'a>(fleet: &'a Fleet, name: &ServiceName, moment: Moment) -> Option<&'a Gate> {
+    let service = &fleet.services[name];
+    service.contract.as_ref().filter(|contract| !contract.requested)?;
+    let sharing = service.database.partners.iter().map(|partner| &fleet.services[partner]).chain([service]);
+    let mut gates = sharing
+        .filter(|service| service.changed <= moment.revision)
+        .flat_map(|service| &service.policy.gates);
+    gates.find(|gate| gate.at == GatePoint::Start && is_closed(gate, moment))
 }

@@ -3,14 +3,17 @@
 use model::{
     HostId,
     fleet::{
-        Act, EventKind, Fleet, Outcome, PartState, Purpose, Rollout, RolloutKind, RolloutPhase, Step, Task,
+        Act, EventKind, Fleet, Outcome, PartState, PhaseKind, Purpose, Rollout, RolloutKind, RolloutPhase,
+        Service, Settled, Step, Task,
     },
-    planner::WindowReading,
-    policy::GatePoint,
+    policy::{Gate, GatePoint},
 };
 
-use super::{Applied, Gates, Moment, Verdict, goes_back, is_down, new_events, require, together};
-use crate::{At, gates::sources::window_at};
+use super::{
+    Applied, Gates, Moment, Record, Verdict, closed_contract_gate, is_closed, is_down, new_events, require,
+    together,
+};
+use crate::{At, coverage::Exception};
 
 impl Gates {
     pub(super) fn check_passing(&mut self, applied: &Applied<'_>, moment: Moment, at: At) -> Verdict {
@@ -21,15 +24,28 @@ impl Gates {
             let Some(rollout) = fleet.services[name].rollouts.get(&id) else { continue };
             match &event.kind {
                 EventKind::RolloutMoved { phase: RolloutPhase::Staging } => {
-                    (record.has_started, record.is_watched) = (false, false);
+                    (record.has_started, record.awaits_wave) = (false, false);
                 }
                 EventKind::WaveSoaked { .. } => record.soaked = at,
                 EventKind::WaveStarted { wave, hosts } => {
-                    record.is_watched |=
-                        !is_down(fleet, rollout) && !goes_back(&fleet.services[name], rollout);
-                    self.starts(fleet, rollout, moment)?;
-                    let is_later = 0 < *wave || exceeds_canary(fleet, rollout, hosts);
+                    let is_later = 0 < *wave || exceeds_canary(&self.record, fleet, rollout, hosts);
+                    self.record.entry(name, id).awaits_wave = is_later;
+                    self.may_start(fleet, rollout, moment)?;
                     self.passes(fleet, rollout, is_later.then_some(GatePoint::Wave), moment)?;
+                    if self.record.of(rollout).has_started {
+                        self.guard(fleet, rollout);
+                    }
+                }
+                EventKind::HostMoved { from: PhaseKind::Granted, .. }
+                | EventKind::HostSettled { end: Settled::Changed, .. }
+                | EventKind::HostFailed { .. }
+                    if fleet.services[name].active == Some(id)
+                        && event.host.as_ref().is_some_and(|host| has_unused_grant(fleet, rollout, host)) =>
+                {
+                    self.host_begins(fleet, rollout)?;
+                }
+                EventKind::RolloutEnded { outcome: Outcome::Superseded { by } } => {
+                    self.pass_on_guards(applied, rollout, *by)
                 }
                 EventKind::RolloutEnded { outcome: Outcome::Completed } => {
                     self.passes(fleet, rollout, Some(GatePoint::Done), moment)?;
@@ -50,8 +66,14 @@ impl Gates {
             require(!(contracts && self.record.is_frozen), "P19", || {
                 format!("{name} contracts during a freeze")
             })?;
+            if contracts
+                && matches!(applied.act, Act::Plan { .. })
+                && let Some(gate) = closed_contract_gate(fleet, name, moment)
+            {
+                return Err(("P19", format!("{name} contracts despite the window of {}", gate.name)));
+            }
             let Some(active) = service.active() else { continue };
-            if passes_start(applied, active) && follows_canary(fleet, active) {
+            if passes_start(applied, active) && follows_canary(&self.record, fleet, active) {
                 self.starts(fleet, active, moment)?;
             }
             // A new host may have to migrate for the completed release.
@@ -59,33 +81,120 @@ impl Gates {
                 lock.map(|it| &it.release).filter(|it| !contracts && Some(*it) != service.last_completed());
             if migrated.is_some() && migrated == active.target.as_ref() {
                 self.starts(fleet, active, moment)?;
+                let is_frozen =
+                    self.record.freezes(active) && !self.record.goes_back(active) && !is_down(fleet, active);
+                require(!is_frozen, "P19", || format!("{name} migrates during a freeze"))?;
             }
             for change in applied.after.declaring(name).filter_map(|(_, here)| applied.new_change(here)) {
                 if change.purpose == Purpose::Rollout(active.id) {
+                    self.may_start(fleet, active, moment)?;
                     self.passes(fleet, active, None, moment)?;
+                    self.check_wave_grant(fleet, active, moment)?;
                 } else if change.purpose == Purpose::Converge && change.to.is_none() {
                     self.starts(fleet, active, moment)?;
+                    for member in together(fleet, active) {
+                        self.record.entry(&member.service, member.id).guards.clear();
+                    }
                 }
             }
         }
         Ok(())
     }
 
-    /// The first migration, stop or wave passes the start gates of all services of the push.
+    /// The first migration or stop passes the start gates of all services of the push.
     fn starts(&mut self, fleet: &Fleet, rollout: &Rollout, moment: Moment) -> Verdict {
+        self.may_start(fleet, rollout, moment)?;
+        self.mark_started(fleet, rollout);
+        Ok(())
+    }
+
+    fn mark_started(&mut self, fleet: &Fleet, rollout: &Rollout) {
+        if !self.record.of(rollout).has_started {
+            for member in together(fleet, rollout) {
+                self.record.entry(&member.service, member.id).has_started = true;
+            }
+        }
+    }
+
+    /// Until the rollout has started, each wave and grant needs the start gates of all services of the push.
+    fn may_start(&mut self, fleet: &Fleet, rollout: &Rollout, moment: Moment) -> Verdict {
         if self.record.of(rollout).has_started {
             return Ok(());
         }
         for member in together(fleet, rollout) {
-            let has_started =
-                std::mem::replace(&mut self.record.entry(&member.service, member.id).has_started, true);
-            let has_nothing_to_start = member.service != rollout.service
-                && member.phase == RolloutPhase::Rolling
-                && member.is_proven()
-                && member.parts.values().all(|it| it.state != PartState::Pending);
-            if !has_started && !has_nothing_to_start {
-                self.passes(fleet, member, Some(GatePoint::Start), moment)?;
+            if self.record.of(member).has_started {
+                continue;
             }
+            if let Err(violation) = self.passes(fleet, member, Some(GatePoint::Start), moment) {
+                let has_nothing_to_start = member.service != rollout.service && self.has_release(member);
+                if !self.coverage.excuses(Exception::NothingToStart, has_nothing_to_start) {
+                    return Err(violation);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the rollout changes no host, because each has really served its release already.
+    fn has_release(&self, rollout: &Rollout) -> bool {
+        let Some(target) = rollout.target.as_ref().filter(|_| !rollout.has_no_hosts()) else { return false };
+        rollout.parts.iter().filter(|(_, part)| part.state != PartState::Dropped).all(|(host, part)| {
+            part.state == PartState::Changed
+                && self.served.contains(&(rollout.service.clone(), host.clone(), target.id.clone()))
+        })
+    }
+
+    /// The gates that apply until the next host of the rollout begins.
+    fn awaited_gates<'a>(&self, fleet: &'a Fleet, rollout: &Rollout) -> Vec<&'a Gate> {
+        if self.record.goes_back(rollout) || is_down(fleet, rollout) {
+            return Vec::new();
+        }
+        let record = self.record.of(rollout);
+        let gates = fleet.services[&rollout.service].policy.gates.iter().filter(|gate| match gate.at {
+            GatePoint::Start => !record.has_started,
+            GatePoint::Wave => record.awaits_wave,
+            GatePoint::Done => false,
+        });
+        gates.filter(|gate| !record.overridden.contains(&gate.name)).collect()
+    }
+
+    fn check_wave_grant(&self, fleet: &Fleet, rollout: &Rollout, moment: Moment) -> Verdict {
+        let is_current =
+            together(fleet, rollout).all(|member| fleet.services[&member.service].changed <= moment.revision);
+        let is_held =
+            is_current && self.awaited_gates(fleet, rollout).iter().any(|gate| is_closed(gate, moment));
+        require(!is_held, "P19", || {
+            format!("a wave of {} gets its first slot in a closed window", rollout.id)
+        })
+    }
+
+    /// A host uses its grant. Approvals may have been revoked since it got the grant.
+    fn host_begins(&mut self, fleet: &Fleet, rollout: &Rollout) -> Verdict {
+        let record = self.record.of(rollout);
+        for gate in self.awaited_gates(fleet, rollout) {
+            require(gate.approvals as usize <= record.approvals(gate), "P19", || {
+                format!("a host begins {} despite missing approvals of {}", rollout.id, gate.name)
+            })?;
+        }
+        if !record.has_started {
+            self.guard(fleet, rollout);
+        }
+        self.mark_started(fleet, rollout);
+        self.record.entry(&rollout.service, rollout.id).awaits_wave = false;
+        Ok(())
+    }
+
+    /// An idle leader leaves no grant with which the first host could begin after the start window has closed.
+    pub(super) fn check_unused_grants(&self, fleet: &Fleet, moment: Moment) -> Verdict {
+        for rollout in fleet.services.values().filter_map(Service::active) {
+            let is_held = rollout.parts.keys().any(|host| has_unused_grant(fleet, rollout, host))
+                && self
+                    .awaited_gates(fleet, rollout)
+                    .iter()
+                    .any(|gate| gate.at == GatePoint::Start && is_closed(gate, moment));
+            require(!is_held, "P19", || {
+                format!("the first host of {} keeps its grant in a closed window", rollout.id)
+            })?;
         }
         Ok(())
     }
@@ -103,7 +212,7 @@ impl Gates {
             return Ok(());
         }
         let (goes_back, is_down) =
-            (goes_back(service, rollout), is_down(fleet, rollout) && point != Some(GatePoint::Done));
+            (self.record.goes_back(rollout), is_down(fleet, rollout) && point != Some(GatePoint::Done));
         match point {
             _ if goes_back => self.met("gated rollback"),
             _ if is_down => self.met("gated downtime"),
@@ -123,7 +232,10 @@ impl Gates {
                 point.map_or("a turn", GatePoint::word)
             )
         };
-        require(is_down || !self.record.freezes(rollout), "P19", || passed("the freeze"))?;
+        // During an outage, a freeze still holds a new push, unless that joins a running downtime.
+        let joins_downtime =
+            is_down && together(fleet, rollout).any(|member| self.record.of(member).has_started);
+        require(joins_downtime || !self.record.freezes(rollout), "P19", || passed("the freeze"))?;
         // A plan stays valid when only another service of its push has changed.
         let checks_sources = !is_down
             && together(fleet, rollout).all(|it| fleet.services[&it.service].changed <= moment.revision);
@@ -136,9 +248,8 @@ impl Gates {
                     passed(&format!("missing approvals of {}", gate.name))
                 })?;
             }
-            if let Some(window) = gate.window.as_ref().filter(|_| is_due && checks_sources) {
-                let is_open = matches!(window_at(window, moment.at), WindowReading::Open { .. });
-                require(is_open, "P19", || passed(&format!("the window of {}", gate.name)))?;
+            if is_due && checks_sources {
+                require(!is_closed(gate, moment), "P19", || passed(&format!("the window of {}", gate.name)))?;
             }
         }
         for alarm in
@@ -153,6 +264,14 @@ impl Gates {
     }
 }
 
+fn has_unused_grant(fleet: &Fleet, rollout: &Rollout, host: &HostId) -> bool {
+    let change =
+        fleet.hosts.get(host).and_then(|record| record.services.get(&rollout.service)?.change.as_ref());
+    change.is_some_and(|change| {
+        change.purpose == Purpose::Rollout(rollout.id) && change.phase == PhaseKind::Granted
+    })
+}
+
 /// Whether the entry lets the rollout pass its start gates without a wave.
 fn passes_start(applied: &Applied<'_>, rollout: &Rollout) -> bool {
     let Act::Plan { service, steps, .. } = applied.act else { return false };
@@ -162,23 +281,22 @@ fn passes_start(applied: &Applied<'_>, rollout: &Rollout) -> bool {
 }
 
 /// Whether an earlier push has left a canary. Only then may the start be passed without a wave.
-fn follows_canary(fleet: &Fleet, rollout: &Rollout) -> bool {
-    let service = &fleet.services[&rollout.service];
+fn follows_canary(record: &Record, fleet: &Fleet, rollout: &Rollout) -> bool {
     let mut releases = fleet
         .declaring(&rollout.service)
         .flat_map(|(_, here)| here.current.iter().chain(here.change.iter().flat_map(|it| &it.to)));
     rollout.parts.values().any(|it| it.state == PartState::Changed)
-        || releases.any(|it| !service.completed.contains(it))
+        || releases.any(|it| !record.is_approved(&rollout.service, it))
 }
 
 /// Whether a first wave, with the canaries of earlier pushes, puts more than `canary` hosts on releases that never completed.
-fn exceeds_canary(fleet: &Fleet, rollout: &Rollout, wave: &[HostId]) -> bool {
+fn exceeds_canary(record: &Record, fleet: &Fleet, rollout: &Rollout, wave: &[HostId]) -> bool {
     let service = &fleet.services[&rollout.service];
     let (mut earlier, mut added) = (0, 0);
     for (host, here) in
         fleet.declaring(&rollout.service).filter(|(_, it)| it.excluded.is_none() && it.parked.is_none())
     {
-        if here.current.as_ref().is_some_and(|it| !service.completed.contains(it)) {
+        if here.current.as_ref().is_some_and(|it| !record.is_approved(&rollout.service, it)) {
             earlier += 1;
         } else if wave.contains(host) && here.change.is_none() {
             added += 1;

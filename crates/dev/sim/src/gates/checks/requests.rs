@@ -2,7 +2,7 @@
 
 use model::{
     ReleaseId, RolloutId, ServiceName,
-    fleet::{Act, EventKind, Operator, Outcome, Refusal, Reply, Request, Rights, RolloutKind, Service},
+    fleet::{Act, Ban, EventKind, Operator, Outcome, Reply, Request, Revert, Rights, RolloutKind, Service},
     policy::FREEZE,
 };
 
@@ -16,25 +16,28 @@ fn person(by: &Operator) -> Option<String> {
 impl Gates {
     pub(super) fn check_request(&mut self, applied: &Applied<'_>) -> Verdict {
         let Applied { command, act, reply, .. } = applied;
-        if matches!(reply, Reply::Refused(Refusal::NotAllowed(_))) {
+        if matches!(reply, Reply::Refused(refusal) if refusal.is_denial()) {
             self.met("not allowed");
         }
-        if !matches!(act, Act::Freeze { .. } | Act::Thaw { .. } | Act::Ask { .. })
-            || matches!(reply, Reply::Refused(_))
+        if !matches!(
+            act,
+            Act::Freeze { .. } | Act::Thaw { .. } | Act::Ban { .. } | Act::LiftBan { .. } | Act::Ask { .. }
+        ) || matches!(reply, Reply::Refused(_))
             || !self.record.requests.insert((command.proposer.clone(), command.sequence))
         {
             return Ok(());
         }
         let Act::Ask { service: name, by, request } = act else {
-            self.record.is_frozen = matches!(act, Act::Freeze { .. });
-            if !self.record.is_frozen {
-                self.record.rollouts.values_mut().for_each(|it| it.overridden.retain(|name| name != FREEZE));
-            }
+            self.note_fleet_act(applied);
             return Ok(());
         };
         let (before, after) = (&applied.before.services[name], &applied.after.services[name]);
         if before.policy != after.policy {
-            after.active.into_iter().for_each(|id| self.record.entry(name, id).is_watched = false);
+            if let Some(id) = before.active {
+                self.met("gates change in a rollout");
+                let kept = || after.policy.alarms.iter().filter(|alarm| before.policy.alarms.contains(alarm));
+                self.record.entry(name, id).guards.retain(|guard| kept().any(|alarm| alarm.name == *guard));
+            }
             require(!before.policy.is_gated() || by.rights == Rights::ALL, "P19", || {
                 format!("the gates of {name} are replaced with {:?}", by.rights)
             })?;
@@ -50,6 +53,8 @@ impl Gates {
                 self.met("overridden");
                 self.record.entry(name, *rollout).overridden.insert(gate.clone());
             }
+            Request::Revert(revert) => self.check_revert(applied, name, revert, by)?,
+            Request::Push { .. } | Request::Follow(_) => self.note_push(applied, name, by),
             Request::Quarantine { release } => is_quarantined(release)?,
             Request::RollbackAndQuarantine if let Some(release) = pushed_release(before) => {
                 is_quarantined(release)?;
@@ -62,6 +67,95 @@ impl Gates {
         Ok(())
     }
 
+    fn note_fleet_act(&mut self, applied: &Applied<'_>) {
+        match applied.act {
+            Act::Freeze { .. } => self.record.is_frozen = true,
+            Act::Thaw { .. } => {
+                self.record.is_frozen = false;
+                self.record.rollouts.values_mut().for_each(|it| it.overridden.retain(|name| name != FREEZE));
+            }
+            Act::Ban { ban: Ban::Person(person), .. } => {
+                self.record.banned.insert(person.clone());
+                let gates =
+                    self.record.rollouts.values_mut().flat_map(|record| record.approvers.values_mut());
+                if 0 < gates.filter_map(|approvers| approvers.remove(&Some(person.clone()))).count() {
+                    self.met("approver banned");
+                }
+            }
+            Act::LiftBan { ban: Ban::Person(person), .. } => {
+                self.record.banned.retain(|other| other != person)
+            }
+            _ => (),
+        }
+    }
+
+    /// Joining a push counts as pushing.
+    fn note_push(&mut self, applied: &Applied<'_>, name: &ServiceName, by: &Operator) {
+        let rollouts = &applied.after.services[name].rollouts;
+        match applied.reply {
+            Reply::Accepted(id) if rollouts[id].kind == RolloutKind::Rollback => {
+                self.met("rollback as a push")
+            }
+            Reply::Joined(id) if rollouts[id].outcome().is_none() => {
+                for service in rollouts[id].joint.iter().chain([name]) {
+                    let record = self.record.entry(service, *id);
+                    record.pushers.extend(person(by));
+                    for approvers in record.approvers.values_mut() {
+                        approvers.entry(person(by)).and_modify(|is_independent| *is_independent = false);
+                    }
+                }
+            }
+            _ => (),
+        }
+    }
+
+    fn check_revert(
+        &mut self,
+        applied: &Applied<'_>,
+        first: &ServiceName,
+        revert: &Revert,
+        by: &Operator,
+    ) -> Verdict {
+        self.met(match revert {
+            Revert { quarantine: true, .. } => "rollback with quarantine",
+            Revert { from: Some(_), .. } => "rollback from",
+            Revert { to: Some(_), .. } => "rollback to",
+            _ => "plain rollback",
+        });
+        require(!revert.quarantine || by.rights.is_operator, "P6", || {
+            "a deployer quarantines a release".into()
+        })?;
+        for name in revert.also.iter().chain([first]) {
+            let (before, after) = (&applied.before.services[name], &applied.after.services[name]);
+            if before.rollouts.values().next_back().is_some_and(|last| !last.has_canary()) {
+                self.met("repeated rollback");
+            }
+            let rollout = match applied.reply {
+                Reply::Accepted(id) | Reply::Joined(id) => after.rollouts.get(id),
+                _ => None,
+            };
+            if revert.to.is_some() && rollout.is_some_and(|rollout| rollout.has_canary()) {
+                self.note_push(applied, name, by);
+            }
+            let current = before.last_completed().map(|release| &release.id);
+            let deployed = before
+                .active()
+                .filter(|active| !active.has_changed_no_host())
+                .and_then(|active| active.target.as_ref());
+            let bad = revert.from.as_ref().or(deployed.map(|release| &release.id)).or(current);
+            match (bad.filter(|_| revert.quarantine), rollout) {
+                (Some(bad), Some(rollout)) if Some(bad) == current => {
+                    self.record.entry(name, rollout.id).quarantines = Some(bad.clone())
+                }
+                (Some(bad), _) => require(after.quarantine.contains_key(bad), "P6", || {
+                    format!("{revert:?} leaves {bad} usable")
+                })?,
+                (None, _) => (),
+            }
+        }
+        Ok(())
+    }
+
     /// An approval counts for the gates that the history shows to its approver.
     fn note_approvals(&mut self, applied: &Applied<'_>, name: &ServiceName, id: RolloutId, by: &Operator) {
         let rollouts = &applied.after.services[name].rollouts;
@@ -69,7 +163,14 @@ impl Gates {
         let mut pushes = rollouts.values().filter(|it| {
             it.id == id || [it.kind, own.kind] == [RolloutKind::Push; 2] && it.target == own.target
         });
-        let is_independent = by.caller.is_some() && pushes.all(|it| person(&it.by) != person(by));
+        if person(by).is_some_and(|person| self.record.banned.contains(&person)) {
+            return;
+        }
+        let is_independent = person(by).is_some_and(|approver| {
+            pushes.all(|push| {
+                person(&push.by) != person(by) && !self.record.of(push).pushers.contains(&approver)
+            })
+        });
         for event in new_events(applied.after) {
             if let EventKind::Asked { what, .. } = &event.kind
                 && let Some(gate) = what.strip_prefix("approve gate ")
@@ -91,6 +192,16 @@ impl Gates {
             if matches!(&event.kind, EventKind::Quarantined { reason, .. } if is_manual(reason)) {
                 self.met("quarantined by a person");
             }
+            if let (EventKind::RolloutEnded { outcome: Outcome::Superseded { by } }, Some(name), Some(id)) =
+                (&event.kind, &event.service, event.rollout)
+                && let Some(bad) = self.record.entry(name, id).quarantines.take()
+                && applied.after.services[name].rollouts[by]
+                    .target
+                    .as_ref()
+                    .is_some_and(|target| target.id != bad)
+            {
+                self.record.entry(name, *by).quarantines = Some(bad);
+            }
             let (EventKind::RolloutEnded { outcome: Outcome::Completed }, Some(name), Some(id)) =
                 (&event.kind, &event.service, event.rollout)
             else {
@@ -98,7 +209,11 @@ impl Gates {
             };
             let before = &applied.before.services[name].quarantine;
             let added = applied.after.services[name].quarantine.keys().find(|it| !before.contains_key(*it));
-            let wanted = self.record.entry(name, id).quarantines.as_ref();
+            let current = applied.after.services[name].last_completed().map(|release| &release.id);
+            let queued = applied.before.services[name].next.and_then(|next| {
+                self.record.entry(name, next).quarantines.take_if(|bad| Some(&*bad) != current)
+            });
+            let wanted = self.record.entry(name, id).quarantines.as_ref().or(queued.as_ref());
             require(added == wanted, "P6", || format!("{id} quarantines {added:?} instead of {wanted:?}"))?;
         }
         Ok(())

@@ -24,7 +24,7 @@ pub(super) struct History {
     /// The grants under which each system has killed a host, since the last `resume`.
     losses: Vec<(RolloutId, SystemNo, Fence)>,
     /// A trial has left a flawed system on a host, so services can fail outside of trials.
-    has_flawed_host: bool,
+    pub(super) has_flawed_host: bool,
 }
 
 /// The history of the last trial on a host, for the checks.

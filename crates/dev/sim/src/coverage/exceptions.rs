@@ -1,0 +1,49 @@
+//! The exceptions to the invariants. Counting them shows when one starts to excuse more than it should.
+
+use super::{Coverage, Group, words};
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Exception {
+    Stop,
+    StartTogether,
+    Included,
+    StaleBalancer,
+    StuckHostStopped,
+    EarlierStart,
+    StoppedCanary,
+    Alarm,
+    Partner,
+    BrokenSlot,
+    NothingToStart,
+    SystemFirst,
+    DeferredUndo,
+    LockedOut,
+}
+
+words! {
+    pub(crate) fn exception_word(Exception), EXCEPTIONS:
+    Exception::Stop => "P1: stop or downtime",
+    Exception::StartTogether => "P1: start after a downtime",
+    Exception::Included => "P1: included during a change",
+    Exception::StaleBalancer => "batches: stale balancer",
+    Exception::StuckHostStopped => "P5: stuck host is stopped",
+    Exception::EarlierStart => "P6: start before the change",
+    Exception::StoppedCanary => "P7: stopped host as canary",
+    Exception::Alarm => "P12: undone by an alarm",
+    Exception::Partner => "P12: undone with a partner",
+    Exception::BrokenSlot => "P13: gap after a broken slot",
+    Exception::NothingToStart => "P19: partner has the release",
+    Exception::SystemFirst => "P19: new host awaits its system",
+    Exception::DeferredUndo => "joint: deferred undo",
+    Exception::LockedOut => "settling: cannot run twice",
+}
+
+impl Coverage {
+    /// Counts the exception if its cause is present, and returns whether it is.
+    pub(crate) fn excuses(&mut self, exception: Exception, has_cause: bool) -> bool {
+        if has_cause {
+            self.met(Group::Exception, exception_word(&exception));
+        }
+        has_cause
+    }
+}

@@ -1,0 +1,108 @@
+//! P19: going forward is never a rollback. The record of what was rolled back is built from the log's events.
+
+use std::collections::BTreeSet;
+
+use model::{
+    Release, ReleaseId, ServiceName,
+    fleet::{EventKind, Outcome, Rollout, RolloutKind},
+};
+
+use super::{Applied, Gates, Record, Verdict, new_events, require};
+
+#[derive(Default)]
+pub(super) struct Lineage {
+    /// Ordered by their last completion.
+    completed: Vec<ReleaseId>,
+    /// The releases that the service has gone back from, and that have not completed since.
+    left: BTreeSet<ReleaseId>,
+    /// Those of them that a requested rollback has left.
+    rejected: BTreeSet<ReleaseId>,
+}
+
+impl Lineage {
+    fn complete(&mut self, target: &ReleaseId, is_rollback: bool) {
+        let was_left = self.left.remove(target);
+        let is_forward = self.rejected.remove(target) || (was_left && !is_rollback);
+        let newer = self.completed.iter().skip_while(|release| *release != target).skip(1);
+        if !is_forward {
+            self.left.extend(newer.clone().cloned());
+            self.rejected.extend(newer.filter(|_| is_rollback).cloned());
+        }
+        self.completed.retain(|release| release != target);
+        self.completed.push(target.clone());
+    }
+
+    fn undo(&mut self, push: &Rollout, rollback: &Rollout) {
+        if push.kind == RolloutKind::Push && 0 < push.waves && push.target != rollback.target {
+            let release = push.target.as_ref().map(|target| target.id.clone());
+            self.left.extend(release.filter(|release| self.completed.last() != Some(release)));
+        }
+    }
+}
+
+impl Record {
+    pub(super) fn was_left(&self, service: &ServiceName, release: &Release) -> bool {
+        self.lineages.get(service).is_some_and(|lineage| lineage.left.contains(&release.id))
+    }
+
+    /// Whether the release is the current one, or an earlier good one.
+    pub(super) fn is_approved(&self, service: &ServiceName, release: &Release) -> bool {
+        self.lineages.get(service).is_some_and(|Lineage { completed, left, .. }| {
+            completed.last() == Some(&release.id)
+                || (completed.contains(&release.id) && !left.contains(&release.id))
+        })
+    }
+
+    /// Whether the rollout is a rollback, or a push of an earlier good release.
+    pub(super) fn goes_back(&self, rollout: &Rollout) -> bool {
+        let is_good =
+            |target| self.is_approved(&rollout.service, target) && !self.was_left(&rollout.service, target);
+        match rollout.kind {
+            RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => true,
+            RolloutKind::Restart => false,
+            RolloutKind::Push => !rollout.downtime.requested && rollout.target.as_ref().is_some_and(is_good),
+        }
+    }
+}
+
+impl Gates {
+    pub(super) fn follow_lineage(&mut self, applied: &Applied<'_>) -> Verdict {
+        for event in new_events(applied.after) {
+            let Some((name, id)) = event.service.as_ref().zip(event.rollout) else { continue };
+            let rollouts = &applied.after.services[name].rollouts;
+            let Some(rollout) = rollouts.get(&id) else { continue };
+            let Some(Release { id: target, .. }) = &rollout.target else { continue };
+            let lineage = self.record.lineages.entry(name.clone()).or_default();
+            match (&event.kind, rollout.kind) {
+                (EventKind::RolloutBegan { .. }, RolloutKind::Rollback) => {
+                    let is_behind = lineage.completed.contains(target) && !lineage.rejected.contains(target);
+                    require(is_behind, "P19", || {
+                        format!("the rollback {id} of {name} goes forward to {target}")
+                    })?;
+                    let current = lineage.completed.last().filter(|current| *current != target);
+                    lineage.left.extend(current.cloned());
+                    lineage.rejected.extend(current.cloned());
+                    if name.is_system() {
+                        self.met_rare("system rollback");
+                    } else if !rollout.joint.is_empty() {
+                        self.met_rare("joint rollback");
+                    }
+                }
+                (EventKind::RolloutBegan { .. }, RolloutKind::RollbackOf { rollout: push, .. }) => {
+                    lineage.undo(&rollouts[&push], rollout)
+                }
+                (EventKind::RolloutEnded { outcome: Outcome::Superseded { by } }, _)
+                    if !rollouts[by].has_canary() =>
+                {
+                    lineage.undo(rollout, &rollouts[by])
+                }
+                (
+                    EventKind::RolloutEnded { outcome: Outcome::Completed },
+                    RolloutKind::Push | RolloutKind::Rollback,
+                ) => lineage.complete(target, rollout.kind == RolloutKind::Rollback),
+                _ => (),
+            }
+        }
+        Ok(())
+    }
+}

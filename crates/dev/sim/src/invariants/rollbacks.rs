@@ -1,0 +1,74 @@
+//! A rollback that makes progress is neither displaced nor aborted. A command does all or nothing, and overwrites no rollout.
+
+use std::collections::BTreeSet;
+
+use model::fleet::{EventKind, Fleet, MigrationState, Outcome, Reply, Rollout, RolloutKind, RolloutPhase};
+
+use super::{Applied, Verdict};
+
+pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
+    let Applied { before, after, act, reply, .. } = applied;
+    if matches!(reply, Reply::Refused(_))
+        && !applied.follows_deferred_undo()
+        && (&before.services, &before.hosts, &before.freeze) != (&after.services, &after.hosts, &after.freeze)
+    {
+        return Err(("P12", format!("a refused command changes the fleet: {act:?}")));
+    }
+    let mut begun = BTreeSet::new();
+    for event in after.events.iter().rev().take_while(|event| event.revision == after.revision) {
+        let Some((name, id)) = event.service.as_ref().zip(event.rollout) else { continue };
+        if matches!(event.kind, EventKind::RolloutBegan { .. }) && !begun.insert(name) {
+            return Err(("P11", format!("two rollouts of {name} begin as {id}")));
+        }
+        let rollback = |id| before.services[name].rollouts.get(&id).filter(|old| !old.has_canary());
+        let is_wrong = match &event.kind {
+            EventKind::RolloutBegan { why: RolloutKind::RollbackOf { rollout, aborted: true }, .. } => {
+                rollback(*rollout).is_some()
+            }
+            EventKind::RolloutEnded { outcome: Outcome::Aborted } => {
+                rollback(id).is_some_and(|old| old.paused.is_none() && !has_trouble(before, old))
+            }
+            EventKind::RolloutEnded { outcome: Outcome::Superseded { by } } => {
+                let rollouts = &after.services[name].rollouts;
+                // One plan can halt a rollback and replace it.
+                let halts =
+                    after.events.iter().rev().take_while(|other| other.revision == after.revision).any(
+                        |other| {
+                            other.rollout == Some(id)
+                                && matches!(
+                                    other.kind,
+                                    EventKind::RolloutMoved { phase: RolloutPhase::Halted { .. } }
+                                )
+                        },
+                    );
+                rollouts[by].has_canary()
+                    && !halts
+                    && rollback(id).is_some_and(|old| !has_trouble(before, old))
+            }
+            _ => false,
+        };
+        if is_wrong {
+            return Err(("P19", format!("a rollback of {name} is cut short: {id} {:?}", event.kind)));
+        }
+    }
+    Ok(())
+}
+
+/// Whether the rollback has halted in one of its services, or a host cannot take its release.
+fn has_trouble(fleet: &Fleet, rollback: &Rollout) -> bool {
+    rollback.joint.iter().chain([&rollback.service]).any(|name| {
+        let service = &fleet.services[name];
+        let Some((member, target)) = service.rollouts.get(&rollback.id).zip(rollback.target.as_ref()) else {
+            return false;
+        };
+        member.is_halted()
+            || !service.allows(target)
+            || fleet.declaring(name).any(|(host, here)| {
+                here.stage_trouble.contains_key(&target.id)
+                    || matches!(
+                        service.migration(target, host),
+                        MigrationState::Failed { .. } | MigrationState::Unknown { .. }
+                    )
+            })
+    })
+}
