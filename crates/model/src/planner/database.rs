@@ -159,10 +159,12 @@ impl ServicePlanner<'_> {
 
     fn grant_contract(&mut self, release: &Release) {
         let is_taken = self.steps.iter().any(|step| matches!(step, Step::GrantMigration { .. }));
-        if is_taken
-            || self.is_contract_held()
-            || !self.is_unblocked(None, self.view.check_task(Task::Contract, release))
-        {
+        if is_taken {
+            return;
+        }
+        // Report other obstacles too, so that an operator can remove them before the window opens.
+        let is_held = self.is_contract_held();
+        if !self.is_unblocked(None, self.view.check_task(Task::Contract, release)) {
             return;
         }
         let included = self.fleet.declaring(self.name).filter(|(_, here)| here.excluded.is_none());
@@ -179,10 +181,10 @@ impl ServicePlanner<'_> {
         if !self.is_unblocked(None, self.check_backs_up(host, release)) || !self.may_leave(host, here) {
             return;
         }
-        if self.is_staged(host, release) {
-            self.steps.push(Step::GrantContract { host: host.clone() });
-        } else {
+        if !self.is_staged(host, release) {
             self.hold(None, self.why_not_staged(host, release));
+        } else if !is_held {
+            self.steps.push(Step::GrantContract { host: host.clone() });
         }
     }
 }

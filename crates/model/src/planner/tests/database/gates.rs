@@ -201,3 +201,13 @@ fn an_earlier_release_replaces_a_push_that_is_frozen_after_its_backup() {
     assert_eq!(rig.ask(WEB, push(plain("a"))), "");
     assert_eq!(rig.service(WEB).active, None);
 }
+
+#[test]
+fn a_held_contract_also_reports_its_other_obstacles() {
+    let mut rig = Rig::partners();
+    rig.ask(WEB, push(contracting("m1")));
+    rig.play.apply(Act::Freeze { by: person("olga") });
+    rig.ask(WEB, Request::Contract);
+    rig.assert_held("frozen");
+    rig.assert_held("old_release_runs");
+}
