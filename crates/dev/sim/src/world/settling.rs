@@ -41,7 +41,9 @@ impl World {
             self.tend_database();
         }
         self.tend_gates();
-        self.later(ROUND, Happening::Tidy);
+        // Some holds show only while a window is open, so the rounds must not keep step with its period.
+        let drift = if self.gates.is_some() { 1100 } else { 0 };
+        self.later(ROUND + drift, Happening::Tidy);
     }
 
     /// Who is no more is removed: the cloud says so of those that it knows, as often as it is asked, and the operator of the others.

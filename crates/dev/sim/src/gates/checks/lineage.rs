@@ -89,12 +89,12 @@ impl Gates {
                     }
                 }
                 (EventKind::RolloutBegan { .. }, RolloutKind::RollbackOf { rollout: push, .. }) => {
-                    lineage.undo(&rollouts[&push], rollout)
+                    lineage.undo(&rollouts[&push], rollout);
                 }
                 (EventKind::RolloutEnded { outcome: Outcome::Superseded { by } }, _)
                     if !rollouts[by].has_canary() =>
                 {
-                    lineage.undo(rollout, &rollouts[by])
+                    lineage.undo(rollout, &rollouts[by]);
                 }
                 (
                     EventKind::RolloutEnded { outcome: Outcome::Completed },

@@ -45,7 +45,7 @@ impl Gates {
                     self.host_begins(fleet, rollout)?;
                 }
                 EventKind::RolloutEnded { outcome: Outcome::Superseded { by } } => {
-                    self.pass_on_guards(applied, rollout, *by)
+                    self.pass_on_guards(applied, rollout, *by);
                 }
                 EventKind::RolloutEnded { outcome: Outcome::Completed } => {
                     self.passes(fleet, rollout, Some(GatePoint::Done), moment)?;

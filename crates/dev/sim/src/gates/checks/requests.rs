@@ -83,7 +83,7 @@ impl Gates {
                 }
             }
             Act::LiftBan { ban: Ban::Person(person), .. } => {
-                self.record.banned.retain(|other| other != person)
+                self.record.banned.retain(|other| other != person);
             }
             _ => (),
         }
@@ -94,7 +94,7 @@ impl Gates {
         let rollouts = &applied.after.services[name].rollouts;
         match applied.reply {
             Reply::Accepted(id) if rollouts[id].kind == RolloutKind::Rollback => {
-                self.met("rollback as a push")
+                self.met("rollback as a push");
             }
             Reply::Joined(id) if rollouts[id].outcome().is_none() => {
                 for service in rollouts[id].joint.iter().chain([name]) {
@@ -145,7 +145,7 @@ impl Gates {
             let bad = revert.from.as_ref().or(deployed.map(|release| &release.id)).or(current);
             match (bad.filter(|_| revert.quarantine), rollout) {
                 (Some(bad), Some(rollout)) if Some(bad) == current => {
-                    self.record.entry(name, rollout.id).quarantines = Some(bad.clone())
+                    self.record.entry(name, rollout.id).quarantines = Some(bad.clone());
                 }
                 (Some(bad), _) => require(after.quarantine.contains_key(bad), "P6", || {
                     format!("{revert:?} leaves {bad} usable")
