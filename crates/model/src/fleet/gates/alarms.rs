@@ -73,6 +73,15 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// Arms the alarms when the first host begins. Its grant did not wait for a comparison of hosts, so none is recorded.
+    pub(super) fn arm_without_comparison(&mut self, id: RolloutId) {
+        let Ok(compared) = self.rollout(id).map(|rollout| rollout.gating.compared.clone()) else { return };
+        self.arm_alarms(id);
+        if let Ok(rollout) = self.rollout_mut(id) {
+            rollout.gating.compared = compared;
+        }
+    }
+
     /// Disarms the alarms whose source differs in the `new` policy, because the new source may already have been firing.
     pub(in crate::fleet) fn disarm_changed(&mut self, new: &Policy) {
         let source = |policy: &Policy, name: &str| {

@@ -197,7 +197,8 @@ impl ServiceContext<'_> {
         }
         let view = self.view();
         let mut due = view.conditions(rollout, view.progress(rollout).next).unapproved;
-        if due.is_empty() && rollout.phase == RolloutPhase::Rolling && rollout.wave_soaked {
+        let is_before_wave = rollout.wave_soaked || rollout.gating.awaits_wave;
+        if due.is_empty() && rollout.phase == RolloutPhase::Rolling && is_before_wave {
             // Wave gates also apply to a first wave that extends an earlier push's canary.
             due = view.conditions(rollout, Advance::Wave).unapproved;
         }

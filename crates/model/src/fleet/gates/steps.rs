@@ -57,8 +57,8 @@ impl ServiceContext<'_> {
                 |it: &&mut Rollout| it.has_changed_no_host() && it.phase != RolloutPhase::Staging;
             if let Some(rollout) = context.rollout_mut(id).ok().filter(is_starting) {
                 rollout.gating.started = true;
-                if std::mem::take(&mut rollout.gating.awaits_start) && !rollout.is_proven() {
-                    context.arm_alarms(id);
+                if std::mem::take(&mut rollout.gating.awaits_start) {
+                    context.arm_without_comparison(id);
                 }
             }
         });
