@@ -85,9 +85,9 @@ pub(crate) const NAMES: Names = &[
     (Group::Gate, &["approved", "overridden", "not allowed", "quarantined by a person"]),
     (Group::Gate, &["alarm halts", "alarm rolls back", "new host at a gate"]),
     (Group::Gate, &["plain rollback", "rollback to", "rollback from", "rollback with quarantine"]),
-    (Group::Gate, &["repeated rollback", "rollback as a push", "rolled-back release at a gate"]),
+    (Group::Gate, &["repeated rollback", "rollback as a push"]),
     (Group::Gate, &["approver banned", "gates change in a rollout"]),
     (Group::Rare, &["joint rollback", "system rollback", "contract waits for a window"]),
-    (Group::Rare, &["alarm during a pause", "inherited alarm"]),
+    (Group::Rare, &["alarm during a pause", "inherited alarm", "rolled-back release at a gate"]),
     (Group::Exception, EXCEPTIONS),
 ];

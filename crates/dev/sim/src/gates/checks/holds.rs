@@ -42,7 +42,7 @@ impl Gates {
                 .and_then(|rollout| rollout.target.as_ref())
                 .is_some_and(|target| self.record.was_left(&hold.service, target))
             {
-                self.met("rolled-back release at a gate");
+                self.met_rare("rolled-back release at a gate");
             }
             require(is_true, "P19", || format!("{} has a false hold: {wait}", hold.service))?;
             if self.record.tried.insert((hold.clone(), rollout.map_or(0, |it| it.waves))) {
