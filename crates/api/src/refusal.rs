@@ -186,7 +186,7 @@ fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
     let with_target = format!("`deployinator rollback {of} --to RELEASE`");
     Some(match rejection {
         Rejection::RollingBack { rollout } => format!(
-            "wait for it: `deployinator watch {rollout} --service {of}`. If it has halted, push a fix, or choose another target: {with_target}"
+            "wait for it: `deployinator watch {rollout} --service {of}`. If it is paused: `deployinator resume --service {of}`. If it has halted, push a fix, or choose another target: {with_target}"
         ),
         Rejection::AllRolledBack { .. } => format!("name a target: {with_target}"),
         Rejection::ReleaseQueued { .. } => format!("replace it: {with_target}"),
@@ -253,7 +253,7 @@ fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
         Refusal::NothingBefore => "push the release that you want".into(),
         Refusal::Busy { rollout, .. } => {
             format!(
-                "wait for it: `deployinator watch {rollout} --service {of}`; or abort it: \
+                "wait for it: `deployinator watch {rollout} --service {of}`; or, unless it is migrating with downtime, abort it: \
                  `deployinator abort {of}`"
             )
         }

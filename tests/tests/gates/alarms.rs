@@ -89,7 +89,7 @@ async fn a_url_holds_the_start_until_it_is_allowed_and_answers_2xx() -> Result<(
     }
     server.respond("503", "").await;
     stage.wait_at(0, "the alarm fires", |it| tests::hold(it, "alarm_firing").is_some()).await?;
-    says(&stage, "status", &format!("last value 503; reads {url}/web/ok")).await?;
+    says(&stage, "status", &format!("last value 503; source: {url}/web/ok")).await?;
 
     daemon(&stage, 0).replace("/web']", "/other']")?;
     stage.fleet.signal(0, Signal::HUP)?;

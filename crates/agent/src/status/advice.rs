@@ -12,6 +12,20 @@ const DEADLINE_MARKER: &str = "deadline of ";
 pub(super) fn next(rollout: &Rollout, outcome: &Outcome, quarantined: Option<&str>) -> String {
     let service = &rollout.service;
     match (outcome, quarantined) {
+        (Outcome::Failed | Outcome::RolledBack, _)
+            if rollout.goes_back()
+                && let Some(bad) = &rollout.before =>
+        {
+            let (state, option) = if rollout.quarantines.is_some() {
+                (", which is not quarantined", " --quarantine --reason WHY")
+            } else {
+                ("", "")
+            };
+            format!(
+                "the rollback failed, and {service} is still on {}{state}. Push a fix, or choose another target: `deployinator rollback {service} --to RELEASE{option}`",
+                bad.id
+            )
+        }
         (Outcome::Completed | Outcome::Aborted, _) => String::new(),
         (Outcome::Superseded { by }, _) => {
             format!("`deployinator watch {by} --service {service}` follows the rollout that superseded it")

@@ -100,7 +100,9 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
             if rollout.is_halted() || rollout.paused.is_some() {
                 text += &format!(", but is paused or halted; see why: `deployinator status {service}`");
             }
-            if let Some(next) = input.service.next().filter(|next| next.id != rollout.id) {
+            if let Some(next) = input.service.next().filter(|next| {
+                next.id != rollout.id && next.target.as_ref().map(|to| &to.id) != from.as_ref()
+            }) {
                 text += &format!("; then {} moves it to {}", next.id, name(next.target.as_ref()));
                 if rollout.target.is_some() {
                     text += &format!("; to prevent that: `deployinator rollback {service} --to {to}`");
@@ -127,7 +129,11 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
             return None;
         }
         RevertAction::RollBack(to) => {
-            let from = from.as_ref().map(|from| format!(" from {from}")).unwrap_or_default();
+            let from = from
+                .as_ref()
+                .filter(|from| input.service.active.is_none() || input.running.contains(from))
+                .map(|from| format!(" from {from}"))
+                .unwrap_or_default();
             format!("{service} rolls back{from} to {}", to.id)
         }
         RevertAction::Deploy(to) => {
@@ -187,6 +193,11 @@ fn crossed(service: &Service, target: &Release) -> Vec<v1::CrossedMigration> {
         firsts.into_iter().skip(pushed.map_or(0, |at| at + 1)).filter(|(release, _)| release.id != target.id);
     later
         .filter_map(|(release, rollout)| {
+            // An earlier push of the release may have been dropped before its migration.
+            let mut attempts =
+                service.rollouts.values().map(AsRef::as_ref).filter(|other| other.target == rollout.target);
+            let rollout =
+                attempts.find(|attempt| attempt.gating.started || 0 < attempt.waves).unwrap_or(rollout);
             let mut states = service.migrations.get(&release.id)?.states().map(|(_, state)| state);
             let state =
                 states.find(|state| !matches!(state, MigrationState::Never | MigrationState::NotNeeded))?;

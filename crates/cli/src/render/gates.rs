@@ -51,7 +51,7 @@ pub(super) fn lines(service: &ServiceStatus, paint: Paint) -> Vec<String> {
         lines.extend(gates.map(|gate| format!("{prefix}{}", painted(gate, paint))));
         for alarm in &rollout.gates {
             if let (Some(reading), Some(query)) = (alarm.reading(), &alarm.query) {
-                lines.push(paint.faint(&format!("{prefix}alarm {}: {reading}; reads {query}", alarm.name)));
+                lines.push(paint.faint(&format!("{prefix}alarm {}: {reading}; source: {query}", alarm.name)));
             }
         }
         lines.extend(rollout.warnings.iter().map(|warning| format!("{prefix}{}", paint.busy(warning))));

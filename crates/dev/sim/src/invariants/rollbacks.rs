@@ -61,7 +61,10 @@ fn has_trouble(fleet: &Fleet, rollback: &Rollout) -> bool {
         let Some((member, target)) = service.rollouts.get(&rollback.id).zip(rollback.target.as_ref()) else {
             return false;
         };
+        let mut contracts =
+            service.database.partners.iter().chain([name]).flat_map(|name| &fleet.services[name].contract);
         member.is_halted()
+            || contracts.any(|contract| contract.release.generation() < target.generation())
             || !service.allows(target)
             || fleet.declaring(name).any(|(host, here)| {
                 here.stage_trouble.contains_key(&target.id)

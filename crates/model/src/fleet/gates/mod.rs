@@ -198,7 +198,7 @@ impl<'a> View<'a> {
     }
 
     /// Whether a downtime keeps hosts stopped until this rollout proceeds.
-    fn has_outage(&self, rollout: &Rollout) -> bool {
+    pub(in crate::fleet) fn has_outage(&self, rollout: &Rollout) -> bool {
         self.companions(rollout).into_iter().chain([rollout]).any(|it| {
             let is_stopped = |(host, here): (&HostId, &HostService)| {
                 (here.current.is_none() || here.change.as_ref().is_some_and(Change::is_stop))

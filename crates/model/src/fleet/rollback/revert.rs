@@ -77,6 +77,10 @@ impl ServiceContext<'_> {
                 let id = rollout.id;
                 for (name, from) in names.iter().filter_map(|name| Some((name, request.from.clone()?))) {
                     self.switch_to(name, |context| {
+                        // A queued retry would bring the release back as soon as the rollout ends.
+                        if context.rollout_with(&from).is_some() {
+                            context.abort_queued();
+                        }
                         context.service.record_retreat(from, Retreat { rollout: id, is_rejected: true });
                         context.touch();
                     })?;

@@ -82,6 +82,7 @@ impl View<'_> {
             Revert if progress.is_down_for_migration || (active.is_undo() && !is_stalled && !is_paused) => {
                 Queue
             }
+            Revert if self.is_restarting_partners(active) => Queue,
             Revert => Now,
 
             Queued | QueuedRollback if is_stalled && is_retry && !active.is_halted() => Queue,
@@ -136,6 +137,23 @@ impl View<'_> {
         }
     }
 
+    /// Whether a joint push is starting the hosts that it stopped. Ending it now could leave the other services down.
+    fn is_restarting_partners(&self, push: &Rollout) -> bool {
+        let is_running =
+            |member: &Rollout| member.gating.started && member.paused.is_none() && !member.is_halted();
+        let is_stranded = |member: &Rollout| {
+            member.service != push.service
+                && !self.service_of(member).may_undo(member)
+                && self
+                    .included(&member.service)
+                    .any(|(host, here)| member.has_host(host) && here.current.is_none())
+        };
+        !push.goes_back()
+            && self.has_outage(push)
+            && self.whole_push(push).all(is_running)
+            && self.joint_members(push).any(is_stranded)
+    }
+
     /// Whether this rollback has halted, or cannot change a host because of its target. Lack of capacity does not
     /// count, because a fix would have to wait too.
     fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
@@ -148,6 +166,7 @@ impl View<'_> {
             let blocked: Vec<bool> = pending
                 .map(|(host, here)| {
                     !service.allows(target)
+                        || self.check_contracted(target).is_err()
                         || here.stage_trouble.contains_key(&target.id)
                         || matches!(
                             service.migration(target, host),

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use model::{
     Release, ReleaseId, ServiceName,
-    fleet::{EventKind, Outcome, Rollout, RolloutKind},
+    fleet::{Act, EventKind, Outcome, Reply, Request, Revert, Rollout, RolloutKind},
 };
 
 use super::{Applied, Gates, Record, Verdict, new_events, require};
@@ -33,9 +33,13 @@ impl Lineage {
     }
 
     fn undo(&mut self, push: &Rollout, rollback: &Rollout) {
-        if push.kind == RolloutKind::Push && 0 < push.waves && push.target != rollback.target {
+        if push.kind == RolloutKind::Push && !push.has_changed_no_host() && push.target != rollback.target {
             let release = push.target.as_ref().map(|target| target.id.clone());
-            self.left.extend(release.filter(|release| self.completed.last() != Some(release)));
+            if let Some(release) = release.filter(|release| self.completed.last() != Some(release))
+                && !self.left.insert(release.clone())
+            {
+                self.rejected.insert(release);
+            }
         }
     }
 }
@@ -66,7 +70,38 @@ impl Record {
 }
 
 impl Gates {
+    /// A rollback that names only the bad release rejects it, even if it joins an open rollout.
+    fn follow_joined_rollback(&mut self, applied: &Applied<'_>) {
+        let (
+            Act::Ask {
+                service,
+                request: Request::Revert(Revert { also, from: Some(from), to: None, .. }),
+                ..
+            },
+            Reply::Joined(id),
+        ) = (applied.act, applied.reply)
+        else {
+            return;
+        };
+        for name in also
+            .iter()
+            .chain([service])
+            .filter(|name| applied.after.services[*name].changed == applied.after.revision)
+        {
+            if applied.after.services[name]
+                .rollouts
+                .get(id)
+                .is_some_and(|rollout| rollout.outcome().is_none())
+            {
+                let lineage = self.record.lineages.entry(name.clone()).or_default();
+                lineage.left.insert(from.clone());
+                lineage.rejected.insert(from.clone());
+            }
+        }
+    }
+
     pub(super) fn follow_lineage(&mut self, applied: &Applied<'_>) -> Verdict {
+        self.follow_joined_rollback(applied);
         for event in new_events(applied.after) {
             let Some((name, id)) = event.service.as_ref().zip(event.rollout) else { continue };
             let rollouts = &applied.after.services[name].rollouts;
@@ -76,7 +111,16 @@ impl Gates {
             match (&event.kind, rollout.kind) {
                 (EventKind::RolloutBegan { .. }, RolloutKind::Rollback) => {
                     let is_behind = lineage.completed.contains(target) && !lineage.rejected.contains(target);
-                    require(is_behind, "P19", || {
+                    // Returning to the current release takes no host forward, unless one runs an earlier good release.
+                    let is_earlier =
+                        |id: &ReleaseId| lineage.completed.contains(id) && !lineage.rejected.contains(id);
+                    let has_stayed = lineage.completed.last() == Some(target)
+                        && !applied.before.declaring(name).any(|(_, here)| {
+                            here.excluded.is_none()
+                                && here.parked.is_none()
+                                && here.current.as_ref().is_some_and(|current| is_earlier(&current.id))
+                        });
+                    require(is_behind || has_stayed, "P19", || {
                         format!("the rollback {id} of {name} goes forward to {target}")
                     })?;
                     let current = lineage.completed.last().filter(|current| *current != target);

@@ -59,3 +59,13 @@ fn an_undo_does_not_overwrite_the_push_that_causes_it() {
     let active = rig.service(WORKER).active().unwrap();
     assert_eq!((Reply::Accepted(active.id), &active.target), (reply, &Some(plain("d"))));
 }
+
+#[test]
+fn a_rollback_of_one_service_leaves_no_partner_stopped() {
+    let mut rig = on_b();
+    rig.hangs = "h1 bin/migrate";
+    rig.ask(WEB, push_with(plain("m1"), &[WORKER], true));
+    rig.ask(WEB, Request::Revert(Revert { to: Some(plain("a").id), ..Revert::default() }));
+    rig.end_task(MigrationEnd::Succeeded);
+    assert_eq!(rig.run(), "h1 m1, h2 m1, h3 m1, h1 a, h2 a");
+}

@@ -243,3 +243,12 @@ fn a_queued_request_quarantines_the_release_that_it_named() {
     assert_eq!(rig.wait(45), "bb");
     assert!(rig.service().quarantine.keys().eq([&release("a").id]));
 }
+
+#[test]
+fn a_rollback_from_a_release_drops_its_queued_retry() {
+    let mut rig = after("b");
+    rig.operate(revert(None, None));
+    rig.push("b");
+    rig.operate(revert(Some("b"), None));
+    assert_eq!(rig.wait(120), "aa");
+}
