@@ -122,6 +122,9 @@ async fn a_wait_for_a_contract_succeeds_only_if_the_contract_does() {
 async fn the_floor_refuses_a_rollback_and_is_set_only_after_a_confirmation() {
     let agent = with_history(status()).await;
     let set = "schema set 0 --service web --reason WHY";
+    // The backup suits only the generation just below the floor.
+    check(&agent, "rollback web --dry-run", 5, "restore the database, and then run").await;
+    let agent = with_history(edited(|database| database.floor = 1)).await;
     check(&agent, "rollback web --dry-run", 5, &format!("web-53.dump, and then run: `deployinator {set}`"))
         .await;
     check(&agent, set, 64, "--yes").await;

@@ -65,13 +65,17 @@ pub(super) fn holds() -> Vec<Hold> {
     whys.into_iter().chain(database_holds()).chain(system_holds()).chain(gate_holds()).flat_map(of).collect()
 }
 
-fn gate_holds() -> [Why; 8] {
+fn gate_holds() -> [Why; 9] {
     let alarm = || "errors".to_owned();
     [
         GateWait::Frozen { by: "ann".into(), reason: "REASON".into() },
         GateWait::Approval { gate: "review".into(), has: 0, needs: 1, other_than: Some("ci".into()) },
         GateWait::Closed { gate: "hours".into(), opens_at: "Mon 2027-01-04 09:00 Europe/Berlin".into() },
         GateWait::Unreadable { gate: "hours".into(), reason: Some("REASON".into()) },
+        GateWait::ContractWindow {
+            gate: "hours".into(),
+            opens_at: "Mon 2027-01-04 09:00 Europe/Berlin".into(),
+        },
         GateWait::Firing { alarm: alarm(), then: Some(AlarmAction::Halt), is_lasting: false },
         GateWait::Firing { alarm: alarm(), then: None, is_lasting: true },
         GateWait::Unknown { alarm: alarm(), reason: "REASON".into(), is_lasting: true },

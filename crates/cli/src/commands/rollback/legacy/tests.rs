@@ -157,7 +157,7 @@ fn a_plain_rollback_passes_only_a_held_push_that_has_changed_nothing() {
         };
         summary(planned(now, history("r1 r2"), None, None))
     };
-    assert_eq!(is_default(Some("night"), 0, "r2"), "roll_back r1");
+    assert_eq!(is_default(Some("night"), 0, "r2"), "roll back r1");
     assert_eq!(is_default(Some("alarm_watch"), 0, "r2"), "abort r2");
     assert_eq!(is_default(None, 0, "r2"), "abort r2");
     assert_eq!(is_default(Some("night"), 1, "r2"), "abort r2");
@@ -167,14 +167,14 @@ fn a_plain_rollback_passes_only_a_held_push_that_has_changed_nothing() {
 #[test]
 fn from_leaves_only_the_release_that_it_names() {
     use RolloutKind::{Push, Restart, Rollback};
-    assert_eq!(plan_from("r2", "r2 r2", None), "roll_back r1");
+    assert_eq!(plan_from("r2", "r2 r2", None), "roll back r1");
     assert_eq!(plan_from("r1", "r2 r2", None), "nothing no release");
-    assert_eq!(plan_from("r3", "r3 r2", None), "roll_back r2", "a mixed fleet has not left it");
+    assert_eq!(plan_from("r3", "r3 r2", None), "roll back r2", "a mixed fleet has not left it");
     assert_eq!(plan_from("r3", "r3 r2", Some((Push, "r3"))), "abort r2");
     assert_eq!(plan_from("r2", "r3 r3", Some((Push, "r3"))), "join r3");
     assert_eq!(plan_from("r1", "r3 r2", Some((Push, "r3"))), "nothing no release");
     assert_eq!(plan_from("r2", "r1 r2", Some((Rollback, "r1"))), "join r1");
-    assert_eq!(plan_from("r2", "r2 r2", Some((Restart, "r2"))), "roll_back r1");
+    assert_eq!(plan_from("r2", "r2 r2", Some((Restart, "r2"))), "roll back r1");
     assert!(plan_from("r1", "r1 r2", Some((Rollback, "r1"))).contains("r9 is already rolling back to r1"));
     assert!(plan_from("x", "r2 r2", None).contains("not in the history"));
 }
