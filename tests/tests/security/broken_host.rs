@@ -71,7 +71,7 @@ async fn a_follower_can_neither_ask_in_a_persons_name_nor_lead_nor_announce_a_re
         (evil.clone(), signed(&admin, Call::Push, &push, now), "has not signed"),
         // What is carried out is what was signed.
         (evil, Some(good.clone()), "accepted"),
-        (json!("restart"), Some(good), "used before"),
+        (json!("restart"), Some(good), "ticket_reused"),
         (unmigrated, signed(&admin, Call::Push, &push, now), "accepted"),
     ];
     for (sequence, (request, warrant, says)) in (1..).zip(table) {

@@ -67,13 +67,15 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             true => legacy::send(context, &snapshot, &request, &plans).await,
             false => context.client.revert(&request).await.map_err(Failure::from),
         };
-        match result {
+        let failure = match result {
             Ok(response) => return follow(context, &snapshot, &request, &plans, response, wait).await,
-            Err(failure) => snapshot = snapshot.after_race(context, &services, failure, is_plain).await?,
+            Err(failure) => failure,
+        };
+        // If another caller won the race, pin `from`, so that the retry does not roll back one release too far.
+        if request.from.is_none() && (is_plain || quarantine) {
+            request.from = Some(snapshot.release_to_leave(&request).ok_or_else(|| failure.clone())?);
         }
-        // Another caller won the race. Pin `from`, so that the retry does not roll back one release too far.
-        request.from =
-            request.from.or_else(|| plans.first()?.from.clone().filter(|_| is_plain || quarantine));
+        snapshot = snapshot.after_race(context, &services, failure, is_plain).await?;
         context.printer.progress(&format!("{} changed in the meantime", services[0]));
     }
 }
@@ -145,6 +147,19 @@ impl Snapshot {
             .unwrap_or(named[0])
             .id
             .clone())
+    }
+
+    /// The release that the request meant in this state. The fleet's preview may already reflect a later one.
+    fn release_to_leave(&self, request: &RevertRequest) -> Option<String> {
+        let plan = legacy::plan(self, request).ok()?.into_iter().next()?;
+        if plan.action() != RevertAction::Join {
+            return plan.from;
+        }
+        let (_, history) = self.services.iter().find(|(name, _)| name.as_str() == plan.service)?;
+        let find = |id| history.rollouts.iter().find(|rollout| rollout.id == id);
+        let rollback = find(plan.rollout?)?;
+        let left = if rollback.is_undo() { &find(rollback.followed().0)?.target } else { &rollback.before };
+        Some(left.as_ref()?.id.clone())
     }
 
     /// Returns the new state if the request failed because a rollout has started or ended, and is safe to repeat.
