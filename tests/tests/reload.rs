@@ -95,3 +95,18 @@ async fn a_restart_waits_if_the_changed_settings_could_not_start() -> Result<()>
     assert_eq!(service_pid(&stage.fleet.agents[0])?, pid);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pending_setting_that_differs_holds_a_push_until_the_file_is_corrected() -> Result<()> {
+    let (mut stage, _) = Stage::serving(2).await?;
+    let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config);
+    let (right, wrong) = (format!("port = {SERVICE_PORT}"), "port = 8150");
+    daemon.replace(&right, wrong)?;
+    says(&stage, "status", "at its next change: port").await?;
+    let push = stage.push(&stage.release(&Recipe::good("release-2"))?, tests::policy()).await?;
+    stage.held_by("configuration_differs").await?;
+    daemon.replace(wrong, &right)?;
+    stage.fleet.signal(1, Signal::HUP)?;
+    assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
+    Ok(())
+}

@@ -28,6 +28,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 const ZONE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time between two comparisons of the enrolled zone with the inventory's.
 const ZONE_INTERVAL: Duration = Duration::from_secs(10);
+/// Time between two comparisons of the declarations with the configuration files.
+const FILES_INTERVAL: Duration = Duration::from_secs(2);
 
 /// This host's zone. `agent.zone` takes precedence over the inventory.
 async fn own_zone(context: &Context) -> Option<String> {
@@ -75,6 +77,25 @@ fn enrolment(
     })
 }
 
+/// Returns when this host's declarations differ from `declared`.
+async fn declarations_change(
+    context: &Context,
+    declared: &BTreeMap<ServiceName, Declaration>,
+    running: &mut watch::Receiver<RunningServices>,
+    mut assigned: watch::Receiver<Arc<Assignment>>,
+) {
+    let mut reloads = context.configuration.reloads();
+    while services::declarations(context, &running.borrow_and_update()) == *declared {
+        tokio::select! {
+            Ok(()) = running.changed() => (),
+            Ok(()) = reloads.changed() => (),
+            // A push may follow an edit immediately.
+            Ok(()) = assigned.changed() => (),
+            () = host::clock::tick(FILES_INTERVAL) => (),
+        }
+    }
+}
+
 /// Enrols this host at startup and whenever its services or its zone change. Enrols again if the fleet does not know the host, or
 /// if a delayed enrolment from an earlier run of the agent has replaced this one.
 pub(crate) async fn enrol(
@@ -88,7 +109,7 @@ pub(crate) async fn enrol(
     let failed = &context.failed;
     loop {
         let zone = own_zone(&context).await;
-        let declares = services::declarations(&running.borrow_and_update());
+        let declares = services::declarations(&context, &running.borrow_and_update());
         let enrolment = match enrolment(&context, declares.clone(), zone.clone()) {
             Ok(enrolment) => enrolment,
             Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
@@ -117,9 +138,10 @@ pub(crate) async fn enrol(
                         || now.needs_enrolment(link.proposer(), revision)
                 };
                 address_changes::note_enrolled(&context);
+                let changes = declarations_change(&context, &declares, &mut running, assigned.clone());
                 let is_running = tokio::select! {
                     asked = async { assigned.wait_for(must_enrol_again).await.is_ok() } => asked,
-                    changed = async { running.wait_for(|now| services::declarations(now) != declares).await.is_ok() } => changed,
+                    () = changes => continue,
                     () = zone_changes(&context, zone) => true,
                 };
                 if !is_running {

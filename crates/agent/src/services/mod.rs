@@ -117,20 +117,29 @@ impl Services {
     }
 }
 
-/// The part of a service's configuration that this host declares to the fleet.
-fn declaration(service: &config::Service) -> Declaration {
+/// The part of a service's configuration that this host declares to the fleet. Hosts are compared by port, probe and
+/// balancer before a rollout, so these come from `next`: the settings that the rollout would apply.
+fn declaration(applied: &config::Service, next: &config::Service) -> Declaration {
     Declaration {
-        port: service.address.port(),
-        probe: service.probe.as_ref().map(ToString::to_string),
-        balancer: service.balancer.as_ref().map(adapters::declared),
-        channel: service.channel.as_ref().map(|channel| channel.url.to_string()),
-        backs_up: service.programs.before_migrate.is_some(),
+        port: next.address.port(),
+        probe: next.probe.as_ref().map(ToString::to_string),
+        balancer: next.balancer.as_ref().map(adapters::declared),
+        channel: applied.channel.as_ref().map(|channel| channel.url.to_string()),
+        backs_up: applied.programs.before_migrate.is_some(),
     }
 }
 
-/// These services' declarations to the fleet.
-pub(crate) fn declarations(roster: &RunningServices) -> BTreeMap<ServiceName, Declaration> {
-    roster.iter().map(|(name, running)| (name.clone(), declaration(&running.table.settings))).collect()
+/// These services' declarations to the fleet. Reads the files, because a change applies them even without a reload.
+pub(crate) fn declarations(
+    context: &Context,
+    roster: &RunningServices,
+) -> BTreeMap<ServiceName, Declaration> {
+    let (disk, _) = context.configuration.on_disk();
+    let declare = |(name, running): (&ServiceName, &Running)| {
+        let applied = &running.table.settings;
+        (name.clone(), declaration(applied, disk.settings.services.get(name).unwrap_or(applied)))
+    };
+    roster.iter().map(declare).collect()
 }
 
 /// Describes how this host differs from its configuration files. `status` prints each notice after the host's name.

@@ -165,7 +165,7 @@ impl Hold {
             ],
             Why::Queued { behind } => advice![format!("{behind} finishes")],
             Why::ConfigurationDiffers { values, .. } => advice![
-                "they agree: fix the files and restart deployinatord there; or skip the host: ",
+                "they agree: fix the files and reload deployinatord there; or skip the host: ",
                 exclude(sole_outlier(values))
             ],
             Why::NoHosts => self.or_abort("a host joins, or you admit or include one".into()),
