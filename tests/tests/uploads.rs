@@ -2,6 +2,7 @@
 
 mod access;
 mod faults;
+mod repairs;
 
 use std::{fs, io::Read as _, path::Path, process::Command};
 

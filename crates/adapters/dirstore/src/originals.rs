@@ -128,6 +128,11 @@ impl Originals {
         Ok(false)
     }
 
+    /// Deletes the damaged copies of a release's files, so that they are not read and can be made again.
+    pub(crate) fn discard_damaged(&self, listing: &Listing) -> Result<(), StoreError> {
+        listing.0.iter().try_for_each(|listed| self.has(listed).map(drop))
+    }
+
     /// Recreates the entry at `to`, which must not exist.
     pub(crate) fn put(&self, listed: &ListingEntry, to: &Path) -> Result<(), StoreError> {
         let kept = self.file(&listed.content);

@@ -107,6 +107,7 @@ impl Distribution {
         }
         let route = self.locate(service, id).await?;
         let mut holders = route.holders.iter();
+        let has_own_parcel = own.is_some();
         let mut downloaded = match own {
             Some(parcel) => Ok(parcel.spool.clone()),
             None => self.download_offer(route.offer, progress).await,
@@ -126,7 +127,13 @@ impl Distribution {
                 Err(error) => download_error = error,
             }
             let Some(holder) = holders.next().filter(|_| import_errors.len() < MAX_IMPORTS) else {
-                return Err(import_errors.pop().map_or_else(|| download_error.into(), AnyError::from));
+                return Err(match import_errors.pop() {
+                    Some(error) if has_own_parcel && import_errors.is_empty() => {
+                        format!("its earlier upload cannot be used ({}): push it again", Chain(&error)).into()
+                    }
+                    Some(error) => error.into(),
+                    None => download_error.into(),
+                });
             };
             downloaded = self.download_export(holder, service, id, progress).await;
         }

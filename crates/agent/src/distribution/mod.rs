@@ -12,6 +12,7 @@ mod download;
 mod fetch;
 mod parcel;
 pub(crate) mod refusal;
+mod repair;
 mod seed;
 pub(crate) mod serve;
 pub(crate) mod spares;

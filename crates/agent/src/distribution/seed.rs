@@ -18,7 +18,7 @@ use super::{
     lock,
     parcel::{Digest, Parcel},
     spool::Spool,
-    tracker::{OFFER_INTERVAL, Question},
+    tracker::{MAX_OFFERS_PER_HOST, OFFER_INTERVAL, Question},
 };
 
 /// How long to offer a parcel that no host asks for.
@@ -26,8 +26,26 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 /// Short, because a push waits for the first offer, and must report a lost quorum quickly.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The offered parcels; `None` while one is being packed.
-pub(super) type Seeds = Mutex<HashMap<Key, watch::Receiver<Option<Arc<Parcel>>>>>;
+pub(super) type Seeds = Mutex<HashMap<Key, Seed>>;
+
+/// A release on offer. Dropping this ends the offer.
+pub(super) struct Seed {
+    /// `None` while the parcel is being packed.
+    parcel: watch::Receiver<Option<Arc<Parcel>>>,
+    /// Whether the next upload of the release replaces this parcel.
+    is_outdated: bool,
+}
+
+/// Ends the least recently used offer of the service that has the most, so that a busy service cannot displace others.
+fn evict(seeds: &mut HashMap<Key, Seed>) {
+    let rank = |(key, seed): (&Key, &Seed)| {
+        let idle = seed.parcel.borrow().as_ref().map(|parcel| parcel.idle_for());
+        (seeds.keys().filter(|other| other.0 == key.0).count(), idle, key.clone())
+    };
+    if let Some((.., key)) = seeds.iter().map(rank).max() {
+        seeds.remove(&key);
+    }
+}
 
 /// The origin of a seed's parcel.
 pub(super) enum Content {
@@ -56,13 +74,21 @@ impl Distribution {
     pub(super) fn keep_seeding(&self, key: &Key) -> bool {
         lock(&self.seeds)
             .get(key)
-            .inspect(|seed| seed.borrow().iter().for_each(|parcel| parcel.touch()))
+            .filter(|seed| !seed.is_outdated)
+            .inspect(|seed| seed.parcel.borrow().iter().for_each(|parcel| parcel.touch()))
             .is_some()
+    }
+
+    /// Lets the next upload replace this host's offer of a release. Transfers continue until then.
+    pub(super) fn outdate_seed(&self, key: &Key) {
+        if let Some(seed) = lock(&self.seeds).get_mut(key) {
+            seed.is_outdated = true;
+        }
     }
 
     /// The parcel that this host offers, once it is packed.
     pub(super) async fn own_parcel(&self, service: &ServiceName, release: &ReleaseId) -> Option<Arc<Parcel>> {
-        let mut seed = lock(&self.seeds).get(&(service.clone(), release.clone()))?.clone();
+        let mut seed = lock(&self.seeds).get(&(service.clone(), release.clone()))?.parcel.clone();
         seed.wait_for(Option::is_some).await.ok()?.clone()
     }
 
@@ -73,10 +99,15 @@ impl Distribution {
             return;
         }
         self.offer(&service, &release, None).await;
-        let (packed, seed) = watch::channel(None);
-        if !lock(&self.seeds).entry(key.clone()).or_insert_with(|| seed.clone()).same_channel(&seed) {
-            return;
+        let (packed, parcel) = watch::channel(None);
+        let mut seeds = lock(&self.seeds);
+        match seeds.get(&key) {
+            Some(seed) if !seed.is_outdated => return,
+            None if MAX_OFFERS_PER_HOST <= seeds.len() => evict(&mut seeds),
+            _ => (),
         }
+        seeds.insert(key.clone(), Seed { parcel, is_outdated: false });
+        drop(seeds);
         let this = self.clone();
         self.context.tasks.spawn("release seed", async move {
             let parcel = tokio::select! {
@@ -87,11 +118,15 @@ impl Distribution {
                 Ok(parcel) => {
                     this.parcels.add(&parcel);
                     packed.send_replace(Some(parcel.clone()));
-                    this.offer_until_idle(&service, &release, &parcel).await;
+                    tokio::select! {
+                        () = this.offer_until_idle(&service, &release, &parcel) => (),
+                        () = packed.closed() => (),
+                    }
                 }
                 Err(error) => tracing::warn!(release = %key.1, "cannot pack a release for other hosts: {}", Chain(&error)),
             }
-            lock(&this.seeds).remove(&key);
+            let own = packed.subscribe();
+            lock(&this.seeds).retain(|_, seed| !seed.parcel.same_channel(&own));
         });
     }
 

@@ -39,7 +39,7 @@ pub(crate) async fn run(
 }
 
 impl Distribution {
-    async fn copy_spare(&self, service: &ServiceName, release: &Release) -> Result<(), Fault> {
+    pub(super) async fn copy_spare(&self, service: &ServiceName, release: &Release) -> Result<(), Fault> {
         if sources::check(&self.context.configuration.settings(), service, &release.source, false).is_err() {
             return Ok(());
         }

@@ -11,7 +11,7 @@ use super::{Distribution, tracker::Peer, uploads::parse_key};
 use crate::cluster::link::within;
 
 /// The maximum number of hosts to query. A sample is enough, because the other hosts can fetch the release from those sampled.
-const MAX_SURVEYED: usize = 16;
+pub(super) const MAX_SURVEYED: usize = 16;
 
 impl Distribution {
     /// A host that does not answer within `limit` is listed with an error.
@@ -44,6 +44,9 @@ impl Distribution {
     /// This host's response to a survey.
     pub(crate) async fn check(&self, request: &CheckRequest) -> Result<HostCopy, Status> {
         let (service, release) = parse_key(&request.service, &request.release)?;
+        if request.repair {
+            self.repair(&service, &release).await?;
+        }
         if request.source.is_empty() {
             return Ok(self.copy(&service, &release).await);
         }

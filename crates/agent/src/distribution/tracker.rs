@@ -20,7 +20,7 @@ use super::{Key, parcel::Digest};
 
 pub(super) const OFFER_INTERVAL: Duration = Duration::from_secs(2);
 const OFFER_LIFETIME: Duration = Duration::from_secs(7);
-const MAX_OFFERS_PER_HOST: usize = 256;
+pub(crate) const MAX_OFFERS_PER_HOST: usize = 256;
 /// The number of hosts to try in one attempt to fetch a release that has no seed.
 const MAX_HOLDERS: usize = 12;
 
@@ -158,13 +158,20 @@ impl Tracker {
 
     /// Records an offer. The first host to offer a release stays its seed for as long as it renews the offer.
     fn offer(&mut self, key: Key, new: Offer) {
-        let by_seed = self.offers.values().filter(|offer| offer.seed == new.seed).count();
         match self.offers.get_mut(&key) {
             Some(offer) if offer.seed == new.seed => {
                 (offer.parcel, offer.renewed) = (new.parcel, new.renewed);
             }
-            None if by_seed < MAX_OFFERS_PER_HOST => drop(self.offers.insert(key, new)),
-            _ => (),
+            Some(_) => (),
+            None => {
+                let by_seed = self.offers.iter().filter(|(_, offer)| offer.seed == new.seed);
+                // A seed at its limit has stopped renewing one offer, which has not expired yet.
+                if MAX_OFFERS_PER_HOST <= by_seed.clone().count() {
+                    let oldest = by_seed.min_by_key(|(_, offer)| offer.renewed).map(|(key, _)| key.clone());
+                    self.offers.retain(|key, _| Some(key) != oldest.as_ref());
+                }
+                self.offers.insert(key, new);
+            }
         }
     }
 
@@ -230,5 +237,25 @@ impl Offer {
         let ancestors = std::iter::successors(position, |at| (at / 2).checked_sub(1)).skip(1);
         let chain: Vec<Peer> = ancestors.map(|at| &receivers[at]).chain([&self.seed]).cloned().collect();
         OfferRoute { parcel: self.parcel, sources: std::array::from_fn(|_| chain.clone()) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn at_the_limit_a_new_offer_replaces_the_oldest() {
+        let (mut tracker, began) = (Tracker::default(), Instant::now());
+        let key =
+            |number: usize| -> Key { ("web".parse().unwrap(), format!("dir-{number}").parse().unwrap()) };
+        for number in 0..=MAX_OFFERS_PER_HOST {
+            let seed = Peer { host: "h1".parse().unwrap(), address: ([127, 0, 0, 1], 1).into() };
+            let release = Release { id: key(number).1, source: String::new(), migrates: false, schema: None };
+            let renewed = began + Duration::from_millis(number as u64);
+            tracker.offer(key(number), Offer { seed, release, parcel: None, renewed, receivers: None });
+        }
+        let offered = [0, 1, MAX_OFFERS_PER_HOST].map(|number| tracker.offers.contains_key(&key(number)));
+        assert_eq!(offered, [false, true, true]);
     }
 }

@@ -14,9 +14,10 @@ use api::{
 use host::store::sources;
 use model::{ReleaseId, ServiceName};
 use ports::{
+    ReleaseStore as _,
     fault::Chain,
     parcels::{ClosurePath, Missing},
-    store::NotARelease,
+    store::{NotARelease, Progress},
 };
 use tokio::{
     sync::watch,
@@ -93,10 +94,22 @@ impl Distribution {
             signed_by: one.signed_by,
             is_content_addressed: one.content_addressed,
         });
-        let missing =
-            self.store(&service)?.parcels().missing(&release, &bases, &closure.collect::<Vec<_>>()).await;
+        let store = self.store(&service)?.parcels();
+        let missing = store.missing(&release, &bases, &closure.collect::<Vec<_>>()).await;
+        let missing = missing.map_err(|error| not_a_release(&error))?;
+        let has_copy = match &missing {
+            Some(Missing::StorePaths(paths)) => paths.is_empty(),
+            Some(Missing::Files(base)) if bases.contains(&release) => {
+                base.as_ref().is_some_and(|base| base.release == release)
+            }
+            _ => store.is_available(&release, &release.upload_source()).await,
+        };
+        if !has_copy {
+            // An earlier upload's parcel is no substitute: it may refer to files that are damaged or gone.
+            self.outdate_seed(&(service.clone(), release));
+        }
         let plan = PlanUploadResponse { host: self.link.host().to_string(), ..Default::default() };
-        Ok(match missing.map_err(|error| not_a_release(&error))? {
+        Ok(match missing {
             None if service.is_system() => {
                 unsupported("the hosts' system.kind is for another kind of release")
             }
@@ -116,6 +129,7 @@ impl Distribution {
             return Err(refusal::rejected(why, None));
         }
         if self.keep_seeding(&key) {
+            self.request_repairs(key);
             return Ok(UploadResponse { offset: request.bytes, complete: true });
         }
         let digest =
@@ -129,7 +143,9 @@ impl Distribution {
         let result = upload.result.borrow().clone();
         let Some(result) = result else { return Ok(UploadResponse { offset, complete: false }) };
         lock(&self.uploads).remove(&id);
-        result.map(|()| UploadResponse { offset, complete: true })
+        result?;
+        self.request_repairs(id.0);
+        Ok(UploadResponse { offset, complete: true })
     }
 
     fn open_upload(self: &Arc<Self>, id: &(Key, Digest), bytes: u64) -> Result<Arc<Upload>, Status> {
@@ -207,12 +223,18 @@ impl Distribution {
             .await
             .map_err(|status| self.host_failure(status.message()))?;
         let bases: Vec<ReleaseId> = info.pushed.into_keys().collect();
-        let imported = self.store(service)?.parcels().import(release, &bases, Box::new(spool.at(0))).await;
+        let store = self.store(service)?;
+        let imported = store.parcels().import(release, &bases, Box::new(spool.at(0))).await;
         let imported = imported.map_err(|error| match error {
             NotARelease::Invalid { .. } => not_a_release(&error),
             NotARelease::Fault(fault) => self.host_failure(&Chain(&fault).to_string()),
         })?;
         let uploaded = imported.release.map_err(|error| not_a_release(&error))?;
+        // No rollout stages a release again that this host is believed to have, so restore a damaged or missing copy now.
+        if bases.contains(release) && !store.staged().await.is_ok_and(|staged| staged.contains(release)) {
+            let staged = store.stage(&uploaded, &Progress::ignored()).await;
+            staged.map_err(|fault| self.host_failure(&Chain(&fault).to_string()))?;
+        }
         // The upload of a release that was pushed before may rely on this host's old copy of it.
         let content = if imported.suits_other_hosts && !bases.contains(release) {
             Content::Uploaded(spool)

@@ -97,6 +97,7 @@ impl ReleaseDir {
     fn repair_from_source(&self, id: &ReleaseId, source: &Path) -> Result<(), StoreError> {
         let listing = read::list(source, &self.scan_source(source)?.0)?;
         check_id(source, &listing, id)?;
+        self.originals.discard_damaged(&listing)?;
         let (bytes, files) = self.originals.missing(source, &listing);
         self.check_space(files, bytes)?;
         self.originals.record(id, &listing)?;

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::distribution::{
     LEADER_TIMEOUT,
-    tracker::ServiceInfo,
+    tracker::{MAX_OFFERS_PER_HOST, ServiceInfo},
     uploads::{parse_key, unsupported},
 };
 
@@ -36,7 +36,8 @@ impl Dispatcher {
         incoming: Incoming<v1::PlanUploadRequest>,
     ) -> Result<v1::PlanUploadResponse, Status> {
         let v1::PlanUploadRequest { service, release, source, force, .. } = incoming.message.clone();
-        let check = v1::CheckRequest { service: service.clone(), release, source: source.clone() };
+        let check =
+            v1::CheckRequest { service: service.clone(), release, source: source.clone(), repair: false };
         let push = Push::try_from(v1::PushRequest { service, source, ..Default::default() })?;
         incoming.audit.set_source(&push.source);
         let membership = self.membership()?;
@@ -106,7 +107,7 @@ impl Dispatcher {
         let (service, release) = parse_key(&request.service, &request.release)?;
         let info = self.service_info(&service).await?;
         let check =
-            v1::CheckRequest { service: request.service, release: request.release, source: String::new() };
+            v1::CheckRequest { service: request.service, release: request.release, ..Default::default() };
         let hosts = self.membership()?.distribution.survey(&info.hosts, &check, COPY_SURVEY_TIMEOUT).await;
         Ok(v1::CountCopiesResponse { hosts, offered: info.offered.contains_key(&release) })
     }
@@ -125,7 +126,10 @@ impl Dispatcher {
             }
             // A new leader has no offers until the seeds repeat them.
             if LEADER_TIMEOUT < began.elapsed() {
-                let text = format!("{id} was not uploaded for {service}, or the upload has expired");
+                let text = format!(
+                    "{id} was not uploaded for {service}, or the upload has expired: a host keeps its last \
+                     {MAX_OFFERS_PER_HOST} uploads for ten minutes"
+                );
                 return Err(refusal::rejected(
                     text,
                     Some("push the release's directory, file or store path"),

@@ -29,7 +29,7 @@ impl Parcels for Archives {
 
     async fn missing(
         &self,
-        _release: &ReleaseId,
+        release: &ReleaseId,
         bases: &[ReleaseId],
         closure: &[ClosurePath],
     ) -> Result<Option<Missing>, NotARelease> {
@@ -37,10 +37,15 @@ impl Parcels for Archives {
             return Ok(None);
         }
         let (release_dir, bases) = (self.directories().release_dir.clone(), bases.to_vec());
+        let is_repeated = bases.contains(release);
         let find = move || {
             let intact = bases
                 .iter()
                 .find_map(|base| release_dir.verify(base).and_then(|_| release_dir.listing(base)).ok());
+            // The import reads the repair copies, which `verify` skips. Check them only if this push may be a repair.
+            if let Some(listing) = intact.as_ref().filter(|_| is_repeated) {
+                release_dir.originals.discard_damaged(listing)?;
+            }
             Ok(intact.as_ref().map(base_of))
         };
         Ok(Some(Missing::Files(blocking("list the files of the last release", find).await?)))
