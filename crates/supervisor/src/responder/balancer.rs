@@ -38,6 +38,8 @@ impl Balancer for ResponderClient {
                 remaining = Some((*port, progress));
                 break;
             }
+            // Only the process from before the adoption is known to get requests.
+            self.end_adoption();
             self.call(&attempted, Action::Forget(*port)).await?;
         }
         let Some((port, progress)) = remaining else { return Ok(TargetHealth::Absent) };
@@ -50,6 +52,7 @@ impl Balancer for ResponderClient {
             return Ok(TargetHealth::Unused { reason });
         }
         Ok(match progress {
+            _ if self.is_adopting(&report) && progress.awaits_checks() => TargetHealth::InService,
             Progress::Unchecked { .. } => TargetHealth::Unused { reason: self.unchecked(&report, port) },
             // A responder restart is unrelated to the release's health, and must not fail the soak.
             Progress::Rising if report.is_new => TargetHealth::Unused { reason: WARMING_UP.to_owned() },
@@ -161,7 +164,13 @@ impl ResponderClient {
                 list(unlisted)
             )
         });
-        slow.chain(unlisted).collect()
+        let adopting = self.is_adopting(report).then(|| {
+            format!(
+                "is not checked by a balancer at {listen} yet, so rollouts will wait: point the balancer's health check \
+                 there; {SEE_SNIPPET}"
+            )
+        });
+        slow.chain(unlisted).chain(adopting).collect()
     }
 }
 

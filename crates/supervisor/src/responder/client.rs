@@ -20,11 +20,13 @@ use tokio::{
 
 use super::{
     SOCKET, process,
-    protocol::{self, Action, Reply, Report, Request, Settings},
+    protocol::{self, Action, Progress, Reply, Report, Request, Settings},
 };
 use crate::{client::replace::runs_other_executable, socket::SocketPath};
 
 const LOG: &str = "responder.log";
+/// Exists from the first start of a responder beside a running service until a balancer checks that responder.
+const ADOPTING: &str = "adopting";
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long to wait for a responder that is exiting or being replaced to release its port.
 const PORT_WAIT: Duration = Duration::from_secs(2);
@@ -163,6 +165,21 @@ impl ResponderClient {
         let _ = timeout(PROBE_DELAY, self.call("pass on a probe", Action::Probed { port, failure })).await;
     }
 
+    /// Whether the balancer still sends requests by its earlier health check. Ends the adoption once it checks every target
+    /// here, so that missing checks count as an outage from then on.
+    pub(super) fn is_adopting(&self, report: &Report) -> bool {
+        let has_balancer = !report.coverage.ports.is_empty() || !report.coverage.unnamed.is_empty();
+        if has_balancer && !report.targets.values().any(Progress::awaits_checks) {
+            self.end_adoption();
+        }
+        self.options.dir.join(ADOPTING).exists()
+    }
+
+    pub(super) fn end_adoption(&self) {
+        // The file is usually gone already. After another error, the next report tries again.
+        let _ = fs::remove_file(self.options.dir.join(ADOPTING));
+    }
+
     pub(super) async fn call(&self, attempted: &str, action: Action) -> Result<Report, Fault> {
         let serving = {
             let mut serving = self.serving.lock().expect("no panic under this lock");
@@ -237,7 +254,11 @@ impl ResponderClient {
 
     fn spawn(&self, listener: TcpListener) -> io::Result<tokio::process::Child> {
         let Options { dir, program, .. } = &self.options;
+        let is_adopting = !dir.exists() && !self.options.settings.serving.is_empty();
         DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        if is_adopting {
+            fs::write(dir.join(ADOPTING), "")?;
+        }
         let log =
             OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(dir.join(LOG))?;
         let mut command = process::command(program, dir, listener.into_std()?.into());

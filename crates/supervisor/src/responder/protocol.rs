@@ -124,6 +124,13 @@ pub(super) enum Progress {
     Refused(Duration),
 }
 
+impl Progress {
+    /// Whether the target is admitted, but has not been checked often enough.
+    pub(super) fn awaits_checks(&self) -> bool {
+        matches!(self, Self::Unchecked { admitted: true } | Self::Rising)
+    }
+}
+
 /// The clients that check regularly.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Coverage {

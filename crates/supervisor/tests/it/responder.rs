@@ -222,3 +222,23 @@ async fn a_process_at_a_former_port_is_drained_before_it_is_stopped() {
     drop(request);
     eventually("drained", async || client.health(&new).await.unwrap() == TargetHealth::Absent).await;
 }
+
+#[tokio::test]
+async fn a_running_service_needs_no_checks_until_a_balancer_has_sent_some() {
+    let mut rig = Rig::new().await;
+    let [one, _] = rig.targets();
+    rig.options.settings.serving = [one.address.port()].into();
+    assert_eq!(rig.client().health(&one).await.unwrap(), TargetHealth::InService);
+    let client = rig.client();
+    let has_notice = || client.notices().concat().contains("not checked by a balancer");
+    let test = async {
+        eventually("a restarted agent has the notice", async || has_notice()).await;
+        client.check(&one).await.unwrap_err();
+        let checker = rig.checker([127, 0, 0, 1], true);
+        eventually("the notice ends", async || !has_notice()).await;
+        drop(checker);
+        let is_unused = async || matches!(client.health(&one).await, Ok(TargetHealth::Unused { .. }));
+        eventually("missing checks count", is_unused).await;
+    };
+    tokio::select! { () = client.keep_running() => (), () = test => () }
+}
