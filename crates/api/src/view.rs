@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::{
     Condition,
-    v1::{Hold, HostPhase, ServiceStatus, StatusResponse},
+    v1::{Hold, HostPhase, RolloutWord, ServiceStatus, StatusResponse},
 };
 
 /// The state of a service or a fleet. Worse states sort first.
@@ -12,22 +12,26 @@ use crate::{
 pub enum State {
     /// The status is stale, because no leader is reachable.
     Unknown,
-    /// No host is in service.
+    /// No instance serves on any host.
     Down,
     /// Some expected hosts are out of service.
     Degraded,
     /// A hold needs a person.
     NeedsPerson,
+    /// A rollback is in progress.
+    RollingBack,
     /// A rollout or another change is in progress.
     InProgress,
     /// An operator has stopped the service.
     Stopped,
+    /// No release has been deployed.
+    NotDeployed,
     /// None of the above.
     Ok,
 }
 
 impl State {
-    /// The machine-readable name, such as `needs_person`.
+    /// The machine-readable name, such as `needs_person`. A rollback counts as `in_progress`, which existing queries rely on.
     #[must_use]
     pub fn word(self) -> &'static str {
         match self {
@@ -35,20 +39,25 @@ impl State {
             Self::Down => "down",
             Self::Degraded => "degraded",
             Self::NeedsPerson => "needs_person",
-            Self::InProgress => "in_progress",
+            Self::RollingBack | Self::InProgress => "in_progress",
             Self::Stopped => "stopped",
+            Self::NotDeployed => "not_deployed",
             Self::Ok => "ok",
         }
     }
 }
 
 impl StatusResponse {
-    /// The worst state among all services and `@system`. A fleet is `Stopped` only if all its services are.
+    /// The worst state among all services and `@system`. A fleet is `Stopped` or `NotDeployed` only if no service runs.
     #[must_use]
     pub fn state(&self) -> State {
         match self.with_system().map(|service| self.state_of(service)).min() {
             _ if self.stale => State::Unknown,
-            Some(State::Stopped) if self.services.iter().any(|it| it.stopped.is_none()) => State::Ok,
+            Some(State::Stopped | State::NotDeployed)
+                if self.services.iter().any(|it| self.state_of(it) == State::Ok) =>
+            {
+                State::Ok
+            }
             worst => worst.unwrap_or(State::Ok),
         }
     }
@@ -60,8 +69,10 @@ impl StatusResponse {
             Condition::Down => State::Down,
             Condition::Degraded => State::Degraded,
             _ if service.needs_person() => State::NeedsPerson,
+            _ if service.is_rolling_back() => State::RollingBack,
             _ if service.is_in_progress() => State::InProgress,
             Condition::Stopped => State::Stopped,
+            Condition::Ok if !service.is_deployed() => State::NotDeployed,
             Condition::Ok => State::Ok,
         }
     }
@@ -72,6 +83,17 @@ impl ServiceStatus {
     #[must_use]
     pub fn needs_person(&self) -> bool {
         self.holds.iter().any(Hold::waits_for_person)
+    }
+
+    /// Whether an automatic or requested rollback is in progress, and not halted.
+    #[must_use]
+    pub fn is_rolling_back(&self) -> bool {
+        self.active.as_ref().is_some_and(|it| it.goes_back() && it.phase_word() != RolloutWord::Halted)
+    }
+
+    /// Hosts have a system even without a system release.
+    fn is_deployed(&self) -> bool {
+        self.is_system() || self.completed.is_some() || self.hosts.iter().any(|host| host.current.is_some())
     }
 
     fn is_in_progress(&self) -> bool {
@@ -148,6 +170,7 @@ mod tests {
             match word {
                 "in" => service.hosts.push(host(Availability::In)),
                 "out" => service.hosts.push(host(Availability::Out)),
+                "new" => service.hosts.push(HostStatus::default()),
                 "rolling" => service.active = Some(Default::default()),
                 "stopped" => service.stopped = Some(Default::default()),
                 name => service.holds.push(hold(name, "h1", None)),
@@ -161,6 +184,9 @@ mod tests {
         for (services, expected) in [
             (&[][..], State::Ok),
             (&["in", "out stopped"], State::Ok),
+            (&["new"], State::NotDeployed),
+            (&["new", "in"], State::Ok),
+            (&["new", "out stopped"], State::Stopped),
             (&["out stopped"], State::Stopped),
             (&["in", "in rolling"], State::InProgress),
             (&["in staging"], State::InProgress),

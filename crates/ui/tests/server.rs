@@ -304,3 +304,33 @@ async fn the_timeline_says_when_events_are_gone() {
     )
     .await;
 }
+
+#[tokio::test]
+async fn a_service_without_a_release_is_not_healthy() {
+    with_site(async |site| {
+        let page = site.wait_for("", "web is not deployed yet").await;
+        assert!(page.contains("<title>Not deployed") && !page.contains("Healthy"), "{page}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_rollback_is_named_and_counts_only_the_hosts_that_go_back() {
+    use v1::PartState::{Changed, Failed, Pending};
+
+    let part =
+        |host: &str, wave, state: v1::PartState| v1::Part { host: host.into(), wave, state: state.into() };
+    let parts = vec![part("h1", Some(0), Failed), part("h2", None, Pending)];
+    let failed = v1::Rollout { id: 7, parts, ..Default::default() };
+    let parts = vec![part("h1", None, Changed), part("h2", None, Changed)];
+    let kind = v1::RolloutKind::RollbackOf.into();
+    let active = Some(v1::Rollout { id: 9, kind, rollback_of: Some(7), parts, ..Default::default() });
+    with_service(v1::ServiceStatus { active, ..Default::default() }, async |site| {
+        site.agent.script().history.rollouts = vec![failed];
+        for path in ["", "services/web"] {
+            let page = site.wait_for(path, "1 of 1 host").await;
+            assert!(page.contains("web is rolling back") && !page.contains("2 of 2"), "{page}");
+        }
+    })
+    .await;
+}

@@ -14,9 +14,16 @@ use model::fleet::{Outbox, RolloutKind, Service};
 use super::{catalog, samples::Scope};
 use crate::{cluster::link::Link, context::Context, host_of};
 
-/// The leader's own status is never `Unknown`.
-const STATES: [State; 6] =
-    [State::Down, State::Degraded, State::NeedsPerson, State::InProgress, State::Stopped, State::Ok];
+/// The leader's own status is never `Unknown`, and `RollingBack` shares the label of `InProgress`.
+const STATES: [State; 7] = [
+    State::Down,
+    State::Degraded,
+    State::NeedsPerson,
+    State::InProgress,
+    State::Stopped,
+    State::NotDeployed,
+    State::Ok,
+];
 const PART_STATES: [PartState; 5] =
     [PartState::Pending, PartState::Changing, PartState::Changed, PartState::Failed, PartState::Dropped];
 
@@ -61,7 +68,7 @@ pub(super) fn collect(out: &mut Scope<'_>, context: &Context, link: &Link, statu
 
 fn state(out: &mut Scope<'_>, service: &v1::ServiceStatus, current: State) {
     for state in STATES {
-        out.with("state", state.word()).set(catalog::STATE, state == current);
+        out.with("state", state.word()).set(catalog::STATE, state.word() == current.word());
     }
     out.set(catalog::NEEDS_PERSON, service.needs_person());
     let has_other_cause = service.holds.iter().any(|hold| hold.waits_for_person() && hold.gate.is_none());

@@ -67,7 +67,7 @@ fn row(page: &Page<'_>, service: &ServiceStatus) -> Markup {
                 @if let Some(current) = snapshot.current_rollout(service) {
                     a href=(page.link(Route::Rollout(name, current.id))) { "r" (current.id) }
                     " " (rollout::live_state(service, current).1)
-                    @if let Some(active) = &service.active { ", " (steps::progress(active.parts.iter())) }
+                    @if let Some(active) = &service.active { ", " (steps::overall_progress(page, service, active)) }
                     @else if let Some(at_ms) = current.ended_ms {
                         span.muted { " at " (widgets::time(at_ms, snapshot.polled_at_ms)) }
                     }

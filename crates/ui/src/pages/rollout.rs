@@ -31,7 +31,7 @@ pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) 
     html! {
         section.card #rollout {
             header { h2 { "Rollout r" (rollout.id) } (badge(live_state(service, rollout))) span.aside { (change(rollout)) } }
-            (steps::render(rollout, rollback(page, service, rollout), gates::held(service, rollout)))
+            (steps::render(page, service, rollout))
             div.more.inline {
                 span { "Started " (widgets::time(rollout.began_ms, page.snapshot.polled_at_ms)) }
                 span { @if rollout.ended_ms.is_some() { "Took " } @else { "Elapsed " } (duration(page, rollout)) }
@@ -75,6 +75,7 @@ pub(super) fn state(rollout: &Rollout) -> (Tone, String) {
         (RolloutWord::Ended, _) => Tone::Bad,
         (RolloutWord::Halted | RolloutWord::RollingBack, _) => Tone::Warn,
         _ if rollout.paused.is_some() => return (Tone::Warn, "paused".into()),
+        (RolloutWord::Rolling, _) if rollout.goes_back() => return (Tone::Warn, "rolling back".into()),
         (RolloutWord::Queued, _) => Tone::Pending,
         _ => Tone::Busy,
     };
@@ -97,7 +98,11 @@ pub(super) fn duration(page: &Page<'_>, rollout: &Rollout) -> String {
     seconds(rollout.ended_ms.unwrap_or(page.snapshot.status_at_ms).saturating_sub(rollout.began_ms))
 }
 
-fn rollback<'a>(page: &Page<'a>, service: &'a ServiceStatus, rollout: &Rollout) -> Option<&'a Rollout> {
+pub(super) fn rollback<'a>(
+    page: &Page<'a>,
+    service: &'a ServiceStatus,
+    rollout: &Rollout,
+) -> Option<&'a Rollout> {
     page.snapshot.rollouts(service).into_iter().find(|it| it.rollback_of == Some(rollout.id))
 }
 

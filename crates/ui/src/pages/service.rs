@@ -36,9 +36,9 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 
 fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let (name, state) = (&service.service, page.snapshot.state_of(service));
-    if state == State::Ok && service.completed.is_none() && !service.is_system() {
+    if state == State::NotDeployed {
         let summary = html! { "Configured on " (widgets::count(service.hosts.len(), "host")) };
-        return widgets::hero(Tone::Pending, &format!("{name} is not deployed yet"), &summary);
+        return widgets::hero(Tone::Pending, &headline(service, state), &summary);
     }
     let summary = html! {
         @if state == State::Unknown { "Last known: " }
@@ -49,8 +49,12 @@ fn hero(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 }
 
 pub(super) fn headline(service: &ServiceStatus, state: State) -> String {
-    let waiting = gates::window_headline(service).filter(|_| state == State::InProgress);
-    waiting.unwrap_or_else(|| widgets::headline(&service.service, state, false))
+    let usual = widgets::headline(&service.service, state, false);
+    match state {
+        State::InProgress => gates::window_headline(service).unwrap_or(usual),
+        State::Down | State::Degraded if service.is_rolling_back() => format!("{usual} and rolling back"),
+        _ => usual,
+    }
 }
 
 fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {

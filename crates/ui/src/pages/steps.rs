@@ -1,10 +1,12 @@
 //! The steps of a rollout, from staging to its end.
 
-use api::v1::{Outcome, Part, PartState, Rollout, RolloutKind, RolloutWord};
+use std::collections::BTreeSet;
+
+use api::v1::{Outcome, Part, PartState, Rollout, RolloutKind, RolloutWord, ServiceStatus};
 use maud::{Markup, html};
 
 use super::{
-    rollout,
+    Page, gates, rollout,
     widgets::{Tone, capitalized, count},
 };
 
@@ -18,8 +20,8 @@ enum Step {
     Done,
 }
 
-/// `held` is the rollout's state if a gate holds it.
-pub(super) fn render(rollout: &Rollout, rollback: Option<&Rollout>, held: Option<(Tone, String)>) -> Markup {
+pub(super) fn render(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
+    let (rollback, held) = (rollout::rollback(page, service, rollout), gates::held(service, rollout));
     let migrates =
         rollout.kind() == RolloutKind::Push && rollout.target.as_ref().is_some_and(|it| it.migrates);
     let reached = if held.is_some() { upcoming(rollout, migrates) } else { reached(rollout) };
@@ -52,14 +54,34 @@ pub(super) fn render(rollout: &Rollout, rollback: Option<&Rollout>, held: Option
             }
             @if let Some(back) = rollback.or(rollout.is_undo().then_some(rollout)) {
                 @let (tone, word) = rollout::state(back);
-                (entry(tone, "Roll back", &word, Some(progress(back.parts.iter()))))
+                (entry(tone, "Roll back", &word, Some(overall_progress(page, service, back))))
             } @else { (item(Step::Done, "Finish", None)) }
         }
     }
 }
 
+/// The progress of a whole rollout. An automatic rollback lists the hosts that never left its target as changed; they
+/// are not counted.
+pub(super) fn overall_progress(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> String {
+    let cause = page.snapshot.rollouts(service).into_iter().find(|it| Some(it.id) == rollout.rollback_of);
+    let Some(cause) = cause else { return progress(rollout.parts.iter()) };
+    let started = cause.parts.iter().filter(|it| it.wave.is_some() && it.state() != PartState::Pending);
+    // The part of a host whose change was aborted is pending again.
+    let events = page.snapshot.events_of(&service.service);
+    let moved = events.filter(|it| it.rollout == Some(cause.id) && it.kind == "host_moved");
+    let touched: BTreeSet<_> = started.map(|it| &it.host).chain(moved.flat_map(|it| &it.host)).collect();
+    let goes_back = |part: &&Part| {
+        part.state() != PartState::Changed || part.wave.is_some() || touched.contains(&part.host)
+    };
+    if rollout.parts.iter().any(|part| goes_back(&part)) {
+        progress(rollout.parts.iter().filter(goes_back))
+    } else {
+        "no host had changed".to_owned()
+    }
+}
+
 /// Formats progress, such as "2 of 5 hosts".
-pub(super) fn progress<'a>(parts: impl Iterator<Item = &'a Part> + Clone) -> String {
+fn progress<'a>(parts: impl Iterator<Item = &'a Part> + Clone) -> String {
     let counted = parts.filter(|part| part.state() != PartState::Dropped);
     let changed = counted.clone().filter(|part| part.state() == PartState::Changed).count();
     format!("{changed} of {}", count(counted.count(), "host"))

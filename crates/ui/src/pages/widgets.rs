@@ -56,8 +56,10 @@ pub(super) fn state(state: State) -> (Tone, &'static str) {
         State::Down => (Tone::Bad, "Down"),
         State::Degraded => (Tone::Bad, "Degraded"),
         State::NeedsPerson => (Tone::Warn, "Needs a person"),
+        State::RollingBack => (Tone::Warn, "Rolling back"),
         State::InProgress => (Tone::Busy, "In progress"),
         State::Stopped => (Tone::Off, "Stopped"),
+        State::NotDeployed => (Tone::Pending, "Not deployed"),
         State::Ok => (Tone::Good, "Healthy"),
     }
 }
@@ -68,6 +70,7 @@ pub(super) fn headline(subject: &str, state: State, is_plural: bool) -> String {
     match state {
         State::Unknown => format!("The state of {subject} is unknown"),
         State::NeedsPerson => format!("{subject} {needs} a person"),
+        State::NotDeployed => format!("{subject} {is} not deployed yet"),
         State::InProgress => format!("{subject} {is} being updated"),
         _ => format!("{subject} {is} {}", self::state(state).1.to_lowercase()),
     }
