@@ -6,7 +6,7 @@ use demo::{
     fleet::SERVICE,
     releases::{Bad, Recipe},
 };
-use tests::{PATIENCE, Stage, Web, by, client, policy, web, within};
+use tests::{PATIENCE, Stage, Web, by, client, done, ends_with, policy, web, within};
 
 /// Three hosts that follow `url`, formed, with the policy of the tests.
 async fn following(url: &str) -> Result<Stage> {
@@ -193,4 +193,35 @@ async fn a_fleet_comes_from_nothing_to_in_service_by_a_file_alone() -> Result<()
     assert_eq!(rollout.parts.len(), 3, "all of them take part in it");
     assert_eq!(stage.migrations_of("release-1"), 1);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_watch_reports_the_result_of_the_release_that_the_channel_names() -> Result<()> {
+    let pointer = Web::start().await?;
+    let stage = following(&pointer.url()).await?;
+    let name =
+        |path: &str, commit: &str| pointer.say(&format!(r#"{{"path":"{path}","git_rev":"{commit}"}}"#));
+    let watch = async |options: &str, result| {
+        ends_with(&stage, &[], 0, format!("watch web {options}").trim_end(), result).await
+    };
+    watch("--release aaaa --timeout 2s", (75, "aaaa has not been pushed yet")).await?;
+    let first = stage.release(&Recipe::good("release-1"))?;
+    name(&first, "aaaa111");
+    watch("--release aaaa", (0, "completed")).await?;
+    name(&first, "bbbb222");
+    watch("--release bbbb222", (0, "completed")).await?;
+
+    name(&format!("{first}/bin"), "cccc333");
+    watch("--release cccc333", (5, "has no bin/serve")).await?;
+    watch("", (5, "the channel's release was refused")).await?;
+    watch("--release dir-", (0, "completed")).await?;
+
+    let second = stage.release(&Recipe::good("release-2"))?;
+    done(&stage, &[0], &format!("push {second} --git-rev dddd444")).await?;
+    watch("", (0, "completed")).await?;
+    watch("--release dir-", (5, "ambiguous")).await?;
+    watch("--release aaaa111", (4, "replaced later")).await?;
+    done(&stage, &[0], "rollback").await?;
+    watch("--release dddd444", (1, "rolled back later")).await?;
+    watch("--release aaaa111", (0, "completed")).await.map(drop)
 }

@@ -1,4 +1,4 @@
-//! Derives a service's health from its status, using only fields that all released agents send.
+//! Derives a service's health from its status.
 
 use std::fmt;
 
@@ -13,7 +13,7 @@ pub enum Condition {
     Stopped,
     /// Some expected hosts are out of service.
     Degraded,
-    /// No host is in service.
+    /// No instance serves on any host.
     Down,
 }
 
@@ -25,6 +25,8 @@ pub struct Capacity {
     pub serving: usize,
     /// Hosts that should be in service: they have a release or failed to start one, and are neither drained nor excluded.
     pub expected: usize,
+    /// Instances that still serve on the expected hosts that are out of service.
+    pub remaining_instances: u32,
 }
 
 impl Condition {
@@ -46,15 +48,28 @@ impl Condition {
     }
 }
 
+impl Capacity {
+    /// Whether any instance serves.
+    #[must_use]
+    pub fn serves(&self) -> bool {
+        0 < self.serving || 0 < self.remaining_instances
+    }
+
+    /// A suffix for the host count, which explains why a service without a host in service is not down.
+    #[must_use]
+    pub fn instances_suffix(&self) -> String {
+        match (self.serving, self.remaining_instances) {
+            (0, 1) => " (1 instance still serves)".to_owned(),
+            (0, count @ 2..) => format!(" ({count} instances still serve)"),
+            _ => String::new(),
+        }
+    }
+}
+
 impl fmt::Display for Capacity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(
-            f,
-            "{}, {} of {} in service",
-            self.condition.word().to_uppercase(),
-            self.serving,
-            self.expected
-        )
+        let (condition, instances) = (self.condition.word().to_uppercase(), self.instances_suffix());
+        write!(f, "{condition}, {} of {} in service{instances}", self.serving, self.expected)
     }
 }
 
@@ -75,14 +90,17 @@ impl ServiceStatus {
         let hosts: Vec<&HostStatus> = self.hosts.iter().filter(should_serve).collect();
         let serving = hosts.iter().filter(|host| host.serves()).count();
         let failing = hosts.iter().filter(|host| !host.serves() && !host.is_changing_normally()).count();
+        let out = hosts.iter().filter(|host| !host.serves() && host.silent_ms.is_none());
+        let remaining_instances =
+            out.filter_map(|host| host.health.as_ref()?.serving).fold(0, u32::saturating_add);
         let condition = match (failing, serving) {
             _ if self.stopped.is_some() => Condition::Stopped,
             _ if none_serves && self.hosts.is_empty() => Condition::Down,
             (0, _) => Condition::Ok,
-            (_, 0) => Condition::Down,
+            (_, 0) if remaining_instances == 0 => Condition::Down,
             _ => Condition::Degraded,
         };
-        Capacity { condition, serving, expected: hosts.len() }
+        Capacity { condition, serving, expected: hosts.len(), remaining_instances }
     }
 
     /// For `@system`, a host is healthy even without a release, and may be silent while it reboots.
@@ -97,7 +115,7 @@ impl ServiceStatus {
         let hosts = || self.hosts.iter().filter(|host| host.excluded.is_none());
         let (serving, expected) = (hosts().filter(is_healthy).count(), hosts().count());
         let condition = if serving == expected { Condition::Ok } else { Condition::Degraded };
-        Capacity { condition, serving, expected }
+        Capacity { condition, serving, expected, remaining_instances: 0 }
     }
 
     /// Whether the host's silence is within the limits of its system change.
@@ -138,6 +156,10 @@ mod tests {
             "looping" => {
                 HostStatus { health: Some(v1::Health { crash_loop: true, ..Default::default() }), ..serving }
             }
+            "partly" => {
+                HostStatus { health: Some(v1::Health { serving: Some(2), ..Default::default() }), ..out }
+            }
+            "partly-silent" => HostStatus { silent_ms: Some(9_000), ..host("partly") },
             "silent" => HostStatus { silent_ms: Some(9_000), ..serving },
             "changing" => HostStatus { change: change(HostPhase::Probing), ..out },
             "stuck" => HostStatus { change: change(HostPhase::Stuck), ..out },
@@ -155,6 +177,8 @@ mod tests {
             ("drained", "OK, 0 of 0 in service"),
             ("new new", "DOWN, 0 of 2 in service"),
             ("", "DOWN, 0 of 0 in service"),
+            ("partly out", "DEGRADED, 0 of 2 in service (2 instances still serve)"),
+            ("partly-silent", "DOWN, 0 of 1 in service"),
             ("in out", "DEGRADED, 1 of 2 in service"),
             ("in silent", "DEGRADED, 1 of 2 in service"),
             ("out looping stuck", "DOWN, 0 of 3 in service"),

@@ -10,7 +10,7 @@ pub enum Exit {
     Done,
     /// 1: the rollout failed, was rolled back or was aborted.
     Failed,
-    /// 2: the rollback also failed, and a host is out of service.
+    /// 2: the rollback also failed, and a host is out of service; or there was nothing to do, but the service is down.
     RollbackFailed,
     /// 3: the rollout is halted until an operator decides.
     Halted,
@@ -72,7 +72,7 @@ impl fmt::Display for Exit {
         f.pad(match self {
             Self::Done => "done",
             Self::Failed => "failed, rolled back or aborted",
-            Self::RollbackFailed => "the rollback also failed",
+            Self::RollbackFailed => "the rollback also failed, or the service is down",
             Self::Halted => "halted; an operator must act",
             Self::Superseded => "superseded by a newer push",
             Self::Rejected => "rejected; nothing was changed",

@@ -155,6 +155,21 @@ impl v1::Migration {
     }
 }
 
+impl v1::Channel {
+    /// The part of `refused` that marks a running download. The log stores only the text, so it must not change.
+    pub const FETCHING: &str = "is being fetched and will be pushed afterwards";
+    /// The same for a lookup that will be retried.
+    pub const LOOKUP_FAILED: &str = "cannot be looked up now";
+
+    /// Whether `refused` is only a delay. Unlike the field `delayed`, this also works with agents before 0.4.0.
+    #[must_use]
+    pub fn is_delayed(&self) -> bool {
+        self.delayed.unwrap_or_else(|| {
+            [Self::FETCHING, Self::LOOKUP_FAILED].iter().any(|text| self.refused().contains(text))
+        })
+    }
+}
+
 impl v1::Health {
     /// The number of running instances.
     #[must_use]

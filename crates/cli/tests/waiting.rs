@@ -326,3 +326,17 @@ async fn a_time_out_before_any_agent_has_answered_is_no_word_that_the_rollout_go
     assert!(output.err.contains("no agent has answered"), "{}", output.err);
     drop(mute);
 }
+
+#[tokio::test]
+async fn a_plain_watch_waits_while_the_release_of_the_channel_is_downloaded() {
+    use api::v1::{Channel, ServiceStatus, StatusResponse};
+
+    let refused = Some(format!("https://releases/web {}", Channel::FETCHING));
+    let channel = Some(Channel { refused, ..Default::default() });
+    let services = vec![ServiceStatus { service: "web".into(), channel, ..Default::default() }];
+    let status = StreamStep::Send(Item::Picture(StatusResponse { services, ..Default::default() }));
+    let agent = agent(vec![status, play_end(Outcome::Completed)]).await;
+    agent.script().watches.push_back(vec![play_end(Outcome::RolledBack)]);
+    let output = run(&[&agent], &["watch", "web"]).await;
+    assert!(output.code == Some(1) && output.out.contains("not been pushed yet"), "{}", output.out);
+}

@@ -199,6 +199,7 @@ fn worlds(
             store: store.clone(),
             supervisor: Arc::new(supervisor.on(*side)),
             prober: instances.prober(Selection::default()),
+            last_checks: settings.count.last_checks.clone(),
             responder: wiring.responder.clone(),
             environment,
             readiness: configured.readiness,

@@ -136,7 +136,7 @@ pub(super) fn recovered(name: &ServiceName, status: &v1::ServiceStatus) -> Messa
     let capacity = status.capacity();
     let title = match capacity.condition {
         Condition::Stopped => format!("{name} was down, and an operator has stopped it"),
-        _ if capacity.serving == 0 => {
+        _ if !capacity.serves() => {
             format!("{name} was down, and all its hosts are now drained or excluded")
         }
         _ => format!("{name} is up again: {}", in_service(status)),
@@ -183,7 +183,7 @@ fn about(name: &ServiceName, release: Option<&v1::Release>) -> Message {
 
 fn in_service(status: &v1::ServiceStatus) -> String {
     let capacity = status.capacity();
-    format!("{} of {} in service", capacity.serving, capacity.expected)
+    format!("{} of {} in service{}", capacity.serving, capacity.expected, capacity.instances_suffix())
 }
 
 fn with_others(text: &str, others: usize) -> String {

@@ -140,12 +140,24 @@ fn hold(timed: &TimedHold, service: &Service, view: Option<&View>) -> v1::Hold {
 fn channel(fleet: &Fleet, name: &ServiceName, service: &Service, view: Option<&View>) -> Option<v1::Channel> {
     let url = followed(fleet, name)?;
     let state = service.channels.get(&url);
-    Some(v1::Channel {
+    let content = view.and_then(|view| view.channel_contents.get(name));
+    let content = content.filter(|content| state.is_some_and(|state| state.mark == content.mark));
+    let pointer = content.and_then(|content| content.pointer.as_ref());
+    let recorded_reason = state.and_then(|state| state.refused.clone());
+    let channel = v1::Channel {
         release: state.and_then(|state| state.release.clone()).map(Into::into),
-        refused: state.and_then(|state| state.refused.clone()),
+        refused: recorded_reason.map(|first| content.and_then(|it| it.unfit.clone()).unwrap_or(first)),
         trouble: view.and_then(|view| view.channel_errors.get(name)).cloned(),
+        revision: state.map(|state| state.at.0),
+        delayed: None,
+        source: pointer.map(|pointer| model::output::redact(&pointer.source).into()),
+        git_rev: pointer.map(|pointer| pointer.provenance.git_rev.clone()).filter(|rev| !rev.is_empty()),
         url,
-    })
+    };
+    // A release that was found is about to be pushed, or is retried until its conflict, such as a rollback, has ended.
+    let is_found = channel.release.is_some() || content.is_some_and(|content| content.unfit.is_none());
+    let will_be_pushed = is_found && state.is_some_and(|state| state.open);
+    Some(v1::Channel { delayed: Some(will_be_pushed || channel.is_delayed()), ..channel })
 }
 
 /// When the fence's log entry was proposed, if its events are still retained.

@@ -15,6 +15,7 @@ impl From<Health> for v1::Health {
             probe: health.probe.map(Into::into),
             standing: health.standing,
             crash_loop: health.crash_loop,
+            serving: health.serving,
             beside: health.beside.map(Into::into),
             other: health
                 .other

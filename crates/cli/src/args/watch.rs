@@ -30,6 +30,9 @@ pub(crate) struct Watch {
     /// Service name. Optional if the fleet has only one service.
     #[arg(long)]
     pub(crate) service: Option<ServiceName>,
+    /// Wait until this release is pushed, and follow its rollout. Takes an id or its prefix, a git commit, or a source.
+    #[arg(long, value_name = "ID_OR_COMMIT", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) release: Option<String>,
     /// In a fleet of one host: confirm from this machine that the host is still reachable.
     #[arg(long, hide = true)]
     pub(crate) witness: bool,

@@ -18,7 +18,11 @@ use model::{RolloutId, ServiceName, StageProgress};
 use self::upload::Upload;
 use super::{
     Context, operator, policy,
-    shared::{fleet_level, follow::report_and_follow, input, shebangs, source, witness},
+    shared::{
+        fleet_level,
+        follow::{IfDown, report_and_follow},
+        input, shebangs, source, witness,
+    },
 };
 use crate::{
     args::{Push, Until},
@@ -66,7 +70,7 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
         for upload in delivery.uploads() {
             upload.wait_for_copies(rollout, Some(ProgressMeter::begin())).await?;
         }
-        return report_and_follow(context, &services, pushed, &args.wait).await;
+        return report_and_follow(context, &services, pushed, &args.wait, IfDown::Fail).await;
     }
     let replace_lost_uploads = async {
         for upload in delivery.uploads() {
@@ -76,7 +80,7 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
         std::future::pending().await
     };
     let code = tokio::select! {
-        ended = report_and_follow(context, &services, pushed, &args.wait) => ended?,
+        ended = report_and_follow(context, &services, pushed, &args.wait, IfDown::Fail) => ended?,
         never = replace_lost_uploads => never,
     };
     if args.wait.until == Some(Until::Held) && code == Exit::Halted.code() {

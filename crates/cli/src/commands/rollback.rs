@@ -12,7 +12,12 @@ use model::{RolloutId, ServiceName, fleet::LEVEL_4};
 
 use super::{
     Context, basis, check_quorum, operator,
-    shared::{follow::report_and_follow, lookup, source::resolve_if_path, witness},
+    shared::{
+        follow::{IfDown, report_and_follow},
+        lookup,
+        source::resolve_if_path,
+        witness,
+    },
 };
 use crate::{
     args::{Rollback, Wait},
@@ -35,6 +40,9 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     if !dry_run {
         witness::check(context, &services[0], wait.witness).await?;
     }
+    // `--from` only promises that the service has left that release.
+    let if_down =
+        if from.is_none() && !dry_run && wait.until().is_some() { IfDown::Fail } else { IfDown::Warn };
     let mut snapshot = Snapshot::read(context, &services).await?;
     let mut request = RevertRequest {
         service: services[0].to_string(),
@@ -60,7 +68,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
         let plans = plans?;
         if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine) {
             plans.iter().for_each(|plan| context.printer.rollback_plan(plan, dry_run));
-            return Ok(0);
+            return snapshot.check_unchanged(&plans, if_down);
         }
         request.basis = basis(&snapshot.status, &services[0]);
         let result = match snapshot.is_legacy() {
@@ -68,7 +76,9 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             false => context.client.revert(&request).await.map_err(Failure::from),
         };
         let failure = match result {
-            Ok(response) => return follow(context, &snapshot, &request, &plans, response, wait).await,
+            Ok(response) => {
+                return follow(context, &snapshot, &request, &plans, response, wait, if_down).await;
+            }
             Err(failure) => failure,
         };
         // If another caller won the race, pin `from`, so that the retry does not roll back one release too far.
@@ -87,10 +97,11 @@ async fn follow(
     plans: &[RevertPlan],
     response: RevertResponse,
     mut wait: Wait,
+    if_down: IfDown,
 ) -> Result<u8, Failure> {
     let Some(started) = response.started else {
         plans.iter().for_each(|plan| context.printer.rollback_plan(plan, false));
-        return Ok(0);
+        return snapshot.check_unchanged(plans, if_down);
     };
     context.printer.rollback_started(plans);
     let services =
@@ -99,7 +110,7 @@ async fn follow(
     // Scripts rely on these rollbacks having quarantined the release when the command ends.
     let awaits_quarantine = legacy::quarantines_afterwards(snapshot, plans);
     wait.wait |= awaits_quarantine;
-    let ended = report_and_follow(context, &services, started, &wait).await;
+    let ended = report_and_follow(context, &services, started, &wait, if_down).await;
     if awaits_quarantine && snapshot.is_legacy() {
         return legacy::finish_quarantine(context, request, plans, ended).await;
     }
@@ -115,6 +126,12 @@ impl Snapshot {
             services.push((name.clone(), context.client.history(name, 0).await?));
         }
         Ok(Self { status, services })
+    }
+
+    /// The result of a rollback that starts no rollout.
+    fn check_unchanged(&self, plans: &[RevertPlan], if_down: IfDown) -> Result<u8, Failure> {
+        let unchanged = plans.iter().filter(|plan| plan.action() == RevertAction::Nothing);
+        if_down.check(unchanged.filter_map(|plan| self.status.service(&plan.service))).map(|()| 0)
     }
 
     fn is_legacy(&self) -> bool {

@@ -6,7 +6,8 @@ use model::{RolloutId, ServiceName};
 use super::{
     Context,
     shared::{
-        follow::{FollowOptions, follow},
+        follow::{FollowOptions, IfDown, follow},
+        source::resolve_if_path,
         witness,
     },
 };
@@ -16,14 +17,21 @@ use crate::{
 };
 
 pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failure> {
-    let Watch { of, service, until, timeout, witness } = args;
+    let Watch { of, service, release, until, timeout, witness } = args;
     let (rollout, service) = parse_targets(of, service)?;
+    if rollout.is_some() && release.is_some() {
+        let text = "watch: --release cannot be combined with a rollout";
+        return Err(Failure::new(Exit::Usage, text, Some("omit one of them")));
+    }
     let service = context.service(service).await?;
     if witness {
         witness::check(context, &service, witness).await?;
     }
-    let options = FollowOptions { service, rollout, after: None, until, witness };
-    follow(context, &options, timeout).await
+    let if_down = if release.is_some() { IfDown::Fail } else { IfDown::Warn };
+    let release = release.map(resolve_if_path);
+    let options =
+        FollowOptions { service, rollout, release, after: None, until, witness, has_ended: false, if_down };
+    follow(context, options, timeout).await
 }
 
 /// Extracts the rollout and the service from the arguments. Fails if either is given twice.

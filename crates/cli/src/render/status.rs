@@ -206,7 +206,7 @@ pub(super) fn progress(rollout: &Rollout) -> (usize, usize) {
 }
 
 fn channel_line(channel: &Channel, options: RenderOptions) -> String {
-    let Channel { url, release, refused, trouble } = channel;
+    let Channel { url, release, refused, trouble, .. } = channel;
     if let Some(why) = trouble {
         return options.paint.bad(&format!("channel {url} cannot be read: {why}"));
     }

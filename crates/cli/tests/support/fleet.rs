@@ -228,6 +228,10 @@ pub(crate) fn service() -> ServiceStatus {
             release: Some("dir-2222".into()),
             refused: None,
             trouble: None,
+            revision: Some(12),
+            delayed: Some(false),
+            source: Some("/srv/releases/2222".into()),
+            git_rev: Some("1a2b3c4".into()),
         }),
     }
 }

@@ -175,6 +175,7 @@ pub async fn run(
             last_warning = Some(clock::now());
             warn!(%service, why = status.trouble, restarts = status.restarts, "the service is down on this host");
         }
+        status.health.serving = Some(worlds.serving(&machine));
         status.staging_progress = world.staging.of(status.staging.as_ref());
         let urgent_fields = |status: &Sighting| {
             (

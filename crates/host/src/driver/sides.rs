@@ -7,7 +7,7 @@ use std::{
 
 use model::{
     Timestamp,
-    host::{Effect, Event, Process, Side},
+    host::{Effect, Event, Host, Process, Side},
 };
 use tokio::time::timeout;
 
@@ -55,6 +55,16 @@ impl Worlds {
             Side::A => &self.first,
             Side::B => self.second.as_ref().expect("the machine was set up with this side"),
         }
+    }
+
+    /// The number of instances that serve.
+    pub(super) fn serving(&self, machine: &Host) -> u32 {
+        let World { last_checks, prober, balancer, .. } = self.of(machine.ledger().front());
+        last_checks.count_serving(
+            &machine.stable_instances(clock::now()),
+            prober.is_some(),
+            balancer.is_some(),
+        )
     }
 
     pub(super) async fn perform(&self, effect: Effect) -> Option<Event> {

@@ -18,7 +18,7 @@ use super::{preverify::PreVerification, staging_progress::StagingProgress};
 use crate::{
     checks::{Directories, Listener},
     environment::ReleaseVariables,
-    instances::Selection,
+    instances::{LastChecks, Selection},
     masking::{Mask, Masks},
     metadata_firewall::MetadataRule,
     secrets::Secrets,
@@ -35,6 +35,8 @@ pub struct World {
     pub supervisor: Arc<dyn Supervisor>,
     /// The prober and its probe. `None` if a running process counts as healthy.
     pub prober: Option<(Arc<dyn Prober>, ProbeSpec)>,
+    /// The last results of the prober and the balancer for each instance.
+    pub last_checks: Arc<LastChecks>,
     /// The check responder, which must learn that an instance is not ready.
     pub responder: Option<Arc<ResponderClient>>,
     /// The environment variables that do not depend on the release.

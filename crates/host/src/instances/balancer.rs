@@ -87,6 +87,9 @@ impl Balancer for Balancers {
         let targets = Self::targets(target, self.numbers(self.count.present()));
         let read = join_all(targets.iter().map(|target| self.balancer.health_within(target, age))).await;
         let read = read.into_iter().collect::<Result<Vec<_>, Fault>>()?;
+        for (number, (health, _)) in self.numbers(self.count.present()).zip(&read) {
+            self.count.last_checks.record_balancer(number, *health == TargetHealth::InService);
+        }
         let oldest = read.iter().map(|(_, age)| *age).max().unwrap_or_default();
         let named =
             |(number, (health, _)): (usize, (TargetHealth, Duration))| (format!("instance {number}"), health);

@@ -11,6 +11,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use super::LastChecks;
 use crate::state_file::{self, FileError};
 
 /// The file in the service's directory that stores the count. Without it the count is 1.
@@ -26,6 +27,8 @@ pub struct Count {
     /// The number of targets that may be registered.
     most: AtomicUsize,
     writing: Mutex<()>,
+    /// The results from all probers and balancers that share this count.
+    pub(crate) last_checks: Arc<LastChecks>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -58,6 +61,7 @@ impl Count {
             present: AtomicUsize::new(present),
             most: AtomicUsize::new(most),
             writing: Mutex::default(),
+            last_checks: Arc::default(),
         }))
     }
 

@@ -38,6 +38,7 @@
 
 mod balancer;
 mod count;
+mod last_checks;
 mod latest;
 mod prober;
 mod selection;
@@ -46,6 +47,7 @@ mod supervisor;
 
 pub use self::balancer::Balancers;
 pub use self::count::Count;
+pub use self::last_checks::LastChecks;
 pub use self::prober::Probers;
 pub use self::selection::Selection;
 pub use self::sides::{OnSide, beside_dir};

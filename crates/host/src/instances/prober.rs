@@ -35,7 +35,11 @@ impl<P: Prober> Prober for Probers<P> {
         let present = self.count.present();
         let probes = self.selected.of(self.probers.iter().take(present));
         let probes = probes.map(|(number, prober)| async move {
-            (number, prober.probe(spec, address_of(address, number)).await)
+            let result = prober.probe(spec, address_of(address, number)).await;
+            if !matches!(result, Err(ProbeFailure::NotRun(_))) {
+                self.count.last_checks.record_probe(number, result.is_ok());
+            }
+            (number, result)
         });
         let probes: Vec<_> = probes.collect();
         let named = |number: usize, message: String| match present {

@@ -52,7 +52,12 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 pub(super) fn capacity(service: &ServiceStatus) -> String {
     let capacity = service.capacity();
     let verdict = if service.is_system() { "healthy" } else { "in service" };
-    format!("{} of {} {verdict}", capacity.serving, count(capacity.expected, "host"))
+    format!(
+        "{} of {} {verdict}{}",
+        capacity.serving,
+        count(capacity.expected, "host"),
+        capacity.instances_suffix()
+    )
 }
 
 /// A bar that shows the share of hosts in each condition.

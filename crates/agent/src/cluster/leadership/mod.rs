@@ -38,15 +38,26 @@ pub(crate) struct LeaderState {
     pub(crate) holds: Vec<(Hold, Option<Duration>)>,
     reports: BTreeMap<HostId, (Timestamp, ServiceReports)>,
     channel_errors: BTreeMap<ServiceName, String>,
+    pub(crate) channel_contents: BTreeMap<ServiceName, ChannelContent>,
     profiles: HostProfiles,
     /// Hosts that were refused because their certificates have expired.
     expired: BTreeMap<HostId, Expiry>,
 }
 
+/// The details of a channel's content that the fleet does not record.
+#[derive(Clone)]
+pub(crate) struct ChannelContent {
+    /// The content's fingerprint.
+    pub(crate) mark: String,
+    pub(crate) pointer: Option<channel::Pointer>,
+    /// The reason why the last lookup found no release. The fleet records only the first, such as a running download.
+    pub(crate) unfit: Option<String>,
+}
+
 impl LeaderState {
     fn new(sightings: Sightings) -> Self {
-        let (holds, reports, channel_errors, profiles, expired) = Default::default();
-        Self { sightings, holds, reports, channel_errors, profiles, expired }
+        let (holds, reports, channel_errors, channel_contents, profiles, expired) = Default::default();
+        Self { sightings, holds, reports, channel_errors, channel_contents, profiles, expired }
     }
 }
 
@@ -60,6 +71,7 @@ pub(crate) struct View {
     pub(crate) silent: BTreeMap<HostId, Duration>,
     /// The error of each service whose channel cannot be read.
     pub(crate) channel_errors: BTreeMap<ServiceName, String>,
+    pub(crate) channel_contents: BTreeMap<ServiceName, ChannelContent>,
     pub(crate) profiles: HostProfiles,
     /// Hosts that were refused because their certificates have expired.
     pub(crate) expired: BTreeMap<HostId, Expiry>,
@@ -120,7 +132,8 @@ impl Leadership {
     pub(crate) fn view(&self) -> Option<View> {
         let now = clock::now();
         let mut inner = self.lock();
-        let LeaderState { sightings, holds, reports, channel_errors, profiles, expired } = inner.as_mut()?;
+        let LeaderState { sightings, holds, reports, channel_errors, channel_contents, profiles, expired } =
+            inner.as_mut()?;
         let holds = sightings.time(holds, now);
         let hosts =
             reports.iter().map(|(host, (at, reports))| (host.clone(), (now.since(*at), reports.clone())));
@@ -131,6 +144,7 @@ impl Leadership {
             hosts: hosts.collect(),
             silent,
             channel_errors,
+            channel_contents: channel_contents.clone(),
             profiles,
             expired: expired.clone(),
         })

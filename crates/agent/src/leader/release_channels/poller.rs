@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use api::v1;
 use channel::Pointer;
 use model::{
     Backoff, ServiceName,
@@ -18,7 +19,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use crate::{
-    cluster::{leadership::Leadership, link::Link},
+    cluster::{
+        leadership::{ChannelContent, Leadership},
+        link::Link,
+    },
     context::Context,
     distribution::Distribution,
     leader::PROPOSAL_TIMEOUT,
@@ -141,6 +145,7 @@ impl ChannelPoller {
             .or_else(|| self.recorded_for(&redact(&self.url)).filter(|recorded| !recorded.open));
         let known = known.filter(|recorded| recorded.mark == mark);
         if known.as_ref().is_some_and(|recorded| !recorded.open) {
+            self.publish(&bytes, None);
             self.pending = None;
             return Ok(());
         }
@@ -151,10 +156,19 @@ impl ChannelPoller {
             Ok(pointer) => self.resolve_pointer(pointer).await,
             Err(unfit) => Found::Unfit { reason: sanitize(&unfit.to_string()) },
         };
+        let unfit = if let Found::Unfit { reason } = &found { Some(reason.clone()) } else { None };
+        self.publish(&bytes, unfit);
         if known.is_none() || matches!(found, Found::Release { .. }) {
             self.propose(ChannelReading { channel: self.url.clone(), before, mark, found }).await;
         }
         Ok(())
+    }
+
+    /// Makes the content available to `status`.
+    fn publish(&self, bytes: &[u8], unfit: Option<String>) {
+        let content =
+            ChannelContent { mark: channel::mark(bytes), pointer: Pointer::read(bytes).ok(), unfit };
+        self.leadership.update(|state| state.channel_contents.insert(self.service.clone(), content));
     }
 
     async fn channel(&mut self) -> Result<Arc<dyn Channel>, String> {
@@ -191,9 +205,7 @@ impl ChannelPoller {
             Ok(Some(release)) => Ok(release),
             Ok(None) => {
                 self.retry.0 = None;
-                let reason = format!(
-                    "{source} is being fetched and will be pushed afterwards; see the leader's log for errors"
-                );
+                let reason = format!("{source} {}", v1::Channel::FETCHING);
                 return Found::Unfit { reason: sanitize(&reason) };
             }
             Err(error) => Err(error),
@@ -211,7 +223,7 @@ impl ChannelPoller {
             }
             Err(NotARelease::Invalid { source_name, problem, .. }) => format!("{source_name}: {problem}"),
             Err(NotARelease::Fault(fault)) => {
-                format!("{source} cannot be looked up now: {}", error_text(&fault))
+                format!("{source} {}: {}", v1::Channel::LOOKUP_FAILED, error_text(&fault))
             }
         };
         let tries = self.retry.1 + 1;

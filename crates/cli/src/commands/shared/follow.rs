@@ -1,19 +1,23 @@
 //! Follows a rollout, for `watch` and `--wait`.
 
+mod channel;
+mod condition;
 mod held;
+mod release;
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::{
-    Exit, Step, Watch as WatchStream,
+    Exit, Step,
     v1::{
-        Cursor, PartState, PushResponse, Rollout, RolloutWord, ServiceStatus, StatusResponse,
+        Cursor, Ended, PartState, PushResponse, Rollout, RolloutWord, ServiceStatus, StatusResponse,
         watch_response::Item,
     },
 };
 use model::{RolloutId, ServiceName};
 
-use super::witness;
+pub(crate) use self::condition::IfDown;
+use super::{wait::POLL_INTERVAL, witness};
 use crate::{
     args::{Until, Wait},
     commands::Context,
@@ -24,17 +28,24 @@ pub(crate) struct FollowOptions {
     pub(crate) service: ServiceName,
     /// `None` selects the active rollout, or else the last one.
     pub(crate) rollout: Option<RolloutId>,
+    /// Selects the rollout by its release, which may not have been pushed yet.
+    pub(crate) release: Option<String>,
     /// Show only events after this cursor.
     pub(crate) after: Option<Cursor>,
     pub(crate) until: Until,
     /// Whether to act as the host's witness meanwhile.
     pub(crate) witness: bool,
+    /// Whether the rollout is known to have ended before this command.
+    pub(crate) has_ended: bool,
+    pub(crate) if_down: IfDown,
 }
 
 impl FollowOptions {
     /// The command that resumes this watch.
     fn resume_command(&self) -> String {
-        watch_command(&self.service, self.rollout) + if self.witness { " --witness" } else { "" }
+        let release = self.release.as_ref().filter(|_| self.rollout.is_none());
+        let release = release.map(|typed| format!(" --release {typed}")).unwrap_or_default();
+        watch_command(&self.service, self.rollout) + &release + if self.witness { " --witness" } else { "" }
     }
 }
 
@@ -48,7 +59,7 @@ pub(crate) fn watch_command(service: &ServiceName, rollout: Option<RolloutId>) -
 /// Follows a rollout until the `until` point, the timeout or Ctrl-C. The rollout itself is not affected.
 pub(crate) async fn follow(
     context: &mut Context,
-    options: &FollowOptions,
+    mut options: FollowOptions,
     limit: Option<Duration>,
 ) -> Result<u8, Failure> {
     let deadline = async {
@@ -57,62 +68,144 @@ pub(crate) async fn follow(
             None => std::future::pending().await,
         }
     };
-    let mut watch = context.client.watch(&options.service, options.rollout, options.after);
-    if limit.is_some() {
-        // An explicit timeout also replaces the default limit on waiting for a quorum.
-        watch = watch.without_timeout();
-    }
-    let mut missing = Outage { agent: Some("no agent has answered".to_owned()), quorum: None };
+    let mut state = FollowState {
+        has_timeout: limit.is_some(),
+        no_agent: Some("no agent has answered".to_owned()),
+        ..FollowState::default()
+    };
     let witnessing = witness::serve(context.client.clone());
     let code = tokio::select! {
         never = witnessing, if options.witness => match never {},
-        ended = stream_until_done(context, options, &mut watch, &mut missing) => return ended,
+        ended = follow_to_end(context, &mut options, &mut state) => {
+            context.printer.end_live_view();
+            return ended;
+        }
         () = deadline => Exit::GaveUp,
         _ = tokio::signal::ctrl_c() => Exit::Interrupted,
     };
     context.printer.end_live_view();
     let hint = format!("keep watching: `{}`", options.resume_command());
-    let (code, why) = match (code, missing.quorum.or(missing.agent)) {
+    let is_active = state.status.with_system().any(|it| it.active.is_some()) && options.release.is_none();
+    let situation = state.not_pushed.as_deref().filter(|_| !is_active).unwrap_or("the rollout continues");
+    let (code, why) = match (code, state.no_quorum.or(state.no_agent)) {
         (Exit::GaveUp, Some(missing)) => {
             let why = format!("timed out, and the status is unknown: {missing}");
             (Exit::Unavailable, why)
         }
-        (Exit::GaveUp, None) => (code, "timed out; the rollout continues".to_owned()),
-        _ => (code, "interrupted; the rollout continues".to_owned()),
+        (Exit::GaveUp, None) => (code, format!("timed out; {situation}")),
+        _ => (code, format!("interrupted; {situation}")),
     };
     Err(Failure::new(code, format!("watch {}: {why}", options.service), Some(&hint)))
 }
 
-/// The reasons why the rollout's status is currently unknown.
-struct Outage {
+/// The observations so far, which explain a timeout and qualify a success.
+#[derive(Default)]
+struct FollowState {
+    /// An explicit timeout replaces the default limit on waiting for a quorum.
+    has_timeout: bool,
     /// Set while no agent is connected.
-    agent: Option<String>,
+    no_agent: Option<String>,
     /// Set while the connected agent has no quorum.
-    quorum: Option<String>,
+    no_quorum: Option<String>,
+    /// The last reason why the awaited rollout did not exist.
+    not_pushed: Option<String>,
+    /// The last status. An agent sends one just before the outcome.
+    status: StatusResponse,
+    /// The services in which a wave has started.
+    changed: BTreeSet<String>,
+}
+
+impl FollowState {
+    /// Prints why there is no rollout yet, if that has changed, and pauses.
+    async fn wait_for_push(&mut self, context: &mut Context, service: &ServiceName, why: String) {
+        if self.not_pushed.as_ref() != Some(&why) {
+            context.printer.pending("", service.as_str(), &why);
+            self.not_pushed = Some(why);
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+enum StreamEnd {
+    Outcome(Box<Ended>),
+    /// The `until` point came first.
+    Reached(Exit),
+}
+
+async fn follow_to_end(
+    context: &mut Context,
+    options: &mut FollowOptions,
+    state: &mut FollowState,
+) -> Result<u8, Failure> {
+    let service = options.service.clone();
+    if let Some(typed) = &options.release {
+        let Some(rollout) = release::wait_for_rollout(context, &service, typed, state).await? else {
+            options.if_down.check(state.status.with_system())?;
+            context.printer.reached(None, &[service], "deployed");
+            return Ok(Exit::Done.code());
+        };
+        (options.rollout, options.has_ended) = (Some(RolloutId(rollout.id)), rollout.ended_ms.is_some());
+    }
+    loop {
+        let ended = match stream_until_done(context, options, state).await? {
+            StreamEnd::Outcome(ended) => ended,
+            StreamEnd::Reached(exit) => return Ok(exit.code()),
+        };
+        if ended.exit() == Exit::Done.code() {
+            if let Some(now) = state.status.service(service.as_str()).filter(|_| options.rollout.is_none())
+                && let Some(delay) = channel::check(now, ended.rollout)?
+            {
+                options.after = state.status.cursor;
+                state.wait_for_push(context, &service, delay).await;
+                continue;
+            }
+            // The awaited push can arrive after the agent has chosen the rollout, and before it sends the status.
+            let has_newer = |now: &ServiceStatus| {
+                ended.rollout < now.active.as_ref().map_or(now.last_good_push, |it| it.id)
+            };
+            if state.not_pushed.take().is_some()
+                && state.status.service(service.as_str()).is_some_and(has_newer)
+            {
+                continue;
+            }
+            // Hosts that have just changed have passed their soak, and their status reports may lag behind.
+            let is_unchanged =
+                |it: &&ServiceStatus| options.has_ended || !state.changed.contains(&it.service);
+            context.printer.end_live_view();
+            options.if_down.check(state.status.with_system().filter(is_unchanged))?;
+        }
+        context.printer.ended(&service, &ended);
+        return Ok(ended.exit());
+    }
 }
 
 async fn stream_until_done(
     context: &mut Context,
     options: &FollowOptions,
-    watch: &mut WatchStream,
-    missing: &mut Outage,
-) -> Result<u8, Failure> {
+    state: &mut FollowState,
+) -> Result<StreamEnd, Failure> {
+    let watch = context.client.watch(&options.service, options.rollout, options.after);
+    let mut watch = if state.has_timeout { watch.without_timeout() } else { watch };
     let service = &options.service;
     let mut rollout = options.rollout;
     let mut held_snapshots = 0;
     while let Some(step) = watch.next().await? {
         let mut soaked = false;
         if let Step::Item(_) = step {
-            missing.agent = None;
+            state.no_agent = None;
         }
         match step {
-            Step::Item(Item::Event(event)) => context.printer.event(&event),
+            Step::Item(Item::Event(event)) => {
+                context.printer.event(&event);
+                state.changed.extend(event.service.filter(|_| event.kind == "wave_started"));
+            }
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
             Step::Item(Item::Picture(mut snapshot)) => {
                 context.printer.live_status(&snapshot);
+                state.status = snapshot.clone();
                 rollout = rollout.or_else(|| active_rollout(&snapshot, service));
                 if !snapshot.stale {
-                    missing.quorum = None;
+                    state.no_quorum = None;
                     soaked = is_past_canary(&snapshot, rollout);
                     if options.until == Until::Held {
                         held::add_blockers(&context.client, &mut snapshot, rollout).await;
@@ -122,7 +215,7 @@ async fn stream_until_done(
                     // Wait for a second snapshot: the first may still have holds from before an approval or a thaw.
                     if let Some(id) = rollout.filter(|_| options.until == Until::Held && 1 < held_snapshots) {
                         context.printer.held(service, id, &holds, &watch_command(service, rollout));
-                        return Ok(Exit::Halted.code());
+                        return Ok(StreamEnd::Reached(Exit::Halted));
                     }
                     if options.until != Until::Held || held_snapshots == 0 {
                         context.printer.gate_holds(&holds);
@@ -130,21 +223,24 @@ async fn stream_until_done(
                 }
             }
             Step::Item(Item::Ended(ended)) => {
-                context.printer.ended(service, &ended);
-                return Ok(ended.exit());
+                if rollout.is_none() {
+                    // The rollout was never seen active, so its events are old.
+                    state.changed.clear();
+                }
+                return Ok(StreamEnd::Outcome(ended.into()));
             }
             Step::Lost(attempt) => {
                 context.printer.connection_lost(&attempt);
-                missing.agent = Some(format!("{}: {}", attempt.address, attempt.reason));
+                state.no_agent = Some(format!("{}: {}", attempt.address, attempt.reason));
             }
             Step::Waiting(waits) => {
                 context.printer.status_unavailable(&waits);
-                missing.quorum = Some(waits.reason);
+                state.no_quorum = Some(waits.reason);
             }
         }
         if soaked && options.until == Until::Canary {
             context.printer.canary(service, rollout, &watch_command(service, rollout));
-            return Ok(Exit::Done.code());
+            return Ok(StreamEnd::Reached(Exit::Done));
         }
     }
     let next = format!("check its state: `deployinator status --service {service}`");
@@ -199,16 +295,21 @@ pub(crate) async fn report_and_follow(
     services: &[ServiceName],
     pushed: PushResponse,
     wait: &Wait,
+    if_down: IfDown,
 ) -> Result<u8, Failure> {
     let (service, until) = (services[0].clone(), wait.until());
+    let ended = if pushed.joined { status_if_ended(context, services, &pushed).await } else { None };
     // JSON output treats a joined rollout like any other, and includes all its events.
-    let end_cursor =
-        if pushed.joined && !context.json { cursor_if_ended(context, &service, &pushed).await } else { None };
+    let end_cursor = ended.as_ref().filter(|_| !context.json).and_then(|status| status.cursor);
     match end_cursor {
         Some(_) => services.iter().for_each(|service| context.printer.already_deployed(service, &pushed)),
         None => context.printer.rollout_started(services, &pushed, until.is_some()),
     }
-    let Some(until) = until else { return Ok(0) };
+    let Some(until) = until else {
+        return IfDown::Warn
+            .check(services.iter().filter_map(|it| ended.as_ref()?.service(it.as_str())))
+            .map(|()| 0);
+    };
     // For a joined rollout, show all retained events, or only the outcome if it has already ended.
     let options = FollowOptions {
         service,
@@ -216,16 +317,24 @@ pub(crate) async fn report_and_follow(
         after: end_cursor.or(pushed.after),
         until,
         witness: wait.witness,
+        release: None,
+        has_ended: ended.is_some(),
+        if_down,
     };
-    follow(context, &options, wait.timeout).await
+    follow(context, options, wait.timeout).await
 }
 
-/// Returns the current event cursor if the joined rollout has ended, which means that all hosts run the release.
-async fn cursor_if_ended(context: &Context, service: &ServiceName, pushed: &PushResponse) -> Option<Cursor> {
-    let status = context.client.status(Some(service)).await.ok().filter(|status| !status.stale)?;
-    let now = status.service(service.as_str())?;
+/// Returns the status if the joined rollout has ended, which means that all hosts have the release.
+async fn status_if_ended(
+    context: &Context,
+    services: &[ServiceName],
+    pushed: &PushResponse,
+) -> Option<StatusResponse> {
+    let only = services.first().filter(|_| services.len() == 1);
+    let status = context.client.status(only).await.ok().filter(|status| !status.stale)?;
+    let now = status.service(services[0].as_str())?;
     let mut in_progress = now.active.iter().chain(&now.next);
-    in_progress.all(|rollout| rollout.id != pushed.rollout).then_some(status.cursor?)
+    in_progress.all(|rollout| rollout.id != pushed.rollout).then_some(status)
 }
 
 #[cfg(test)]

@@ -116,7 +116,7 @@ pub(crate) fn known_releases<'a>(
 }
 
 /// An uploaded store path is recorded by its id, which is the last part of the path.
-fn is_source(release: &Release, typed: &str) -> bool {
+pub(super) fn is_source(release: &Release, typed: &str) -> bool {
     release.source == model::output::redact(typed)
         || typed.rsplit_once('/').is_some_and(|(_, name)| name == release.id)
 }
@@ -132,7 +132,7 @@ pub(crate) fn only<'a>(found: &[&'a Release], typed: &str, action: &str) -> Resu
 }
 
 /// Only hashes can be abbreviated: the tag `v1.2.1` is not `v1.2.10`.
-fn is_same_revision(recorded: &str, typed: &str) -> bool {
+pub(super) fn is_same_revision(recorded: &str, typed: &str) -> bool {
     let is_hash =
         |text: &str| GIT_ABBREVIATION <= text.len() && text.bytes().all(|it| it.is_ascii_hexdigit());
     let share_prefix =

@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep};
 
 use crate::{args::WaitFor, commands::Context, failure::Failure, render::host_phase};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Without `--timeout`, how long to wait while the fleet is unavailable.
-const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Advice after a timeout or an interruption.
 const STATUS_HINT: &str = "see what is blocking it: `deployinator status`";
 
@@ -150,7 +150,7 @@ async fn poll(
     }
 }
 
-fn is_transient(error: &ClientError) -> bool {
+pub(super) fn is_transient(error: &ClientError) -> bool {
     matches!(
         error,
         ClientError::NoQuorum { .. } | ClientError::Unreachable { .. } | ClientError::AnswerLost { .. }

@@ -40,5 +40,5 @@ async fn reboot(context: &mut Context, args: Reboot) -> Result<u8, Failure> {
     fleet_level::require(context, Some("a rolling reboot")).await?;
     witness::check(context, &system[0], args.wait.witness).await?;
     let pushed = context.client.reboot(args.if_needed, operator(args.by)).await?;
-    follow::report_and_follow(context, &system, pushed, &args.wait).await
+    follow::report_and_follow(context, &system, pushed, &args.wait, follow::IfDown::Fail).await
 }

@@ -36,6 +36,7 @@ fn world(
         masks: crate::masking::Masks::default(),
         metadata: None,
         staging: StagingProgress::default(),
+        last_checks: Arc::default(),
         preverification: Arc::default(),
         site: Arc::new(Site::new("/".into(), "/".into(), Vec::new())),
         selected: Default::default(),

@@ -42,6 +42,7 @@ async fn world(address: SocketAddr) -> World {
         metadata: None,
         programs: Programs::default(),
         staging: StagingProgress::default(),
+        last_checks: Arc::default(),
         preverification: Arc::default(),
         site: Arc::new(Site::new("/".into(), "/".into(), vec![address])),
         selected: Default::default(),

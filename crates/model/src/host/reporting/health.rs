@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Timestamp,
     host::{
-        Host, Other, Process, Side,
+        Host, Instances, Other, Process, Side,
         observation::{describe_exit, describe_standing},
     },
 };
@@ -36,6 +36,9 @@ pub struct Health {
     /// The service keeps exiting, though it may be up at the moment.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
+    /// The number of instances that serve, even if the host as a whole is out of service. The driver fills this in.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub serving: Option<u32>,
 }
 
 /// One process of a service.
@@ -68,6 +71,20 @@ impl Health {
 }
 
 impl Host {
+    /// The instances that are up and ready, and not in a crash loop.
+    #[must_use]
+    pub fn stable_instances(&self, now: Timestamp) -> Instances {
+        // A loop is detected for the whole service. It is attributed to the instances with the most restarts.
+        let most = self.processes().map(|(_, process)| instance(process).restarts).max().unwrap_or(0);
+        let is_looping = |restarts| self.watch.restarts.is_loop(now) && most.div_ceil(2) <= restarts;
+        self.instances_where(|process| match process {
+            Process::Running { ready, restarts, .. } => {
+                (*ready || !self.setup.notifies_ready) && !is_looping(*restarts)
+            }
+            Process::Stopped | Process::Exited { .. } => false,
+        })
+    }
+
     pub(crate) fn health(&self, now: Timestamp) -> Health {
         let Some(observed) = self.front() else { return Health::default() };
         let processes = observed.processes();
@@ -77,6 +94,7 @@ impl Host {
             Process::Stopped | Process::Exited { .. } => (None, None),
         };
         Health {
+            serving: None,
             crash_loop: self.watch.restarts.is_loop(now),
             instances: processes.iter().map(instance).collect(),
             instances_wanted: (wanted as usize != processes.len()).then_some(wanted),

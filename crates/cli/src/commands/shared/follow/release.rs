@@ -1,0 +1,141 @@
+//! Finds the rollout for `watch --release`. It polls, because the release may not have been pushed yet.
+
+use api::{
+    ClientError, Exit,
+    v1::{Channel, HistoryResponse, Rollout, RolloutKind, ServiceStatus, StatusResponse},
+};
+use model::{RolloutId, ServiceName, output::redact};
+use tokio::time::{Instant, sleep};
+
+use super::{FollowState, channel};
+use crate::{
+    commands::{
+        Context,
+        shared::{
+            lookup::{self, is_same_revision, is_source, matches_prefix},
+            wait::{OUTAGE_TIMEOUT, POLL_INTERVAL, is_transient},
+        },
+    },
+    failure::Failure,
+    render::short,
+};
+
+enum Search<'a> {
+    /// `None` if the release is deployed, but its rollout is no longer in the history.
+    Found(Option<&'a Rollout>),
+    NotPushed(String),
+}
+
+/// Waits for the release's newest rollout. Returns `None` if the release is deployed, and the history has no such rollout.
+pub(super) async fn wait_for_rollout(
+    context: &mut Context,
+    service: &ServiceName,
+    typed: &str,
+    state: &mut FollowState,
+) -> Result<Option<Rollout>, Failure> {
+    let mut answered = Instant::now();
+    loop {
+        let outage = match read(context, service).await {
+            Ok((history, status)) if !history.stale && !status.stale => {
+                (answered, state.no_agent, state.status) = (Instant::now(), None, status);
+                let now = state.status.service(service.as_str()).cloned().unwrap_or_default();
+                match search(&now, &history, typed)? {
+                    Search::Found(rollout) => {
+                        state.not_pushed = None;
+                        return Ok(rollout.cloned());
+                    }
+                    Search::NotPushed(why) => state.wait_for_push(context, service, why).await,
+                }
+                continue;
+            }
+            Ok((_, status)) => format!("no quorum: {}", status.stale_reason),
+            Err(error) if is_transient(&error) => error.to_string(),
+            Err(error) => return Err(error.into()),
+        };
+        if !state.has_timeout && OUTAGE_TIMEOUT < answered.elapsed() {
+            let next = "check the agents: `deployinator cluster show`";
+            return Err(Failure::new(Exit::Unavailable, format!("watch {service}: {outage}"), Some(next)));
+        }
+        state.no_agent = Some(outage);
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Reads the history first, so that the status includes the effect of every rollout that has ended.
+async fn read(
+    context: &Context,
+    service: &ServiceName,
+) -> Result<(HistoryResponse, StatusResponse), ClientError> {
+    Ok((context.client.history(service, 0).await?, context.client.status(Some(service)).await?))
+}
+
+fn search<'a>(
+    now: &'a ServiceStatus,
+    history: &'a HistoryResponse,
+    typed: &str,
+) -> Result<Search<'a>, Failure> {
+    let all = now.next.iter().chain(&now.active).chain(&history.rollouts);
+    let requested = all.filter(|it| !it.is_undo() && it.kind() != RolloutKind::Restart);
+    let is_labelled = |rollout: &&Rollout| {
+        rollout.provenance.as_ref().is_some_and(|from| is_same_revision(&from.git_rev, typed))
+            || rollout.target.as_ref().is_some_and(|target| is_source(target, typed))
+    };
+    let mut ids: Vec<&String> =
+        requested.clone().filter(is_labelled).flat_map(|it| &it.target).map(|it| &it.id).collect();
+    // A commit that does not change the release gets no rollout, so only the channel has its name.
+    let naming = now.channel.as_ref().filter(|channel| names(channel, typed));
+    ids.extend(naming.and_then(|channel| channel.release.as_ref()));
+    let known =
+        || lookup::releases(Some(now), history).map(|it| &it.id).filter(|id| matches_prefix(id, typed));
+    if known().next().is_some() {
+        let id = lookup::release(known(), typed, &format!("watch {}", now.service), "")?;
+        ids.extend(known().find(|known| **known == id));
+    }
+    let newest = requested
+        .filter(|it| it.target.as_ref().is_some_and(|it| ids.contains(&&it.id)))
+        .max_by_key(|it| it.id);
+    if naming.is_some()
+        && let Some(delay) = channel::check(now, newest.map_or(0, |it| it.id))?
+    {
+        return Ok(Search::NotPushed(delay));
+    }
+    let is_left = now.active.as_ref().is_some_and(|it| it.kind() == RolloutKind::Rollback);
+    let is_current = !is_left && !now.mixed && now.completed.as_ref().is_some_and(|it| ids.contains(&&it.id));
+    match newest {
+        Some(rollout) if rollout.exit_code() == Some(0) && !is_current => {
+            Err(replaced(now, history, rollout))
+        }
+        None if !is_current => {
+            // The refusal may concern this release: older agents do not report the channel's commit.
+            let problem = now.channel.as_ref().and_then(|it| it.trouble.as_ref().or(it.refused.as_ref()));
+            let problem = problem.map(|why| format!(" (channel: {why})")).unwrap_or_default();
+            Ok(Search::NotPushed(format!("{typed} has not been pushed yet{problem}")))
+        }
+        _ => Ok(Search::Found(newest)),
+    }
+}
+
+fn names(channel: &Channel, typed: &str) -> bool {
+    // The last part of a store path is its id, even if the path could not be resolved.
+    let name = channel.source().rsplit('/').next().filter(|_| channel.source().starts_with('/'));
+    is_same_revision(channel.git_rev(), typed)
+        || channel.source() == redact(typed)
+        || channel.release.as_deref().or(name).is_some_and(|id| matches_prefix(id, typed))
+}
+
+/// The error for a rollout that completed, but whose release the service has left since.
+fn replaced(now: &ServiceStatus, history: &HistoryResponse, rollout: &Rollout) -> Failure {
+    let (service, release) = (&now.service, rollout.target.as_ref().map_or("", |it| &it.id));
+    let mut later = now.active.iter().chain(&history.rollouts).filter(|it| rollout.id < it.id);
+    let is_rolled_back = later.any(|it| {
+        it.kind() == RolloutKind::Rollback && it.before.as_ref().is_some_and(|it| it.id == release)
+    });
+    let (exit, how) =
+        if is_rolled_back { (Exit::Failed, "rolled back") } else { (Exit::Superseded, "replaced") };
+    let text = format!(
+        "watch {service}: {} deployed {}, but it was {how} later",
+        RolloutId(rollout.id),
+        short(release)
+    );
+    Failure::new(exit, text, Some(&format!("see `deployinator history --service {service}`")))
+}
