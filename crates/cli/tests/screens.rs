@@ -36,8 +36,14 @@ async fn on_terminal(agent: &FakeAgent, arguments: &[&str]) -> String {
 }
 
 fn hold(why: Why) -> v1::Hold {
-    let hold =
-        Hold { service: "web".parse().unwrap(), rollout: None, abortable: true, needs_person: false, why };
+    let hold = Hold {
+        service: "web".parse().unwrap(),
+        rollout: None,
+        abortable: true,
+        restartable: false,
+        needs_person: false,
+        why,
+    };
     v1::Hold {
         name: hold.why.name().into(),
         text: hold.why.to_string(),

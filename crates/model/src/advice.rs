@@ -2,17 +2,28 @@
 //!
 //! Remedies are structured values, so that the API can offer each as a call and as a CLI command.
 
-use std::fmt;
+use std::{fmt, ops::AddAssign};
 
-use crate::{HostId, ReleaseId, RolloutId, ServiceName, fleet::Verdict};
+use crate::{HostId, ReleaseId, Revision, RolloutId, ServiceName, fleet::Verdict, time::WallTime};
 
 /// An operator action that clears a hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Remedy {
     /// Run the waiting contract.
     Contract(ServiceName),
-    /// Set the schema floor after a restore.
-    SetSchema(u32, ServiceName),
+    /// Set the schema floor after a restore, and undo the migrations of these releases.
+    SetSchema(u32, Vec<ReleaseId>, ServiceName),
+    /// Record the restore of this backup, which fits this generation.
+    RecordRestore(Revision, u32, ServiceName),
+    /// Stop the service, and wait for all hosts.
+    Stop(ServiceName),
+    Start(ServiceName),
+    Restart(ServiceName),
+    /// Push a release that the operator builds to these services.
+    PushFix(Vec<ServiceName>),
+    RollBack(ReleaseId, ServiceName),
+    /// Run a failed migration again, and continue its rollout.
+    RetryMigration(ReleaseId, ServiceName),
     /// Abort the rollout.
     Abort(ServiceName),
     /// End a pause or a halt.
@@ -49,7 +60,11 @@ pub enum Remedy {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Part {
     Words(String),
+    Time(WallTime),
+    /// The first step of a choice.
     Remedy(Remedy),
+    /// A further step of the same choice.
+    Then(Remedy),
 }
 
 impl From<&str> for Part {
@@ -77,24 +92,47 @@ pub struct Advice(pub Vec<Part>);
 impl Advice {
     /// The remedies, in order of appearance.
     pub fn remedies(&self) -> impl Iterator<Item = &Remedy> {
-        self.0.iter().filter_map(|part| if let Part::Remedy(remedy) = part { Some(remedy) } else { None })
+        self.0.iter().filter_map(|part| {
+            if let Part::Remedy(remedy) | Part::Then(remedy) = part { Some(remedy) } else { None }
+        })
     }
 
-    /// Renders the advice, formatting each remedy with `write`.
+    /// The alternatives, each with its steps in order.
     #[must_use]
-    pub fn text(&self, write: impl Fn(&Remedy) -> String) -> String {
+    pub fn choices(&self) -> Vec<Vec<&Remedy>> {
+        let mut choices: Vec<Vec<&Remedy>> = Vec::new();
+        for part in &self.0 {
+            match (part, choices.last_mut()) {
+                (Part::Words(_) | Part::Time(_), _) => (),
+                (Part::Then(remedy), Some(choice)) => choice.push(remedy),
+                (Part::Remedy(remedy) | Part::Then(remedy), _) => choices.push(vec![remedy]),
+            }
+        }
+        choices
+    }
+
+    /// Renders the advice, formatting each remedy with `write`, and each time with `date`.
+    #[must_use]
+    pub fn text(&self, write: impl Fn(&Remedy) -> String, date: impl Fn(WallTime) -> String) -> String {
         let part = |part: &Part| match part {
             Part::Words(words) => words.clone(),
-            Part::Remedy(remedy) => write(remedy),
+            Part::Time(at) => date(*at),
+            Part::Remedy(remedy) | Part::Then(remedy) => write(remedy),
         };
         self.0.iter().map(part).collect()
+    }
+}
+
+impl AddAssign for Advice {
+    fn add_assign(&mut self, more: Self) {
+        self.0.extend(more.0);
     }
 }
 
 /// For tests and debugging.
 impl fmt::Display for Advice {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.text(|remedy| format!("<{remedy}>")))
+        f.write_str(&self.text(|remedy| format!("<{remedy}>"), |at| at.0.to_string()))
     }
 }
 
@@ -103,7 +141,20 @@ impl fmt::Display for Remedy {
         let named = |host: &Option<HostId>| host.as_ref().map_or("a host".to_owned(), HostId::to_string);
         match self {
             Self::Contract(service) => write!(f, "contract {service}"),
-            Self::SetSchema(generation, service) => write!(f, "set the schema of {service} to {generation}"),
+            Self::SetSchema(generation, _, service) => {
+                write!(f, "set the schema of {service} to {generation}")
+            }
+            Self::RecordRestore(backup, _, service) => {
+                write!(f, "record backup {backup} of {service} as restored")
+            }
+            Self::Stop(service) => write!(f, "stop {service}"),
+            Self::Start(service) => write!(f, "start {service}"),
+            Self::Restart(service) => write!(f, "restart {service}"),
+            Self::PushFix(_) => f.write_str("push a fix"),
+            Self::RollBack(release, service) => write!(f, "roll {service} back to {release}"),
+            Self::RetryMigration(release, service) => {
+                write!(f, "retry the migration of {release} of {service}")
+            }
             Self::Abort(service) => write!(f, "abort {service}"),
             Self::Resume(service) => write!(f, "resume {service}"),
             Self::ListLocks(service) => write!(f, "list the locks of {service}"),

@@ -30,7 +30,7 @@ pub mod time;
 pub use backoff::Backoff;
 pub use ids::{ClusterId, Fence, HostId, Incarnation, Revision, RolloutId, SYSTEM, ServiceName};
 pub use policy::Policy;
-pub use release::{Release, ReleaseId, Schema, StageProgress};
+pub use release::{ContractDigest, Release, ReleaseId, Schema, StageProgress};
 pub use role::Role;
 pub use time::Timestamp;
 

@@ -1,6 +1,11 @@
 //! Immutable, content-addressed releases.
 
-use std::{fmt, sync::Arc};
+use std::{
+    cmp::Ordering,
+    fmt,
+    hash::{Hash, Hasher},
+    sync::Arc,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -107,6 +112,41 @@ pub struct Schema {
     pub tolerates: u32,
     /// Whether the release has `bin/contract`, after which no older generation works.
     pub contracts: bool,
+    #[serde(default, skip_serializing_if = "ContractDigest::is_unknown")]
+    pub contract_digest: ContractDigest,
+}
+
+/// A digest of the script `bin/contract`, used only for warnings. Older agents omit it, and a release must be equal to
+/// itself regardless, so all values compare as equal.
+#[derive(Debug, Clone, Copy, Eq, Default, Serialize, Deserialize)]
+pub struct ContractDigest(pub Option<u32>);
+
+impl ContractDigest {
+    fn is_unknown(&self) -> bool {
+        self.0.is_none()
+    }
+}
+
+impl PartialEq for ContractDigest {
+    fn eq(&self, _: &Self) -> bool {
+        true
+    }
+}
+
+impl PartialOrd for ContractDigest {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for ContractDigest {
+    fn cmp(&self, _: &Self) -> Ordering {
+        Ordering::Equal
+    }
+}
+
+impl Hash for ContractDigest {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 impl Release {
@@ -120,6 +160,17 @@ impl Release {
     #[must_use]
     pub fn tolerates(&self) -> u32 {
         self.schema.unwrap_or_default().tolerates
+    }
+
+    #[must_use]
+    pub fn has_contract(&self) -> bool {
+        self.schema.unwrap_or_default().contracts
+    }
+
+    /// Whether the two releases are known to have different scripts as `bin/contract`.
+    pub(crate) fn has_other_contract(&self, other: &Self) -> bool {
+        let digest = |release: &Self| release.schema?.contract_digest.0;
+        digest(self).zip(digest(other)).is_some_and(|(own, other)| own != other)
     }
 
     /// Whether the release was uploaded, and so exists only on the fleet's hosts.

@@ -19,7 +19,14 @@ use crate::{
 };
 
 async fn enrol(link: &Link, host: &HostId) {
-    let declared = Declaration { port: 8100, probe: None, balancer: None, channel: None, backs_up: false };
+    let declared = Declaration {
+        port: 8100,
+        probe: None,
+        balancer: None,
+        channel: None,
+        notifies: false,
+        backs_up: false,
+    };
     let enrolment = Enrolment {
         host: host.clone(),
         state: host.to_string(),

@@ -112,9 +112,11 @@ fn words_are_the_same_on_the_wire_and_in_the_model() {
 
 #[test]
 fn a_release_keeps_its_schema_on_the_wire() {
-    for schema in
-        [None, Some(Schema::default()), Some(Schema { generation: 7, tolerates: 6, contracts: true })]
-    {
+    for schema in [
+        None,
+        Some(Schema::default()),
+        Some(Schema { generation: 7, tolerates: 6, contracts: true, ..Default::default() }),
+    ] {
         let release = Release { id: "r1".parse().unwrap(), source: "/r".into(), migrates: true, schema };
         let bytes = prost::Message::encode_to_vec(&v1::Release::from(release.clone()));
         let wire: v1::Release = prost::Message::decode(&*bytes).unwrap();

@@ -60,6 +60,7 @@ impl Stand {
             probe: None,
             balancer: Some("lb".into()),
             channel: None,
+            notifies: false,
             backs_up: false,
         };
         let declares = self.services.iter().map(|service| (service.clone(), declaration.clone())).collect();

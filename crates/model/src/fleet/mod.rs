@@ -54,7 +54,10 @@ pub use self::{
         request::{Lock, Request},
         step::Step,
     },
-    database::{Contract, Database, Downtime, Floor, Obstacle, Task},
+    database::{
+        BACKUPS_KEPT, Backup, Contract, Database, Downtime, Floor, History, Obstacle, Program, Recovery,
+        Restore, Task, Unfinished, WayBack,
+    },
     event::{
         Event, EventKind, Settled,
         outbox::{

@@ -65,6 +65,9 @@ pub struct Service {
     /// The releases that the service has gone back from. Recorded from fleet level 4 on.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub retreats: BTreeMap<ReleaseId, Retreat>,
+    /// The releases that need a migration which a restore has undone. Recorded from fleet level 4 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub ahead: BTreeSet<ReleaseId>,
 }
 
 impl Service {

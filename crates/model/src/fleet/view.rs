@@ -9,8 +9,8 @@ pub(super) type Named<'a> = (&'a ServiceName, &'a Service);
 
 /// A read-only view of the fleet from one service.
 pub(crate) struct View<'a> {
-    pub(super) name: &'a ServiceName,
-    pub(super) service: &'a Service,
+    pub(crate) name: &'a ServiceName,
+    pub(crate) service: &'a Service,
     pub(super) all: Vec<Named<'a>>,
     pub(super) hosts: &'a BTreeMap<HostId, Arc<Host>>,
     pub(super) level: u32,

@@ -15,17 +15,20 @@ use crate::{
 const CONTRACT_CHECKPOINT: Duration = Duration::from_secs(60);
 
 impl ServicePlanner<'_> {
-    /// Replaces a host that waits for the budget with a stopped host from outside the wave. The stopped host uses up
+    /// Replaces a host that waits for capacity with a stopped or stuck host from outside the wave. That host uses up
     /// the budget until it is updated, so the wave would otherwise never end.
     pub(super) fn swap_in_stopped(&mut self, rollout: &Rollout) {
         let Some(replaces) = self.next.hosts.last().filter(|_| !self.name.is_system()) else { return };
         let has_budget = self.here(replaces).is_none_or(|here| self.budget.check(here, u32::MAX).is_ok());
         let will_free_slot = |phase| !matches!(phase, PhaseKind::Parked | PhaseKind::Stuck);
-        if has_budget || self.budget.holders.iter().any(|(_, phase)| will_free_slot(*phase)) {
+        if self.budget.holders.iter().any(|(_, phase)| will_free_slot(*phase)) {
             return;
         }
         let stopped = self.fleet.declaring(self.name).find(|(host, here)| {
-            rollout.may_swap_in(host, here) && self.sightings.heard(host) && !self.is_silent(host)
+            (!has_budget || here.is_stuck())
+                && rollout.may_swap_in(host, here)
+                && self.sightings.heard(host)
+                && !self.is_silent(host)
         });
         if let Some((host, _)) = stopped.filter(|_| LEVEL_3 <= self.fleet.level) {
             self.steps.push(Step::SwapIn {

@@ -1,5 +1,6 @@
 //! Holds: the reasons why the planner waits. `status` prints them verbatim.
 
+mod database;
 mod gates;
 mod remedies;
 mod system;
@@ -11,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{gates::GateWait, system::SystemWait};
 use crate::{
     HostId, ReleaseId, RolloutId, ServiceName,
-    fleet::{Halt, Obstacle, PhaseKind, Rollout, Service, Task},
+    fleet::{Fleet, Halt, Obstacle, PhaseKind, Recovery, Rollout, Service, Task, View},
 };
 
 /// A reason why a service is waiting.
@@ -20,9 +21,12 @@ pub struct Hold {
     pub service: ServiceName,
     /// `None` for work outside a rollout.
     pub rollout: Option<RolloutId>,
-    /// Whether `abort` applies to the rollout, which must be active and not a rollback.
+    /// Whether `abort` is safe: the rollout is active, is not a rollback, and has a way back.
     #[serde(default)]
     pub abortable: bool,
+    /// Whether `restart` would give a stuck or failed host another try.
+    #[serde(default)]
+    pub restartable: bool,
     /// Whether neither a deadline nor work in progress will clear the hold. Set by [`plan`](super::plan), because it
     /// depends on the fleet's state.
     #[serde(default)]
@@ -46,51 +50,49 @@ impl Hold {
     }
 
     /// Creates a hold for the service, or for one of its rollouts.
-    #[must_use]
-    pub fn of(service: &ServiceName, state: &Service, rollout: Option<&Rollout>, why: Why) -> Self {
+    pub(crate) fn of(view: &View<'_>, rollout: Option<&Rollout>, why: Why) -> Self {
+        let (service, state) = (view.name, view.service);
         let migrates = |host: &HostId| state.migration_lock.as_ref().is_some_and(|lock| lock.host == *host);
         let why = match why {
             // The migration lock is force-released with a different command than a slot.
             Why::HostSilent { host, holds_slot: true } if migrates(&host) => Why::MigratorSilent { host },
+            Why::Blocked {
+                obstacle: obstacle @ (Obstacle::BelowFloor { .. } | Obstacle::Restored { .. }),
+            } => Why::Misfit { obstacle, recovery: view.recovery().into() },
             why => why,
         };
         let is_active = |rollout: &Rollout| state.active == Some(rollout.id);
-        let abortable = rollout.is_some_and(|rollout| is_active(rollout) && !rollout.is_protected());
+        let abortable = rollout.is_some_and(|rollout| {
+            is_active(rollout) && !rollout.is_protected() && !view.lacks_way_back(rollout)
+        });
         Self {
             service: service.clone(),
             rollout: rollout.map(|rollout| rollout.id),
             abortable,
+            restartable: matches!(why, Why::HostStuck { .. } | Why::HostFailed { .. }) && view.may_restart(),
             needs_person: false,
             why,
         }
     }
 
-    /// Creates the hold for a halted rollout.
+    /// Creates the hold for a halted rollout of this service.
     #[must_use]
-    pub fn of_halt(service: &ServiceName, state: &Service, rollout: &Rollout, halt: &Halt) -> Self {
+    pub fn of_halt(fleet: &Fleet, state: &Service, rollout: &Rollout, halt: &Halt) -> Self {
+        let view = fleet.view(&rollout.service, state);
         let target = rollout.target.as_ref().map(|target| &target.id);
         let why = match (halt, target) {
             (Halt::MigrationUnknown { host }, Some(release)) => {
                 Why::MigrationUnknown { host: host.clone(), release: release.clone() }
             }
-            (Halt::NoWayBack { .. } | Halt::Failed { .. }, _)
-                if !state.may_undo(rollout) && !rollout.is_protected() =>
-            {
-                let generation =
-                    rollout.before.as_ref().filter(|it| !state.allows(it)).map(|it| it.generation());
-                let backup = if generation.is_some() {
-                    &state.database.floor.backup
-                } else {
-                    &state.database.last_backup
-                };
-                Why::NoWayBack { reason: halt.to_string(), generation, backup: backup.clone() }
+            _ if view.lacks_way_back(rollout) => {
+                Why::NoWayBack { reason: halt.to_string(), recovery: view.recovery().into() }
             }
             _ => {
                 let quarantined = target.filter(|target| state.quarantine.contains_key(*target));
                 Why::Halted { reason: halt.to_string(), quarantined: quarantined.cloned() }
             }
         };
-        Self::of(service, state, Some(rollout), why)
+        Self::of(&view, Some(rollout), why)
     }
 }
 
@@ -109,13 +111,11 @@ pub enum Why {
     /// The contract or its backup has failed, or its result is unknown.
     ContractFailed { release: ReleaseId, reason: String },
     /// Halted after a migration that may have broken the previous release.
-    NoWayBack {
-        reason: String,
-        /// The previous release's generation, if it is below the floor.
-        generation: Option<u32>,
-        /// The backup from before the migration.
-        backup: Option<String>,
-    },
+    NoWayBack { reason: String, recovery: Box<Recovery> },
+    /// The release is too old or too new for the database.
+    Misfit { obstacle: Obstacle, recovery: Box<Recovery> },
+    /// The service was stopped during the rollout, for a restore.
+    Stopped { by: String },
     /// A new leader does not know yet which hosts are silent.
     LeaderLearning,
     /// The host is fetching the release.
@@ -214,7 +214,8 @@ impl Why {
             Self::WaveSoak { .. } => "wave_soak",
             Self::Paused { .. } => "paused",
             Self::Halted { .. } | Self::NoWayBack { .. } => "halted",
-            Self::Blocked { obstacle } => obstacle.name(),
+            Self::Blocked { obstacle } | Self::Misfit { obstacle, .. } => obstacle.name(),
+            Self::Stopped { .. } => "service_stopped",
             Self::ContractFailed { .. } => "contract_failed",
             Self::Queued { .. } => "queued",
             Self::ConfigurationDiffers { .. } => "configuration_differs",
@@ -294,7 +295,8 @@ impl fmt::Display for Why {
             }
             Self::WaveSoak { wave } => write!(f, "wave {wave} is soaking"),
             Self::Paused { by } => write!(f, "paused by {by}"),
-            Self::Blocked { obstacle } => obstacle.fmt(f),
+            Self::Blocked { obstacle } | Self::Misfit { obstacle, .. } => obstacle.fmt(f),
+            Self::Stopped { by } => write!(f, "{by} has stopped the service"),
             Self::System { wait } => wait.fmt(f),
             Self::Gate { wait } => wait.fmt(f),
             Self::RunningTask { host, task } => write!(f, "{host} is running {task}"),

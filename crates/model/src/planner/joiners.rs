@@ -10,7 +10,9 @@ impl ServicePlanner<'_> {
     /// Converges hosts outside the active rollout on the last completed release. Once the rollout's canary wave has
     /// soaked and no gate holds it, adds them to the rollout instead.
     pub(super) fn plan_joiners(&mut self) {
-        if self.service.stopped.is_some() {
+        let idle = self.service.last_completed().filter(|_| self.service.active.is_none());
+        let fits = idle.map_or(Ok(()), |completed| self.service.check_not_ahead(completed));
+        if !self.is_unblocked(None, fits) || self.service.stopped.is_some() {
             return;
         }
         let active = self.service.active().filter(|active| active.paused.is_none() && active.takes_joiners());
@@ -42,7 +44,10 @@ impl ServicePlanner<'_> {
                 continue;
             }
             let needs_new_release = self.is_down_and_quarantined(here);
-            let keeps_release = self.service.mixed && here.counted && !needs_new_release;
+            // A host that a downtime has left without a release needs the advice of the floor's hold.
+            let is_stranded =
+                here.current.is_none() && idle.is_some_and(|completed| !self.service.allows(completed));
+            let keeps_release = self.service.mixed && here.counted && !needs_new_release && !is_stranded;
             let is_skipped = keeps_release || is_down || is_restored;
             let Some(wanted) = self.service.last_completed().filter(|_| !is_skipped) else {
                 if let Some(behind) =

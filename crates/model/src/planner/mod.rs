@@ -188,6 +188,17 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn advance(&mut self, rollout: &Rollout) {
+        if let Some(by) = &self.service.stopped {
+            let why = match &rollout.phase {
+                RolloutPhase::Halted { why, .. } => {
+                    Some(Hold::of_halt(self.fleet, self.service, rollout, why).why)
+                }
+                _ => None,
+            };
+            // Keep the steps of the restore on the screen.
+            let why = why.filter(|why| matches!(why, Why::NoWayBack { .. }));
+            return self.hold(Some(rollout), why.unwrap_or_else(|| Why::Stopped { by: by.attribution() }));
+        }
         let is_rolling = rollout.phase == RolloutPhase::Rolling && rollout.paused.is_none();
         if !is_rolling && self.stop_for_alarm(rollout) {
             return;
@@ -202,7 +213,7 @@ impl<'a> ServicePlanner<'a> {
             RolloutPhase::Rolling => self.roll(rollout),
             RolloutPhase::Halted { why, .. } => {
                 if !self.hold_unknown_migrations(rollout) {
-                    let hold = Hold::of_halt(self.name, self.service, rollout, why);
+                    let hold = Hold::of_halt(self.fleet, self.service, rollout, why);
                     self.hold(Some(rollout), hold.why);
                 }
             }
@@ -222,7 +233,7 @@ impl<'a> ServicePlanner<'a> {
         match &next.phase {
             RolloutPhase::Staging => self.stage(next, may_supersede && paused.is_none()),
             RolloutPhase::Halted { why, .. } => {
-                let hold = Hold::of_halt(self.name, self.service, next, why);
+                let hold = Hold::of_halt(self.fleet, self.service, next, why);
                 self.hold(Some(next), hold.why);
             }
             _ => (),
@@ -234,7 +245,7 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn hold_until(&mut self, rollout: Option<&Rollout>, why: Why, ends_in: Option<Duration>) {
-        let hold = Hold::of(self.name, self.service, rollout, why);
+        let hold = Hold::of(&self.view, rollout, why);
         if !self.seen_holds.insert(hold.clone()) {
             return;
         }
@@ -330,7 +341,7 @@ impl<'a> ServicePlanner<'a> {
         if self.is_silent(&host) {
             return Why::HostSilent { host, holds_slot: true };
         }
-        if here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) {
+        if here.is_stuck() {
             return Why::HostStuck { host, reason: here.out_reason.clone().unwrap_or_default() };
         }
         let phase = here.change.as_ref().map_or(PhaseKind::Steady, |change| change.phase);

@@ -43,7 +43,8 @@ impl ServicePlanner<'_> {
             | Why::ContractFailed { .. }
             | Why::Halted { .. }
             | Why::HostFailed { .. }
-            | Why::HostStuck { .. }
+            | Why::Misfit { .. }
+            | Why::Stopped { .. }
             | Why::MigrationFailed { .. }
             | Why::MigrationUnknown { .. }
             | Why::MigratorSilent { .. }
@@ -57,6 +58,7 @@ impl ServicePlanner<'_> {
             | Why::Retiring { .. }
             | Why::RunningTask { .. }
             | Why::WaveSoak { .. } => false,
+            Why::HostStuck { host, .. } => !self.awaits_takeover(host),
             Why::HostSilent { .. } => !has_deadline,
             Why::Staging { trouble, .. } => trouble.is_some() && !has_deadline,
             Why::RetryLater { host, .. } => self.keeps_failing(host),
@@ -79,7 +81,10 @@ impl ServicePlanner<'_> {
 
     fn obstacle_needs_person(&self, obstacle: &Obstacle) -> bool {
         match obstacle {
-            Obstacle::BelowFloor { .. } | Obstacle::NoBackupHost { .. } => true,
+            Obstacle::BelowFloor { .. }
+            | Obstacle::Restored { .. }
+            | Obstacle::ContractDue { .. }
+            | Obstacle::NoBackupHost { .. } => true,
             Obstacle::OtherService { .. } => false,
             Obstacle::OldRelease { host, service, release } => self.keeps_release(service, host, release),
             Obstacle::ContractPending { service, .. } => {
@@ -111,6 +116,15 @@ impl ServicePlanner<'_> {
         }
     }
 
+    fn awaits_takeover(&self, host: &HostId) -> bool {
+        let mut open = [self.service.active(), self.service.next().filter(|_| self.view.may_stage_next())]
+            .into_iter()
+            .flatten();
+        self.here(host).is_some_and(|here| {
+            open.any(|it| it.has_host(host) && it.takes_over(here) && !self.view.is_gated(it))
+        })
+    }
+
     fn keeps_failing(&self, host: &HostId) -> bool {
         self.here(host).is_some_and(|here| PERSISTENT_FAILURES <= here.abandoned)
     }
@@ -128,7 +142,7 @@ impl ServicePlanner<'_> {
     fn stays_out(&self, name: &ServiceName, host: &HostId) -> bool {
         let Some((service, here)) = self.service_on(name, host) else { return false };
         if self.is_stranded(host, here) {
-            return true;
+            return self.is_missing(host) || name != self.name || !self.awaits_takeover(host);
         }
         if let Some(change) = &here.change {
             return change.phase == PhaseKind::Parked && here.is_wanted_out(service);
@@ -169,7 +183,7 @@ impl ServicePlanner<'_> {
 
     /// Whether the host is stuck, or silent for longer than a reboot in a system change explains.
     fn is_stranded(&self, host: &HostId, here: &HostService) -> bool {
-        here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck) || self.is_missing(host)
+        here.is_stuck() || self.is_missing(host)
     }
 
     /// Whether the host is silent for a reason other than a reboot during a system change.

@@ -108,13 +108,11 @@ impl ServicePlanner<'_> {
                 && !self.has_unavailable_service(host);
             let good = failed.is_some() && here.is_none_or(|here| here.current.as_ref() != failed);
             let busy = here.is_some_and(|here| {
-                here.change.is_some() || here.drains_before(self.service, rollout.target.as_ref()).is_some()
+                (here.change.is_some() && !rollout.takes_over(here))
+                    || here.drains_before(self.service, rollout.target.as_ref()).is_some()
             });
             let is_leader = self.name.is_system() && self.sightings.is_leader(host);
-            let is_reusable = |here: &HostService| {
-                self.service.is_exposed(here)
-                    && here.change.as_ref().is_none_or(|change| change.phase != PhaseKind::Stuck)
-            };
+            let is_reusable = |here: &HostService| self.service.is_exposed(here) && !here.is_stuck();
             let adds_canary = reuses_canary && (serves || busy) && !here.is_some_and(is_reusable);
             (
                 self.is_silent(host),
@@ -184,7 +182,9 @@ impl ServicePlanner<'_> {
         for host in hosts {
             if !self.is_ready(rollout, host) {
                 blocked = false;
-            } else if self.reserve_capacity(Some(rollout), host, slots) {
+            } else if self.here(host).is_some_and(|here| rollout.takes_over(here))
+                || self.reserve_capacity(Some(rollout), host, slots)
+            {
                 self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 blocked = false;
             } else if self.next.hosts.len() < MAX_SUCCESSORS {
@@ -197,7 +197,7 @@ impl ServicePlanner<'_> {
     /// Whether the host is ready for its change. Otherwise records a hold.
     fn is_ready(&mut self, rollout: &Rollout, host: &HostId) -> bool {
         let Some(here) = self.here(host) else { return false };
-        if here.change.is_some() {
+        if here.change.is_some() && !rollout.takes_over(here) {
             return false; // The hold is already recorded.
         }
         if !self.is_responsive(Some(rollout), host)
@@ -273,8 +273,7 @@ impl ServicePlanner<'_> {
     fn fail_blocked_rollback(&mut self, rollout: &Rollout, blocked: bool) {
         let any = |state| rollout.parts.values().any(|part| part.state == state);
         let stuck = any(PartState::Failed) && !any(PartState::Changing);
-        let is_stuck =
-            |here: &HostService| here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck);
+
         let waits = |host: &HostId, here: &HostService| {
             let part = rollout.parts.get(host).map(|part| part.state);
             here.change.is_none() && part == Some(PartState::Pending)
@@ -286,7 +285,7 @@ impl ServicePlanner<'_> {
         let mut blockers = out.filter(|(host, here)| !waits(host, here));
         // A system rollback may instead be waiting for a service or a voter, which is temporary.
         let blocked = blocked && !(self.name.is_system() && self.budget.holders.is_empty());
-        if rollout.is_undo() && stuck && blocked && blockers.all(|(_, here)| is_stuck(here)) {
+        if rollout.is_undo() && stuck && blocked && blockers.all(|(_, here)| here.is_stuck()) {
             self.steps.push(Step::GiveUp { rollout: rollout.id });
         }
     }

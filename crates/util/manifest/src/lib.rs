@@ -45,7 +45,7 @@ impl Manifest {
     pub fn release_schema(&self, has_contract: bool) -> Option<model::Schema> {
         match self.schema {
             Some(Schema { generation, tolerates }) => {
-                Some(model::Schema { generation, tolerates, contracts: has_contract })
+                Some(model::Schema { generation, tolerates, contracts: has_contract, ..Default::default() })
             }
             None => (*self != Self::default()).then(model::Schema::default),
         }

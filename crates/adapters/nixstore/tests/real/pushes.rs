@@ -49,7 +49,8 @@ async fn the_schema_is_the_same_in_a_cache_and_in_the_store() {
     let write = |tolerates| {
         format!("printf '[schema]\\ngeneration = 2\\ntolerates = {tolerates}' > $out/deployinator.toml")
     };
-    let schema = |contracts| Ok(Some(model::Schema { generation: 2, tolerates: 1, contracts }));
+    let schema =
+        |contracts| Ok(Some(model::Schema { generation: 2, tolerates: 1, contracts, ..Default::default() }));
     for (script, expected) in [
         (String::new(), Ok(None)),
         (format!("{}; touch $out/bin/contract", write(1)), schema(true)),

@@ -75,7 +75,8 @@ mod tests {
     #[test]
     fn only_target_groups_that_the_host_declares_are_queried() {
         let balancer = Some("arn:aws:web at 80, arn:aws:tls at 443".to_owned());
-        let declaration = Declaration { port: 80, probe: None, balancer, channel: None, backs_up: false };
+        let declaration =
+            Declaration { port: 80, probe: None, balancer, channel: None, notifies: false, backs_up: false };
         let act = Act::Enrol(Enrolment {
             host: "h1".parse().unwrap(),
             state: "1".into(),

@@ -198,7 +198,14 @@ fn with_obstacles(
     for (host, why) in obstacles {
         let why = Why::Staging { host, trouble: Some(why) };
         let hold = hold((
-            Hold { service: service.clone(), rollout: None, abortable: false, needs_person: true, why },
+            Hold {
+                service: service.clone(),
+                rollout: None,
+                abortable: false,
+                restartable: false,
+                needs_person: true,
+                why,
+            },
             None,
         ));
         if !preview.holds.contains(&hold) {

@@ -58,7 +58,7 @@ pub(super) fn holds() -> Vec<Hold> {
     let of = |why: Why| {
         let hold = |rollout: Option<RolloutId>| {
             let (service, abortable) = ("web".parse().expect("a name"), rollout.is_some());
-            Hold { service, rollout, abortable, needs_person: false, why: why.clone() }
+            Hold { service, rollout, abortable, restartable: false, needs_person: false, why: why.clone() }
         };
         [hold(Some(RolloutId(7))), hold(None)]
     };

@@ -48,7 +48,8 @@ pub(super) fn add(chance: &mut Chance, scenario: &mut Scenario) {
 fn leave_old_code_behind(chance: &mut Chance, scenario: &mut Scenario) {
     const PUSH: u64 = 30_000;
     let downtime = chance.one_in(3);
-    let schema = Some(Schema { generation: 1, tolerates: downtime.into(), contracts: true });
+    let schema =
+        Some(Schema { generation: 1, tolerates: downtime.into(), contracts: true, ..Default::default() });
     for service in &mut scenario.services {
         for (release, schema) in service.releases.iter_mut().zip([None, schema, schema]) {
             (release.schema, release.ill) = (schema, None);
@@ -92,7 +93,7 @@ fn releases(chance: &mut Chance, scenario: &mut Scenario) {
         let sound = Migration { takes: Length(*chance.pick(&[0, 500, 5000])), code: 0, only: None };
         let migration = scenario.services[0].releases[number].migration.or(chance.one_in(2).then_some(sound));
         let tolerates = generation.saturating_sub(*chance.pick(&[0, 1, 1, 1, 2]));
-        let schema = Schema { generation, tolerates, contracts: chance.one_in(2) };
+        let schema = Schema { generation, tolerates, contracts: chance.one_in(2), ..Default::default() };
         for service in &mut scenario.services {
             let release = &mut service.releases[number];
             (release.migration, release.schema) =

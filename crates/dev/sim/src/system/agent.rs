@@ -102,8 +102,14 @@ impl World {
     fn enrol(&mut self, host: HostNo) {
         let Some(agent) = self.nodes[host].agent.as_mut().filter(|agent| !agent.is_enrolling) else { return };
         agent.is_enrolling = true;
-        let declaration =
-            Declaration { port: 0, probe: None, balancer: None, channel: None, backs_up: false };
+        let declaration = Declaration {
+            port: 0,
+            probe: None,
+            balancer: None,
+            channel: None,
+            notifies: false,
+            backs_up: false,
+        };
         let enrolment = Enrolment {
             host: self.cluster.names[host].clone(),
             state: String::new(),

@@ -212,6 +212,7 @@ impl World {
                     probe: spec.probe.then(|| "GET /".into()),
                     balancer: spec.headful.then(|| "group".into()),
                     channel: None,
+                    notifies: false,
                     backs_up: self.scenario.backs_up(host, service),
                 };
                 (name.clone(), declaration)

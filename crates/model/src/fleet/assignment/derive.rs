@@ -74,6 +74,7 @@ impl Fleet {
                     == (&then.policy, &then.completed, &then.signatures, &then.stopped)
                     && now.quarantine.keys().eq(then.quarantine.keys())
                     && now.database.floor == then.database.floor
+                    && now.ahead == then.ahead
                     && now.wanted() == then.wanted()
                     && queued_upload(now) == queued_upload(then)
             });
@@ -154,10 +155,9 @@ impl Fleet {
             rollout: change.purpose.rollout(),
             to: change.to.clone(),
             from: change.from.clone(),
-            fallback: change
-                .from
-                .as_ref()
-                .is_some_and(|from| !service.quarantine.contains_key(&from.id) && service.allows(from)),
+            fallback: change.from.as_ref().is_some_and(|from| {
+                !service.quarantine.contains_key(&from.id) && service.allows(from) && !service.is_ahead(from)
+            }),
             park: change.purpose == Purpose::Park || is_system_changing,
             revert: change.revert,
             phase: change.phase,

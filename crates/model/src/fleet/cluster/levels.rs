@@ -20,7 +20,7 @@ pub const SUPPORTED_LEVEL: u32 = 4;
 pub const LEVEL_3: u32 = 3;
 
 /// The level of release 0.4.0. Its rules: the request `Revert`, intents and retreats, gates that apply until a host
-/// begins, refusal codes, and the changes that name this constant.
+/// begins, refusal codes, the database's history, and the changes that name this constant.
 pub const LEVEL_4: u32 = 4;
 
 /// The fleet level is higher than this build supports.
@@ -72,6 +72,10 @@ impl Act {
     pub fn needs(&self) -> Option<(&'static str, u32)> {
         match self {
             Self::Ask { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
+            Self::Ask { request: Request::RecordRestore { .. }, .. } => Some(("listed backups", LEVEL_4)),
+            Self::Ask { request: Request::RetryMigration { .. }, .. } => {
+                Some(("retries of a deployment's migration", LEVEL_4))
+            }
             Self::Ask { service, .. } | Self::Report { service, .. } if service.is_system() => {
                 Some(("system releases", LEVEL_3))
             }
@@ -156,7 +160,14 @@ impl Fleet {
         if reaches_level_4 {
             for service in self.services.values_mut().filter(|service| !service.rollouts.is_empty()) {
                 service.derive_lineage();
+                service.mark_ahead(|service, release| {
+                    service.migrations.get(&release.id).is_some_and(|known| known.undone)
+                        && service.will_migrate(release)
+                });
                 service.changed = writer.revision;
+            }
+            for name in self.services.keys().cloned().collect::<Vec<_>>() {
+                self.context(&name, writer)?.derive_due_contracts();
             }
             self.revoke_banned_approvals();
         }

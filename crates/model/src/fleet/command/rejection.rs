@@ -203,6 +203,12 @@ pub enum Rejection {
     SeparateDatabases { services: Vec<ServiceName> },
     #[error("{person} is banned")]
     Banned { person: String },
+    #[error("{service} has no backup {backup}")]
+    UnknownBackup { service: ServiceName, backup: crate::Revision },
+    #[error("the migration of {release} is not recorded as failed")]
+    MigrationNotFailed { service: ServiceName, release: ReleaseId },
+    #[error("{release} is not the latest push to {service}")]
+    NotLatestPush { service: ServiceName, release: ReleaseId },
 }
 
 impl Rejection {

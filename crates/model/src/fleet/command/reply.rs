@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, HostId, ReleaseId, RolloutId, ServiceName, fleet::Rejection};
+use crate::{
+    ClusterId, HostId, ReleaseId, RolloutId, ServiceName,
+    fleet::{Rejection, Restore},
+};
 
 /// The result of applying a command.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -30,8 +33,11 @@ pub enum Refusal {
         release: ReleaseId,
         generation: u32,
         floor: u32,
-        /// The backup taken before the floor was last raised.
+        /// The name of a backup that fits the release.
         backup: Option<String>,
+        /// Set if that backup is listed, which needs fleet level 4.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        restore: Option<Box<Restore>>,
     },
     /// The pushed release's migration would break a running release.
     #[error(

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fence, HostId, Policy, Release, ReleaseId, RolloutId,
+    Fence, HostId, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
         ChannelReading, Operator, Provenance, PushOptions, Refusal, Reply, Revert, Verdict,
         context::ServiceContext, rollout::push::Push,
@@ -49,6 +49,10 @@ pub enum Request {
     ResolveMigration {
         release: ReleaseId,
         verdict: Verdict,
+    },
+    /// Run a failed migration again, and continue its deployment in all services on the database.
+    RetryMigration {
+        release: ReleaseId,
     },
     /// Lift a release's quarantine.
     ReleaseQuarantine {
@@ -99,6 +103,10 @@ pub enum Request {
         #[serde(default, skip_serializing_if = "crate::is_default")]
         keep_migrations: bool,
     },
+    /// Record that a listed backup was restored.
+    RecordRestore {
+        backup: Revision,
+    },
     /// Start a rolling reboot of the hosts of `@system`.
     Reboot(crate::system::Reboot),
     /// Allow the fleet level to rise, even though hosts can then no longer roll back to systems with older agents.
@@ -144,6 +152,8 @@ impl Request {
                 | Self::OpenGate { .. }
                 | Self::Quarantine { .. }
                 | Self::SetSchema { .. }
+                | Self::RecordRestore { .. }
+                | Self::RetryMigration { .. }
         )
     }
 }
@@ -194,7 +204,13 @@ impl ServiceContext<'_> {
             Request::Resume => self.resume_all(by),
             Request::Abort { leave } => self.abort(*leave, by),
             Request::SetPolicy { policy } => self.set_policy(policy, by),
-            Request::ResolveMigration { release, verdict } => self.resolve(release, *verdict, by),
+            Request::ResolveMigration { release, verdict } => {
+                self.atomically(|context| context.resolve(release, *verdict, by))
+            }
+            Request::RetryMigration { release } => {
+                self.atomically(|context| context.retry_migration(release, by))
+            }
+            Request::RecordRestore { backup } => self.record_restore(*backup, by),
             Request::ReleaseQuarantine { release } => self.lift_quarantine(release, by),
             Request::BreakSlot { host } => self.break_slot(host, by),
             Request::BreakMigrationLock => self.break_migration_lock(by),
@@ -208,7 +224,7 @@ impl ServiceContext<'_> {
                 self.set_schema(*generation, undo, *keep_migrations, by)
             }
             Request::Stop => self.stop(by),
-            Request::Start => Ok(self.start(by)),
+            Request::Start => Ok(self.request_start(by)),
             Request::Sign { release, signature } => self.sign(release, signature, by, proposer),
         }
     }

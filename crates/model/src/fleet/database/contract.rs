@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Task;
+use super::{Obstacle, Program, Task};
 use crate::{
     HostId, Policy, Release, ReleaseId, RolloutId,
     fleet::{
-        EventKind, MigrationState, Operator, Refusal, Rejection, Reply, Verdict, context::ServiceContext,
+        EventKind, MigrationState, Operator, Refusal, Rejection, Reply, RolloutKind, Verdict,
+        context::ServiceContext,
     },
     policy::ContractAfter,
 };
@@ -46,16 +47,20 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn schedule_contract(&mut self, rollout: RolloutId, release: &Release) {
         let generation = release.generation();
         let is_waiting = |it: &Contract| it.state == MigrationState::Never;
-        let contracts = release.schema.unwrap_or_default().contracts;
+        let contracts = release.has_contract();
         self.service
             .contract
             .take_if(|it| generation < it.release.generation() || (!contracts && is_waiting(it)));
+        if !contracts {
+            self.withdraw_contract(rollout, generation);
+        }
         if !contracts
             || self.service.is_migration_undone(release)
             || generation <= self.service.database.contracted
         {
             return;
         }
+        self.record_due_contract(release);
         if let Some(contract) = &mut self.service.contract {
             // A failed contract is fixed by pushing a new release of the same generation.
             if contract.release.generation() == generation
@@ -85,11 +90,24 @@ impl ServiceContext<'_> {
         });
     }
 
+    /// A push without `bin/contract` withdraws its service's contract of that generation. A rollback only postpones it.
+    fn withdraw_contract(&mut self, rollout: RolloutId, generation: u32) {
+        let name = self.name;
+        let is_own = |due: &Program| due.generation == generation && due.service == *name;
+        let is_push = self.service.rollouts.get(&rollout).is_some_and(|it| it.kind == RolloutKind::Push);
+        if is_push && self.service.database.history.unfinished.contracts.iter().any(is_own) {
+            self.update_history(|history| history.unfinished.contracts.retain(|due| !is_own(due)));
+        }
+    }
+
     /// Refuses a release whose generation would skip an unscheduled contract. A scheduled contract only delays the rollout.
     pub(in crate::fleet) fn check_no_contract_skipped(&self, release: &Release) -> Result<(), Refusal> {
+        if let Err(due @ Obstacle::ContractDue { .. }) = self.view().check_contracted(release) {
+            return Err(due.into());
+        }
         let newest = self.service.active().map_or(self.service.last_completed(), |it| it.target.as_ref());
         let skipped = newest.filter(|it| {
-            it.schema.unwrap_or_default().contracts
+            it.has_contract()
                 && self.service.allows(it)
                 && self.service.database.contracted < it.generation()
                 && it.generation() < release.generation()
@@ -132,12 +150,16 @@ impl ServiceContext<'_> {
                 );
             });
         }
+        self.record_result(Task::Contract, &release, &state);
         self.raise_floor(release.generation(), &release, None);
         self.record_contracted(release.generation());
     }
 
     pub(super) fn record_contracted(&mut self, generation: u32) {
-        self.update_database(|database| database.contracted = database.contracted.max(generation));
+        self.update_database(|database| {
+            database.contracted = database.contracted.max(generation);
+            database.history.unfinished.contracts.retain(|due| generation < due.generation);
+        });
         self.for_sharing(|context| {
             context.service.contract.take_if(|contract| contract.release.generation() <= generation);
             context.prune_staged();

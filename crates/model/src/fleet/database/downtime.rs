@@ -32,7 +32,7 @@ impl Change {
 }
 
 impl Rollout {
-    /// Whether the host is stopped, counts against the budget, and would otherwise have to wait for a later wave.
+    /// Whether the host is stopped or stuck, counts against the budget, and would otherwise have to wait for a later wave.
     pub(crate) fn may_swap_in(&self, host: &HostId, here: &HostService) -> bool {
         let waits = match self.parts.get(host) {
             None | Some(Part { state: PartState::Dropped, .. }) => {
@@ -41,7 +41,9 @@ impl Rollout {
             Some(part) => *part == Part { wave: None, state: PartState::Pending },
         };
         let is_stopped = here.current.is_none() && here.availability == Availability::Out;
-        waits && is_stopped && here.counts_toward_capacity() && here.change.is_none() && here.parked.is_none()
+        let is_free = is_stopped && here.change.is_none() && here.parked.is_none();
+        here.counts_toward_capacity()
+            && if self.takes_over(here) { waits || !self.has_host(host) } else { waits && is_free }
     }
 }
 

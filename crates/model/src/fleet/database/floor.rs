@@ -1,15 +1,12 @@
-//! Raises the schema floor, refuses releases below the floor, and lets an operator set the floor after a restore.
-
-use std::sync::Arc;
+//! Raises the schema floor, and refuses releases below it.
 
 use super::{Database, Floor, Obstacle};
 use crate::{
-    HostId, Incarnation, Release, ReleaseId, ServiceName,
+    HostId, Incarnation, Release, ServiceName,
     fleet::{
-        Availability, EventKind, Halt, Halting, HostService, MigrationState, Operator, Outcome, Refusal,
-        Rejection, Reply, Rollout, RolloutPhase, Service, context::ServiceContext,
+        Availability, EventKind, HostService, MigrationState, Outcome, Refusal, Service,
+        context::ServiceContext,
     },
-    policy::MigratePer,
 };
 
 impl Service {
@@ -20,11 +17,15 @@ impl Service {
         let Floor { generation: floor, backup, .. } = self.database.floor.clone();
         // The backup dates from the last floor increase, so it only suits the generation just below the floor.
         let backup = backup.filter(|_| release.generation() + 1 == floor);
+        let restore = Some(self.restore_for(release)).filter(|restore| restore.backup.is_some());
+        let backup =
+            restore.as_ref().and_then(|restore| restore.backup.as_ref()).map_or(backup, |it| it.name.clone());
         Err(Refusal::BelowFloor {
             release: release.id.clone(),
             generation: release.generation(),
             floor,
             backup,
+            restore: restore.map(Box::new),
         })
     }
 }
@@ -117,79 +118,6 @@ impl ServiceContext<'_> {
             && self.service.wanted().iter().all(|wanted| wanted.id != release.id);
         if was_rebuilt && (is_unexpected || self.service.release(&release.id).is_none()) {
             self.presume_applied(release);
-        }
-    }
-
-    /// Sets the database's generation. Migrations and contracts of later generations may then run again.
-    pub(in crate::fleet) fn set_schema(
-        &mut self,
-        generation: u32,
-        undo: &[ReleaseId],
-        keep_migrations: bool,
-        by: &Operator,
-    ) -> Result<Reply, Refusal> {
-        let is_recorded =
-            |id| self.service.migrations.get(id).is_some_and(|known| known.per == MigratePer::Fleet);
-        if let Some(id) = undo.iter().find(|id| !is_recorded(*id)) {
-            return Err(
-                Rejection::NoMigrationToUndo { service: self.name.clone(), release: id.clone() }.into()
-            );
-        }
-        let is_undone = |id: &ReleaseId, of_release: u32| {
-            (generation < of_release && !keep_migrations) || undo.contains(id)
-        };
-        let is_halted = |it: &Rollout| matches!(it.phase, RolloutPhase::Halted { .. });
-        let is_running = |it: &&Rollout| it.is_undo() || (it.paused.is_none() && !is_halted(it));
-        let view = self.view();
-        for named @ (name, service) in view.sharing() {
-            if let Some(lock) = &service.migration_lock {
-                return Err(
-                    Rejection::MigrationLockHeld { host: lock.host.clone(), service: name.clone() }.into()
-                );
-            }
-            // A running rollout would immediately migrate the restored database.
-            if let Some(active) = service.active().filter(is_running)
-                && active.target.as_ref().is_some_and(|target| is_undone(&target.id, target.generation()))
-                && view.joint_members(active).all(|member| !is_halted(member))
-            {
-                return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
-            }
-            if self.service.database.floor.generation < generation {
-                view.check_service(named, generation)?;
-            }
-        }
-        let undone = undo.iter().map(|id| format!("undo the migration of {id}"));
-        for what in [format!("set the schema generation to {generation}")].into_iter().chain(undone) {
-            self.emit(None, None, EventKind::Asked { what, by: by.clone() });
-        }
-        self.set_floor(&Floor { generation, ..Floor::default() });
-        self.update_database(|database| database.contracted = database.contracted.min(generation));
-        self.for_sharing(|context| {
-            context.service.contract.take_if(|contract| generation < contract.release.generation());
-            context.reset_migrations(is_undone);
-        });
-        Ok(Reply::Done)
-    }
-
-    /// Resets the records rather than deleting them, so that a host's record of an old run is ignored after a recovery.
-    fn reset_migrations(&mut self, is_undone: impl Fn(&ReleaseId, u32) -> bool) {
-        for (_, known) in
-            self.service.migrations.iter_mut().filter(|(id, known)| is_undone(id, known.generation))
-        {
-            let known = Arc::make_mut(known);
-            (known.fleet, known.undone) = (MigrationState::Never, true);
-        }
-        let unknown = self.service.active().and_then(|active| match &active.phase {
-            RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. } => active
-                .target
-                .as_ref()
-                .filter(|target| is_undone(&target.id, target.generation()))
-                .map(|_| active.id),
-            _ => None,
-        });
-        if let Some(id) = unknown {
-            // There is no result left to resolve, so the operator chooses between `resume` and `abort`.
-            self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: "the database was restored".into() });
         }
     }
 }

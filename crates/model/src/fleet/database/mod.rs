@@ -6,14 +6,24 @@
 mod contract;
 mod downtime;
 mod floor;
+mod history;
 mod obstacles;
+mod restore;
 mod sharing;
 mod tasks;
+mod way_back;
 
 use serde::{Deserialize, Serialize};
 
 pub(super) use self::sharing::per_host_refusal;
-pub use self::{contract::Contract, downtime::Downtime, obstacles::Obstacle, tasks::Task};
+pub use self::{
+    contract::Contract,
+    downtime::Downtime,
+    history::{BACKUPS_KEPT, Backup, History, Program, Unfinished},
+    obstacles::Obstacle,
+    tasks::Task,
+    way_back::{Recovery, Restore, WayBack},
+};
 use crate::{ReleaseId, ServiceName};
 
 /// The state of a service's database.
@@ -26,10 +36,12 @@ pub struct Database {
     pub contracted: u32,
     /// The last output line of the last successful `before_migrate`.
     pub last_backup: Option<String>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub history: History,
 }
 
 /// The oldest schema generation that may run.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Floor {
     pub generation: u32,
     /// The release whose migration or contract raised the floor, or `None` if an operator set the floor.

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::Task;
+use super::{Program, Task};
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
         Availability, HostService, MigrationState, Migrations, PhaseKind, Purpose, Refusal, Rejection,
-        Rollout, RolloutPhase, Service,
+        Rollout, RolloutKind, RolloutPhase, Service,
         view::{Named, View},
     },
 };
@@ -43,6 +43,13 @@ pub enum Obstacle {
     /// Another service of the same push or database must proceed first.
     #[error("{service} goes first")]
     OtherService { service: ServiceName },
+    /// A due contract is not scheduled, for example after a rollback.
+    #[error(
+        "bin/contract of schema generation {generation} has never run, and a later generation would skip it"
+    )]
+    ContractDue { service: ServiceName, release: ReleaseId, generation: u32 },
+    #[error("the restored database lacks a migration that {release} needs")]
+    Restored { release: ReleaseId },
 }
 
 impl Obstacle {
@@ -52,7 +59,8 @@ impl Obstacle {
         match self {
             Self::OldRelease { .. } => "old_release_runs",
             Self::BelowFloor { .. } => "below_floor",
-            Self::ContractPending { .. } => "contract_pending",
+            Self::Restored { .. } => "database_restored",
+            Self::ContractPending { .. } | Self::ContractDue { .. } => "contract_pending",
             Self::NoBackupHost { .. } => "no_backup_host",
             Self::OtherService { .. } => "other_service",
         }
@@ -122,9 +130,10 @@ impl<'a> View<'a> {
         }
     }
 
+    /// Fails if the release is too old for the database, or is too new and has no migration.
     pub(crate) fn check_floor(&self, release: &Release) -> Result<(), Obstacle> {
         if self.service.allows(release) {
-            return Ok(());
+            return if release.migrates { Ok(()) } else { self.service.check_not_ahead(release) };
         }
         let (generation, floor) = (release.generation(), self.service.database.floor.generation);
         Err(Obstacle::BelowFloor { release: release.id.clone(), generation, floor })
@@ -136,7 +145,11 @@ impl<'a> View<'a> {
             (generation < release.generation())
                 .then(|| Obstacle::ContractPending { service: name.clone(), generation })
         };
-        self.sharing().find_map(pending).map_or(Ok(()), Err)
+        let unscheduled = || {
+            let Program { service, release, generation, .. } = self.skipped_contract(release)?.clone();
+            Some(Obstacle::ContractDue { service, release, generation })
+        };
+        self.sharing().find_map(pending).or_else(unscheduled).map_or(Ok(()), Err)
     }
 
     pub(crate) fn has_backup_hosts(&self, name: &ServiceName) -> bool {
@@ -250,6 +263,9 @@ impl<'a> View<'a> {
             .service
             .active()
             .filter(|it| it.target.as_ref().is_some_and(|target| target.id == release.id));
+        if rollout.is_none_or(|it| it.kind != RolloutKind::Push) {
+            self.service.check_not_ahead(release)?;
+        }
         let has_downtime = rollout.is_some_and(|it| it.downtime.requested);
         if let Some(rollout) = rollout {
             self.check_companions(rollout)?;
@@ -270,21 +286,25 @@ impl Service {
     }
 
     /// Whether the release has a migration for the whole fleet that has not succeeded.
-    pub(crate) fn will_migrate(&self, release: &Release) -> bool {
+    #[must_use]
+    pub fn will_migrate(&self, release: &Release) -> bool {
         let has_run =
             |known: &Arc<Migrations>| known.states().any(|(_, state)| *state == MigrationState::Succeeded);
         release.migrates && !self.migrations.get(&release.id).is_some_and(has_run)
     }
 
-    /// Whether `schema set` has undone the migration of this completed release.
+    /// Whether `schema set` has undone a migration that this completed release needs.
     pub(crate) fn is_migration_undone(&self, release: &Release) -> bool {
         let is_undone = self.migrations.get(&release.id).is_some_and(|known| known.undone);
-        (0 < release.generation() || is_undone) && self.will_migrate(release)
+        self.is_ahead(release) || ((0 < release.generation() || is_undone) && self.will_migrate(release))
     }
 
     /// Looks up a release in the service's history.
     pub(in crate::fleet) fn release(&self, id: &ReleaseId) -> Option<&Release> {
-        let targets = self.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
-        self.completed.iter().chain(targets).find(|release| release.id == *id)
+        self.known_releases().find(|release| release.id == *id)
+    }
+
+    pub(super) fn known_releases(&self) -> impl Iterator<Item = &Release> {
+        self.completed.iter().chain(self.rollouts.values().filter_map(|rollout| rollout.target.as_ref()))
     }
 }

@@ -20,9 +20,18 @@ impl ServiceContext<'_> {
     }
 
     /// Runs `work` for this service and each partner.
-    pub(super) fn for_sharing(&mut self, mut work: impl FnMut(&mut Self)) {
+    pub(in crate::fleet) fn for_sharing(&mut self, mut work: impl FnMut(&mut Self)) {
         work(self);
         self.for_partners(work);
+    }
+
+    /// Like [`Self::for_sharing`], but ends at the first refusal.
+    pub(in crate::fleet) fn try_for_sharing(
+        &mut self,
+        mut work: impl FnMut(&mut Self) -> Result<(), Refusal>,
+    ) -> Result<(), Refusal> {
+        work(self)?;
+        self.service.database.partners.clone().iter().try_for_each(|name| self.switch_to(name, &mut work)?)
     }
 
     /// Applies the database keys of a new policy, or refuses it.
@@ -99,6 +108,7 @@ impl ServiceContext<'_> {
             .filter_map(|name| view.named(name))
             .try_for_each(|named| view.check_service(named, floor.generation))?;
         let contracted = ours.contracted.max(theirs.database.contracted);
+        let history = ours.history.merged(&theirs.database.history);
         let mut records: Vec<_> =
             theirs.migrations.into_iter().chain(self.service.migrations.clone()).collect();
         records.retain(|(_, known)| known.fleet != MigrationState::Never);
@@ -116,6 +126,7 @@ impl ServiceContext<'_> {
             })?;
         }
         self.set_floor(&floor);
+        self.update_history(|own| own.clone_from(&history));
         self.record_contracted(contracted);
         // A contract that has run for one partner must not run again for another.
         self.for_sharing(|context| {

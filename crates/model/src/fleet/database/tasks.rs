@@ -105,11 +105,15 @@ impl ServiceContext<'_> {
             self.set_floor(floor);
         }
         if lock.task == Task::Migrate {
-            return self.set_migration_state(&lock.release, &lock.host, state);
+            self.set_migration_state(&lock.release, &lock.host, state.clone());
+            return self.record_result(Task::Migrate, &lock.release, &state);
         }
         self.emit_task(lock, state.clone());
         match state {
-            _ if lock.task == Task::Contract => self.set_contract_state(state),
+            _ if lock.task == Task::Contract => {
+                self.record_result(Task::Contract, &lock.release, &state);
+                self.set_contract_state(state);
+            }
             // The contract was cancelled or replaced during its backup.
             _ if lock.task == Task::BackupForContract
                 && self.service.contract.as_ref().is_none_or(|it| {
@@ -127,6 +131,7 @@ impl ServiceContext<'_> {
         let last_line = output.lines().map(str::trim).rfind(|line| !line.is_empty());
         let name: Option<String> = last_line.map(|line| line.chars().take(MAX_BACKUP_NAME_CHARS).collect());
         self.update_database(|database| database.last_backup.clone_from(&name));
+        self.record_backup(lock, name);
         // If the grant is refused now, the planner retries later with a fresh backup.
         let _ = match lock.task {
             Task::BackupForContract => self.grant_contract(&lock.host, true),

@@ -39,12 +39,15 @@ impl Fleet {
         }
         let record = Arc::make_mut(record);
         record.departed = Some(evidence.clone());
-        record.services.clear();
+        let services = std::mem::take(&mut record.services);
         writer.emit(None, None, Some(host), EventKind::Departed { evidence: evidence.clone() });
         let names: Vec<ServiceName> = self.services.keys().cloned().collect();
         for name in names {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.remove_host(host, "the host departed");
+                if services.get(&name).is_some_and(|here| here.declaration.backs_up) {
+                    context.update_history(|history| history.expects_backups = true);
+                }
             }
         }
         if let Some(rollout) = trial {

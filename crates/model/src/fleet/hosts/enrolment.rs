@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Incarnation, Release, ServiceName,
     fleet::{
-        Declaration, EventKind, Evidence, Fleet, Host, HostService, LEVEL_3, PhaseKind, Refusal, Reply,
-        context::EventWriter,
+        Declaration, EventKind, Evidence, Fleet, Host, HostService, LEVEL_3, LEVEL_4, PhaseKind, Refusal,
+        Reply, context::EventWriter,
     },
 };
 
@@ -119,9 +119,10 @@ impl Fleet {
                 .services
                 .entry(name.clone())
                 .or_insert_with(|| Box::new(HostService::new(declaration.clone())));
-            // Older voters drop the field. The host enrols again when the level has risen.
+            // Older voters drop these fields. The host enrols again when the level has risen.
             here.declaration = Declaration {
                 backs_up: declaration.backs_up && LEVEL_3 <= self.level,
+                notifies: declaration.notifies && LEVEL_4 <= self.level,
                 ..declaration.clone()
             };
             self.services.entry(name.clone()).or_default();

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use crate::{
     HostId, Release, ServiceName,
     fleet::{
-        EventKind, Fleet, HostService, Operator, PartState, PhaseKind, Purpose, Refusal, Reply, Service,
+        EventKind, Fleet, HostService, LEVEL_4, Operator, PartState, PhaseKind, Purpose, Refusal, Reply,
+        Service,
         context::{EventWriter, ServiceContext},
     },
 };
@@ -88,10 +89,33 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn admit_host(&mut self, host: &HostId, by: &Operator) -> Result<Reply, Refusal> {
         self.host_mut(host)?.parked = None;
         if self.service.stopped.is_none() {
+            self.drop_outdated_release(host)?;
             self.return_to_service(host)?;
         }
         self.emit(None, Some(host), EventKind::Asked { what: "admit".into(), by: by.clone() });
         Ok(Reply::Done)
+    }
+
+    /// Keeps a drained host from restarting a release that the service has left, or may leave before the host acts. The
+    /// host then gets the right one under a new slot.
+    fn drop_outdated_release(&mut self, host: &HostId) -> Result<(), Refusal> {
+        let (service, here) = (&*self.service, self.host(host)?);
+        let Some(completed) = service.last_completed().filter(|_| LEVEL_4 <= self.level && !service.mixed)
+        else {
+            return Ok(());
+        };
+        let wanted = service.active().map_or(Some(completed), |active| active.target.as_ref());
+        let gets_release = here.excluded.is_none()
+            && here.failed.as_ref().is_none_or(|(id, _)| *id != completed.id)
+            && service.active().is_none_or(|active| !active.has_host(host));
+        if gets_release
+            && here.current_id() != wanted.map(|wanted| &wanted.id)
+            && let Some(change) =
+                self.host_mut(host)?.change.as_mut().filter(|change| change.purpose == Purpose::Park)
+        {
+            change.to = None;
+        }
+        Ok(())
     }
 
     /// Converts a drained host's slot into one that restarts the service.
@@ -129,8 +153,20 @@ impl ServiceContext<'_> {
         Ok(Reply::Done)
     }
 
+    /// The request `Start`. It asks for the completed release, even if that migrates a restored database again.
+    pub(in crate::fleet) fn request_start(&mut self, by: &Operator) -> Reply {
+        let service = &mut *self.service;
+        if let Some(completed) =
+            service.completed.last().filter(|_| service.stopped.is_some() && service.active.is_none())
+        {
+            service.ahead.remove(&completed.id);
+        }
+        self.start(by);
+        Reply::Done
+    }
+
     /// Starts a stopped service, except on drained hosts.
-    pub(in crate::fleet) fn start(&mut self, by: &Operator) -> Reply {
+    fn start(&mut self, by: &Operator) {
         if self.service.stopped.take().is_some() {
             self.emit(None, None, EventKind::Asked { what: "start".into(), by: by.clone() });
             let hosts = self.members().filter(|(_, here)| here.parked.is_none());
@@ -139,7 +175,6 @@ impl ServiceContext<'_> {
             }
             self.revoke_over_budget();
         }
-        Reply::Done
     }
 
     /// Refuses a rollback or push to a stopped service, unless the request returns to an earlier release after `schema
@@ -152,10 +187,19 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let undone = self.service.last_completed().filter(|it| self.service.is_migration_undone(it));
         let is_rollback_target = |it: &Release| {
-            let is_restored = it.generation() <= self.service.database.floor.generation || it.migrates;
+            let is_restored = match self.level {
+                LEVEL_4.. => !self.service.is_ahead(it),
+                _ => it.generation() <= self.service.database.floor.generation || it.migrates,
+            };
             self.service.release(&it.id).is_some() && !self.service.will_migrate(it) && is_restored
         };
-        if undone.is_some() && release.is_none_or(is_rollback_target) {
+        // If no earlier release fits, a push is the only way out.
+        let needs_push =
+            LEVEL_4 <= self.level && self.service.rollback_target().is_none_or(|it| !self.service.allows(it));
+        if undone.is_some()
+            && self.service.active.is_none()
+            && (needs_push || release.is_none_or(is_rollback_target))
+        {
             self.start(by);
         }
         self.check_not_stopped()

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Release, ReleaseId, Revision, ServiceName,
-    fleet::{Change, Evidence, Failure, Operator, Overlap},
+    fleet::{Change, Evidence, Failure, Operator, Overlap, PhaseKind},
     system::SystemAssignment,
 };
 
@@ -35,6 +35,9 @@ pub struct Declaration {
     /// Whether the host has `before_migrate`. It is recorded from fleet level 3 on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backs_up: bool,
+    /// Whether the service has `ready = "notify"`. It is recorded from fleet level 4 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub notifies: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -122,6 +125,12 @@ impl HostService {
     #[must_use]
     pub fn current_id(&self) -> Option<&ReleaseId> {
         self.current.as_ref().map(|release| &release.id)
+    }
+
+    /// Whether the host has failed to revert, and keeps its slot.
+    #[must_use]
+    pub fn is_stuck(&self) -> bool {
+        self.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Stuck)
     }
 
     /// Whether P1 counts this host.

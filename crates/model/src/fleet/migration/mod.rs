@@ -3,6 +3,7 @@
 mod lock;
 mod outcome;
 mod resolve;
+mod retry;
 mod rollout_phase;
 
 use std::{collections::BTreeMap, fmt, sync::Arc};
@@ -10,7 +11,7 @@ use std::{collections::BTreeMap, fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Fence, HostId, Release,
+    Fence, HostId, Release, Revision,
     fleet::{Floor, Task},
     policy::MigratePer,
 };
@@ -30,6 +31,9 @@ pub struct Migrations {
     /// Whether `schema set` has ever reset this record.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub undone: bool,
+    /// The revision of the last result, which tells whether a backup contains it. Recorded from fleet level 4 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub ended: Revision,
 }
 
 impl Migrations {
@@ -42,6 +46,7 @@ impl Migrations {
             hosts: BTreeMap::new(),
             generation: release.generation(),
             undone: false,
+            ended: Revision::default(),
         }
     }
 

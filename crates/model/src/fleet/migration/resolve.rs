@@ -5,23 +5,28 @@ use std::sync::Arc;
 use crate::{
     ReleaseId,
     fleet::{
-        EventKind, LEVEL_3, MigrationState, Operator, Refusal, Rejection, Reply, Verdict,
+        EventKind, LEVEL_3, LEVEL_4, MigrationState, Operator, Refusal, Rejection, Reply, Task, Verdict,
         context::ServiceContext,
     },
 };
 
 impl ServiceContext<'_> {
     /// Applies the verdict to the release's migration if it is unresolved, and otherwise to the release's contract.
+    /// On a refusal, the caller must undo any partial changes.
     pub(in crate::fleet) fn resolve(
         &mut self,
         release: &ReleaseId,
         verdict: Verdict,
         by: &Operator,
     ) -> Result<Reply, Refusal> {
+        let had_failed = self.service.has_failed_migration(release);
         if let Err(refusal) = self.resolve_migration(release, verdict, by) {
             return self.resolve_contract(release, verdict, by).unwrap_or(Err(refusal));
         }
         self.for_partners(|partner| drop(partner.resolve_migration(release, verdict, by)));
+        if verdict == Verdict::Succeeded && had_failed && LEVEL_4 <= self.level {
+            self.resume_after_migration(release, by)?;
+        }
         Ok(Reply::Done)
     }
 
@@ -36,7 +41,9 @@ impl ServiceContext<'_> {
         let known = known.ok_or_else(|| Rejection::MigrationNeverStarted { release: release.clone() })?;
         let open = |state: &MigrationState| match state {
             MigrationState::Unknown { .. } => true,
-            MigrationState::Failed { .. } => verdict == Verdict::Retry,
+            MigrationState::Failed { .. } => {
+                verdict == Verdict::Retry || (verdict == Verdict::Succeeded && LEVEL_4 <= self.level)
+            }
             _ => false,
         };
         let new = match verdict {
@@ -70,6 +77,7 @@ impl ServiceContext<'_> {
             && let Some(release) = self.service.release(release).cloned()
         {
             self.raise_floor(release.tolerates(), &release, None);
+            self.record_result(Task::Migrate, &release, &MigrationState::Succeeded);
         }
         self.resume_if_resolved(release);
         Ok(Reply::Done)

@@ -49,7 +49,7 @@ impl Service {
     /// The release that a plain rollback from the last completed one returns to.
     #[must_use]
     pub fn rollback_target(&self) -> Option<&Release> {
-        let mut earlier = self.lineage().into_iter().rev().skip(1);
+        let mut earlier = self.lineage().into_iter().rev().skip(1).filter(|release| !self.is_ahead(release));
         earlier.find(|release| !self.is_rejected(&release.id) && !self.quarantine.contains_key(&release.id))
     }
 

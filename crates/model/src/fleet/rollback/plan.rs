@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Release, ReleaseId, ServiceName,
-    fleet::{Refusal, Rejection, Rollout, RolloutKind, Service},
+    fleet::{Obstacle, Refusal, Rejection, Rollout, RolloutKind, Service},
 };
 
 /// A request to roll back.
@@ -261,7 +261,9 @@ impl<'a> RevertInput<'a> {
     /// Undoing a fix that replaced a half-done rollback would deploy the bad release again, so that rollback is repeated.
     fn abort(&self, rollout: &'a Rollout) -> RevertAction<'a> {
         let is_fix = rollout.before.as_ref().is_some_and(|before| self.service.is_rejected(&before.id));
-        let target = self.service.rollback_target().filter(|_| is_fix && self.runs_earlier_release());
+        let is_restored = rollout.before.as_ref().is_some_and(|before| self.service.is_ahead(before));
+        let target =
+            self.service.rollback_target().filter(|_| is_restored || (is_fix && self.runs_earlier_release()));
         target.map_or(RevertAction::Abort(rollout), RevertAction::RollBack)
     }
 
@@ -295,6 +297,7 @@ impl<'a> RevertInput<'a> {
         match action {
             RevertAction::RollBack(_) | RevertAction::Deploy(_) => {
                 service.check_floor(target)?;
+                service.check_not_ahead(target)?;
                 if service.will_migrate(target)
                     && (service.policy.downtime || !service.database.partners.is_empty())
                 {
@@ -340,11 +343,13 @@ impl Service {
         self.rollback_target().ok_or_else(|| {
             let mut ids = self.lineage().into_iter().rev().map(|release| release.id.clone());
             let current = ids.next();
-            let releases: Vec<_> = ids.filter(|id| !self.quarantine.contains_key(id)).collect();
+            let releases: Vec<_> =
+                ids.filter(|id| !self.quarantine.contains_key(id) && !self.ahead.contains(id)).collect();
             match current {
                 Some(current) if !releases.is_empty() => {
                     Rejection::AllRolledBack { current, releases }.into()
                 }
+                Some(release) if self.ahead.contains(&release) => Obstacle::Restored { release }.into(),
                 _ => Refusal::NothingBefore,
             }
         })

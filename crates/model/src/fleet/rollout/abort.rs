@@ -10,6 +10,7 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn abort(&mut self, leave: bool, by: &Operator) -> Result<Reply, Refusal> {
         let id = self.active_id()?;
         self.for_joint(id, |context| {
+            context.check_not_stopped()?;
             if leave { context.check_may_leave(id) } else { context.check_may_roll_back(id) }
         })?;
         self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
@@ -50,8 +51,13 @@ impl ServiceContext<'_> {
     /// Ends the open rollouts so that the service can stop, or refuses.
     pub(in crate::fleet) fn abort_for_stop(&mut self) -> Result<(), Refusal> {
         let Some(active) = self.service.active() else { return Ok(()) };
-        self.check_claim(active, Claim::Stop)?;
-        for id in [self.service.next, self.service.active].into_iter().flatten() {
+        let ended = match self.check_claim(active, Claim::Stop) {
+            Ok(()) => self.service.active,
+            // The rollout stays open until the restore is recorded, because it keeps the old release from starting.
+            Err(_) if self.view().may_need_restore() => None,
+            Err(refusal) => return Err(refusal),
+        };
+        for id in [self.service.next, ended].into_iter().flatten() {
             self.finish(id, &Outcome::Aborted);
         }
         Ok(())

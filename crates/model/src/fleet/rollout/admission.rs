@@ -154,8 +154,8 @@ impl View<'_> {
             && self.joint_members(push).any(is_stranded)
     }
 
-    /// Whether this rollback has halted, or cannot change a host because of its target. Lack of capacity does not
-    /// count, because a fix would have to wait too.
+    /// Whether this rollback has halted, has a stuck host, or cannot change a host because of its target. Lack of
+    /// capacity does not count, because a fix would have to wait too.
     fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
         let is_stalled = |member: &Rollout| {
             let (service, Some(target)) = (self.service_of(member), &member.target) else { return false };
@@ -166,6 +166,7 @@ impl View<'_> {
             let blocked: Vec<bool> = pending
                 .map(|(host, here)| {
                     !service.allows(target)
+                        || service.is_ahead(target)
                         || self.check_contracted(target).is_err()
                         || here.stage_trouble.contains_key(&target.id)
                         || matches!(
@@ -177,7 +178,9 @@ impl View<'_> {
             // Before its first wave, one host blocks all.
             let can_continue =
                 member.phase == RolloutPhase::Rolling && (is_changing || blocked.contains(&false));
-            member.is_halted() || (blocked.contains(&true) && !can_continue)
+            member.is_halted()
+                || (!member.is_undo() && self.has_stuck_host(member))
+                || (blocked.contains(&true) && !can_continue)
         };
         LEVEL_4 <= self.level && rollout.is_protected() && self.whole_push(rollout).any(is_stalled)
     }

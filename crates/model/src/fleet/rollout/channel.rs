@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Release, ReleaseId, Revision,
     fleet::{
-        EventKind, LEVEL_3, Operator, Provenance, PushOptions, Refusal, Rejection, Reply, Rollout,
+        EventKind, LEVEL_3, Obstacle, Operator, Provenance, PushOptions, Refusal, Rejection, Reply, Rollout,
         RolloutKind, context::ServiceContext, rollout::push::Push,
     },
 };
@@ -109,7 +109,10 @@ impl ServiceContext<'_> {
                 // These conflicts may end soon, so keep retrying.
                 Err(
                     refusal @ (Refusal::NotTolerated { .. }
-                    | Refusal::Rejected(Rejection::RollingBack { .. })),
+                    | Refusal::Rejected(
+                        Rejection::RollingBack { .. }
+                        | Rejection::Blocked(Obstacle::ContractDue { .. } | Obstacle::Restored { .. }),
+                    )),
                 ) => {
                     if refused_before != Some(refusal.to_string()) {
                         self.refuse(reading, refusal.to_string(), true);

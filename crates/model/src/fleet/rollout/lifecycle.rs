@@ -188,6 +188,7 @@ impl ServiceContext<'_> {
         self.service.mixed = false;
         if matches!(kind, RolloutKind::Push | RolloutKind::Rollback | RolloutKind::Restart) {
             self.schedule_contract(id, &target);
+            self.revoke_outdated(&target);
             self.service.completed.retain(|release| release.id != target.id);
             self.service.completed.push(target);
             let surplus = self.service.completed.len().saturating_sub(COMPLETED_KEPT);

@@ -40,6 +40,7 @@ impl ServiceContext<'_> {
     }
 
     fn resume(&mut self, id: RolloutId, by: &Operator) -> Result<Reply, Refusal> {
+        self.check_not_stopped()?;
         let rollout = self.rollout(id)?;
         let next_phase = match rollout.phase {
             RolloutPhase::Halted { why: Halt::BackupFailed { .. }, .. } => {

@@ -63,8 +63,25 @@ impl View<'_> {
                 _ => false,
             },
             impact: self.impact(service, rollout),
-            migration: migration_stage(service, rollout),
+            migration: self.migration_stage(service, rollout),
             is_down_for_migration: rollout.downtime.stopped && partners.chain([service]).any(is_migrating),
+        }
+    }
+
+    fn migration_stage(&self, service: &Service, rollout: &Rollout) -> MigrationStage {
+        let pending = service.contract.as_ref().zip(rollout.target.as_ref());
+        let awaits_contract = pending
+            .is_some_and(|(contract, target)| contract.release.generation() < target.generation())
+            || (rollout.service == *self.name
+                && rollout.target.as_ref().is_some_and(|to| self.skipped_contract(to).is_some()));
+        match rollout.phase {
+            _ if service.migration_lock.is_some() => MigrationStage::Locked,
+            RolloutPhase::Halted { during: Halting::Migrating, why: Halt::MigrationUnknown { .. } } => {
+                MigrationStage::Unknown
+            }
+            RolloutPhase::Migrating if awaits_contract => MigrationStage::AwaitsContract,
+            RolloutPhase::Migrating => MigrationStage::Due,
+            _ => MigrationStage::Idle,
         }
     }
 
@@ -104,20 +121,5 @@ fn next_advance(rollout: &Rollout) -> Advance {
         0 if !rollout.gating.started => Advance::Start,
         0 if !rollout.is_proven() => Advance::Turn,
         _ => Advance::Wave,
-    }
-}
-
-fn migration_stage(service: &Service, rollout: &Rollout) -> MigrationStage {
-    let pending = service.contract.as_ref().zip(rollout.target.as_ref());
-    let awaits_contract =
-        pending.is_some_and(|(contract, target)| contract.release.generation() < target.generation());
-    match rollout.phase {
-        _ if service.migration_lock.is_some() => MigrationStage::Locked,
-        RolloutPhase::Halted { during: Halting::Migrating, why: Halt::MigrationUnknown { .. } } => {
-            MigrationStage::Unknown
-        }
-        RolloutPhase::Migrating if awaits_contract => MigrationStage::AwaitsContract,
-        RolloutPhase::Migrating => MigrationStage::Due,
-        _ => MigrationStage::Idle,
     }
 }

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::admission::{Admission, Claim};
 use crate::{
-    Policy, Release, RolloutId, ServiceName,
+    ContractDigest, Policy, Release, RolloutId, ServiceName,
     fleet::{
         Downtime, LEVEL_4, Operator, Provenance, Refusal, Rejection, Reply, RolloutKind,
         context::ServiceContext, database::per_host_refusal,
@@ -86,6 +86,10 @@ impl ServiceContext<'_> {
     fn prepare_push(&mut self, Push { release, policy, options, by, .. }: &Push<'_>) -> Result<(), Refusal> {
         self.start_if_restored(Some(release), by)?;
         self.check_deployable(release)?;
+        if by.marks_legacy_rollback(release) {
+            self.service.check_not_ahead(release)?;
+        }
+        self.accept_unmigrated(release)?;
         if release.generation() < release.tolerates() {
             return Err(Rejection::InvalidSchema {
                 tolerates: release.tolerates(),
@@ -155,8 +159,13 @@ impl ServiceContext<'_> {
             names.iter().map(|name| self.switch_to(name, |context| context.displaced_by(claim, release))?);
         let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;
         let begin = |context: &mut Self, displaced| {
-            let id = context.enqueue(release.clone(), RolloutKind::Push, push.by);
-            let warnings = context.push_warnings(release);
+            let mut stored = release.clone();
+            // Older voters drop the digest.
+            if let Some(schema) = stored.schema.as_mut().filter(|_| context.level < LEVEL_4) {
+                schema.contract_digest = ContractDigest::default();
+            }
+            let id = context.enqueue(stored, RolloutKind::Push, push.by);
+            let warnings = context.push_warnings(release, names);
             let rollout = context.rollout_mut(id)?;
             rollout.warnings = warnings;
             (rollout.provenance, rollout.downtime, rollout.joint) =

@@ -4,7 +4,8 @@ use super::admission::{Admission, Claim};
 use crate::{
     Release, RolloutId,
     fleet::{
-        EventKind, Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PartState, Refusal, RolloutKind, RolloutPhase,
+        EventKind, Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PartState, PhaseKind, Refusal, RolloutKind,
+        RolloutPhase,
         context::{EventWriter, ServiceContext},
     },
 };
@@ -19,7 +20,12 @@ impl ServiceContext<'_> {
         }
         let Some(active) = self.service.active() else {
             let all_on_target = self.members().all(|(_, here)| {
-                (same(here.current.as_ref()) && !here.needs_repair(false)) || here.excluded.is_some()
+                let has_failed = LEVEL_4 <= self.level
+                    && here.change.as_ref().is_some_and(|change| {
+                        matches!(change.phase, PhaseKind::Reverting | PhaseKind::Stuck)
+                    });
+                (same(here.current.as_ref()) && !here.needs_repair(false) && !has_failed)
+                    || here.excluded.is_some()
             });
             let mut completed = self.service.rollouts.values().rev();
             let last = completed.find(|rollout| rollout.outcome() == Some(&Outcome::Completed))?;

@@ -1,8 +1,18 @@
 //! Warnings that the fleet records when it accepts a rollout.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{Release, ReleaseId, RolloutId, ServiceName, fleet::context::ServiceContext};
+use crate::{
+    Release, ReleaseId, RolloutId, ServiceName,
+    fleet::{Declaration, LEVEL_4, Service, View, context::ServiceContext},
+    host::format_duration,
+    policy::MigratePer,
+};
+
+/// Large applications need about this long to boot, so a shorter soak can miss a failure at startup.
+const SHORT_SOAK: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "snake_case")]
@@ -12,6 +22,35 @@ pub enum Warning {
         details(by, reason)
     )]
     RolledBack { service: ServiceName, release: ReleaseId, rollback: RolloutId, by: String, reason: String },
+    #[error(
+        "bin/contract of generation {generation} is cancelled for now. Later generations are refused until a release of that generation has completed again"
+    )]
+    ContractPostponed { generation: u32 },
+    #[error(
+        "this release has no bin/contract, so it cancels that of {release} (generation {generation}), which has not run"
+    )]
+    ContractWithdrawn { release: ReleaseId, generation: u32 },
+    #[error(
+        "this release's bin/contract replaces a different one of {release}, which has not succeeded. If two branches chose generation {generation}, check that it has the steps of both"
+    )]
+    ContractReplaced { release: ReleaseId, generation: u32 },
+    #[error(
+        "bin/contract has changed since {release}, but will not run, because generation {generation} is already contracted. If two branches chose that generation, raise it in deployinator.toml"
+    )]
+    ContractIgnored { release: ReleaseId, generation: u32 },
+    #[error("the last host with before_migrate is gone, so migrations of {service} now run without a backup")]
+    NoBackup { service: ServiceName },
+    #[error("the database was restored, and this runs bin/migrate of {release} on it again")]
+    MigratesAgain { release: ReleaseId },
+    #[error("{other} uses the same releases, but is not part of this migration{}. If they share a database, push them together: `deployinator push RELEASE{}`",
+ if *is_partner { "" } else { ", which runs once for each separate push" }, service_flags(services))]
+    NotJoint { other: ServiceName, is_partner: bool, services: Vec<ServiceName> },
+    #[error("{service} has no probe, so only a soak of {} checks it, and a release that fails later counts as deployed. Set probe or ready = \"notify\" on its hosts, or a soak of at least {} in its policy", format_duration(*soak), format_duration(SHORT_SOAK))]
+    ShortSoak { service: ServiceName, soak: Duration },
+}
+
+fn service_flags(services: &[ServiceName]) -> String {
+    services.iter().flat_map(|name| [" --service ", name.as_str()]).collect()
 }
 
 fn details(by: &str, reason: &str) -> String {
@@ -22,21 +61,105 @@ fn details(by: &str, reason: &str) -> String {
     }
 }
 
-impl ServiceContext<'_> {
-    pub(super) fn push_warnings(&self, release: &Release) -> Vec<Warning> {
-        let Some(retreat) = self.service.retreats.get(&release.id) else { return Vec::new() };
-        let by = self
-            .service
-            .rollouts
-            .get(&retreat.rollout)
-            .map(|rollback| rollback.by.clone())
-            .unwrap_or_default();
-        vec![Warning::RolledBack {
+impl Service {
+    /// The effect of a push of `release`, or a rollback to it, on a contract.
+    #[must_use]
+    pub fn contract_warning(&self, name: &ServiceName, release: &Release, is_push: bool) -> Option<Warning> {
+        let generation = release.generation();
+        if let Some(scheduled) = self.contract.as_ref().map(|contract| contract.release.generation())
+            && (generation < scheduled || (generation == scheduled && !release.has_contract() && !is_push))
+        {
+            return Some(Warning::ContractPostponed { generation: scheduled });
+        }
+        if !is_push {
+            return None;
+        }
+        if !release.has_contract() {
+            let mut due = self.database.history.unfinished.contracts.iter();
+            let due = due.find(|due| due.generation == generation && due.service == *name)?;
+            return Some(Warning::ContractWithdrawn { release: due.release.clone(), generation });
+        }
+        let earlier = self.completed.iter().rfind(|it| it.generation() == generation && it.has_contract())?;
+        let release = Some(earlier.id.clone()).filter(|_| release.has_other_contract(earlier))?;
+        Some(match generation <= self.database.contracted {
+            true => Warning::ContractIgnored { release, generation },
+            false => Warning::ContractReplaced { release, generation },
+        })
+    }
+}
+
+impl View<'_> {
+    fn rolled_back(&self, release: &Release) -> Option<Warning> {
+        let rollback = self.service.retreats.get(&release.id)?.rollout;
+        let by = self.service.rollouts.get(&rollback).map(|rollback| rollback.by.clone()).unwrap_or_default();
+        Some(Warning::RolledBack {
             service: self.name.clone(),
             release: release.id.clone(),
-            rollback: retreat.rollout,
+            rollback,
             by: by.attribution(),
             reason: by.reason,
-        }]
+        })
+    }
+
+    /// Finds services that run the same code, and so probably use the same database. `schema_of` settles that question.
+    fn not_joint(&self, release: &Release, pushed: &[ServiceName]) -> Option<Warning> {
+        let own = self.service;
+        let is_partner = |name| own.database.partners.contains(name);
+        let twins = self.all.iter().filter(|(name, other)| {
+            let has_release = other.wanted().iter().any(|wanted| wanted.id == release.id);
+            let runs_same = own
+                .last_completed()
+                .zip(other.last_completed())
+                .is_some_and(|(own, other)| own.id == other.id);
+            !pushed.contains(name)
+                && own.policy.schema_of.is_none()
+                && other.policy.schema_of.is_none()
+                && self.members(name).next().is_some()
+                && if has_release { !is_partner(*name) } else { runs_same }
+        });
+        let twins: Vec<&ServiceName> = twins.map(|(name, _)| *name).collect();
+        let other = *twins.first()?;
+        Some(Warning::NotJoint {
+            other: other.clone(),
+            is_partner: is_partner(other),
+            services: pushed.iter().chain(twins).cloned().collect(),
+        })
+    }
+
+    fn short_soak(&self) -> Option<Warning> {
+        let policy = &self.service.policy;
+        let is_checked = |it: &Declaration| it.probe.is_some() || it.balancer.is_some() || it.notifies;
+        let is_short = !self.name.is_system()
+            && policy.soak < SHORT_SOAK
+            && policy.alarms.is_empty()
+            && !self.members(self.name).any(|(_, here)| is_checked(&here.declaration));
+        is_short.then(|| Warning::ShortSoak { service: self.name.clone(), soak: policy.soak })
+    }
+}
+
+impl ServiceContext<'_> {
+    /// The warnings for this service's part of a push to the services `pushed`.
+    pub(super) fn push_warnings(&mut self, release: &Release, pushed: &[ServiceName]) -> Vec<Warning> {
+        if self.level < LEVEL_4 {
+            return Vec::new();
+        }
+        let (view, service) = (self.view(), &*self.service);
+        let migrates = pushed.first() == Some(self.name) && service.will_migrate(release);
+        let lacks_backup =
+            migrates && service.database.history.expects_backups && view.backup_service().is_none();
+        let warnings = [
+            view.rolled_back(release),
+            (migrates && service.is_ahead(release))
+                .then(|| Warning::MigratesAgain { release: release.id.clone() }),
+            lacks_backup.then(|| Warning::NoBackup { service: self.name.clone() }),
+            view.not_joint(release, pushed)
+                .filter(|_| migrates && service.migrates_per(release) == MigratePer::Fleet),
+            service.contract_warning(self.name, release, true),
+            view.short_soak(),
+        ];
+        if lacks_backup {
+            self.update_history(|history| history.expects_backups = false);
+        }
+        warnings.into_iter().flatten().collect()
     }
 }

@@ -3,13 +3,39 @@
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, EventKind, MigrationState, PartState, PhaseKind, Purpose, Refusal,
-        Rejection, RolloutPhase, context::ServiceContext,
+        Advance, Availability, Change, EventKind, HostService, MigrationState, PartState, PhaseKind, Purpose,
+        Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
     },
 };
 
 /// The first fleet level at which a slot can be granted in the same log entry that frees it.
 pub(crate) const HANDOFF_LEVEL: u32 = 2;
+
+impl Rollout {
+    /// Whether this rollout may replace the change that the host is stuck in. The host keeps its slot, so P1 holds.
+    pub(crate) fn takes_over(&self, here: &HostService) -> bool {
+        let is_other = here.change.as_ref().is_some_and(|change| change.purpose.rollout() != Some(self.id));
+        // Only rollouts of fleet level 4 have an intent.
+        self.intent.is_some()
+            && !self.is_undo()
+            && !self.service.is_system()
+            && here.is_stuck()
+            && is_other
+            && here.excluded.is_none()
+            && here.parked.is_none()
+    }
+}
+
+impl View<'_> {
+    /// Whether a host is stuck in a change of this rollout.
+    pub(in crate::fleet) fn has_stuck_host(&self, rollout: &Rollout) -> bool {
+        let mut changes = self.included(&rollout.service).filter_map(|(_, here)| here.change.as_ref());
+        !rollout.service.is_system()
+            && changes.any(|change| {
+                change.phase == PhaseKind::Stuck && change.purpose.rollout() == Some(rollout.id)
+            })
+    }
+}
 
 impl ServiceContext<'_> {
     /// Grants a slot for the host's part of a rollout.
@@ -115,8 +141,13 @@ impl ServiceContext<'_> {
         limit: u32,
     ) -> Result<(), Refusal> {
         self.check_not_stopped()?;
-        self.check_free(host, purpose)?;
-        self.check_budget(host, limit)?;
+        let (here, rollout) = (self.host(host)?, purpose.rollout().and_then(|id| self.rollout(id).ok()));
+        if rollout.is_some_and(|rollout| rollout.takes_over(here)) {
+            self.check_no_system_change(host)?;
+        } else {
+            self.check_free(host, purpose)?;
+            self.check_budget(host, limit)?;
+        }
         if let Some(to) = &to {
             self.check_release(host, to)?;
         }
@@ -179,6 +210,7 @@ impl ServiceContext<'_> {
                 return Err(Refusal::NotMigrated { release: release.id.clone(), state: state.word().into() });
             }
         }
+        self.service.check_not_ahead(release)?;
         if !self.host(host)?.staged.contains(&release.id) {
             return Err(Refusal::NotStaged { host: host.clone(), release: release.id.clone() });
         }

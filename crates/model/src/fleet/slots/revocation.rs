@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use crate::{
-    HostId, RolloutId, ServiceName,
-    fleet::{EventKind, PhaseKind, Purpose, Settled, context::ServiceContext},
+    HostId, Release, RolloutId, ServiceName,
+    fleet::{Change, EventKind, LEVEL_4, PhaseKind, Purpose, Settled, context::ServiceContext},
 };
 
 impl ServiceContext<'_> {
@@ -23,6 +23,19 @@ impl ServiceContext<'_> {
             .map(|(host, _)| host.clone())
             .collect();
         for host in unstarted {
+            self.revoke(&host);
+        }
+    }
+
+    /// Revokes unstarted grants for an earlier release, once `completed` has taken its place.
+    pub(in crate::fleet) fn revoke_outdated(&mut self, completed: &Release) {
+        let is_outdated = |change: &Change| {
+            change.purpose == Purpose::Converge && change.to.as_ref().is_some_and(|to| to.id != completed.id)
+        };
+        let hosts = self
+            .members()
+            .filter(|(_, here)| LEVEL_4 <= self.level && here.change.as_ref().is_some_and(is_outdated));
+        for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
             self.revoke(&host);
         }
     }

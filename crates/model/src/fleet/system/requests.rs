@@ -39,6 +39,8 @@ impl ServiceContext<'_> {
             | Request::Admit { .. }
             | Request::Stop
             | Request::Start
+            | Request::RecordRestore { .. }
+            | Request::RetryMigration { .. }
             | Request::SetSchema { .. } => "this applies to services, not to @system",
             _ => return Ok(()),
         };

@@ -173,7 +173,7 @@ fn gate_acts() -> Vec<Act> {
 }
 
 fn database_acts() -> Vec<Act> {
-    let schema = Some(Schema { generation: 7, tolerates: 6, contracts: true });
+    let schema = Some(Schema { generation: 7, tolerates: 6, contracts: true, ..Default::default() });
     let options = PushOptions { also: vec!["worker".parse().unwrap()], downtime: true };
     let policy = |contract_after| Request::SetPolicy {
         policy: Policy { downtime: true, contract_after, schema_of: Some(web()), ..Policy::default() },

@@ -78,6 +78,7 @@ pub(super) fn declaration() -> Declaration {
         probe: Some("GET /".into()),
         balancer: Some("web".into()),
         channel: None,
+        notifies: false,
         backs_up: false,
     }
 }

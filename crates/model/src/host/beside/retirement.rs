@@ -1,7 +1,8 @@
 //! Drains and stops the release on the other side: the old release, or a new one that failed.
 //!
-//! Guarantees: the other side is not deregistered before the front side is in service, and not stopped before it has
-//! drained. The old release is not stopped before the new one has soaked. The drain needs no slot, and can outlast its change.
+//! Guarantees: the other side is not deregistered before the front side is in service, unless it may keep the old release
+//! from returning. It is not stopped before it has drained. The old release is not stopped before the new one has soaked.
+//! The drain needs no slot, and can outlast its change.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ReleaseId, Timestamp,
-    fleet::Availability,
+    fleet::{Availability, Order},
     host::{
         Denied, Effect, FaultKind, Host, Observation, ObservedFault, Side, Step, TargetHealth,
         change::{DRAIN_MARGIN, REPEAT_AFTER},
@@ -121,6 +122,13 @@ impl Host {
         change.phase.step() == Some(Step::Soaking) && seen && self.is_in_service() && self.is_healthy()
     }
 
+    /// Whether the old release has failed to return beside the new one, in a service that may be unable to run twice.
+    fn may_be_locked_out(&self) -> bool {
+        self.ledger.change.as_ref().is_some_and(|change| {
+            change.order == Order::Trial && change.is_stuck() && self.way_back(change).restores()
+        }) && self.ledger.other().is_some_and(|other| !other.warm)
+    }
+
     /// Whether the current change may still roll back to the other side.
     fn may_reverse_overlap(&self) -> bool {
         self.ledger.change.as_ref().is_some_and(|change| !change.order.replaces() && change.phase.is_going())
@@ -152,6 +160,7 @@ impl Host {
             Retirement::Serving if self.other_is_dead() && !self.may_reverse_overlap() => {
                 Some(Retirement::Leaving)
             }
+            Retirement::Serving if self.may_be_locked_out() => Some(Retirement::Leaving),
             // The balancer has been removed from the configuration.
             Retirement::Leaving | Retirement::Draining if !self.setup.headful => Some(Retirement::Idle),
             Retirement::Idle if settled && (!self.may_reverse_overlap() || self.awaits_old_end(now)) => {

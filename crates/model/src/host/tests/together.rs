@@ -115,7 +115,14 @@ fn together(setup: Setup) -> World {
     let mut real = RealFleet { fleet: Fleet::default(), sightings, sequence: 0, refusals: vec![] };
     let declares = BTreeMap::from([(
         web(),
-        Declaration { port: 80, probe: None, balancer: Some("web".into()), channel: None, backs_up: false },
+        Declaration {
+            port: 80,
+            probe: None,
+            balancer: Some("web".into()),
+            channel: None,
+            notifies: false,
+            backs_up: false,
+        },
     )]);
     let enrolment = Enrolment {
         host: h1(),

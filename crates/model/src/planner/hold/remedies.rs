@@ -2,63 +2,19 @@
 
 use super::{Hold, Why};
 use crate::{
-    HostId,
-    advice::{Advice, Remedy, advice},
-    fleet::{Obstacle, Verdict},
+    HostId, ReleaseId,
+    advice::{Advice, Part::Then, Remedy, advice},
+    fleet::Verdict,
 };
 
 const EXCLUDE: &str = "exclude it";
 
 impl Hold {
-    fn obstacle_advice(&self, obstacle: &Obstacle) -> Advice {
-        match obstacle {
-            Obstacle::OldRelease { host, service, .. } => advice![
-                format!(
-                    "{host} is reachable, and {service} is updated or stopped there; excluding the host is not enough. If it is permanently gone, remove it: "
-                ),
-                Remedy::Remove(Some(host.clone()))
-            ],
-            Obstacle::BelowFloor { generation, .. } => advice![
-                "you push a newer release; or restore the database, and then run: ",
-                Remedy::SetSchema(*generation, self.service.clone())
-            ],
-            Obstacle::ContractPending { service, .. } => {
-                advice![
-                    "it has run; to run it now and give up the way back: ",
-                    Remedy::Contract(service.clone())
-                ]
-            }
-            Obstacle::NoBackupHost { service } => {
-                self.or_abort(format!("such a host is back, or you push the release to {service} too"))
-            }
-            Obstacle::OtherService { service } => {
-                self.or_abort(format!("the rollout or migration of {service} has moved on"))
-            }
-        }
-    }
-
-    fn restore_advice(&self, generation: Option<u32>, backup: Option<&str>) -> Advice {
-        let (service, from) =
-            (self.service.clone(), backup.map(|name| format!(" from {name}")).unwrap_or_default());
-        match generation {
-            Some(generation) => advice![
-                format!("you push a fix; or restore the database{from}, and then run: "),
-                Remedy::SetSchema(generation, service.clone()),
-                " and roll back: ",
-                Remedy::Abort(service)
-            ],
-            None => advice![
-                format!("you push a fix; or check the database or restore it{from}, and then roll back: "),
-                Remedy::Abort(service)
-            ],
-        }
-    }
-
     /// Describes how the hold clears, including any remedies.
     #[must_use]
     pub fn ends_when(&self) -> Advice {
         let service_name = || self.service.clone();
-        let (resume, abort) = (|| Remedy::Resume(service_name()), || Remedy::Abort(service_name()));
+
         let break_slot = |host: &HostId| Remedy::BreakSlot(host.clone(), service_name());
         let exclude = |host: Option<&HostId>| Remedy::Exclude(host.cloned(), Some(service_name()));
         let exclude_all = |host: Option<&HostId>| Remedy::Exclude(host.cloned(), None);
@@ -78,14 +34,17 @@ impl Hold {
             Why::Gate { wait } => self.gate_advice(wait),
             Why::System { wait } => wait.ends_when(),
             Why::Blocked { obstacle } => self.obstacle_advice(obstacle),
-            Why::NoWayBack { generation, backup, .. } => self.restore_advice(*generation, backup.as_deref()),
+            Why::NoWayBack { recovery, .. } | Why::Misfit { recovery, .. } => self.recovery_advice(recovery),
+            Why::Stopped { .. } => self.end_stop(),
             Why::MigrationUnknown { release, .. } | Why::ContractFailed { release, .. } => {
                 let resolve = Remedy::ResolveMigration(release.clone(), service_name(), None);
                 advice!["you check what it did, and record the result: ", resolve]
             }
             Why::MigrationFailed { release, .. } => {
                 let retry = Remedy::ResolveMigration(release.clone(), service_name(), Some(Verdict::Retry));
-                advice!["you push another release, or fix the cause and retry: ", retry]
+                let mut advice = self.push_fix();
+                advice += advice!["; or fix the cause and retry: ", retry];
+                advice
             }
             Why::Changing { .. } => advice!["the host finishes, or a step times out"],
             Why::Retiring { .. } => self.or_abort("the balancer's deregistration delay has passed".into()),
@@ -128,41 +87,16 @@ impl Hold {
             Why::HostSilent { host, .. } => {
                 or_remove(&reachable_again(host), Some(host), EXCLUDE, exclude_all(Some(host)))
             }
-            Why::HostStuck { host, .. } => advice![
-                format!(
-                    "{host} is healthy on its previous release; or force-release its slot, so that it \
-                     can get the next release: "
-                ),
-                break_slot(host)
-            ],
-            Why::HostFailed { host, .. } => advice![
-                "you push it again to retry, or push another release; or skip the host: ",
-                exclude(Some(host))
-            ],
+            Why::HostStuck { host, .. } => self.host_advice(
+                &format!("{host} is healthy again, or "),
+                "force-release its slot",
+                break_slot(host),
+            ),
+            Why::HostFailed { host, .. } => self.host_advice("", "skip the host", exclude(Some(host))),
             Why::RetryLater { .. } => self.or_abort("the retry delay has passed".into()),
             Why::WaveSoak { .. } => self.or_abort("wave_soak has passed".into()),
-            Why::Paused { .. } => advice!["you resume it: ", resume()],
-            // This is a rollback, or a queued rollout that `abort` would not apply to.
-            Why::Halted { quarantined: Some(release), .. } if !self.abortable => advice![
-                "you push a fix, or roll back further; or lift the quarantine: ",
-                Remedy::ReleaseQuarantine(release.clone(), service_name()),
-                " and then resume: ",
-                resume()
-            ],
-            Why::Halted { .. } if !self.abortable => {
-                advice!["you push a newer release, or fix the cause and resume: ", resume()]
-            }
-            Why::Halted { quarantined: None, .. } => {
-                advice!["you roll back: ", abort(), "; or fix the cause and resume: ", resume()]
-            }
-            Why::Halted { quarantined: Some(release), .. } => advice![
-                "you roll back: ",
-                abort(),
-                "; or lift the quarantine: ",
-                Remedy::ReleaseQuarantine(release.clone(), service_name()),
-                " and then resume: ",
-                resume()
-            ],
+            Why::Paused { .. } => advice!["you resume it: ", Remedy::Resume(service_name())],
+            Why::Halted { quarantined, .. } => self.halt_advice(quarantined.as_ref()),
             Why::Queued { behind } => advice![format!("{behind} finishes")],
             Why::ConfigurationDiffers { values, .. } => advice![
                 "they agree: fix the files and reload deployinatord there; or skip the host: ",
@@ -172,8 +106,45 @@ impl Hold {
         }
     }
 
+    pub(super) fn push_fix(&self) -> Advice {
+        advice!["you push a fix: ", Remedy::PushFix(vec![self.service.clone()])]
+    }
+
+    /// Advice for a host on which a release has failed. `remedy` is the last resort.
+    fn host_advice(&self, condition: &str, action: &str, remedy: Remedy) -> Advice {
+        let mut advice = advice![condition];
+        advice += self.push_fix();
+        if self.restartable {
+            advice += advice!["; or fix the cause and restart: ", Remedy::Restart(self.service.clone())];
+        }
+        advice += advice![format!("; or {action}: "), remedy];
+        advice
+    }
+
+    fn halt_advice(&self, quarantined: Option<&ReleaseId>) -> Advice {
+        let service = || self.service.clone();
+        // `abort` applies neither to a rollback nor to a queued rollout.
+        let mut advice = if self.abortable {
+            advice!["you roll back: ", Remedy::Abort(service())]
+        } else {
+            self.push_fix()
+        };
+        let Some(release) = quarantined else {
+            advice += advice!["; or fix the cause and resume: ", Remedy::Resume(service())];
+            return advice;
+        };
+        advice += advice![
+            if self.abortable { "" } else { "; or roll back further" },
+            "; or lift the quarantine: ",
+            Remedy::ReleaseQuarantine(release.clone(), service()),
+            " and then resume: ",
+            Then(Remedy::Resume(service()))
+        ];
+        advice
+    }
+
     /// Advice for a hold that clears automatically. Also offers `abort` if that applies to the rollout.
-    fn or_abort(&self, condition: String) -> Advice {
+    pub(super) fn or_abort(&self, condition: String) -> Advice {
         if self.abortable {
             advice![condition, "; or abort the rollout: ", Remedy::Abort(self.service.clone())]
         } else {

@@ -29,6 +29,7 @@ impl Simulation<'_> {
             service: sandbox.service.clone(),
             rollout: None,
             abortable: false,
+            restartable: false,
             needs_person: false,
             why,
         };

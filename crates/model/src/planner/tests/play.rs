@@ -49,8 +49,14 @@ impl Harness {
     }
 
     pub(super) fn enrol(&mut self, host: &HostId, services: &[ServiceName], port: u16) {
-        let declaration =
-            || Declaration { port, probe: None, balancer: None, channel: None, backs_up: false };
+        let declaration = || Declaration {
+            port,
+            probe: None,
+            balancer: None,
+            channel: None,
+            notifies: false,
+            backs_up: false,
+        };
         let enrolment = Enrolment {
             host: host.clone(),
             state: format!("state of {host}"),

@@ -166,7 +166,10 @@ fn a_hold_lasts_as_long_as_its_name_and_host_are_the_same() {
             "" => Why::BudgetSpent { out: Vec::new(), limit },
             host => Why::Changing { host: host.parse().unwrap(), phase: PhaseKind::Draining },
         };
-        (Hold { service, rollout: None, abortable: false, needs_person: false, why }, None)
+        (
+            Hold { service, rollout: None, abortable: false, restartable: false, needs_person: false, why },
+            None,
+        )
     };
     let lasted = |timed: Vec<TimedHold>| timed.iter().map(|hold| hold.lasted.as_secs()).collect::<Vec<_>>();
     let mut sightings = Sightings::new(SILENT_AFTER, at(0));

@@ -227,7 +227,9 @@ fn a_host_that_is_on_its_way_to_maintenance_is_named_and_one_that_rests_is_not()
 fn a_hold_names_the_host_to_act_on_where_there_is_one() {
     let text = |why| {
         let service = "web".parse().unwrap();
-        Hold { service, rollout: None, abortable: false, needs_person: false, why }.ends_when().to_string()
+        Hold { service, rollout: None, abortable: false, restartable: false, needs_person: false, why }
+            .ends_when()
+            .to_string()
     };
     let differ = |ports: &[&str]| {
         let values = ports.iter().zip(1..).map(|(port, n)| (host(&format!("h{n}")), (*port).to_owned()));

@@ -12,6 +12,13 @@ fn a_release_below_the_floor_is_refused_until_schema_set() {
         generation: 0,
         floor: 1,
         backup: Some("web.dump".into()),
+        restore: Some(
+            Restore {
+                backup: rig.service(WEB).database.history.backups.first().cloned(),
+                ..Restore::default()
+            }
+            .into(),
+        ),
     };
     assert_eq!(rig.refusal(WEB, Request::Rollback), below);
     assert_eq!(rig.refusal(WEB, push(plain("a"))), below);

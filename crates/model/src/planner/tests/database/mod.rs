@@ -48,14 +48,17 @@ fn plain(id: &str) -> Release {
 /// The release `m{generation}`.
 fn schema(generation: u32, tolerates: u32) -> Release {
     Release {
-        schema: Some(Schema { generation, tolerates, contracts: false }),
+        schema: Some(Schema { generation, tolerates, contracts: false, ..Default::default() }),
         ..plain(&format!("m{generation}"))
     }
 }
 
 /// A release of generation 1 with a contract.
 fn contracting(id: &str) -> Release {
-    Release { schema: Some(Schema { generation: 1, tolerates: 0, contracts: true }), ..plain(id) }
+    Release {
+        schema: Some(Schema { generation: 1, tolerates: 0, contracts: true, ..Default::default() }),
+        ..plain(id)
+    }
 }
 
 fn push_with(release: Release, also: &[&str], downtime: bool) -> Request {
@@ -78,7 +81,8 @@ fn set_policy(edit: impl FnOnce(&mut Policy)) -> Request {
 }
 
 fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
-    let declaration = Declaration { port: 80, probe: None, balancer: None, channel: None, backs_up };
+    let declaration =
+        Declaration { port: 80, probe: None, balancer: None, channel: None, notifies: false, backs_up };
     Enrolment {
         host: h(host),
         state: "state".into(),

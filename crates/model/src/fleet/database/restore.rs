@@ -1,0 +1,219 @@
+//! Records that an operator has restored the database.
+//!
+//! Releases that need a migration which the restore has undone are *ahead* of the database. Only a push or `start`
+//! brings them back.
+
+use std::sync::Arc;
+
+use super::{Floor, Obstacle, Task};
+use crate::{
+    Release, ReleaseId, Revision,
+    fleet::{
+        EventKind, Halt, Halting, LEVEL_4, MigrationState, Migrations, Operator, Outcome, Refusal, Rejection,
+        Reply, Rollout, RolloutPhase, Service, context::ServiceContext,
+    },
+    policy::MigratePer,
+};
+
+impl Service {
+    /// Whether a restore has undone a migration that the release needs.
+    #[must_use]
+    pub fn is_ahead(&self, release: &Release) -> bool {
+        self.ahead.contains(&release.id)
+    }
+
+    pub(crate) fn check_not_ahead(&self, release: &Release) -> Result<(), Obstacle> {
+        if self.is_ahead(release) { Err(Obstacle::Restored { release: release.id.clone() }) } else { Ok(()) }
+    }
+
+    /// Adds the known releases that match. Releases that have left the history are dropped.
+    pub(in crate::fleet) fn mark_ahead(&mut self, is_ahead: impl Fn(&Self, &Release) -> bool) {
+        let ahead = self.known_releases().filter(|release| self.is_ahead(release) || is_ahead(self, release));
+        self.ahead = ahead.map(|release| release.id.clone()).collect();
+    }
+
+    /// Ends the effect of a restore on the releases that this successful migration covers.
+    pub(super) fn catch_up_with(&mut self, migrated: &Release) {
+        let is_covered = |it: &Release| !it.migrates && it.generation() <= migrated.generation();
+        let mut ahead = std::mem::take(&mut self.ahead);
+        ahead.retain(|id| *id != migrated.id && !self.release(id).is_none_or(is_covered));
+        self.ahead = ahead;
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Returns the database's record to the state of a listed backup.
+    pub(in crate::fleet) fn record_restore(&mut self, id: Revision, by: &Operator) -> Result<Reply, Refusal> {
+        let backup = self.service.database.history.backups.iter().find(|backup| backup.id == id).cloned();
+        let backup =
+            backup.ok_or_else(|| Rejection::UnknownBackup { service: self.name.clone(), backup: id })?;
+        self.check_restore(backup.floor.generation, |_, _| false)?;
+        self.emit(
+            None,
+            None,
+            EventKind::Asked { what: format!("record the restore of backup {id}"), by: by.clone() },
+        );
+        self.set_floor(&backup.floor);
+        self.update_database(|database| {
+            database.contracted = backup.contracted;
+            database.history.unfinished = backup.unfinished.clone();
+        });
+        self.rewind(backup.generation, Some(id));
+        self.for_sharing(|context| {
+            let service = &mut *context.service;
+            service.contract.take_if(|it| {
+                it.state != MigrationState::Never || it.release.generation() <= backup.contracted
+            });
+            context.reset_migrations(|_, known| id < known.ended || backup.generation < known.generation);
+            // Without a floor, only the open rollout keeps the old release off such a backup.
+            if !(backup.is_unproven && context.service.active().is_some_and(|it| it.downtime.irreversible)) {
+                context.end_rollouts_for_restore();
+            }
+        });
+        Ok(Reply::Done)
+    }
+
+    /// Sets the database's generation. Migrations and contracts of later generations may then run again.
+    pub(in crate::fleet) fn set_schema(
+        &mut self,
+        generation: u32,
+        undo: &[ReleaseId],
+        keep_migrations: bool,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        let is_recorded =
+            |id| self.service.migrations.get(id).is_some_and(|known| known.per == MigratePer::Fleet);
+        if let Some(id) = undo.iter().find(|id| !is_recorded(*id)) {
+            return Err(
+                Rejection::NoMigrationToUndo { service: self.name.clone(), release: id.clone() }.into()
+            );
+        }
+        let is_undone = |id: &ReleaseId, of_release: u32| {
+            (generation < of_release && !keep_migrations) || undo.contains(id)
+        };
+        self.check_restore(generation, is_undone)?;
+        let undone = undo.iter().map(|id| format!("undo the migration of {id}"));
+        for what in [format!("set the schema generation to {generation}")].into_iter().chain(undone) {
+            self.emit(None, None, EventKind::Asked { what, by: by.clone() });
+        }
+        self.set_floor(&Floor { generation, ..Floor::default() });
+        self.update_database(|database| database.contracted = database.contracted.min(generation));
+        self.update_history(|history| {
+            history.unfinished.contracts.retain(|due| due.generation == generation || keep_migrations);
+            history.unfinished.failed.retain(|failed| match failed.task {
+                Task::Contract => failed.generation <= generation,
+                _ => !is_undone(&failed.release, failed.generation),
+            });
+        });
+        if LEVEL_4 <= self.level {
+            let undone = self.service.migrations.iter().filter(|(id, known)| is_undone(id, known.generation));
+            let since = undone.filter_map(|(_, known)| known.ended.0.checked_sub(1)).min().map(Revision);
+            self.rewind(if keep_migrations { u32::MAX } else { generation }, since);
+        }
+        self.for_sharing(|context| {
+            context.service.contract.take_if(|contract| generation < contract.release.generation());
+            context.reset_migrations(|id, known| is_undone(id, known.generation));
+            if LEVEL_4 <= context.level && context.service.stopped.is_some() {
+                context.end_rollouts_for_restore();
+            }
+        });
+        if keep_migrations {
+            self.for_sharing(Self::derive_due_contracts);
+        }
+        Ok(Reply::Done)
+    }
+
+    fn check_restore(&self, floor: u32, is_undone: impl Fn(&ReleaseId, u32) -> bool) -> Result<(), Refusal> {
+        let is_running = |it: &&Rollout| it.is_undo() || (it.paused.is_none() && !it.is_halted());
+        let view = self.view();
+        for named @ (name, service) in view.sharing() {
+            if let Some(lock) = &service.migration_lock {
+                return Err(
+                    Rejection::MigrationLockHeld { host: lock.host.clone(), service: name.clone() }.into()
+                );
+            }
+            // A running rollout would immediately migrate the restored database.
+            if let Some(active) = service.active().filter(is_running)
+                && service.stopped.is_none()
+                && active.target.as_ref().is_some_and(|target| is_undone(&target.id, target.generation()))
+                && !view.joint_members(active).any(Rollout::is_halted)
+            {
+                return Err(Refusal::Busy { rollout: active.id, phase: active.phase.word().into() });
+            }
+            if self.service.database.floor.generation < floor {
+                view.check_service(named, floor)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Marks the backups, and the releases without `bin/migrate`, that came after the restored state. `since` is the
+    /// revision of that state, if known.
+    fn rewind(&mut self, generation: u32, since: Option<Revision>) {
+        self.update_history(|history| {
+            for backup in &mut history.backups {
+                if generation < backup.generation || since.is_some_and(|since| since < backup.id) {
+                    Arc::make_mut(backup).is_abandoned = true;
+                }
+            }
+        });
+        self.for_sharing(|context| {
+            context.service.mark_ahead(|service, release| {
+                let is_later = since.is_some_and(|since| service.needs_migration_after(release, since));
+                !release.migrates && (generation < release.generation() || is_later)
+            });
+        });
+    }
+
+    /// Resets the records rather than deleting them, so that a host's record of an old run is ignored after a recovery.
+    fn reset_migrations(&mut self, is_undone: impl Fn(&ReleaseId, &Migrations) -> bool) {
+        let mut undone = Vec::new();
+        for (id, known) in self.service.migrations.iter_mut().filter(|(id, known)| is_undone(id, known)) {
+            let known = Arc::make_mut(known);
+            (known.fleet, known.undone, known.ended) = (MigrationState::Never, true, Revision::default());
+            undone.push(id.clone());
+        }
+        if LEVEL_4 <= self.level {
+            let service = &mut *self.service;
+            service.mark_ahead(|_, release| undone.contains(&release.id));
+            service.contract.take_if(|contract| service.ahead.contains(&contract.release.id));
+        }
+        let unknown = self.service.active().filter(|active| {
+            matches!(active.phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. })
+                && active.target.as_ref().is_some_and(|target| undone.contains(&target.id))
+        });
+        if let Some(id) = unknown.map(|active| active.id) {
+            // There is no result left to resolve, so the operator chooses between `resume` and `abort`.
+            self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: "the database was restored".into() });
+        }
+    }
+
+    /// Aborts the open rollouts, except for a rollback that can continue. Hosts then return to the completed release.
+    fn end_rollouts_for_restore(&mut self) {
+        let service = &*self.service;
+        let continues = |it: &Rollout| {
+            it.is_protected() && !it.is_halted() && it.target.as_ref().is_none_or(|to| !service.is_ahead(to))
+        };
+        let open = [service.next(), service.active()].into_iter().flatten();
+        for id in open.filter(|it| !continues(it)).map(|it| it.id).collect::<Vec<_>>() {
+            self.finish(id, &Outcome::Aborted);
+        }
+        self.service.mixed = false;
+    }
+
+    /// Accepts a pushed release without `bin/migrate`, unless a restore has undone the migration to its generation.
+    pub(in crate::fleet) fn accept_unmigrated(&mut self, release: &Release) -> Result<(), Refusal> {
+        if self.level < LEVEL_4 || release.migrates {
+            return Ok(());
+        }
+        let reached = self.view().generation();
+        let mut undone = self.service.migrations.values().filter(|known| known.undone);
+        if undone.any(|known| reached < known.generation && known.generation <= release.generation()) {
+            return Err(Obstacle::Restored { release: release.id.clone() }.into());
+        }
+        if self.service.ahead.remove(&release.id) {
+            self.touch();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,99 @@
+//! Advice for holds that concern the database.
+
+use super::Hold;
+use crate::{
+    advice::{Advice, Part::Then, Remedy, advice},
+    fleet::{Obstacle, Recovery, WayBack},
+};
+
+impl Hold {
+    pub(super) fn obstacle_advice(&self, obstacle: &Obstacle) -> Advice {
+        match obstacle {
+            Obstacle::OldRelease { host, service, .. } => advice![
+                format!(
+                    "{host} is reachable, and {service} is updated or stopped there; excluding the host is not enough. If it is permanently gone, remove it: "
+                ),
+                Remedy::Remove(Some(host.clone()))
+            ],
+            Obstacle::BelowFloor { .. } | Obstacle::Restored { .. } => self.push_fix(),
+            Obstacle::ContractDue { service, generation, .. } => {
+                let mut advice = self.or_abort(format!(
+                    "a push or restart of generation {generation} has completed for {service}"
+                ));
+                advice += advice!["; or push that generation: ", Remedy::PushFix(vec![service.clone()])];
+                advice
+            }
+            Obstacle::ContractPending { service, .. } => {
+                advice![
+                    "it has run; to run it now and give up the way back: ",
+                    Remedy::Contract(service.clone())
+                ]
+            }
+            Obstacle::NoBackupHost { service } => {
+                self.or_abort(format!("such a host is back, or you push the release to {service} too"))
+            }
+            Obstacle::OtherService { service } => {
+                self.or_abort(format!("the rollout or migration of {service} has moved on"))
+            }
+        }
+    }
+
+    /// Lists the choices that keep all data first, and the restore last.
+    pub(super) fn recovery_advice(&self, recovery: &Recovery) -> Advice {
+        let service = || self.service.clone();
+        let is_suspended = recovery.is_stopped && self.rollout.is_some();
+        let mut advice = match &recovery.way_back {
+            _ if is_suspended => self.end_stop(),
+            // Only a rollback ends such a stop.
+            Some(WayBack::RollBack(release)) if recovery.is_stopped => {
+                return advice!["you roll back: ", Remedy::RollBack(release.clone(), service())];
+            }
+            _ => self.repairs(recovery),
+        };
+        match &recovery.way_back {
+            Some(WayBack::RollBack(release)) if !is_suspended => {
+                advice += advice!["; or roll back: ", Remedy::RollBack(release.clone(), service())]
+            }
+            Some(WayBack::Restore(restore)) => {
+                advice += advice!["; or "];
+                advice += restore.advice(&self.service);
+            }
+            Some(WayBack::Legacy { generation }) => {
+                advice += advice![
+                    "; or restore a backup from before the first failed migration, and record that: ",
+                    Remedy::SetSchema(*generation, Vec::new(), service())
+                ];
+                if self.rollout.is_some() {
+                    advice += advice![" and roll back: ", Then(Remedy::Abort(service()))];
+                }
+            }
+            Some(WayBack::RollBack(_)) | None => (),
+        }
+        advice
+    }
+
+    fn repairs(&self, recovery: &Recovery) -> Advice {
+        let service = || self.service.clone();
+        let mut advice = advice!["you push a fix: ", Remedy::PushFix(recovery.services.clone())];
+        if let Some(release) = &recovery.retry {
+            advice += advice![
+                "; or, if the cause was outside the release, retry: ",
+                Remedy::RetryMigration(release.clone(), service())
+            ];
+        }
+        if recovery.may_resume {
+            advice += advice!["; or fix the cause and resume: ", Remedy::Resume(service())];
+        }
+        if recovery.may_abort {
+            advice += advice![
+                "; or, if you have checked that the previous release works with the database, roll back: ",
+                Remedy::Abort(service())
+            ];
+        }
+        advice
+    }
+
+    pub(super) fn end_stop(&self) -> Advice {
+        advice!["you end the stop, unless a restore is in progress: ", Remedy::Start(self.service.clone())]
+    }
+}
