@@ -112,6 +112,7 @@ table! {
     Sign                   Deployer  Leader         Idempotent  false   30
     SetPolicy              Operator  Leader         Idempotent  false   5
     ResolveMigration       Operator  Leader         Never       true    5
+    RetryMigration         Operator  Leader         Never       true    5
     Contract               Operator  Leader         Never       false   5
     SetSchema              Operator  Leader         Never       true    5
     ReleaseQuarantine      Operator  Leader         Never       true    5
@@ -185,6 +186,7 @@ macro_rules! operations {
             sign SignRequest Sign,
             set_policy SetPolicyRequest SetPolicy,
             resolve_migration ResolveMigrationRequest ResolveMigration,
+            retry_migration RetryMigrationRequest RetryMigration,
             contract ServiceRequest Contract,
             set_schema SetSchemaRequest SetSchema,
             release_quarantine ReleaseQuarantineRequest ReleaseQuarantine,

@@ -108,6 +108,15 @@ pub fn some_of(names: &[impl AsRef<str>], shown: usize) -> String {
     named.join(", ") + &more
 }
 
+/// Date and time of day in UTC: "2026-11-21 14:03:59".
+#[must_use]
+pub fn date(at_ms: u64) -> String {
+    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + Duration::from_millis(at_ms))
+        .to_string()
+        .replace('T', " ")
+        .replace('Z', "")
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

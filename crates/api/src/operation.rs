@@ -82,6 +82,9 @@ impl Operation {
             Self::ResolveMigration(it) => {
                 (&it.service, format!("resolve the migration of {} of {}", it.release, it.service))
             }
+            Self::RetryMigration(it) => {
+                (&it.service, format!("retry the migration of {} of {}", it.release, it.service))
+            }
             Self::ReleaseQuarantine(it) => {
                 (&it.service, format!("lift the quarantine of {} of {}", it.release, it.service))
             }
@@ -141,15 +144,7 @@ impl TryFrom<Operation> for Act {
             Operation::Stop(it) => ask(&it.service, it.by, Request::Stop),
             Operation::Start(it) => ask(&it.service, it.by, Request::Start),
             Operation::DrainServices(it) => drain_services(it),
-            Operation::Sign(it) => {
-                let signature = Signature { content: it.content, armored: it.signature.into() };
-                signature.check_form().map_err(|problem| Invalid::new("signature", problem))?;
-                ask(
-                    &it.service,
-                    it.by,
-                    Request::Sign { release: parse_id("release", &it.release)?, signature },
-                )
-            }
+            Operation::Sign(it) => sign(it),
             Operation::SetPolicy(it) => {
                 let by = parse_policy_operator(it.by, it.policy.as_ref())?;
                 ask_as(&it.service, by, Request::SetPolicy { policy: parse_required("policy", it.policy)? })
@@ -159,6 +154,7 @@ impl TryFrom<Operation> for Act {
                 let release = parse_id("release", &it.release)?;
                 ask(&it.service, it.by, Request::ResolveMigration { release, verdict })
             }
+            Operation::RetryMigration(it) => retry_migration(it),
             Operation::AddQuarantine(it) => {
                 ask(&it.service, it.by, Request::Quarantine { release: parse_id("release", &it.release)? })
             }
@@ -200,7 +196,14 @@ fn ask_of_host(wire: v1::HostRequest, request: fn(HostId) -> Request) -> Result<
     ask(&wire.service, wire.by, request(parse_id("host", &wire.host)?))
 }
 
+fn retry_migration(wire: v1::RetryMigrationRequest) -> Result<Act, Invalid> {
+    ask(&wire.service, wire.by, Request::RetryMigration { release: parse_id("release", &wire.release)? })
+}
+
 fn set_schema(wire: v1::SetSchemaRequest) -> Result<Act, Invalid> {
+    if let Some(backup) = wire.backup {
+        return ask(&wire.service, wire.by, Request::RecordRestore { backup: model::Revision(backup) });
+    }
     let undo = wire.undo.iter().map(|id| parse_id("undo", id)).collect::<Result<_, _>>()?;
     let generation = required("generation", wire.generation)?;
     ask(
@@ -208,6 +211,12 @@ fn set_schema(wire: v1::SetSchemaRequest) -> Result<Act, Invalid> {
         wire.by,
         Request::SetSchema { generation, keep_migrations: wire.keep_migrations, undo },
     )
+}
+
+fn sign(wire: v1::SignRequest) -> Result<Act, Invalid> {
+    let signature = Signature { content: wire.content, armored: wire.signature.into() };
+    signature.check_form().map_err(|problem| Invalid::new("signature", problem))?;
+    ask(&wire.service, wire.by, Request::Sign { release: parse_id("release", &wire.release)?, signature })
 }
 
 fn drain_services(wire: v1::DrainServicesRequest) -> Result<Act, Invalid> {

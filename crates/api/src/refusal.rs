@@ -1,20 +1,14 @@
 //! Encodes refusals as gRPC statuses, with the exit code and a suggested next step in the metadata.
 
+mod hints;
+
 use std::net::SocketAddr;
 
-use model::{
-    ServiceName,
-    fleet::{Refusal, Rejection},
-    output::redact,
-};
+use model::{ServiceName, fleet::Refusal, output::redact};
 use serde_json::Value;
 use tonic::{Code, Status, metadata::MetadataValue};
 
-use crate::{
-    convert::{Invalid, set_schema},
-    exit::Exit,
-    responses::Stale,
-};
+use crate::{convert::Invalid, exit::Exit, responses::Stale};
 
 /// Metadata key of the command line's exit code.
 pub const EXIT_KEY: &str = "deployinator-exit";
@@ -154,7 +148,10 @@ fn to_status(refusal: &Refusal, service: Option<&ServiceName>) -> Status {
         Refusal::Outdated { .. } => Code::Aborted,
         _ => Code::FailedPrecondition,
     };
-    with_code(refusal, status(code, Exit::Rejected, refusal.to_string(), next(refusal, service).as_deref()))
+    with_code(
+        refusal,
+        status(code, Exit::Rejected, refusal.to_string(), hints::next(refusal, service).as_deref()),
+    )
 }
 
 /// Adds the name and the fields of the refusal's variant, as the fleet stores them.
@@ -175,114 +172,6 @@ fn with_code(refusal: &Refusal, mut status: Status) -> Status {
         status.metadata_mut().insert_bin(FIELDS_KEY, MetadataValue::from_bytes(json.as_bytes()));
     }
     status
-}
-
-fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
-    let separately = |services: &[ServiceName]| {
-        let commands: Vec<_> =
-            services.iter().map(|name| format!("`deployinator rollback {name}`")).collect();
-        format!("roll back each service: {}", commands.join(" and "))
-    };
-    let with_target = format!("`deployinator rollback {of} --to RELEASE`");
-    Some(match rejection {
-        Rejection::RollingBack { rollout } => format!(
-            "wait for it: `deployinator watch {rollout} --service {of}`. If it is paused: `deployinator resume --service {of}`. If it has halted, push a fix, or choose another target: {with_target}"
-        ),
-        Rejection::AllRolledBack { .. } => format!("name a target: {with_target}"),
-        Rejection::ReleaseQueued { .. } => format!("replace it: {with_target}"),
-        Rejection::RollingBackTo { .. } => format!("wait for it to finish, or name a target: {with_target}"),
-        Rejection::ReplacementStalled { .. } => format!("see why: `deployinator status {of}`"),
-        Rejection::UnknownRelease { service, .. } => {
-            format!("list past releases: `deployinator history {service}`")
-        }
-        Rejection::AmbiguousQuarantine(_) => format!(
-            "name the bad release: `deployinator rollback {of} --from RELEASE --quarantine --reason WHY`"
-        ),
-        Rejection::RollbackNeedsDowntime { .. } => {
-            "choose another release with --to, or push this one".into()
-        }
-        Rejection::RollbacksDiffer { services, .. } => {
-            format!("name one release for all with --to RELEASE; or {}", separately(services))
-        }
-        Rejection::SeparateDatabases { services } => separately(services),
-        Rejection::OperatorRequired { .. } => {
-            "nothing was changed; ask an operator, or check your role: `deployinator whoami`".into()
-        }
-        _ => return None,
-    })
-}
-
-/// The suggested next step for a refusal.
-fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
-    let of = service.map_or("SERVICE", ServiceName::as_str);
-    Some(match refusal {
-        Refusal::UnknownService { .. } => {
-            "declare it in the configuration of a host, or correct the name".into()
-        }
-        Refusal::UnknownHost { .. } => "list the hosts and their services: `deployinator hosts list`".into(),
-        Refusal::NotAllowed(_) | Refusal::SecondKey { .. } => {
-            "check your identity and role: `deployinator whoami`; look for hosts whose roles or clocks \
-             differ: `deployinator status`"
-                .into()
-        }
-        Refusal::Rejected(rejection) => return after_rejection(rejection, of),
-        Refusal::NoRollout => {
-            format!("list past rollouts: `deployinator history --service {of}`")
-        }
-        Refusal::Quarantined { release, .. } => format!(
-            "push another release, or allow this one again: \
-             `deployinator quarantine release {release} --service {of} --reason WHY`"
-        ),
-        Refusal::BelowFloor { generation, floor, backup, .. } => {
-            let from = backup.as_ref().map(|name| format!(" from the backup {name}")).unwrap_or_default();
-            let command = format!("deployinator {} --reason WHY", set_schema(*generation, of));
-            format!(
-                "push a fix of generation {floor} or later; or stop the service, restore the database{from}, and then run: `{command}`"
-            )
-        }
-        Refusal::NotTolerated { service: old, .. } => {
-            let together = if old.as_str() == of {
-                String::new()
-            } else {
-                format!("push the services together (--service {of} --service {old}) and ")
-            };
-            format!(
-                "first push the generation between to {old}; or {together}add --downtime, which stops all hosts for the migration"
-            )
-        }
-        Refusal::NothingBefore => "push the release that you want".into(),
-        Refusal::Busy { rollout, .. } => {
-            format!(
-                "wait for it: `deployinator watch {rollout} --service {of}`; or, unless it is migrating with downtime, abort it: \
-                 `deployinator abort {of}`"
-            )
-        }
-        Refusal::Outdated { .. } => {
-            format!(
-                "the state has changed; check it before you retry: `deployinator status {of}` and \
-                 `deployinator locks list --service {of}`"
-            )
-        }
-        Refusal::Stopped { service, .. } => format!("start it first: `deployinator start {service}`"),
-        Refusal::ReasonMissing => "add --reason".into(),
-        Refusal::HostNotFree { .. } | Refusal::NoFreeSlot { .. } | Refusal::Budget { .. } => {
-            "see which hosts hold locks, and until when: `deployinator locks list`".into()
-        }
-        Refusal::Terminated { .. } => {
-            "start its agent with an empty state directory to join as a new host".into()
-        }
-        Refusal::GivesWay { .. } => {
-            "retry when the cluster is rebuilt; if the recovery was interrupted, repeat it: \
-             `deployinator cluster recover --from FILE --lost HOST --reason WHY`"
-                .into()
-        }
-        Refusal::AgentTooOld { .. } => "install the version of deployinatord that the other hosts run".into(),
-        Refusal::NotMigrated { .. }
-        | Refusal::NotStaged { .. }
-        | Refusal::MigrationLocked { .. }
-        | Refusal::AnotherHost { .. }
-        | Refusal::NotNow(_) => return None,
-    })
 }
 
 /// The exit code in a status's metadata, if any.
@@ -311,6 +200,8 @@ pub fn next_of(status: &Status) -> Option<String> {
 
 #[cfg(test)]
 mod tests {
+    use model::fleet::Rejection;
+
     use super::*;
 
     #[test]

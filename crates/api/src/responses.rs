@@ -81,6 +81,31 @@ impl v1::StatusResponse {
     }
 }
 
+impl crate::v1::Database {
+    /// The name of the last backup, with a warning if it is not the one to restore.
+    #[must_use]
+    pub fn last_backup_label(&self) -> Option<String> {
+        let caveat = self.backups.last().and_then(|backup| backup.caveat()).map(|text| format!(" ({text})"));
+        Some(self.last_backup.clone()? + &caveat.unwrap_or_default())
+    }
+}
+
+impl crate::v1::DatabaseBackup {
+    /// The reason to prefer another backup.
+    #[must_use]
+    pub fn caveat(&self) -> Option<String> {
+        match self.failed.first() {
+            Some(failed) => {
+                Some(format!("may be damaged: {} of {} had failed", failed.program, failed.release))
+            }
+            None if self.unproven => {
+                Some("contains the migration of a rollout that had not completed".into())
+            }
+            None => self.abandoned.then(|| "an earlier backup was restored since".into()),
+        }
+    }
+}
+
 impl v1::ServiceStatus {
     /// Whether this is `@system`.
     #[must_use]
@@ -98,6 +123,21 @@ impl v1::ServiceStatus {
     pub fn effective_policy(&self) -> v1::Policy {
         let sent = self.policy.clone().unwrap_or_default();
         Policy::try_from(sent.clone()).map_or(sent, Into::into)
+    }
+
+    /// Whether a restore has undone a migration that the completed release needs.
+    #[must_use]
+    pub fn is_ahead_of_database(&self) -> bool {
+        self.completed
+            .as_ref()
+            .zip(self.database.as_ref())
+            .is_some_and(|(release, database)| database.ahead.contains(&release.id))
+    }
+
+    /// Whether the service is stopped, and no restore stands in the way of `start`.
+    #[must_use]
+    pub fn awaits_start(&self) -> bool {
+        self.stopped.is_some() && self.active.is_none() && !self.is_ahead_of_database()
     }
 
     /// The next pending `bin/contract` on the service's database.

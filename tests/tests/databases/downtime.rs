@@ -144,3 +144,55 @@ async fn a_failure_after_a_breaking_migration_needs_a_restore() -> Result<()> {
     host.both_serve(&first).await?;
     host.ran_while_stopped(&BACKUP_AND_MIGRATION).await
 }
+
+/// Runs the commands of an advice that start with one of these verbs, and returns their output.
+async fn follow(site: &Site, advice: &str, verbs: &[&str]) -> Result<String> {
+    let mut output = String::new();
+    for command in advice.split('`').skip(1).step_by(2) {
+        if verbs.iter().any(|verb| command.starts_with(&format!("deployinator {verb} "))) {
+            output += &site.run(&command.replace("WHY", "incident --yes"), 0).await?;
+        }
+    }
+    Ok(output)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_printed_commands_restore_the_database_after_two_failed_fixes() -> Result<()> {
+    let host = Host::start().await?;
+    let (site, first) = (&host.site, host.site.release().await?);
+    site.run("psql -c \"INSERT INTO notes (text) VALUES ('precious')\"", 0).await?;
+    for half in [RENAME, "DELETE FROM notes", "DROP TABLE notes"] {
+        host.build("body", &format!("{half}; COMMIT; SELECT 1/0"))?;
+        site.follow(PAGE, "Deploy", 3).await?;
+    }
+    host.ran_while_stopped(&BACKUP_AND_MIGRATION.repeat(3)).await?;
+    let backups = site.run("deployinator schema show web | grep '^  backup'", 0).await?;
+    assert_eq!(
+        backups.lines().map(|line| line.contains("damaged")).collect::<Vec<_>>(),
+        [true, true, false, false]
+    );
+
+    let advice = site.run("deployinator status web | grep 'restore the database'", 0).await?;
+    follow(site, &advice, &["stop"]).await?;
+    site.run(&format!("pg_restore --clean --create --dbname=postgres {}", site.backup_in(&advice)?), 0)
+        .await?;
+    let advice = follow(site, &advice, &["schema set"]).await?;
+    follow(site, &advice, &["start", "rollback"]).await?;
+    host.both_serve(&first).await?;
+    assert!(site.run("psql -c 'SELECT text FROM notes'", 0).await?.contains("precious"));
+    assert!(site.new_steps().await?.is_empty());
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_command_retries_a_migration_for_both_services() -> Result<()> {
+    let host = Host::start().await?;
+    host.build("body", &format!("SELECT FROM permit; {RENAME}"))?;
+    let advice = host.site.follow(PAGE, "Deploy", 3).await?;
+    host.site.run("psql -c 'CREATE TABLE permit ()'", 0).await?;
+    let retry =
+        advice.split('`').find(|text| text.starts_with("deployinator migration retry")).context("advice")?;
+    host.site.run(&retry.replace("WHY", "fixed --yes --wait"), 0).await?;
+    host.ran_while_stopped(&BACKUP_AND_MIGRATION.repeat(2)).await?;
+    host.both_serve(&host.site.release().await?).await
+}

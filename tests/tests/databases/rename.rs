@@ -26,14 +26,16 @@ async fn a_column_is_renamed_under_load_and_restored_from_the_backup() -> Result
     site.follow(GUIDE, "Contract", 0).await?;
     assert_eq!(site.postgres.columns("notes").await?, ["body", "id"]);
     assert_eq!(site.new_steps().await?, ALL_STEPS);
-    let backup = site.backup_in(&site.run(ROLLBACK, 5).await?)?;
+    let refusal = site.run(ROLLBACK, 5).await?;
+    let backup = site.backup_in(&refusal)?;
     assert!(backup.contains("-contract-"), "{backup}");
-    assert_eq!(site.backup_in(&site.run("deployinator schema show", 0).await?)?, backup);
+    assert_eq!(site.backup_in(&site.run("deployinator schema show | grep floor", 0).await?)?, backup);
     assert_eq!(load.snapshot().releases.len(), 2);
     let requests = none_failed(load).await?;
     assert_eq!(site.postgres.query("app", "SELECT count(body) FROM notes").await?, [requests.to_string()]);
 
-    site.variables.push(("backup", backup));
+    let id = refusal.split_whitespace().skip_while(|word| *word != "--backup").nth(1).unwrap_or_default();
+    site.variables.extend([("backup", backup), ("id", id.to_owned())]);
     site.follow(GUIDE, "Restore a backup", 0).await?;
     site.stage.all_on(&first).await?;
     assert_eq!(site.new_steps().await?, [""; 0], "the restored database must not be migrated");
@@ -42,7 +44,7 @@ async fn a_column_is_renamed_under_load_and_restored_from_the_backup() -> Result
     let load = site.start_load()?;
     site.run(PUSH, 0).await?;
     site.follow(GUIDE, "Contract", 0).await?;
-    assert_eq!(site.new_steps().await?, ALL_STEPS);
+    assert_eq!(site.new_steps().await?, ALL_STEPS[2..], "the backup contains the migration");
     assert_eq!(site.postgres.columns("notes").await?, ["body", "id"]);
     none_failed(load).await.map(drop)
 }

@@ -3,7 +3,7 @@
 use std::{fs, io::Read as _, path::Path, sync::atomic::Ordering, time::Duration};
 
 use manifest::Manifest;
-use model::Release;
+use model::{ContractDigest, Release};
 use ports::store::Target;
 use serde_json::Value;
 use tokio::task::spawn_blocking;
@@ -45,7 +45,10 @@ impl Cached<'_> {
 
     /// Finds an entry of the release's root, following links.
     async fn find(&self, name: &str) -> Result<(Location, Node), StoreError> {
-        let mut place = Location::new(self.path, name);
+        self.follow(Location::new(self.path, name), name).await
+    }
+
+    async fn follow(&self, mut place: Location, name: &str) -> Result<(Location, Node), StoreError> {
         for _ in 0..LINKS {
             let entry = if place.path() == self.path {
                 listing::node_at(&place, &self.listing)
@@ -59,6 +62,15 @@ impl Cached<'_> {
             })?;
         }
         Err(self.invalid(format!("{name} is behind more than {LINKS} symbolic links")))
+    }
+
+    /// The digest serves only a warning, so an error leaves it unknown.
+    async fn contract_digest(&self, bin: &Location) -> ContractDigest {
+        let Ok((place, Node::File)) = self.follow(bin.join("contract"), "bin/contract").await else {
+            return ContractDigest(None);
+        };
+        let invocation = download_command(["store", "cat", "--store", self.cache, &place.to_string()]);
+        manifest::contract_digest(&self.store.nix.output(invocation).await.unwrap_or_default())
     }
 
     async fn manifest(&self) -> Result<Manifest, StoreError> {
@@ -100,7 +112,13 @@ impl Inner {
                 if target == Target::System {
                     return Ok(content::system(path));
                 }
-                let schema = cached.manifest().await?.release_schema(contract);
+                let manifest = cached.manifest().await?;
+                let contract = if contract && manifest.schema.is_some() {
+                    Some(cached.contract_digest(&place).await)
+                } else {
+                    None
+                };
+                let schema = manifest.release_schema(contract);
                 return Ok(Release {
                     id: path.release(),
                     source: path.to_string(),

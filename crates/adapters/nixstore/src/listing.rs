@@ -116,6 +116,13 @@ impl Location {
         Self { path: path.clone(), inside: vec![name.to_owned()] }
     }
 
+    pub(crate) fn join(&self, name: &str) -> Self {
+        Self {
+            path: self.path.clone(),
+            inside: self.inside.iter().cloned().chain([name.to_owned()]).collect(),
+        }
+    }
+
     pub(crate) fn path(&self) -> &StorePath {
         &self.path
     }

@@ -5,7 +5,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use model::{
     ServiceName,
     fleet::{
-        Act, Assignment, Declaration, Enrolment, LEVEL_3, Refusal, Reply, UnsupportedLevel, supported_level,
+        Act, Assignment, Declaration, Enrolment, LEVEL_3, LEVEL_4, Refusal, Reply, UnsupportedLevel,
+        supported_level,
     },
     host::Ledger,
 };
@@ -114,6 +115,8 @@ pub(crate) async fn enrol(
             Ok(enrolment) => enrolment,
             Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
         };
+        // Below level 4, the fleet drops `notifies`.
+        let awaits_level = assigned.borrow().level < LEVEL_4 && declares.values().any(|it| it.notifies);
         let answer = link.propose(Act::Enrol(enrolment), Duration::from_secs(5)).await;
         task.record(answer.as_ref().err());
         match answer {
@@ -135,6 +138,7 @@ pub(crate) async fn enrol(
                     let lacks_system =
                         LEVEL_3 <= now.level && now.system.is_none() && context.settings.system.is_some();
                     (revision <= now.revision && (lacks_backup || lacks_system))
+                        || (awaits_level && LEVEL_4 <= now.level)
                         || now.needs_enrolment(link.proposer(), revision)
                 };
                 address_changes::note_enrolled(&context);

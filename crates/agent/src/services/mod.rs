@@ -126,6 +126,7 @@ fn declaration(applied: &config::Service, next: &config::Service) -> Declaration
         balancer: next.balancer.as_ref().map(adapters::declared),
         channel: applied.channel.as_ref().map(|channel| channel.url.to_string()),
         backs_up: applied.programs.before_migrate.is_some(),
+        notifies: next.readiness == ports::supervisor::Readiness::Notify,
     }
 }
 

@@ -2,7 +2,7 @@
 
 use model::{
     fleet::{Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, Service},
-    planner::Hold,
+    planner::{Hold, Why},
 };
 
 /// The text by which the host state machine reports a missed deadline.
@@ -55,8 +55,11 @@ pub(super) fn next(rollout: &Rollout, outcome: &Outcome, quarantined: Option<&st
 /// The suggested next step for a halted rollout.
 pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt: &Halt) -> String {
     let service = &rollout.service;
-    let ends = api::advised(&Hold::of_halt(service, known, rollout, halt).ends_when());
+    let hold = Hold::of_halt(fleet, known, rollout, halt);
+    let ends = api::advised(&hold.ends_when());
     match halt {
+        // The hold's text is written to follow the word "until".
+        _ if matches!(hold.why, Why::NoWayBack { .. }) => ends.trim_start_matches("you ").to_owned(),
         Halt::BackupFailed { .. } | Halt::WrongSystem { .. } if rollout.is_protected() => {
             format!("the halt lasts until {ends}")
         }
@@ -79,8 +82,6 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
              `deployinator gate open {alarm} --rollout {} --service {service} --reason WHY`",
             rollout.id
         ),
-        // The hold's text is written to follow the word "until".
-        Halt::NoWayBack { .. } => ends.trim_start_matches("you ").to_owned(),
         _ => ends,
     }
 }
@@ -94,9 +95,18 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
     let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
     let lift =
         format!("`deployinator quarantine release {release} --service {} --reason WHY`", rollout.service);
+    // Only rollouts of fleet level 4 have an intent. One with downtime is rolled back after a failed migration.
+    let may_retry = rollout.intent.is_some()
+        && (*outcome == Outcome::FailedInMigration || (rollout.downtime.stopped && rollout.waves == 0));
     let key = match outcome {
         Outcome::FailedInMigration if why.contains(DEADLINE_MARKER) => "deadlines.migrate",
         _ if !rollout.service.is_system() && rollout.failures.iter().any(timed_out) => "deadlines.healthy",
+        _ if may_retry => {
+            let of = format!("--service {} --reason WHY", rollout.service);
+            return format!(
+                "{fix}. If the cause was outside the release, such as a database outage: `deployinator migration retry {release} {of}`. If the database needs no migration, skip it with `deployinator migration resolve {release} succeeded {of}`, and push again"
+            );
+        }
         Outcome::FailedInMigration => {
             return format!(
                 "{fix}. If the cause was outside the release, such as a database outage: run {lift}, and push it again"

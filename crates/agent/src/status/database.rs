@@ -1,11 +1,11 @@
 //! The part of `status` that describes a service's database.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::{millis, v1};
 use model::{
     ServiceName,
-    fleet::{Database, Fleet, Service, Timer},
+    fleet::{Backup, Database, Fleet, Program, Service, Timer},
 };
 
 use crate::context::Context;
@@ -16,10 +16,19 @@ pub(super) fn database(
     name: &ServiceName,
     service: &Service,
 ) -> Option<v1::Database> {
-    let Database { partners, floor, contracted, last_backup } = service.database.clone();
+    let Database { partners, floor, contracted, last_backup, history } = service.database.clone();
+    let hosts = [name].into_iter().chain(&partners).flat_map(|name| fleet.declaring(name));
+    let backup_hosts: BTreeSet<_> =
+        hosts.filter(|(_, here)| here.declaration.backs_up).map(|(host, _)| host).collect();
+    let due = history.unfinished.contracts.iter().filter(|due| floor.generation <= due.generation);
     let contracts = [name].into_iter().chain(&partners).filter_map(|name| contract(context, fleet, name));
     let database = v1::Database {
         contract: contracts.min_by_key(|contract| contract.generation),
+        backups: history.backups.iter().map(|it| backup(it)).collect(),
+        failed: history.unfinished.failed.iter().map(program).collect(),
+        due_contracts: due.map(program).collect(),
+        ahead: service.ahead.iter().map(ToString::to_string).collect(),
+        only_backup_host: backup_hosts.first().filter(|_| backup_hosts.len() == 1).map(ToString::to_string),
         floor: floor.generation,
         raised_by: floor.raised_by.map(Into::into),
         floor_backup: floor.backup,
@@ -28,6 +37,30 @@ pub(super) fn database(
         contracted,
     };
     (database != v1::Database::default()).then_some(database)
+}
+
+fn program(program: &Program) -> v1::SchemaProgram {
+    v1::SchemaProgram {
+        program: program.task.to_string(),
+        service: program.service.to_string(),
+        release: program.release.to_string(),
+        generation: program.generation,
+    }
+}
+
+fn backup(backup: &Backup) -> v1::DatabaseBackup {
+    v1::DatabaseBackup {
+        id: backup.id.0,
+        name: backup.name.clone(),
+        host: backup.host.to_string(),
+        at_ms: backup.at.0,
+        before: Some(program(&backup.before)),
+        floor: backup.floor.generation,
+        generation: backup.generation,
+        failed: backup.unfinished.failed.iter().map(program).collect(),
+        unproven: backup.is_unproven,
+        abandoned: backup.is_abandoned,
+    }
 }
 
 fn contract(context: &Context, fleet: &Fleet, name: &ServiceName) -> Option<v1::PendingContract> {

@@ -6,14 +6,30 @@ use model::{
     fleet::Verdict,
 };
 
-use crate::{Call, v1};
+use crate::{Call, format::date, v1};
 
 /// The command line for a remedy.
 fn command(remedy: &Remedy) -> String {
     let host_name = |host: &Option<HostId>| host.as_ref().map_or("HOST".to_owned(), HostId::to_string);
     let (arguments, needs_reason) = match remedy {
         Remedy::Contract(service) => (format!("contract --service {service}"), false),
-        Remedy::SetSchema(generation, service) => (set_schema(*generation, service.as_str()), true),
+        Remedy::SetSchema(generation, undo, service) => {
+            (set_schema(*generation, service.as_str()) + &flags("undo", undo), true)
+        }
+        Remedy::RecordRestore(backup, _, service) => {
+            (format!("schema set --backup {backup} --service {service}"), true)
+        }
+        Remedy::Stop(service) => (format!("stop --service {service} --wait"), true),
+        Remedy::Start(service) => (format!("start --service {service}"), false),
+        Remedy::Restart(service) => (format!("restart --service {service}"), false),
+        Remedy::PushFix(services) if services.iter().any(ServiceName::is_system) => {
+            ("system push RELEASE".to_owned(), false)
+        }
+        Remedy::PushFix(services) => (format!("push RELEASE{}", flags("service", services)), false),
+        Remedy::RollBack(release, service) => (format!("rollback --service {service} --to {release}"), false),
+        Remedy::RetryMigration(release, service) => {
+            (format!("migration retry {release} --service {service}"), true)
+        }
         Remedy::Approve(rollout, service) => (format!("approve {rollout} --service {service}"), false),
         Remedy::OpenGate(gate, rollout, service) => {
             (format!("gate open {gate} --rollout {rollout} --service {service}"), true)
@@ -49,6 +65,10 @@ fn command(remedy: &Remedy) -> String {
     format!("deployinator {arguments}{reason}")
 }
 
+fn flags(name: &str, values: &[impl std::fmt::Display]) -> String {
+    values.iter().map(|value| format!(" --{name} {value}")).collect()
+}
+
 pub(crate) fn set_schema(generation: u32, service: &str) -> String {
     format!("schema set {generation} --service {service}")
 }
@@ -56,20 +76,28 @@ pub(crate) fn set_schema(generation: u32, service: &str) -> String {
 /// Renders advice as text, with each remedy as a command line.
 #[must_use]
 pub fn advised(advice: &Advice) -> String {
-    advice.text(|remedy| format!("`{}`", command(remedy)))
+    advice.text(|remedy| format!("`{}`", command(remedy)), |at| format!("{} UTC", date(at.0)))
 }
 
-/// The remedies for a hold of `service`, as API calls. Read-only remedies are omitted.
+/// The remedies for a hold of `service`, as API calls. Read-only remedies and pushes are omitted.
 pub(super) fn remedies(advice: &Advice, service: &ServiceName) -> Vec<v1::Remedy> {
-    advice.remedies().filter_map(|remedy| call(remedy, service)).collect()
+    let steps = (1..)
+        .zip(advice.choices())
+        .flat_map(|(choice, steps)| steps.into_iter().map(move |step| (choice, step)));
+    steps.filter_map(|(choice, step)| call(step, choice, service)).collect()
 }
 
-fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
+fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remedy> {
     type CallFields<'a> = (Call, Option<&'a HostId>, Option<&'a ReleaseId>, Option<Verdict>);
     let (call, host, release, verdict): CallFields<'_> = match remedy {
-        Remedy::ListLocks(_) => return None,
+        Remedy::ListLocks(_) | Remedy::PushFix(_) => return None,
         Remedy::Contract(_) => (Call::Contract, None, None, None),
-        Remedy::SetSchema(..) => (Call::SetSchema, None, None, None),
+        Remedy::Stop(_) => (Call::Stop, None, None, None),
+        Remedy::Start(_) => (Call::Start, None, None, None),
+        Remedy::Restart(_) => (Call::Restart, None, None, None),
+        Remedy::RollBack(release, _) => (Call::Revert, None, Some(release), None),
+        Remedy::RetryMigration(release, _) => (Call::RetryMigration, None, Some(release), None),
+        Remedy::SetSchema(..) | Remedy::RecordRestore(..) => (Call::SetSchema, None, None, None),
         Remedy::Approve(..) => (Call::Approve, None, None, None),
         Remedy::OpenGate(..) => (Call::OpenGate, None, None, None),
         Remedy::Thaw => (Call::Thaw, None, None, None),
@@ -87,9 +115,10 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
         Remedy::Remove(host) => (Call::RemoveHost, host.as_ref(), None, None),
         Remedy::FormWithout(host) => (Call::ClusterBootstrap, Some(host), None, None),
     };
-    // A remedy can apply to another service: a partner's contract or gate, or an exclusion from `@system`.
+    // A remedy can apply to another service: a partner's contract, stop or gate, or an exclusion from `@system`.
     let service = match remedy {
         Remedy::Contract(other)
+        | Remedy::Stop(other)
         | Remedy::Exclude(_, Some(other))
         | Remedy::Approve(_, other)
         | Remedy::OpenGate(_, _, other) => Some(other),
@@ -101,6 +130,13 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
         Remedy::OpenGate(gate, rollout, _) => (Some(rollout.0), Some(gate.clone())),
         _ => (None, None),
     };
+    let (generation, backup, undo) = match remedy {
+        Remedy::SetSchema(generation, undo, _) => {
+            (Some(*generation), None, undo.iter().map(ToString::to_string).collect())
+        }
+        Remedy::RecordRestore(backup, generation, _) => (Some(*generation), Some(backup.0), Vec::new()),
+        _ => Default::default(),
+    };
     Some(v1::Remedy {
         call: call.rules().name.to_owned(),
         command: command(remedy),
@@ -110,6 +146,9 @@ fn call(remedy: &Remedy, service: &ServiceName) -> Option<v1::Remedy> {
         host: host.map(ToString::to_string),
         release: release.map(ToString::to_string),
         verdict: verdict.map(|verdict| v1::Verdict::from(verdict).into()),
-        generation: if let Remedy::SetSchema(generation, _) = remedy { Some(*generation) } else { None },
+        generation,
+        backup,
+        undo,
+        choice,
     })
 }

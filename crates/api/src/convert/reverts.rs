@@ -69,6 +69,7 @@ impl v1::RevertPlan {
                 .filter(|_| request.is_plain())
                 .into_iter()
                 .chain(dropped(plan))
+                .chain(database_effects(plan))
                 .collect(),
         }
     }
@@ -164,6 +165,18 @@ fn dropped(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
             )
         })
         .collect()
+}
+
+/// The plan's effects on migrations and contracts.
+fn database_effects(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
+    let (RevertAction::RollBack(to) | RevertAction::Deploy(to)) = action else { return Vec::new() };
+    let migration = input.service.will_migrate(to).then(|| format!("bin/migrate of {} will run", to.id));
+    // A push records its own warning.
+    let contract = input
+        .service
+        .contract_warning(input.name, to, false)
+        .filter(|_| matches!(action, RevertAction::RollBack(_)));
+    migration.into_iter().chain(contract.map(|warning| warning.to_string())).collect()
 }
 
 fn already_undone(input: &RevertInput<'_>) -> Option<String> {

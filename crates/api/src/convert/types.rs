@@ -38,14 +38,14 @@ impl TryFrom<v1::Release> for Release {
 }
 
 impl From<Schema> for v1::Schema {
-    fn from(Schema { generation, tolerates, contracts }: Schema) -> Self {
-        Self { generation, tolerates, contracts }
+    fn from(Schema { generation, tolerates, contracts, contract_digest }: Schema) -> Self {
+        Self { generation, tolerates, contracts, contract_digest: contract_digest.0 }
     }
 }
 
 impl From<v1::Schema> for Schema {
-    fn from(v1::Schema { generation, tolerates, contracts }: v1::Schema) -> Self {
-        Self { generation, tolerates, contracts }
+    fn from(v1::Schema { generation, tolerates, contracts, contract_digest }: v1::Schema) -> Self {
+        Self { generation, tolerates, contracts, contract_digest: model::ContractDigest(contract_digest) }
     }
 }
 

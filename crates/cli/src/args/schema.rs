@@ -6,16 +6,20 @@ use super::{OverrideArgs, ServiceArg, ServiceFilter};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Schema {
-    /// Show the oldest schema generation that may run, the backups, and a waiting contract.
+    /// Show the oldest schema generation that may run, the backups, and the due contracts.
     Show(ServiceFilter),
-    /// Record the generation of a restored database. Later migrations and contracts can then run again.
+    /// Record that the database was restored. Later migrations and contracts can then run again.
     Set(SchemaSet),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct SchemaSet {
     /// The oldest generation that works with the database. A release without a generation has 0.
-    pub(crate) generation: u32,
+    #[arg(required_unless_present = "backup")]
+    pub(crate) generation: Option<u32>,
+    /// Id of the backup that you have restored, from `schema show`. Replaces the generation.
+    #[arg(long, value_name = "ID", conflicts_with_all = ["generation", "undo", "keep_migrations"])]
+    pub(crate) backup: Option<u64>,
     /// A release of that generation whose migration the restored database lacks. Repeatable.
     #[arg(long, value_name = "RELEASE")]
     pub(crate) undo: Vec<String>,

@@ -2,17 +2,26 @@
 
 use api::{
     Operation,
-    v1::{MigrationState, PendingContract, ResolveMigrationRequest, StatusResponse, Verdict},
+    v1::{
+        Cursor, MigrationState, PendingContract, PushResponse, ResolveMigrationRequest,
+        RetryMigrationRequest, ServiceStatus, StatusResponse, Verdict,
+    },
 };
-use model::ServiceName;
+use model::{Revision, ServiceName, fleet::LEVEL_4};
 
 use super::{
     Context,
-    shared::{confirm::Override, lookup},
+    shared::{
+        confirm::Override,
+        fleet_level,
+        follow::report_and_follow,
+        lookup,
+        wait::{Goal, wait_for_service},
+    },
     status_exit_code,
 };
 use crate::{
-    args::{self, Migration, MigrationShow, OverrideArgs, Resolve},
+    args::{self, Migration, MigrationShow, OverrideArgs, Resolve, Retry, WaitFor},
     failure::Failure,
     render::Done,
 };
@@ -21,6 +30,7 @@ pub(super) async fn run(context: &mut Context, args: Migration) -> Result<u8, Fa
     match args {
         Migration::Show(args) => show(context, args).await,
         Migration::Resolve(args) => resolve(context, args).await,
+        Migration::Retry(args) => retry(context, args).await,
     }
 }
 
@@ -54,6 +64,54 @@ fn no_match_message(typed: &str, of: Option<&ServiceName>, status: &StatusRespon
     format!("{typed:?} is neither a service nor a release with a migration; services: {services}")
 }
 
+const RETRY_RISK: &str =
+    "the migration runs again; if it is still running, or is not safe to repeat, it may damage data";
+
+async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
+    let Retry { release, service, wait, confirmation } = args;
+    let service = context.service(service).await?;
+    let status = context.client.status(Some(&service)).await?;
+    fleet_level::check_at_least(LEVEL_4, &status, "`migration retry`")?;
+    let known = || status.services.iter().flat_map(|now| &now.migrations);
+    let hint = format!("list the migrations: `deployinator migration show --service {service}`");
+    let release = lookup::release(known().map(|known| &known.release), &release, "retry a migration", &hint)?;
+    Override {
+        action: format!("retry the migration of {release}, and then deploy that release"),
+        now: known().filter(|known| known.release == release).map(crate::render::migration_line).collect(),
+        assumes: "the cause of the failure is fixed".into(),
+        risk: RETRY_RISK.into(),
+    }
+    .confirm(confirmation.yes)?;
+    let request = RetryMigrationRequest {
+        service: service.to_string(),
+        by: Some(confirmation.operator().into()),
+        release: release.clone(),
+    };
+    let revision = context.client.operate(Operation::RetryMigration(request)).await?;
+    // The request has either resumed the active rollout, or started one.
+    let resumed = status
+        .services
+        .iter()
+        .flat_map(|now| &now.active)
+        .filter(|it| it.target.as_ref().is_some_and(|to| to.id == release))
+        .map(|it| it.id)
+        .next();
+    let history = context.client.history(&service, 0).await?;
+    let Some(rollout) = history.rollouts.into_iter().find(|it| it.id == revision.0 || Some(it.id) == resumed)
+    else {
+        let done = Done::of("migration retry", service.clone(), revision)
+            .line("the migration runs again on the hosts that wait for it");
+        context.printer.done(&Done { release: Some(release), ..done });
+        let wait = WaitFor { wait: wait.until().is_some(), timeout: wait.timeout };
+        return wait_for_service(context, service, &wait, Goal::In).await;
+    };
+    let joint: Vec<ServiceName> = rollout.joint.iter().filter_map(|name| name.parse().ok()).collect();
+    let after = Some(Cursor::end_of(Revision(revision.0.saturating_sub(1))));
+    let started =
+        PushResponse { rollout: rollout.id, release: rollout.target, after, ..PushResponse::default() };
+    report_and_follow(context, &if joint.is_empty() { vec![service] } else { joint }, started, &wait).await
+}
+
 async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
     let Resolve { release, verdict, service, confirmation } = args;
     let service = context.service(service).await?;
@@ -78,22 +136,35 @@ async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {
         args::Verdict::Failed => {
             (Verdict::Failed, "the release is quarantined and its rollout fails; no host is changed")
         }
-        args::Verdict::Retry => (
-            Verdict::Retry,
-            "the migration runs again; if it is still running, or is not safe to repeat, it may damage data",
-        ),
+        args::Verdict::Retry => (Verdict::Retry, RETRY_RISK),
     };
     let resolution = Resolution {
         noun: "migration",
         program: "bin/migrate",
         now: known.map(crate::render::migration_line).collect(),
-        next: format!("follow the rollout: `deployinator watch --service {service}`"),
+        next: after_verdict(&now, &service, &release, verdict),
         service,
         release,
         verdict,
         risk,
     };
     resolution.record(context, &confirmation).await
+}
+
+fn after_verdict(now: &[ServiceStatus], service: &ServiceName, release: &str, verdict: Verdict) -> String {
+    let is_quarantined = now.iter().flat_map(|now| &now.quarantine).any(|entry| entry.release == release);
+    let is_active =
+        now.iter().filter_map(|now| now.active.as_ref()?.target.as_ref()).any(|to| to.id == release);
+    match verdict {
+        Verdict::Retry if is_quarantined => format!(
+            "it is still quarantined: run `deployinator quarantine lift {release} --service {service} --reason WHY`, then {}",
+            if is_active { "resume the rollout" } else { "push it again" }
+        ),
+        Verdict::Succeeded if is_quarantined && !is_active => {
+            "its quarantine is lifted: push it again".into()
+        }
+        _ => format!("follow the rollout: `deployinator watch --service {service}`"),
+    }
 }
 
 async fn resolve_contract(

@@ -1,6 +1,10 @@
-//! `schema`: shows the schema floor, and sets it after a restore.
+//! `schema`: shows the database's history, and records a restore.
 
-use api::{Operation, v1::SetSchemaRequest};
+use api::{
+    Exit, Operation,
+    v1::{Release, ServiceStatus, SetSchemaRequest},
+};
+use model::fleet::LEVEL_4;
 
 use super::{
     Context, into_service,
@@ -25,14 +29,94 @@ pub(super) async fn run(context: &mut Context, args: Schema) -> Result<u8, Failu
 }
 
 async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
-    let SchemaSet { generation, undo, keep_migrations, service_arg, confirmation } = args;
-    let service = context.service(service_arg.name()).await?;
+    let service = context.service(args.service_arg.clone().name()).await?;
     let status = context.client.status(Some(&service)).await?;
     fleet_level::check(&status, "a schema floor")?;
+    if args.backup.is_some() {
+        fleet_level::check_at_least(LEVEL_4, &status, "--backup")?;
+    }
     let now = into_service(status, &service).unwrap_or_default();
+    let (prompt, request) = match args.backup {
+        Some(id) => to_backup(&now, id)?,
+        None => to_generation(context, &now, &args)?,
+    };
+    prompt.confirm(args.confirmation.yes)?;
+    let request = SetSchemaRequest {
+        service: service.to_string(),
+        by: Some(args.confirmation.operator().into()),
+        ..request
+    };
+    let revision = context.client.operate(Operation::SetSchema(request)).await?;
+    let after = context.client.status(None).await.unwrap_or_default();
+    let sharing = sharing(&now);
+    let steps = after
+        .services
+        .iter()
+        .filter(|it| LEVEL_4 <= after.fleet_level && !after.stale && sharing.contains(&it.service));
+    let steps: Vec<String> =
+        steps.filter_map(|after| next_step(after, &now, args.backup.is_some())).collect();
+    let next = match steps.is_empty() {
+        true => format!("see which release runs, and how to continue: `deployinator status {service}`"),
+        false => steps.join("; then "),
+    };
+    context.printer.done(&Done::of("schema set", service, revision).line(prompt.action).next(next));
+    Ok(0)
+}
+
+fn sharing(now: &ServiceStatus) -> Vec<String> {
+    [&now.service].into_iter().chain(now.database.iter().flat_map(|it| &it.partners)).cloned().collect()
+}
+
+/// The command that brings a service back on the restored database. `before` is the named service's earlier state.
+fn next_step(now: &ServiceStatus, before: &ServiceStatus, is_listed: bool) -> Option<String> {
+    let name = &now.service;
+    let floor = |of: &ServiceStatus| of.database.as_ref().map_or(0, |database| database.floor);
+    let target = now.rollback_target.as_ref().filter(|target| floor(now) <= target.generation());
+    let roll_back =
+        |to: &Release| format!("roll {name} back: `deployinator rollback {name} --to {} --wait`", to.id);
+    if now.active.is_none() && now.is_ahead_of_database() {
+        let push = || {
+            format!(
+                "push a release, because no earlier one fits: `deployinator push RELEASE --service {name}`"
+            )
+        };
+        return Some(target.map_or_else(push, roll_back));
+    }
+    let start = now.stopped.is_some().then(|| format!("start {name}: `deployinator start {name} --wait`"))?;
+    // Both releases fit a backup from before a contract.
+    let was_current =
+        before.active.is_none() && now.completed.as_ref().is_some_and(|it| floor(before) <= it.generation());
+    Some(match target.filter(|target| is_listed && was_current && target.generation() < floor(before)) {
+        Some(target) => format!("{}, or keep its release and {start}", roll_back(target)),
+        None => start,
+    })
+}
+
+fn to_backup(now: &ServiceStatus, id: u64) -> Result<(Override, SetSchemaRequest), Failure> {
+    let mut backups = now.database.iter().flat_map(|database| &database.backups);
+    let Some(backup) = backups.find(|backup| backup.id == id) else {
+        let next = format!("list the backups: `deployinator schema show {}`", now.service);
+        return Err(Failure::new(Exit::Rejected, format!("{} has no backup {id}", now.service), Some(&next)));
+    };
+    let prompt = Override {
+action: format!("set the database of {} to the state of backup {id}", sharing(now).join(", ")),
+now: vec![render::backup_line(backup)],
+assumes: "you have restored that backup completely; this command does not restore it".into(),
+risk: "open pushes are aborted, and releases that fit the backup may run; on any other data, they may fail or damage it".into(),
+};
+    Ok((prompt, SetSchemaRequest { backup: Some(id), ..SetSchemaRequest::default() }))
+}
+
+fn to_generation(
+    context: &mut Context,
+    now: &ServiceStatus,
+    args: &SchemaSet,
+) -> Result<(Override, SetSchemaRequest), Failure> {
+    let (service, generation, keep_migrations) =
+        (&now.service, args.generation.unwrap_or_default(), args.keep_migrations);
     let recorded = || now.migrations.iter().map(|known| &known.release);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");
-    let undo = undo.iter().map(|typed| lookup::release(recorded(), typed, "undo a migration", &hint));
+    let undo = args.undo.iter().map(|typed| lookup::release(recorded(), typed, "undo a migration", &hint));
     let undo: Vec<String> = undo.collect::<Result<_, _>>()?;
     let newest = now.active.as_ref().map_or(now.completed.as_ref(), |active| active.target.as_ref());
     if let Some(kept) = newest.filter(|it| it.generation() <= generation && undo.is_empty())
@@ -43,8 +127,8 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
             kept.id
         ));
     }
-    let database = now.database.unwrap_or_default();
-    let names = [vec![service.to_string()], database.partners.clone()].concat().join(", ");
+    let database = now.database.clone().unwrap_or_default();
+    let names = sharing(now).join(", ");
     let mut action = format!("set the schema floor of {names} to generation {generation}");
     if !undo.is_empty() {
         action = format!("{action}, without the migrations of {}", undo.join(", "));
@@ -55,19 +139,11 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
          if the database is newer than that, they may fail or damage data"
     );
     let assumes = format!("the database is at generation {generation}, for example after a restore");
-    Override { action: action.clone(), now: render::database_lines(&database), assumes, risk }
-        .confirm(confirmation.yes)?;
     let request = SetSchemaRequest {
-        service: service.to_string(),
-        by: Some(confirmation.operator().into()),
         generation: Some(generation),
         undo,
         keep_migrations,
+        ..SetSchemaRequest::default()
     };
-    let revision = context.client.operate(Operation::SetSchema(request)).await?;
-    let next = format!(
-        "roll back, or push a release that fits the database; see what runs: `deployinator status {service}`"
-    );
-    context.printer.done(&Done::of("schema set", service, revision).line(action).next(next));
-    Ok(0)
+    Ok((Override { action, now: render::database_lines(&database), assumes, risk }, request))
 }

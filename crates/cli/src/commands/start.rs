@@ -1,16 +1,29 @@
 //! `start`: starts a stopped service.
 
-use api::{Operation, v1::ServiceRequest};
+use api::{
+    Operation,
+    v1::{ServiceRequest, ServiceStatus},
+};
 
 use super::{
     Context, operator,
-    shared::wait::{Goal, wait_for_service},
+    shared::{
+        confirm,
+        wait::{Goal, wait_for_service},
+    },
 };
 use crate::{args::Start, failure::Failure, render::Done};
 
 pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failure> {
     let service = context.service(args.service_arg.name()).await?;
-    let was_running = context.try_status(&service).await.is_some_and(|before| before.stopped.is_none());
+    let before = context.try_status(&service).await;
+    let was_running = before.as_ref().is_some_and(|before| before.stopped.is_none());
+    if let Some(warning) = before.as_ref().and_then(restore_warning) {
+        context.printer.notice(&warning);
+        if !args.yes && confirm::can_prompt() {
+            confirm::prompt(&format!("start {service}"))?;
+        }
+    }
     let request = ServiceRequest { service: service.to_string(), by: Some(operator(args.by).into()) };
     let revision = context.client.operate(Operation::Start(request)).await?;
     let text = if was_running { "was not stopped" } else { "is starting on all hosts that are not drained" };
@@ -19,4 +32,18 @@ pub(super) async fn run(context: &mut Context, args: Start) -> Result<u8, Failur
         .next(format!("check its hosts: `deployinator status {service}`"));
     context.printer.done(&done);
     wait_for_service(context, service, &args.wait, Goal::In).await
+}
+
+fn restore_warning(now: &ServiceStatus) -> Option<String> {
+    let release = now.completed.as_ref().filter(|_| now.stopped.is_some() && now.active.is_none())?;
+    let effect = if release.migrates && now.migrations.iter().all(|known| known.release != release.id) {
+        format!("runs bin/migrate of {} on it again", release.id)
+    } else {
+        now.is_ahead_of_database()
+            .then(|| format!("starts {}, which needs a migration that it lacks", release.id))?
+    };
+    Some(format!(
+        "the database was restored, and this {effect}. To keep the restored schema, use `deployinator rollback {}` instead",
+        now.service
+    ))
 }

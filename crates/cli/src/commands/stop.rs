@@ -24,11 +24,16 @@ pub(super) async fn run(context: &mut Context, args: Stop) -> Result<u8, Failure
     let request =
         ServiceRequest { service: service.to_string(), by: Some(args.confirmation.operator().into()) };
     let revision = context.client.operate(Operation::Stop(request)).await?;
+    let now = context.try_status(&service).await.unwrap_or_default();
+    let next = match now.active.is_some() || now.is_ahead_of_database() {
+        true => format!("for the next step, see `deployinator status {service}`"),
+        false => format!("to start it again: `deployinator start {service}`"),
+    };
     let done = Done::of("stop", service.clone(), revision)
         .line(format!("{service} is draining and stopping on all hosts, and stays stopped"))
-        .next(format!("to start it again: `deployinator start {service}`"));
-    let hosts = context.try_status(&service).await.map(|now| now.hosts).unwrap_or_default();
-    let silent = hosts.iter().filter(|host| host.silent_ms.is_some());
+        .next(next);
+
+    let silent = now.hosts.iter().filter(|host| host.silent_ms.is_some());
     let done = silent.fold(done, |done, host| {
         done.line(format!("{} is silent, and may keep running it until its agent is reachable", host.host))
     });

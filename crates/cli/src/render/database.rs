@@ -2,18 +2,18 @@
 
 use std::fmt::Write as _;
 
-use api::v1::{Database, MigrationWord, PendingContract, StatusResponse};
+use api::v1::{Database, DatabaseBackup, MigrationWord, PendingContract, SchemaProgram, StatusResponse};
 
 use super::{
     migrations,
     paint::Paint,
     stale,
-    text::{seconds, tail},
+    text::{date, seconds, tail},
 };
 
-/// One line each for the floor, partners, last backup and contract, if present.
+/// One line each for the floor, partners, last backup and due contracts.
 pub(crate) fn database_lines(database: &Database) -> Vec<String> {
-    let Database { floor, raised_by, floor_backup, last_backup, partners, contract, .. } = database;
+    let Database { floor, raised_by, floor_backup, partners, contract, .. } = database;
     let mut lines = Vec::new();
     if 0 < *floor {
         let by = raised_by.as_ref().map_or("set by an operator".to_owned(), |id| format!("raised by {id}"));
@@ -24,11 +24,49 @@ pub(crate) fn database_lines(database: &Database) -> Vec<String> {
     if !partners.is_empty() {
         lines.push(format!("shares its database with {}", partners.join(", ")));
     }
-    lines.extend(last_backup.iter().map(|name| format!("last backup: {name}")));
+    lines.extend(database.last_backup_label().map(|name| format!("last backup: {name}")));
     lines.extend(
         contract.iter().map(|contract| contract_line(contract) + &rollback_window_hint(contract, *floor)),
     );
+    let is_scheduled =
+        |due: &&SchemaProgram| contract.as_ref().is_some_and(|it| it.generation == due.generation);
+    lines.extend(database.due_contracts.iter().filter(|due| !is_scheduled(due)).map(|due| format!(
+"bin/contract of {} (generation {}): due before any later generation; a completed push or restart of its generation schedules it", due.release, due.generation)));
     lines
+}
+
+pub(crate) fn backup_line(backup: &DatabaseBackup) -> String {
+    let DatabaseBackup { id, host, floor, generation, .. } = backup;
+    let (name, before) =
+        (backup.name.as_deref().unwrap_or("no name"), backup.before.clone().unwrap_or_default());
+    let schema = match backup.caveat() {
+        Some(caveat) if !backup.failed.is_empty() || backup.unproven => caveat,
+        caveat => {
+            let fits = if floor < generation {
+                format!("generations {floor} to {generation}")
+            } else {
+                format!("generation {generation}")
+            };
+            [fits].into_iter().chain(caveat).collect::<Vec<_>>().join("; ")
+        }
+    };
+    format!(
+        "backup {id}: {name}, taken on {host} at {} UTC, before {} of {}; {schema}",
+        date(backup.at_ms),
+        before.program,
+        before.release
+    )
+}
+
+/// The failed programs, and the backups with the newest first.
+fn history(database: &Database) -> impl Iterator<Item = String> {
+    let failed = database.failed.iter().map(|it| {
+        format!(
+            "{} of {} did not succeed, and may have changed a part of the database",
+            it.program, it.release
+        )
+    });
+    failed.chain(database.backups.iter().rev().map(backup_line))
 }
 
 fn is_waiting(contract: &PendingContract) -> bool {
@@ -69,7 +107,7 @@ pub(crate) fn contract_remedy(PendingContract { release, service, .. }: &Pending
 /// The contract and backup entries that `migration show` prints after the migrations.
 pub(super) fn programs(database: &Database) -> Vec<String> {
     let mut entries: Vec<_> = succeeded(database).into_iter().collect();
-    entries.extend(database.last_backup.iter().map(|name| format!("last backup: {name}")));
+    entries.extend(database.last_backup_label().map(|name| format!("last backup: {name}")));
     entries.extend(database.contract.iter().map(|contract| {
         let next = contract.needs_verdict().then(|| format!("\n  next: {}", contract_remedy(contract)));
         contract_report(contract) + &next.unwrap_or_default()
@@ -95,8 +133,12 @@ pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
             .contract()
             .filter(|it| it.needs_verdict())
             .map(|it| format!("next: {}", contract_remedy(it)));
-        for line in
-            no_floor.into_iter().chain(database_lines(&database)).chain(succeeded(&database)).chain(next)
+        for line in no_floor
+            .into_iter()
+            .chain(database_lines(&database))
+            .chain(succeeded(&database))
+            .chain(history(&database))
+            .chain(next)
         {
             let _ = writeln!(text, "  {line}");
         }

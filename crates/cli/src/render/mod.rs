@@ -47,7 +47,7 @@ use model::{HostId, RolloutId, ServiceName, output};
 use serde_json::{Value, json};
 
 pub(crate) use self::{
-    database::{contract_line, contract_remedy, contract_report, database_lines},
+    database::{backup_line, contract_line, contract_remedy, contract_report, database_lines},
     done::Done,
     fleet_options::set_fleet_options,
     gates::{frozen_by, gate_line},

@@ -217,6 +217,12 @@ fn channel_line(channel: &Channel, options: RenderOptions) -> String {
     }
 }
 
+fn stopped_line(service: &ServiceStatus, by: &api::v1::Operator) -> String {
+    let hint =
+        service.awaits_start().then(|| format!("; to start it: `deployinator start {}`", service.service));
+    format!("stopped by {}{}", text::by(by), hint.unwrap_or_default())
+}
+
 fn downtime_line(downtime: Downtime) -> &'static str {
     match (downtime.stopped, downtime.irreversible) {
         (false, _) => "downtime: all hosts stop before the migration",
@@ -242,7 +248,7 @@ pub(super) fn details(service: &ServiceStatus, options: RenderOptions, text: &mu
         active.downtime.iter().for_each(|downtime| line(&paint.busy(downtime_line(*downtime))));
     }
     if let Some(by) = &service.stopped {
-        line(&format!("stopped by {}; to start it: `deployinator start {}`", text::by(by), service.service));
+        line(&stopped_line(service, by));
     }
     let slots = service.slots.clone().unwrap_or_default();
     let held = match slots.holders.is_empty() {

@@ -1,6 +1,6 @@
 //! Text output for events and rollouts, and shared formatting helpers.
 
-use std::{fmt::Write as _, time::Duration};
+use std::fmt::Write as _;
 
 use api::{
     v1::{Ended, Event, HostFailure, HostPhase, Operator, Outcome, PushResponse},
@@ -9,7 +9,7 @@ use api::{
 use model::{RolloutId, ServiceName, fleet::PhaseKind};
 
 use super::paint::{Paint, pad};
-pub(crate) use api::format::{seconds, some_of};
+pub(crate) use api::format::{date, seconds, some_of};
 
 /// Number of output lines to show for a failed process.
 const TAIL_LINES: usize = 15;
@@ -21,14 +21,6 @@ pub(crate) const EVENT_INDENT: usize = 29;
 pub(crate) fn clock(at_ms: u64) -> String {
     let ms = at_ms % 86_400_000;
     format!("{:02}:{:02}:{:02}.{:03}", ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60, ms % 1000)
-}
-
-/// Date and time of day in UTC: "2026-11-21 14:03:59".
-pub(crate) fn date(at_ms: u64) -> String {
-    humantime::format_rfc3339_seconds(std::time::UNIX_EPOCH + Duration::from_millis(at_ms))
-        .to_string()
-        .replace('T', " ")
-        .replace('Z', "")
 }
 
 /// The display name of a host's phase. JSON output uses the API's name.

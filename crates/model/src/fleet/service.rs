@@ -68,6 +68,9 @@ pub struct Service {
     /// The releases that need a migration which a restore has undone. Recorded from fleet level 4 on.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub ahead: BTreeSet<ReleaseId>,
+    /// A restore was recorded during the current stop, and outside a rollout. A rollback may then end the stop.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub is_restored: bool,
 }
 
 impl Service {

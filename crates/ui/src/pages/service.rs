@@ -89,7 +89,10 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     let name = &service.service;
     let mut advice = Vec::new();
     match &service.active {
-        _ if service.stopped.is_some() => advice.push(format!("Start it `deployinator start {name}`")),
+        _ if service.awaits_start() => advice.push(format!("Start it `deployinator start {name}`")),
+        _ if service.stopped.is_some() => {
+            advice.push(format!("List the backups `deployinator schema show {name}`"))
+        }
         Some(active) => {
             advice.push(format!("Follow the rollout `deployinator watch --service {name}`"));
             if !active.goes_back() && rollout::state(active).0 == Tone::Busy {
@@ -180,7 +183,7 @@ fn database_facts(database: &Database) -> Vec<(&'static str, String)> {
     if !database.partners.is_empty() {
         facts.push(("Database", format!("Shared with {}", database.partners.join(", "))));
     }
-    facts.extend(database.last_backup.clone().map(|name| ("Last backup", name)));
+    facts.extend(database.last_backup_label().map(|name| ("Last backup", name)));
     if let Some(contract) = &database.contract {
         let state = match (contract.state.as_ref().map(|it| it.word()), contract.due_in_ms) {
             (Some(word), _) if word != MigrationWord::Never => word.to_string(),

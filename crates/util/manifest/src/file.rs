@@ -9,8 +9,9 @@ use std::{
 
 use rustix::fs::{Mode, OFlags};
 
-use crate::{Error, FILE, MAX_BYTES, Manifest, parse};
+use crate::{Error, FILE, MAX_BYTES, Manifest, contract_digest, parse};
 
+const CONTRACT: &str = "bin/contract";
 const USE_A_FILE: &str = "replace it with a regular file, and push again";
 
 /// Reads the manifest of the release in `root`. A symlinked manifest must resolve within `nix_store` if given, and
@@ -19,13 +20,18 @@ const USE_A_FILE: &str = "replace it with a regular file, and push again";
 /// # Errors
 /// The file exists, and is unreadable or invalid.
 pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
+    read_file(root, FILE, nix_store)?.map_or_else(|| Ok(Manifest::default()), |bytes| parse(&bytes))
+}
+
+/// Reads at most one byte more than [`MAX_BYTES`]. Returns `None` if the file does not exist.
+fn read_file(root: &Path, name: &str, nix_store: Option<&Path>) -> Result<Option<Vec<u8>>, Error> {
     let unreadable =
         |error: io::Error| Error::new(format!("cannot be read: {error}"), "make it readable, and push again");
     // Use one message for broken and escaping links, so that the error does not reveal which files exist.
     let outside = || Error::new("is a link that is broken or leaves the release", USE_A_FILE);
-    let path = root.join(FILE);
+    let path = root.join(name);
     match fs::symlink_metadata(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Manifest::default()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         found => found.map_err(unreadable)?,
     };
     let allowed = fs::canonicalize(nix_store.unwrap_or(root)).map_err(unreadable)?;
@@ -42,7 +48,7 @@ pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
     }
     let mut bytes = Vec::new();
     file.take(MAX_BYTES as u64 + 1).read_to_end(&mut bytes).map_err(unreadable)?;
-    parse(&bytes)
+    Ok(Some(bytes))
 }
 
 /// Reads [`model::Release::schema`] from the release in `root`.
@@ -51,7 +57,7 @@ pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
 /// The manifest is unusable, or it has `[schema]` and `bin/contract` cannot be run.
 pub fn schema_of(root: &Path, nix_store: Option<&Path>) -> Result<Option<model::Schema>, Error> {
     let manifest = read(root, nix_store)?;
-    let path = root.join("bin/contract");
+    let path = root.join(CONTRACT);
     // Like `bin/migrate`, `bin/contract` may be a symlink only in a Nix release.
     let contract = if nix_store.is_some() { fs::metadata(path) } else { fs::symlink_metadata(path) }.ok();
     let is_broken = contract.as_ref().is_some_and(|it| !it.is_file() || it.mode() & 0o111 == 0);
@@ -59,5 +65,6 @@ pub fn schema_of(root: &Path, nix_store: Option<&Path>) -> Result<Option<model::
         let problem = "has [schema], but bin/contract is not an executable file";
         return Err(Error::new(problem, "chmod +x it or remove it, and push again"));
     }
-    Ok(manifest.release_schema(contract.is_some()))
+    let script = contract.map(|_| read_file(root, CONTRACT, nix_store).ok().flatten().unwrap_or_default());
+    Ok(manifest.release_schema(script.map(|bytes| contract_digest(&String::from_utf8_lossy(&bytes)))))
 }

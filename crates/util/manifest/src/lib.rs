@@ -2,6 +2,7 @@
 //!
 //! The file is written by a deployer but read as root, so symlinks must not leave the release and errors never quote values.
 
+mod contract;
 mod file;
 mod tables;
 #[cfg(test)]
@@ -10,6 +11,7 @@ mod tests;
 use std::collections::BTreeMap;
 
 pub use self::{
+    contract::contract_digest,
     file::{read, schema_of},
     tables::parse,
 };
@@ -42,11 +44,14 @@ pub struct Schema {
 impl Manifest {
     /// The value of [`model::Release::schema`]. `bin/contract` is ignored unless the manifest has `[schema]`.
     #[must_use]
-    pub fn release_schema(&self, has_contract: bool) -> Option<model::Schema> {
+    pub fn release_schema(&self, contract: Option<model::ContractDigest>) -> Option<model::Schema> {
         match self.schema {
-            Some(Schema { generation, tolerates }) => {
-                Some(model::Schema { generation, tolerates, contracts: has_contract, ..Default::default() })
-            }
+            Some(Schema { generation, tolerates }) => Some(model::Schema {
+                generation,
+                tolerates,
+                contracts: contract.is_some(),
+                contract_digest: contract.unwrap_or_default(),
+            }),
             None => (*self != Self::default()).then(model::Schema::default),
         }
     }

@@ -154,7 +154,14 @@ mod tests {
         let web: ServiceName = "web".parse().unwrap();
         let mut enrol = |number: u64, channel: Option<&str>| {
             let channel = channel.map(str::to_owned);
-            let declaration = Declaration { port: 80, probe: None, balancer: None, channel, backs_up: false };
+            let declaration = Declaration {
+                port: 80,
+                probe: None,
+                balancer: None,
+                channel,
+                backs_up: false,
+                notifies: false,
+            };
             let act = Act::Enrol(Enrolment {
                 host: format!("h{number}").parse().unwrap(),
                 state: number.to_string(),

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs};
 
 use model::{
     HostId, RolloutId,
-    fleet::{Obstacle, PhaseKind, Task},
+    fleet::{Obstacle, PhaseKind, Recovery, Restore, Task, WayBack},
     planner::{GateWait, Hold, SystemWait, Why},
     policy::AlarmAction,
 };
@@ -58,7 +58,14 @@ pub(super) fn holds() -> Vec<Hold> {
     let of = |why: Why| {
         let hold = |rollout: Option<RolloutId>| {
             let (service, abortable) = ("web".parse().expect("a name"), rollout.is_some());
-            Hold { service, rollout, abortable, restartable: false, needs_person: false, why: why.clone() }
+            Hold {
+                service,
+                rollout,
+                abortable,
+                restartable: !abortable,
+                needs_person: false,
+                why: why.clone(),
+            }
         };
         [hold(Some(RolloutId(7))), hold(None)]
     };
@@ -102,18 +109,35 @@ fn database_holds() -> Vec<Why> {
     let host = || "h2".parse().expect("a name");
     let service = || "web".parse().expect("a name");
     let release = || "RELEASE".parse().expect("a name");
+    let restore = || Recovery {
+        services: vec![service()],
+        way_back: Some(WayBack::Restore(Restore::default())),
+        ..Recovery::default()
+    };
     let blocked = |obstacle| Why::Blocked { obstacle };
     vec![
         blocked(Obstacle::OldRelease { host: host(), service: service(), release: release() }),
-        blocked(Obstacle::BelowFloor { release: release(), generation: 6, floor: 7 }),
+        Why::Misfit {
+            obstacle: Obstacle::BelowFloor { release: release(), generation: 6, floor: 7 },
+            recovery: restore().into(),
+        },
         blocked(Obstacle::ContractPending { service: service(), generation: 7 }),
+        blocked(Obstacle::ContractDue { service: service(), release: release(), generation: 7 }),
         blocked(Obstacle::NoBackupHost { service: service() }),
         blocked(Obstacle::OtherService { service: service() }),
         Why::RunningTask { host: host(), task: Task::BackupForMigrate },
         Why::RunningTask { host: host(), task: Task::Contract },
         Why::ContractFailed { release: release(), reason: "failed: REASON".into() },
-        Why::NoWayBack { reason: "REASON".into(), generation: Some(6), backup: None },
-        Why::NoWayBack { reason: "REASON".into(), generation: None, backup: None },
+        Why::NoWayBack {
+            reason: "REASON".into(),
+            recovery: Recovery { retry: Some(release()), may_resume: true, may_abort: true, ..restore() }
+                .into(),
+        },
+        Why::Misfit {
+            obstacle: Obstacle::Restored { release: release() },
+            recovery: Recovery { way_back: Some(WayBack::RollBack(release())), ..restore() }.into(),
+        },
+        Why::Stopped { by: "ann".into() },
     ]
 }
 
@@ -144,6 +168,8 @@ fn has_an_example(why: &Why) -> bool {
         | Why::RunningTask { .. }
         | Why::ContractFailed { .. }
         | Why::NoWayBack { .. }
+        | Why::Misfit { .. }
+        | Why::Stopped { .. }
         | Why::System { .. }
         | Why::Gate { .. }
         | Why::NoHosts => true,

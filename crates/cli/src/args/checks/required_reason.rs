@@ -6,7 +6,7 @@ use clap::CommandFactory as _;
 use crate::args::Arguments;
 
 /// Mutating commands and their API calls.
-const COMMANDS: [(&str, Call); 31] = [
+const COMMANDS: [(&str, Call); 32] = [
     ("approve", Call::Approve),
     ("gate open", Call::OpenGate),
     ("freeze", Call::Freeze),
@@ -29,6 +29,7 @@ const COMMANDS: [(&str, Call); 31] = [
     ("sign", Call::Sign),
     ("policy set", Call::SetPolicy),
     ("migration resolve", Call::ResolveMigration),
+    ("migration retry", Call::RetryMigration),
     ("quarantine lift", Call::ReleaseQuarantine),
     ("locks break", Call::BreakLock),
     ("hosts exclude", Call::ExcludeHost),

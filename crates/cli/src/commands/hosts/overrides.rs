@@ -50,13 +50,15 @@ pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Fa
             "{host} is reachable: its agent is running, and will rejoin as a new host unless you stop it"
         ));
     }
+    let backups = effect_on_backups(&status, &host);
     Override {
         action: format!("remove {host} from the fleet"),
         now,
         assumes: format!("{host} is permanently gone"),
         risk: format!(
             "its locks are released. If {host} is still running, it keeps serving, more hosts than \
-             max_unavailable allows may be out of service at once, and a migration may run twice"
+             max_unavailable allows may be out of service at once, and a migration may run twice{}",
+            backups.as_ref().map(|effect| format!(". {effect}")).unwrap_or_default()
         ),
     }
     .confirm(confirmation.yes)?;
@@ -70,11 +72,20 @@ pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Fa
          state directory"
     );
     let mut done = Done::for_services("hosts remove", Vec::new(), revision).line(text).next(next);
+    done = backups.into_iter().fold(done, Done::line);
     if on_system.is_some() {
         done = done.line("rollouts of services continue; for the system, see `deployinator system status`");
     }
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
+}
+
+fn effect_on_backups(status: &StatusResponse, host: &HostId) -> Option<String> {
+    let services = status.services.iter().filter(|service| {
+        service.database.as_ref().is_some_and(|it| it.only_backup_host.as_deref() == Some(host.as_str()))
+    });
+    let names: Vec<&str> = services.map(|service| &*service.service).collect();
+    (!names.is_empty()).then(|| format!("No other host has before_migrate, so migrations of {} run without a backup, including one that is waiting, until you configure it on another host", names.join(", ")))
 }
 
 /// The effect of removing a host during its trial (P18); `None` for any other host.

@@ -54,11 +54,15 @@ pub(crate) async fn require(context: &Context, feature: Option<&str>) -> Result<
 }
 
 pub(crate) fn check(status: &StatusResponse, feature: &str) -> Result<(), Failure> {
-    if LEVEL_3 <= status.fleet_level {
+    check_at_least(LEVEL_3, status, feature)
+}
+
+pub(crate) fn check_at_least(level: u32, status: &StatusResponse, feature: &str) -> Result<(), Failure> {
+    if level <= status.fleet_level {
         return Ok(());
     }
     check_quorum(status, "read the fleet level")?;
-    let text = format!("{feature} needs fleet level {LEVEL_3}, which this fleet has not reached");
+    let text = format!("{feature} needs fleet level {level}, which this fleet has not reached");
     Err(Failure::new(
         Exit::Rejected,
         text,

@@ -61,6 +61,7 @@ impl ServiceContext<'_> {
         self.rewind(backup.generation, Some(id));
         self.for_sharing(|context| {
             let service = &mut *context.service;
+            service.is_restored = service.stopped.is_some() && service.active.is_none();
             service.contract.take_if(|it| {
                 it.state != MigrationState::Never || it.release.generation() <= backup.contracted
             });

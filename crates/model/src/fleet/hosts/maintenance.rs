@@ -167,6 +167,7 @@ impl ServiceContext<'_> {
 
     /// Starts a stopped service, except on drained hosts.
     fn start(&mut self, by: &Operator) {
+        self.service.is_restored = false;
         if self.service.stopped.take().is_some() {
             self.emit(None, None, EventKind::Asked { what: "start".into(), by: by.clone() });
             let hosts = self.members().filter(|(_, here)| here.parked.is_none());
@@ -194,9 +195,10 @@ impl ServiceContext<'_> {
             self.service.release(&it.id).is_some() && !self.service.will_migrate(it) && is_restored
         };
         // If no earlier release fits, a push is the only way out.
-        let needs_push =
-            LEVEL_4 <= self.level && self.service.rollback_target().is_none_or(|it| !self.service.allows(it));
-        if undone.is_some()
+        let needs_push = LEVEL_4 <= self.level
+            && undone.is_some()
+            && self.service.rollback_target().is_none_or(|it| !self.service.allows(it));
+        if (undone.is_some() || self.service.is_restored)
             && self.service.active.is_none()
             && (needs_push || release.is_none_or(is_rollback_target))
         {

@@ -116,6 +116,8 @@ pub(super) fn every_act() -> Vec<Act> {
             planned_at: Revision(39),
             steps: vec![Step::SetHeld { rollout: RolloutId(30), is_held: true }],
         },
+        ask(Request::RecordRestore { backup: Revision(41) }),
+        ask(Request::RetryMigration { release: id("b") }),
     ]);
     acts
 }

@@ -53,6 +53,7 @@ impl Snapshot {
             if let Some(change) = change
                 && here.change.as_ref().map(fence) != Some(change.fence)
                 && change.phase != PhaseKind::Granted
+                && !(change.phase == PhaseKind::Stuck && here.change.is_some())
                 && !frees(act, host, change.fence)
             {
                 return Err(format!("P5: {host} lost the slot of fence {} by {act:?}", change.fence));

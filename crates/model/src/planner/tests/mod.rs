@@ -85,6 +85,7 @@ scenarios! {
     staging_deadline_silent
     stuck_and_broken
     stuck_on_a_quarantined_release
+    stuck_taken_over
     supersede
     tolerated_failure
     two_services

@@ -123,5 +123,5 @@ fn a_downtime_that_loses_all_its_hosts_stops_the_next_one() {
     assert_eq!((rig.run().as_str(), rig.phase(WEB)), ("", "migrating"));
     rig.play.apply(Act::Depart { host: h(2), evidence: Evidence::Terminated });
     rig.run();
-    assert_eq!(rig.ask(WEB, Request::Admit { host: h(1) }), "h1 a, h1 stops, h1 bin/migrate, h1 m");
+    assert_eq!(rig.ask(WEB, Request::Admit { host: h(1) }), "h1 stops, h1 bin/migrate, h1 m");
 }

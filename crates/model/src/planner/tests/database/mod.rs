@@ -5,6 +5,7 @@ mod contract;
 mod downtime;
 mod floor;
 mod gates;
+mod history;
 mod joint;
 mod needs_person;
 mod partners;

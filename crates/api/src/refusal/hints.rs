@@ -1,0 +1,138 @@
+//! The next step to suggest for each refusal of the fleet.
+
+use model::{
+    ServiceName,
+    fleet::{Obstacle, Refusal, Rejection},
+};
+
+use crate::{advised, convert::set_schema};
+
+/// The suggested next step for a refusal.
+pub(super) fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<String> {
+    let of = service.map_or("SERVICE", ServiceName::as_str);
+    Some(match refusal {
+        Refusal::UnknownService { .. } => {
+            "declare it in the configuration of a host, or correct the name".into()
+        }
+        Refusal::UnknownHost { .. } => "list the hosts and their services: `deployinator hosts list`".into(),
+        Refusal::NotAllowed(_) | Refusal::SecondKey { .. } => {
+            "check your identity and role: `deployinator whoami`; look for hosts whose roles or clocks \
+             differ: `deployinator status`"
+                .into()
+        }
+        Refusal::Rejected(rejection) => return after_rejection(rejection, of),
+        Refusal::NoRollout => {
+            format!("list past rollouts: `deployinator history --service {of}`")
+        }
+        Refusal::Quarantined { release, .. } => format!(
+            "push another release, or allow this one again: \
+             `deployinator quarantine release {release} --service {of} --reason WHY`"
+        ),
+        Refusal::BelowFloor { floor, restore: Some(restore), .. } if let Some(service) = service => {
+            format!("push a fix of generation {floor} or later; or {}", advised(&restore.advice(service)))
+        }
+        Refusal::BelowFloor { generation, floor, backup, .. } => {
+            let from = backup.as_ref().map(|name| format!(" from the backup {name}")).unwrap_or_default();
+            let command = format!("deployinator {} --reason WHY", set_schema(*generation, of));
+            format!(
+                "push a fix of generation {floor} or later; or stop the service, restore the database{from}, and then run: `{command}`"
+            )
+        }
+        Refusal::NotTolerated { service: old, .. } => not_tolerated(old, of),
+        Refusal::NothingBefore => "push the release that you want".into(),
+        Refusal::Busy { rollout, .. } => {
+            format!(
+                "wait for it: `deployinator watch {rollout} --service {of}`; or, unless it is migrating with downtime, abort it: \
+                 `deployinator abort {of}`"
+            )
+        }
+        Refusal::Outdated { .. } => {
+            format!(
+                "the state has changed; check it before you retry: `deployinator status {of}` and \
+                 `deployinator locks list --service {of}`"
+            )
+        }
+        Refusal::Stopped { service, .. } => format!(
+            "start it first: `deployinator start {service}`. After a database restore, follow `deployinator status {service}` instead"
+        ),
+        Refusal::ReasonMissing => "add --reason".into(),
+        Refusal::HostNotFree { .. } | Refusal::NoFreeSlot { .. } | Refusal::Budget { .. } => {
+            "see which hosts hold locks, and until when: `deployinator locks list`".into()
+        }
+        Refusal::Terminated { .. } => {
+            "start its agent with an empty state directory to join as a new host".into()
+        }
+        Refusal::GivesWay { .. } => {
+            "retry when the cluster is rebuilt; if the recovery was interrupted, repeat it: \
+             `deployinator cluster recover --from FILE --lost HOST --reason WHY`"
+                .into()
+        }
+        Refusal::AgentTooOld { .. } => "install the version of deployinatord that the other hosts run".into(),
+        Refusal::NotMigrated { .. }
+        | Refusal::NotStaged { .. }
+        | Refusal::MigrationLocked { .. }
+        | Refusal::AnotherHost { .. }
+        | Refusal::NotNow(_) => return None,
+    })
+}
+
+fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
+    let separately = |services: &[ServiceName]| {
+        let commands: Vec<_> =
+            services.iter().map(|name| format!("`deployinator rollback {name}`")).collect();
+        format!("roll back each service: {}", commands.join(" and "))
+    };
+    let with_target = format!("`deployinator rollback {of} --to RELEASE`");
+    Some(match rejection {
+        Rejection::RollingBack { rollout } => format!(
+            "wait for it: `deployinator watch {rollout} --service {of}`. If it is paused: `deployinator resume --service {of}`. If it has halted, push a fix, or choose another target: {with_target}"
+        ),
+        Rejection::Blocked(Obstacle::ContractDue { service, release, generation }) => format!(
+            "first deploy generation {generation} again: a fix of that generation, or `deployinator push {release} --service {service}`. If it already runs: `deployinator restart {service}`"
+        ),
+        Rejection::Blocked(Obstacle::Restored { .. }) => format!(
+            "push a release with bin/migrate, or see which earlier release fits: `deployinator status {of}`"
+        ),
+        Rejection::UnknownBackup { service, .. } => {
+            format!("list the backups: `deployinator schema show {service}`")
+        }
+        Rejection::MigrationNotFailed { service, .. } => {
+            format!("check its state: `deployinator migration show --service {service}`")
+        }
+        Rejection::NotLatestPush { service, release } => format!(
+            "to deploy it anyway, run `deployinator quarantine release {release} --service {service} --reason WHY` for each service, and push it again"
+        ),
+        Rejection::AllRolledBack { .. } => format!("name a target: {with_target}"),
+        Rejection::ReleaseQueued { .. } => format!("replace it: {with_target}"),
+        Rejection::RollingBackTo { .. } => format!("wait for it to finish, or name a target: {with_target}"),
+        Rejection::ReplacementStalled { .. } => format!("see why: `deployinator status {of}`"),
+        Rejection::UnknownRelease { service, .. } => {
+            format!("list past releases: `deployinator history {service}`")
+        }
+        Rejection::AmbiguousQuarantine(_) => format!(
+            "name the bad release: `deployinator rollback {of} --from RELEASE --quarantine --reason WHY`"
+        ),
+        Rejection::RollbackNeedsDowntime { .. } => {
+            "choose another release with --to, or push this one".into()
+        }
+        Rejection::RollbacksDiffer { services, .. } => {
+            format!("name one release for all with --to RELEASE; or {}", separately(services))
+        }
+        Rejection::SeparateDatabases { services } => separately(services),
+        Rejection::OperatorRequired { .. } => {
+            "nothing was changed; ask an operator, or check your role: `deployinator whoami`".into()
+        }
+        _ => return None,
+    })
+}
+
+fn not_tolerated(old: &ServiceName, of: &str) -> String {
+    let together = if old.as_str() == of {
+        String::new()
+    } else {
+        format!("push the services together (--service {of} --service {old}) and ")
+    };
+    format!(
+        "first push the generation between to {old}; or {together}add --downtime, which stops all hosts for the migration"
+    )
+}
