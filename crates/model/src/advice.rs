@@ -13,8 +13,8 @@ pub enum Remedy {
     Contract(ServiceName),
     /// Set the schema floor after a restore, and undo the migrations of these releases.
     SetSchema(u32, Vec<ReleaseId>, ServiceName),
-    /// Record the restore of this backup, which fits this generation.
-    RecordRestore(Revision, u32, ServiceName),
+    /// Record the restore of this backup. Older clients can set the generation instead, if there is one.
+    RecordRestore(Revision, Option<u32>, ServiceName),
     /// Stop the service, and wait for all hosts.
     Stop(ServiceName),
     Start(ServiceName),

@@ -224,7 +224,7 @@ impl ServiceContext<'_> {
                 self.set_schema(*generation, undo, *keep_migrations, by)
             }
             Request::Stop => self.stop(by),
-            Request::Start => Ok(self.request_start(by)),
+            Request::Start => self.request_start(by),
             Request::Sign { release, signature } => self.sign(release, signature, by, proposer),
         }
     }

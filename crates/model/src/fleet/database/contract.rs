@@ -102,9 +102,6 @@ impl ServiceContext<'_> {
 
     /// Refuses a release whose generation would skip an unscheduled contract. A scheduled contract only delays the rollout.
     pub(in crate::fleet) fn check_no_contract_skipped(&self, release: &Release) -> Result<(), Refusal> {
-        if let Err(due @ Obstacle::ContractDue { .. }) = self.view().check_contracted(release) {
-            return Err(due.into());
-        }
         let newest = self.service.active().map_or(self.service.last_completed(), |it| it.target.as_ref());
         let skipped = newest.filter(|it| {
             it.has_contract()
@@ -112,10 +109,13 @@ impl ServiceContext<'_> {
                 && self.service.database.contracted < it.generation()
                 && it.generation() < release.generation()
         });
-        let Some(skipped) = skipped.filter(|_| self.view().check_contracted(release).is_ok()) else {
-            return Ok(());
-        };
-        Err(Rejection::ContractSkipped { generation: skipped.generation() }.into())
+        match (self.view().check_contracted(release), skipped) {
+            (Ok(()) | Err(Obstacle::ContractDue { .. }), Some(skipped)) => {
+                Err(Rejection::ContractSkipped { generation: skipped.generation() }.into())
+            }
+            (Err(due @ Obstacle::ContractDue { .. }), None) => Err(due.into()),
+            _ => Ok(()),
+        }
     }
 
     pub(in crate::fleet) fn grant_contract(&mut self, host: &HostId, backed_up: bool) -> Result<(), Refusal> {

@@ -14,9 +14,7 @@ impl Service {
         if self.allows(release) {
             return Ok(());
         }
-        let Floor { generation: floor, backup, .. } = self.database.floor.clone();
-        // The backup dates from the last floor increase, so it only suits the generation just below the floor.
-        let backup = backup.filter(|_| release.generation() + 1 == floor);
+        let (floor, backup) = (self.database.floor.generation, self.floor_backup_for(release));
         let restore = Some(self.restore_for(release)).filter(|restore| restore.backup.is_some());
         let backup =
             restore.as_ref().and_then(|restore| restore.backup.as_ref()).map_or(backup, |it| it.name.clone());

@@ -1,6 +1,6 @@
 //! Records a database's backups, failed programs and due contracts, from fleet level 4 on.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
@@ -21,7 +21,7 @@ pub struct History {
     /// Oldest first.
     pub backups: Vec<Arc<Backup>>,
     pub unfinished: Unfinished,
-    /// A host has had `before_migrate`, and no push has warned of its absence since.
+    /// A host has had `before_migrate`, and no push has migrated with a warning of its absence since.
     pub expects_backups: bool,
 }
 
@@ -64,6 +64,8 @@ pub struct Backup {
     pub is_unproven: bool,
     /// An earlier state was restored since, so this backup lacks all writes after that restore.
     pub is_abandoned: bool,
+    /// The migrations that this backup contains, and that such a restore has undone.
+    pub undone: BTreeSet<ReleaseId>,
 }
 
 impl Backup {
@@ -112,21 +114,21 @@ fn add_once(programs: &mut Vec<Program>, new: &Program) {
 }
 
 impl Service {
+    /// The backups that `release` works with, oldest first.
+    pub(super) fn backups_for(&self, release: &Release) -> impl Iterator<Item = &Arc<Backup>> {
+        self.database.history.backups.iter().filter(|backup| {
+            let has_migration =
+                !self.will_migrate(release) && !self.needs_migration_after(release, backup.id);
+            backup.is_usable()
+                && (backup.floor.generation..=backup.generation).contains(&release.generation())
+                && (has_migration || backup.undone.contains(&release.id))
+        })
+    }
+
     /// The newest backup that `release` works with. A damaged one is chosen only if no other fits.
     #[must_use]
     pub fn backup_for(&self, release: &Release) -> Option<&Arc<Backup>> {
-        let fits = |backup: &&Arc<Backup>| {
-            backup.is_usable()
-                && (backup.floor.generation..=backup.generation).contains(&release.generation())
-                && !self.will_migrate(release)
-                && !self.needs_migration_after(release, backup.id)
-        };
-        self.database
-            .history
-            .backups
-            .iter()
-            .filter(fits)
-            .max_by_key(|backup| (!backup.is_damaged(), backup.id))
+        self.backups_for(release).max_by_key(|backup| (!backup.is_damaged(), backup.id))
     }
 
     /// Whether the release may depend on a migration that succeeded after `since`. A release without `bin/migrate` may
@@ -204,6 +206,7 @@ impl ServiceContext<'_> {
             unfinished: database.history.unfinished.clone(),
             is_unproven: view.sharing().filter_map(|(_, it)| it.active()).any(|it| it.downtime.irreversible),
             is_abandoned: false,
+            undone: BTreeSet::new(),
         });
         self.update_history(|history| history.add(backup.clone()));
     }

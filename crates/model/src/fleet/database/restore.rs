@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::{Floor, Obstacle, Task};
+use super::{Backup, Floor, Obstacle, Task};
 use crate::{
     Release, ReleaseId, Revision,
     fleet::{
@@ -58,14 +58,17 @@ impl ServiceContext<'_> {
             database.contracted = backup.contracted;
             database.history.unfinished = backup.unfinished.clone();
         });
-        self.rewind(backup.generation, Some(id));
+        let is_undone =
+            |_: &ReleaseId, known: &Migrations| id < known.ended || backup.generation < known.generation;
+        self.rewind(backup.generation, Some(id), is_undone);
         self.for_sharing(|context| {
             let service = &mut *context.service;
             service.is_restored = service.stopped.is_some() && service.active.is_none();
             service.contract.take_if(|it| {
                 it.state != MigrationState::Never || it.release.generation() <= backup.contracted
             });
-            context.reset_migrations(|_, known| id < known.ended || backup.generation < known.generation);
+            context.reset_migrations(is_undone);
+            context.reinstate_migrations(&backup);
             // Without a floor, only the open rollout keeps the old release off such a backup.
             if !(backup.is_unproven && context.service.active().is_some_and(|it| it.downtime.irreversible)) {
                 context.end_rollouts_for_restore();
@@ -109,7 +112,9 @@ impl ServiceContext<'_> {
         if LEVEL_4 <= self.level {
             let undone = self.service.migrations.iter().filter(|(id, known)| is_undone(id, known.generation));
             let since = undone.filter_map(|(_, known)| known.ended.0.checked_sub(1)).min().map(Revision);
-            self.rewind(if keep_migrations { u32::MAX } else { generation }, since);
+            self.rewind(if keep_migrations { u32::MAX } else { generation }, since, |id, known| {
+                is_undone(id, known.generation)
+            });
         }
         self.for_sharing(|context| {
             context.service.contract.take_if(|contract| generation < contract.release.generation());
@@ -150,11 +155,26 @@ impl ServiceContext<'_> {
 
     /// Marks the backups, and the releases without `bin/migrate`, that came after the restored state. `since` is the
     /// revision of that state, if known.
-    fn rewind(&mut self, generation: u32, since: Option<Revision>) {
+    fn rewind(
+        &mut self,
+        generation: u32,
+        since: Option<Revision>,
+        is_undone: impl Fn(&ReleaseId, &Migrations) -> bool,
+    ) {
+        let undone = self
+            .service
+            .migrations
+            .iter()
+            .filter(|(id, known)| known.fleet == MigrationState::Succeeded && is_undone(id, known));
+        let undone: Vec<_> = undone.map(|(id, known)| (id.clone(), known.ended)).collect();
         self.update_history(|history| {
             for backup in &mut history.backups {
                 if generation < backup.generation || since.is_some_and(|since| since < backup.id) {
-                    Arc::make_mut(backup).is_abandoned = true;
+                    let Backup { id, is_abandoned, undone: contained, .. } = Arc::make_mut(backup);
+                    *is_abandoned = true;
+                    contained.extend(
+                        undone.iter().filter(|(_, ended)| ended < id).map(|(release, _)| release.clone()),
+                    );
                 }
             }
         });
@@ -189,6 +209,19 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// Takes back the effect of an earlier restore that went further back than this backup.
+    fn reinstate_migrations(&mut self, backup: &Backup) {
+        let service = &mut *self.service;
+        for (id, known) in service.migrations.iter_mut().filter(|(id, _)| backup.undone.contains(id)) {
+            let known = Arc::make_mut(known);
+            (known.fleet, known.ended) = (MigrationState::Succeeded, self.writer.revision);
+            service.ahead.remove(id);
+        }
+        for own in service.database.history.backups.iter_mut().filter(|own| own.id == backup.id) {
+            Arc::make_mut(own).is_abandoned = false;
+        }
+    }
+
     /// Aborts the open rollouts, except for a rollback that can continue. Hosts then return to the completed release.
     fn end_rollouts_for_restore(&mut self) {
         let service = &*self.service;
@@ -202,14 +235,18 @@ impl ServiceContext<'_> {
         self.service.mixed = false;
     }
 
-    /// Accepts a pushed release without `bin/migrate`, unless a restore has undone the migration to its generation.
+    /// Accepts a requested release without `bin/migrate`, unless a restore has undone a migration that it needs.
     pub(in crate::fleet) fn accept_unmigrated(&mut self, release: &Release) -> Result<(), Refusal> {
         if self.level < LEVEL_4 || release.migrates {
             return Ok(());
         }
         let reached = self.view().generation();
         let mut undone = self.service.migrations.values().filter(|known| known.undone);
-        if undone.any(|known| reached < known.generation && known.generation <= release.generation()) {
+        let is_missing = |known: &Migrations| {
+            reached < known.generation
+                || (self.service.is_ahead(release) && known.fleet != MigrationState::Succeeded)
+        };
+        if undone.any(|known| is_missing(known) && known.generation <= release.generation()) {
             return Err(Obstacle::Restored { release: release.id.clone() }.into());
         }
         if self.service.ahead.remove(&release.id) {

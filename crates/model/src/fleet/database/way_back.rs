@@ -12,7 +12,7 @@ use crate::{
         Part::{Then, Time},
         Remedy, advice,
     },
-    fleet::{LEVEL_4, Outcome, Rollout, Service, View},
+    fleet::{LEVEL_4, MigrationState, Outcome, Rollout, Service, View},
 };
 
 /// The restore that lets a release run again.
@@ -23,6 +23,10 @@ pub struct Restore {
     pub backup: Option<Arc<Backup>>,
     /// A later backup has the same name.
     pub is_name_reused: bool,
+    /// A later backup that follows a failed migration. It loses fewer writes if the release kept serving after that.
+    pub newer: Option<Arc<Backup>>,
+    /// Without a listed backup: the name of the one that the floor records, if it fits.
+    pub unlisted: Option<String>,
     /// Without a listed backup: the later migrations that `generation` alone would not undo.
     pub undo: Vec<ReleaseId>,
     pub partners: Vec<ServiceName>,
@@ -38,6 +42,7 @@ pub enum WayBack {
     /// Below fleet level 4 there is no list of backups, and a service cannot stop during a rollout.
     Legacy {
         generation: u32,
+        backup: Option<String>,
     },
 }
 
@@ -54,6 +59,8 @@ pub struct Recovery {
     /// Without `[schema]`, only an operator can tell whether the previous release still works.
     pub may_abort: bool,
     pub is_stopped: bool,
+    /// The restored backup contains the migration of a failed release without `[schema]`.
+    pub is_unproven: bool,
 }
 
 impl Restore {
@@ -65,17 +72,34 @@ impl Restore {
             steps += advice![" and ", Then(Remedy::Stop(partner.clone()))];
         }
         let (source, record) = match &self.backup {
-            Some(backup) => {
-                (self.describe(backup), Remedy::RecordRestore(backup.id, self.generation, service.clone()))
-            }
+            Some(backup) => (
+                self.describe(backup),
+                Remedy::RecordRestore(
+                    backup.id,
+                    Some(self.generation).filter(|it| *it < backup.before.generation),
+                    service.clone(),
+                ),
+            ),
             None => (
-                advice!["a backup of your own from before the schema change"],
+                advice![
+                    self.unlisted.as_deref().unwrap_or("a backup of your own from before the schema change")
+                ],
                 Remedy::SetSchema(self.generation, self.undo.clone(), service.clone()),
             ),
         };
         steps += advice![", restore the database from "];
         steps += source;
         steps += advice![", which loses all later writes, and record that: ", Then(record)];
+        if let Some(newer) = &self.newer {
+            steps += advice![
+                format!(
+                    ". If the service has worked since an earlier migration failed, backup {} from ",
+                    newer.id
+                ),
+                Time(newer.at),
+                " loses fewer writes"
+            ];
+        }
         steps
     }
 
@@ -111,10 +135,31 @@ impl Service {
         };
         let since = self.rollouts.values().rfind(has_completed).map_or(u64::MAX, |rollout| rollout.id.0);
         let later = self.migrations.iter().filter(|(id, known)| {
-            backup.is_none() && **id != release.id && since < known.ended.0 && known.generation <= generation
+            backup.is_none()
+                && known.fleet != MigrationState::Never
+                && **id != release.id
+                && since < known.ended.0
+                && known.generation <= generation
         });
         let undo = later.map(|(id, _)| id.clone()).collect();
-        Restore { generation, backup, is_name_reused, undo, partners: self.database.partners.clone() }
+        let newer =
+            self.backups_for(release).last().filter(|newest| Some(*newest) != backup.as_ref()).cloned();
+        Restore {
+            generation,
+            backup,
+            is_name_reused,
+            newer,
+            unlisted: self.floor_backup_for(release),
+            undo,
+            partners: self.database.partners.clone(),
+        }
+    }
+
+    /// The floor's backup dates from its last increase, so it suits only the generation just below.
+    pub(super) fn floor_backup_for(&self, release: &Release) -> Option<String> {
+        let floor = &self.database.floor;
+        let is_listed = self.database.history.backups.iter().any(|listed| listed.name == floor.backup);
+        floor.backup.clone().filter(|_| release.generation() + 1 == floor.generation && !is_listed)
     }
 
     /// Whether hosts have left the previous release, and may not return to it without an operator's decision.
@@ -166,6 +211,13 @@ impl View<'_> {
             }),
             may_abort: halted.is_some_and(|halted| !halted.is_protected()) && members().all(fits),
             is_stopped: service.stopped.is_some(),
+            is_unproven: service
+                .database
+                .history
+                .backups
+                .iter()
+                .rfind(|it| !it.is_abandoned)
+                .is_some_and(|it| it.is_unproven),
         }
     }
 
@@ -178,7 +230,10 @@ impl View<'_> {
         let is_irreversible = service.active().is_some_and(|active| active.downtime.irreversible);
         match service.allows(target) {
             true if self.level < LEVEL_4 => None,
-            false if self.level < LEVEL_4 => Some(WayBack::Legacy { generation: target.generation() }),
+            false if self.level < LEVEL_4 => Some(WayBack::Legacy {
+                generation: target.generation(),
+                backup: service.floor_backup_for(target),
+            }),
             true if !is_irreversible => Some(WayBack::RollBack(target.id.clone())),
             _ => Some(WayBack::Restore(service.restore_for(target))),
         }

@@ -79,6 +79,21 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// A CI job must not end an operator's stop by migrating the restored database.
+    fn check_ends_stop(&self, request: &Request, rights: Rights) -> Result<(), Refusal> {
+        let also = match request {
+            Request::Push { options, .. } => &options.also,
+            Request::Revert(revert) => &revert.also,
+            _ => return Ok(()),
+        };
+        let view = self.view();
+        let mut services = also.iter().chain([self.name]).filter_map(|name| view.named(name));
+        match services.find(|(_, service)| service.needs_push_after_restore()) {
+            Some((name, _)) => rights.check_operator(&format!("end the stop of {name} after a restore")),
+            None => Ok(()),
+        }
+    }
+
     pub(in crate::fleet) fn check_rights(&self, request: &Request, rights: Rights) -> Result<(), Refusal> {
         let view = self.view();
         let is_gated = |name: &ServiceName| view.named(name).is_some_and(|(_, it)| it.policy.is_gated());
@@ -89,6 +104,7 @@ impl ServiceContext<'_> {
                 && !view.is_gated(rollout)
                 && view.has_canaries(rollout)
         };
+        self.check_ends_stop(request, rights)?;
         match request {
             Request::Revert(revert) if revert.quarantine => rights.check_operator("quarantine a release"),
             Request::Abort { .. }

@@ -30,6 +30,15 @@ impl HostService {
     }
 }
 
+impl Service {
+    /// Whether the service is stopped on a restored database that no earlier release fits, so that a push must end the stop.
+    pub(in crate::fleet) fn needs_push_after_restore(&self) -> bool {
+        self.stopped.is_some()
+            && self.last_completed().is_some_and(|it| self.is_ahead(it))
+            && self.rollback_target().is_none_or(|it| !self.allows(it))
+    }
+}
+
 impl Fleet {
     /// The services of a host that wait for a slot to drain.
     pub(crate) fn awaiting_drain(&self, host: &HostId) -> Vec<&ServiceName> {
@@ -154,15 +163,17 @@ impl ServiceContext<'_> {
     }
 
     /// The request `Start`. It asks for the completed release, even if that migrates a restored database again.
-    pub(in crate::fleet) fn request_start(&mut self, by: &Operator) -> Reply {
-        let service = &mut *self.service;
+    pub(in crate::fleet) fn request_start(&mut self, by: &Operator) -> Result<Reply, Refusal> {
+        let service = &*self.service;
+        let ahead = service.last_completed().filter(|it| service.is_ahead(it));
         if let Some(completed) =
-            service.completed.last().filter(|_| service.stopped.is_some() && service.active.is_none())
+            ahead.filter(|_| service.stopped.is_some() && service.active.is_none()).cloned()
         {
-            service.ahead.remove(&completed.id);
+            self.accept_unmigrated(&completed)?;
+            self.service.ahead.remove(&completed.id);
         }
         self.start(by);
-        Reply::Done
+        Ok(Reply::Done)
     }
 
     /// Starts a stopped service, except on drained hosts.
@@ -189,18 +200,14 @@ impl ServiceContext<'_> {
         let undone = self.service.last_completed().filter(|it| self.service.is_migration_undone(it));
         let is_rollback_target = |it: &Release| {
             let is_restored = match self.level {
-                LEVEL_4.. => !self.service.is_ahead(it),
+                LEVEL_4.. => !self.service.is_ahead(it) && !self.is_last_completed(&it.id),
                 _ => it.generation() <= self.service.database.floor.generation || it.migrates,
             };
             self.service.release(&it.id).is_some() && !self.service.will_migrate(it) && is_restored
         };
-        // If no earlier release fits, a push is the only way out.
-        let needs_push = LEVEL_4 <= self.level
-            && undone.is_some()
-            && self.service.rollback_target().is_none_or(|it| !self.service.allows(it));
         if (undone.is_some() || self.service.is_restored)
             && self.service.active.is_none()
-            && (needs_push || release.is_none_or(is_rollback_target))
+            && (self.service.needs_push_after_restore() || release.is_none_or(is_rollback_target))
         {
             self.start(by);
         }

@@ -65,6 +65,7 @@ impl ServiceContext<'_> {
             return Ok(());
         }
         self.commit_downtime(&release);
+        self.accept_missing_backup(&release.id);
         let per = self.service.policy.migrate;
         let known = self.service.migrations.entry(release.id.clone());
         let known = known.or_insert_with(|| Arc::new(Migrations::of_release(&release, per)));

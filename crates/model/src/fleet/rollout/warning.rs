@@ -43,7 +43,7 @@ pub enum Warning {
     #[error("the database was restored, and this runs bin/migrate of {release} on it again")]
     MigratesAgain { release: ReleaseId },
     #[error("{other} uses the same releases, but is not part of this migration{}. If they share a database, push them together: `deployinator push RELEASE{}`",
- if *is_partner { "" } else { ", which runs once for each separate push" }, service_flags(services))]
+        if *is_partner { "" } else { ", which runs once for each separate push" }, service_flags(services))]
     NotJoint { other: ServiceName, is_partner: bool, services: Vec<ServiceName> },
     #[error("{service} has no probe, so only a soak of {} checks it, and a release that fails later counts as deployed. Set probe or ready = \"notify\" on its hosts, or a soak of at least {} in its policy", format_duration(*soak), format_duration(SHORT_SOAK))]
     ShortSoak { service: ServiceName, soak: Duration },
@@ -138,8 +138,18 @@ impl View<'_> {
 }
 
 impl ServiceContext<'_> {
+    /// Ends the warnings of a missing backup host, once a push has migrated despite one.
+    pub(in crate::fleet) fn accept_missing_backup(&mut self, release: &ReleaseId) {
+        let is_warned = self
+            .rollout_to(release)
+            .is_some_and(|it| it.warnings.iter().any(|it| matches!(it, Warning::NoBackup { .. })));
+        if is_warned && self.view().backup_service().is_none() {
+            self.update_history(|history| history.expects_backups = false);
+        }
+    }
+
     /// The warnings for this service's part of a push to the services `pushed`.
-    pub(super) fn push_warnings(&mut self, release: &Release, pushed: &[ServiceName]) -> Vec<Warning> {
+    pub(super) fn push_warnings(&self, release: &Release, pushed: &[ServiceName]) -> Vec<Warning> {
         if self.level < LEVEL_4 {
             return Vec::new();
         }
@@ -157,9 +167,7 @@ impl ServiceContext<'_> {
             service.contract_warning(self.name, release, true),
             view.short_soak(),
         ];
-        if lacks_backup {
-            self.update_history(|history| history.expects_backups = false);
-        }
+
         warnings.into_iter().flatten().collect()
     }
 }

@@ -3,8 +3,8 @@
 use crate::{
     Fence, HostId, RolloutId,
     fleet::{
-        Availability, Cause, Change, EventKind, Failure, Halt, Halting, LEVEL_3, Order, PartState, PhaseKind,
-        Purpose, Refusal, RolloutPhase, Settled, context::ServiceContext,
+        Availability, Cause, Change, EventKind, Failure, Halt, Halting, LEVEL_3, LEVEL_4, Order, PartState,
+        PhaseKind, Purpose, Refusal, RolloutPhase, Settled, context::ServiceContext,
     },
 };
 
@@ -34,6 +34,7 @@ impl ServiceContext<'_> {
         to: PhaseKind,
         reason: Option<&String>,
     ) -> Result<(), Refusal> {
+        let is_restart = LEVEL_4 <= self.level && (from, to) == (PhaseKind::Parked, PhaseKind::Starting);
         let change = self.change_of(host, fence)?;
         if change.phase != from
             || !(is_valid_transition(from, to) || change.order.allows_extra_transition(from, to))
@@ -42,6 +43,10 @@ impl ServiceContext<'_> {
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = to;
+        if is_restart && change.to.is_none() {
+            // The host had started its old release before that was withdrawn.
+            change.to.clone_from(&change.from);
+        }
         if to == PhaseKind::Draining {
             (change.order, change.first_overlap) = (Order::Replace, false);
         }

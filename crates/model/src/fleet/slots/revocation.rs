@@ -37,6 +37,15 @@ impl ServiceContext<'_> {
             .filter(|(_, here)| LEVEL_4 <= self.level && here.change.as_ref().is_some_and(is_outdated));
         for host in hosts.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
             self.revoke(&host);
+            // An admitted host keeps its slot, and gets the new release under the next one.
+            let change = self
+                .host_mut(&host)
+                .ok()
+                .filter(|here| here.excluded.is_none())
+                .and_then(|here| here.change.as_mut());
+            if let Some(change) = change.filter(|change| change.phase == PhaseKind::Parked) {
+                change.to = None;
+            }
         }
     }
 

@@ -6,6 +6,8 @@ use crate::{
     fleet::{Obstacle, Recovery, WayBack},
 };
 
+const EARLIER_BACKUP: &str = "a backup from before the first failed rollout";
+
 impl Hold {
     pub(super) fn obstacle_advice(&self, obstacle: &Obstacle) -> Advice {
         match obstacle {
@@ -42,30 +44,40 @@ impl Hold {
     pub(super) fn recovery_advice(&self, recovery: &Recovery) -> Advice {
         let service = || self.service.clone();
         let is_suspended = recovery.is_stopped && self.rollout.is_some();
+        let roll_back = match recovery.is_unproven {
+            true => {
+                "check that the earlier release works with the failed rollout's migration, and roll back: "
+            }
+            false => "roll back: ",
+        };
         let mut advice = match &recovery.way_back {
             _ if is_suspended => self.end_stop(),
             // Only a rollback ends such a stop.
             Some(WayBack::RollBack(release)) if recovery.is_stopped => {
-                return advice!["you roll back: ", Remedy::RollBack(release.clone(), service())];
+                return advice!["you ", roll_back, Remedy::RollBack(release.clone(), service())];
             }
             _ => self.repairs(recovery),
         };
         match &recovery.way_back {
             Some(WayBack::RollBack(release)) if !is_suspended => {
-                advice += advice!["; or roll back: ", Remedy::RollBack(release.clone(), service())]
+                advice += advice!["; or ", roll_back, Remedy::RollBack(release.clone(), service())]
             }
             Some(WayBack::Restore(restore)) => {
                 advice += advice!["; or "];
                 advice += restore.advice(&self.service);
             }
-            Some(WayBack::Legacy { generation }) => {
+            Some(WayBack::Legacy { generation, backup }) => {
+                let backup = backup.as_deref().unwrap_or(EARLIER_BACKUP);
                 advice += advice![
-                    "; or restore a backup from before the first failed migration, and record that: ",
+                    format!("; or restore {backup}, and record that: "),
                     Remedy::SetSchema(*generation, Vec::new(), service())
                 ];
                 if self.rollout.is_some() {
                     advice += advice![" and roll back: ", Then(Remedy::Abort(service()))];
                 }
+            }
+            None if recovery.may_abort => {
+                advice += advice![format!("; if it does not, first restore {EARLIER_BACKUP}")]
             }
             Some(WayBack::RollBack(_)) | None => (),
         }

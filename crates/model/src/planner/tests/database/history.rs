@@ -44,8 +44,11 @@ fn after_many_failed_fixes_the_advice_restores_the_first_backup() {
             );
         }
         assert_eq!(backups(&rig).len(), BACKUPS_KEPT);
-        let restore =
-            [Remedy::Stop(name(WEB)), Remedy::Stop(name(WORKER)), Remedy::RecordRestore(first, 0, name(WEB))];
+        let restore = [
+            Remedy::Stop(name(WEB)),
+            Remedy::Stop(name(WORKER)),
+            Remedy::RecordRestore(first, generation.checked_sub(1), name(WEB)),
+        ];
         for service in [WEB, WORKER] {
             rig.ask(service, Request::Stop);
             assert!(remedies(&rig).windows(3).any(|steps| steps == restore), "{:?}", remedies(&rig));
@@ -86,6 +89,7 @@ fn after_a_restore_only_a_push_brings_later_releases_back() {
         assert!(remedies(&rig).contains(&Remedy::RollBack(plain("a").id, name(WEB))));
         assert_eq!(rig.enrol(4, WEB, true), "");
         rig.refusal(WEB, Request::Restart);
+        rig.refusal(WEB, push(of_generation("last", generation, generation)));
         rig.refusal(WEB, Request::Revert(Revert { to: Some(plain(hotfix).id), ..Revert::default() }));
         assert_eq!(rig.ask(WEB, revert()), "h1 a, h4 a, h2 a");
         assert!(rig.ask(WEB, breaking).contains("bin/migrate"));
@@ -208,4 +212,43 @@ fn a_restart_takes_over_a_host_that_gets_stuck_after_the_request() {
     rig.play.silent.clear();
     rig.hangs = "";
     assert_eq!(rig.run(), "h1 a, h2 a");
+}
+
+#[test]
+fn a_restore_of_a_later_backup_corrects_an_earlier_one() {
+    let mut rig = Rig::new();
+    rig.enrol(1, WEB, true);
+    for id in ["m1", "m2"] {
+        rig.ask(WEB, push_with(plain(id), &[], true));
+    }
+    rig.ask(WEB, Request::Stop);
+    for backup in backups(&rig) {
+        rig.ask(WEB, Request::RecordRestore { backup: backup.id });
+    }
+    assert_eq!(rig.ask(WEB, revert()), "h1 stops, h2 stops, h1 m1, h2 m1");
+}
+
+#[test]
+fn the_advice_mentions_a_newer_backup_after_a_harmless_failure() {
+    let mut rig = Rig::new();
+    rig.enrol(1, WEB, true);
+    rig.fails = "h1 bin/migrate";
+    rig.ask(WEB, push(plain("m")));
+    rig.ask(WEB, push_with(schema(1, 1), &[], true));
+    let advice = rig.play.holds[0].0.ends_when().to_string();
+    assert!(advice.contains(&format!("backup {} from", backups(&rig)[1].id)), "{advice}");
+}
+
+#[test]
+fn only_an_operator_ends_a_stop_by_migrating_the_restored_database() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, push(schema(1, 0)));
+    rig.ask(WEB, Request::Quarantine { release: plain("a").id });
+    rig.ask(WEB, Request::Stop);
+    rig.ask(WEB, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
+    for is_operator in [false, true] {
+        let ask = Act::Ask { service: name(WEB), by: Operator::default(), request: push(schema(1, 0)) };
+        rig.play.apply(ask.with_operator_role(is_operator));
+        assert_eq!(rig.run().ends_with("h2 m1"), is_operator);
+    }
 }
