@@ -101,7 +101,7 @@ impl crate::v1::DatabaseBackup {
             None if self.unproven => {
                 Some("contains the migration of a rollout that had not completed".into())
             }
-            None => self.abandoned.then(|| "an earlier backup was restored since".into()),
+            None => self.abandoned.then(|| "lacks all writes since an earlier backup was restored".into()),
         }
     }
 }

@@ -30,6 +30,7 @@ pub(crate) fn status() -> StatusResponse {
         partners: vec!["worker".into()],
         contracted: 6,
         contract: Some(contract),
+        ..Default::default()
     };
     let web = v1::ServiceStatus { active: None, database: Some(database), ..fleet::service() };
     StatusResponse { fleet_level: 3, services: vec![web], ..fleet::status() }

@@ -134,7 +134,7 @@ fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remed
         Remedy::SetSchema(generation, undo, _) => {
             (Some(*generation), None, undo.iter().map(ToString::to_string).collect())
         }
-        Remedy::RecordRestore(backup, generation, _) => (Some(*generation), Some(backup.0), Vec::new()),
+        Remedy::RecordRestore(backup, generation, _) => (*generation, Some(backup.0), Vec::new()),
         _ => Default::default(),
     };
     Some(v1::Remedy {

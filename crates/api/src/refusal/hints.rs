@@ -88,7 +88,7 @@ fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
             "wait for it: `deployinator watch {rollout} --service {of}`. If it is paused: `deployinator resume --service {of}`. If it has halted, push a fix, or choose another target: {with_target}"
         ),
         Rejection::Blocked(Obstacle::ContractDue { service, release, generation }) => format!(
-            "first deploy generation {generation} again: a fix of that generation, or `deployinator push {release} --service {service}`. If it already runs: `deployinator restart {service}`"
+            "first deploy a release of generation {generation} to {service}, such as a fix of {release}; its completion schedules the contract"
         ),
         Rejection::Blocked(Obstacle::Restored { .. }) => format!(
             "push a release with bin/migrate, or see which earlier release fits: `deployinator status {of}`"

@@ -55,11 +55,20 @@ async fn set(context: &mut Context, args: SchemaSet) -> Result<u8, Failure> {
         .filter(|it| LEVEL_4 <= after.fleet_level && !after.stale && sharing.contains(&it.service));
     let steps: Vec<String> =
         steps.filter_map(|after| next_step(after, &now, args.backup.is_some())).collect();
+    let is_unproven =
+        now.database.iter().flat_map(|it| &it.backups).any(|it| Some(it.id) == args.backup && it.unproven);
     let next = match steps.is_empty() {
+        _ if is_unproven => format!(
+            "no release is known to work with this backup; choose an earlier one: `deployinator schema show {service}`"
+        ),
         true => format!("see which release runs, and how to continue: `deployinator status {service}`"),
         false => steps.join("; then "),
     };
-    context.printer.done(&Done::of("schema set", service, revision).line(prompt.action).next(next));
+    context.printer.done(
+        &Done::of("schema set", service, revision)
+            .line(prompt.action.replacen("record ", "recorded ", 1))
+            .next(next),
+    );
     Ok(0)
 }
 
@@ -82,6 +91,11 @@ fn next_step(now: &ServiceStatus, before: &ServiceStatus, is_listed: bool) -> Op
         };
         return Some(target.map_or_else(push, roll_back));
     }
+    if now.completed.as_ref().is_some_and(|it| it.generation() < floor(now)) {
+        return Some(format!(
+            "the release of {name} is too old for this backup; choose an earlier one: `deployinator schema show {name}`"
+        ));
+    }
     let start = now.stopped.is_some().then(|| format!("start {name}: `deployinator start {name} --wait`"))?;
     // Both releases fit a backup from before a contract.
     let was_current =
@@ -99,11 +113,13 @@ fn to_backup(now: &ServiceStatus, id: u64) -> Result<(Override, SetSchemaRequest
         return Err(Failure::new(Exit::Rejected, format!("{} has no backup {id}", now.service), Some(&next)));
     };
     let prompt = Override {
-action: format!("set the database of {} to the state of backup {id}", sharing(now).join(", ")),
-now: vec![render::backup_line(backup)],
-assumes: "you have restored that backup completely; this command does not restore it".into(),
-risk: "open pushes are aborted, and releases that fit the backup may run; on any other data, they may fail or damage it".into(),
-};
+        action: format!("record the restore of backup {id} for {}", sharing(now).join(", ")),
+        now: vec![render::backup_line(backup)],
+        assumes: "you have restored that backup completely; this command does not restore it".into(),
+        risk: "open pushes are aborted, and releases that fit the backup may run; \
+               on any other data, they may fail or damage it"
+            .into(),
+    };
     Ok((prompt, SetSchemaRequest { backup: Some(id), ..SetSchemaRequest::default() }))
 }
 

@@ -39,8 +39,7 @@ fn restore_warning(now: &ServiceStatus) -> Option<String> {
     let effect = if release.migrates && now.migrations.iter().all(|known| known.release != release.id) {
         format!("runs bin/migrate of {} on it again", release.id)
     } else {
-        now.is_ahead_of_database()
-            .then(|| format!("starts {}, which needs a migration that it lacks", release.id))?
+        now.is_ahead_of_database().then(|| format!("would start {}, which is newer", release.id))?
     };
     Some(format!(
         "the database was restored, and this {effect}. To keep the restored schema, use `deployinator rollback {}` instead",

@@ -30,9 +30,15 @@ pub(crate) fn database_lines(database: &Database) -> Vec<String> {
     );
     let is_scheduled =
         |due: &&SchemaProgram| contract.as_ref().is_some_and(|it| it.generation == due.generation);
-    lines.extend(database.due_contracts.iter().filter(|due| !is_scheduled(due)).map(|due| format!(
-"bin/contract of {} (generation {}): due before any later generation; a completed push or restart of its generation schedules it", due.release, due.generation)));
+    lines.extend(database.due_contracts.iter().filter(|due| !is_scheduled(due)).map(due_line));
     lines
+}
+
+fn due_line(SchemaProgram { release, generation, .. }: &SchemaProgram) -> String {
+    format!(
+        "bin/contract of {release} (generation {generation}): due before any later generation; \
+         a completed push or restart of its generation schedules it"
+    )
 }
 
 pub(crate) fn backup_line(backup: &DatabaseBackup) -> String {
