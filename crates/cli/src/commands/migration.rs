@@ -14,7 +14,7 @@ use super::{
     shared::{
         confirm::Override,
         fleet_level,
-        follow::report_and_follow,
+        follow::{IfDown, report_and_follow},
         lookup,
         wait::{Goal, wait_for_service},
     },
@@ -109,7 +109,14 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
     let after = Some(Cursor::end_of(Revision(revision.0.saturating_sub(1))));
     let started =
         PushResponse { rollout: rollout.id, release: rollout.target, after, ..PushResponse::default() };
-    report_and_follow(context, &if joint.is_empty() { vec![service] } else { joint }, started, &wait).await
+    report_and_follow(
+        context,
+        &if joint.is_empty() { vec![service] } else { joint },
+        started,
+        &wait,
+        IfDown::Fail,
+    )
+    .await
 }
 
 async fn resolve(context: &mut Context, args: Resolve) -> Result<u8, Failure> {

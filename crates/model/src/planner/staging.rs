@@ -51,7 +51,8 @@ impl ServicePlanner<'_> {
         if hosts.is_empty() {
             self.hold_until(Some(rollout), Why::NoHosts, Some(left));
         }
-        let agrees = self.configurations_agree(rollout);
+        // A half-finished edit of the configuration must not delay a rollback.
+        let agrees = rollout.goes_back() || self.configurations_agree(rollout);
         let expired = left.is_zero();
         if expired && (!fetching.is_empty() || all_silent.len() == hosts.len()) {
             let why = |host: &&HostId| {

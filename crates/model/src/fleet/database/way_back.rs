@@ -224,7 +224,7 @@ impl View<'_> {
     fn way_back(&self) -> Option<WayBack> {
         let service = self.service;
         let is_good = |it: &&Release| {
-            !service.is_migration_undone(it) && !(service.active.is_some() && service.is_rejected(&it.id))
+            !service.is_migration_undone(it) && (service.active.is_none() || !service.is_rejected(&it.id))
         };
         let target = service.last_completed().filter(is_good).or_else(|| service.rollback_target())?;
         let is_irreversible = service.active().is_some_and(|active| active.downtime.irreversible);

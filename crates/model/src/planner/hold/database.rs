@@ -60,7 +60,7 @@ impl Hold {
         };
         match &recovery.way_back {
             Some(WayBack::RollBack(release)) if !is_suspended => {
-                advice += advice!["; or ", roll_back, Remedy::RollBack(release.clone(), service())]
+                advice += advice!["; or ", roll_back, Remedy::RollBack(release.clone(), service())];
             }
             Some(WayBack::Restore(restore)) => {
                 advice += advice!["; or "];
@@ -77,7 +77,7 @@ impl Hold {
                 }
             }
             None if recovery.may_abort => {
-                advice += advice![format!("; if it does not, first restore {EARLIER_BACKUP}")]
+                advice += advice![format!("; if it does not, first restore {EARLIER_BACKUP}")];
             }
             Some(WayBack::RollBack(_)) | None => (),
         }

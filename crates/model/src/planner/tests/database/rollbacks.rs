@@ -69,3 +69,12 @@ fn a_rollback_of_one_service_leaves_no_partner_stopped() {
     rig.end_task(MigrationEnd::Succeeded);
     assert_eq!(rig.run(), "h1 m1, h2 m1, h3 m1, h1 a, h2 a");
 }
+
+#[test]
+fn a_rollback_does_not_wait_for_equal_configurations() {
+    let mut rig = on_b();
+    let mut edited = enrolment(2, WEB, false);
+    edited.declares.values_mut().for_each(|declaration| declaration.port += 1);
+    rig.play.apply(Act::Enrol(edited));
+    assert_eq!(rig.ask(WEB, joint_revert()), "h1 a, h2 a, h3 a");
+}
