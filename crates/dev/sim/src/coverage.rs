@@ -1,9 +1,10 @@
 //! How often each phase, hold, command, refusal and fault was met: a simulator that never comes somewhere proves nothing there.
 //!
-//! Promise: a name that was never met is named, but for those of which `names` says why they need not be.
+//! Promise: a name that was never met is named, but for those of which `unmet` says why they need not be.
 
 mod exceptions;
 mod names;
+mod unmet;
 
 use std::collections::BTreeMap;
 
@@ -15,9 +16,9 @@ use model::{
 pub(crate) use self::exceptions::{EXCEPTIONS, Exception};
 pub(crate) use self::names::{ALL, ELECTED, Group, effect_word, hold_word, phase_word};
 use self::names::{
-    UNMET, command_word, halt_word, outcome_word, refusal_word, report_word, request_word, rollout_word,
-    step_word,
+    command_word, halt_word, outcome_word, refusal_word, report_word, request_word, rollout_word, step_word,
 };
+use self::unmet::UNMET;
 
 /// From so many seeds on, what was never met is a failure.
 pub(crate) const ENOUGH: u64 = 2000;

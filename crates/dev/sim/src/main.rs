@@ -73,13 +73,16 @@ struct Arguments {
     /// Adds gates, alarms, freezes, percentages and zones, also with --systems.
     #[arg(long, conflicts_with = "rate")]
     gates: bool,
+    /// Plays incidents with a real database, and an operator who only follows advice. Their seeds are unrelated to the others.
+    #[arg(long, conflicts_with_all = ["databases", "systems", "gates", "rate"])]
+    advice: bool,
     /// When a promise is broken, says which one and by which seed, and looks no further.
     #[arg(long)]
     brief: bool,
     /// Plays all seeds, and prints a line for each one that breaks a promise.
     #[arg(long)]
     keep_going: bool,
-    /// Says at the end how often everything was met. From 2000 seeds on, or 500 with --gates, what was never met is a failure.
+    /// Says at the end how often everything was met. From 2000 seeds on, or 500 with --gates or --advice, what was never met is a failure.
     #[arg(long)]
     coverage: bool,
     /// Measures how many calm rollouts over so many hosts one core plays in a second.
@@ -93,7 +96,7 @@ struct Arguments {
 
 impl Arguments {
     fn scenario(&self, seed: u64) -> Scenario {
-        let scenario = Scenario::draw(seed);
+        let scenario = if self.advice { Scenario::with_advice(seed) } else { Scenario::draw(seed) };
         if self.gates { scenario.with_gates() } else { scenario }
     }
 }
@@ -207,6 +210,8 @@ fn search(arguments: &Arguments) -> ExitCode {
     let found = found.into_inner().unwrap_or_else(PoisonError::into_inner);
     let names = if arguments.gates {
         gates::NAMES
+    } else if arguments.advice {
+        world::advice::NAMES
     } else if arguments.systems {
         system::NAMES
     } else {
@@ -223,7 +228,7 @@ fn search(arguments: &Arguments) -> ExitCode {
                 found.rollouts,
                 began.elapsed().as_secs()
             );
-            let enough = if arguments.gates { gates::ENOUGH } else { coverage::ENOUGH };
+            let enough = if arguments.gates || arguments.advice { gates::ENOUGH } else { coverage::ENOUGH };
             if arguments.coverage {
                 covered(&found.coverage, names, enough <= played)
             } else {
@@ -317,13 +322,19 @@ fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
     if arguments.brief {
         return;
     }
-    let gates = if arguments.gates { " --gates" } else { "" };
+    let flag = if arguments.gates {
+        " --gates"
+    } else if arguments.advice {
+        " --advice"
+    } else {
+        ""
+    };
     if arguments.systems {
-        println!("again, step by step: cargo xtask sim --systems{gates} --replay {seed}");
+        println!("again, step by step: cargo xtask sim --systems{flag} --replay {seed}");
         return;
     }
     if broken.promise == "panic" {
-        println!("again, step by step: cargo xtask sim{gates} --replay {seed}");
+        println!("again, step by step: cargo xtask sim{flag} --replay {seed}");
         return;
     }
     eprintln!("sim: looks for the items that it takes");
@@ -335,5 +346,5 @@ fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
     }
     let items: Vec<String> = items.iter().map(ToString::to_string).collect();
     let only = if items.is_empty() { String::new() } else { format!(" --items {}", items.join(",")) };
-    println!("again, step by step: cargo xtask sim{gates} --replay {seed}{only}");
+    println!("again, step by step: cargo xtask sim{flag} --replay {seed}{only}");
 }

@@ -11,13 +11,16 @@ pub(crate) enum Exception {
     StuckHostStopped,
     EarlierStart,
     StoppedCanary,
+    StuckCanary,
     Alarm,
     Partner,
     BrokenSlot,
     NothingToStart,
     SystemFirst,
     DeferredUndo,
-    LockedOut,
+    Suspended,
+    StuckHostTakenOver,
+    FailedTrial,
 }
 
 words! {
@@ -29,13 +32,16 @@ words! {
     Exception::StuckHostStopped => "P5: stuck host is stopped",
     Exception::EarlierStart => "P6: start before the change",
     Exception::StoppedCanary => "P7: stopped host as canary",
+    Exception::StuckCanary => "P7: stuck host as canary",
     Exception::Alarm => "P12: undone by an alarm",
     Exception::Partner => "P12: undone with a partner",
     Exception::BrokenSlot => "P13: gap after a broken slot",
     Exception::NothingToStart => "P19: partner has the release",
     Exception::SystemFirst => "P19: new host awaits its system",
     Exception::DeferredUndo => "joint: deferred undo",
-    Exception::LockedOut => "settling: cannot run twice",
+    Exception::Suspended => "P1: stopped during a rollout",
+    Exception::StuckHostTakenOver => "P5: stuck host is taken over",
+    Exception::FailedTrial => "P13: old release cannot return",
 }
 
 impl Coverage {

@@ -1,4 +1,4 @@
-//! Every name that there is to be met, and those that cannot be.
+//! Every name that there is to be met.
 
 use model::{
     fleet::{
@@ -46,6 +46,8 @@ pub(crate) enum Group {
     System,
     /// The events of `--gates`.
     Gate,
+    /// The events of `--advice`.
+    Advice,
     /// Events of `--gates` that a short run, or one of the two worlds, may lack.
     Rare,
     /// Cases that an invariant accepts by exception. They are counted, but need not occur.
@@ -73,6 +75,7 @@ impl Group {
             Self::Consensus => "consensus",
             Self::System => "system",
             Self::Gate => "gate",
+            Self::Advice => "advice",
             Self::Rare => "gate (rare)",
             Self::Exception => "exception",
         }
@@ -127,6 +130,8 @@ words! {
     Request::SetSchema { keep_migrations: true, .. } => "schema set, keeping migrations",
     Request::SetSchema { undo, .. } if !undo.is_empty() => "schema set with undo",
     Request::SetSchema { .. } => "schema set",
+    Request::RecordRestore { .. } => "record restore",
+    Request::RetryMigration { .. } => "retry migration",
     Request::Stop => "stop",
     Request::Start => "start",
     Request::Sign { .. } => "sign",
@@ -287,7 +292,11 @@ words! {
     Why::Queued { .. } => "queued",
     Why::ConfigurationDiffers { .. } => "configuration_differs",
     Why::Blocked { obstacle: Obstacle::OldRelease { .. } } => "old_release_runs",
-    Why::Blocked { obstacle: Obstacle::BelowFloor { .. } } => "below_floor",
+    Why::Blocked { obstacle: Obstacle::Restored { .. } }
+        | Why::Misfit { obstacle: Obstacle::Restored { .. }, .. } => "database_restored",
+    Why::Blocked { obstacle: Obstacle::BelowFloor { .. } } | Why::Misfit { .. } => "below_floor",
+    Why::Blocked { obstacle: Obstacle::ContractDue { .. } } => "contract_pending: not scheduled",
+    Why::Stopped { .. } => "service_stopped",
     Why::Blocked { obstacle: Obstacle::ContractPending { .. } } => "contract_pending",
     Why::Blocked { obstacle: Obstacle::NoBackupHost { .. } } => "no_backup_host",
     Why::Blocked { obstacle: Obstacle::OtherService { .. } } => "other_service",
@@ -348,59 +357,3 @@ pub(crate) const ALL: &[(Group, &[&str])] = &[
     (Group::Consensus, &[ELECTED]),
     (Group::Exception, EXCEPTIONS),
 ];
-
-/// What need not be met, and why: it cannot happen in here, or takes more seeds than are enough for all else.
-pub(crate) const UNMET: &[(Group, &str, &str)] = &[
-    (Group::Command, "give way", "clusters that are rebuilt are not simulated"),
-    (Group::Step, "swap in", "about once in 2000 seeds"),
-    (Group::Request, "reboot", NO_SYSTEMS),
-    (Group::Request, "allow level", NO_SYSTEMS),
-    (Group::Report, "system", NO_SYSTEMS),
-    (Group::Halt, "wrong system", NO_SYSTEMS),
-    (Group::Halt, "trial", NO_SYSTEMS),
-    (Group::Hold, "system", NO_SYSTEMS),
-    (Group::Command, "gates", NO_GATES),
-    (Group::Request, "gates", NO_GATES),
-    (Group::Request, "quarantine", NO_GATES),
-    (Group::Step, "gates", NO_GATES),
-    (Group::Halt, "alarm", NO_GATES),
-    (Group::Hold, "gates", NO_GATES),
-    (Group::Item, "gates", NO_GATES),
-    (Group::Command, "outbox", "no host sends notifications"),
-    (Group::Command, "ban", NO_GATES),
-    (Group::Command, "lift ban", NO_GATES),
-    (Group::Command, "key", NO_TLS),
-    (Group::Command, "require tls", NO_TLS),
-    (Group::Refusal, "not allowed", NO_TLS),
-    (Group::Refusal, "denied", NO_GATES),
-    (Group::Refusal, "second key", NO_TLS),
-    (Group::Request, "break migration lock", "people break the grant that they were shown"),
-    (Group::Request, "sign", "no host requires signatures"),
-    (Group::Hold, "unsigned", "no host requires signatures"),
-    (Group::Refusal, "agent too old", "all agents are of one build"),
-    (Group::Refusal, "budget", PLANNED),
-    (Group::Refusal, "gives way", "clusters that are rebuilt are not simulated"),
-    (Group::Refusal, "host not free", "once in 2000 seeds"),
-    (Group::Refusal, "migration locked", PLANNED),
-    (Group::Refusal, "no free slot", PLANNED),
-    (Group::Refusal, "not migrated", PLANNED),
-    (Group::Refusal, "not staged", PLANNED),
-    (Group::Refusal, "reason missing", "whoever asks here gives a reason"),
-    (
-        Group::Refusal,
-        "terminated",
-        "it takes an enrolment on its way for longer than the cloud takes to say that its host is no more",
-    ),
-    (Group::Refusal, "unknown service", "people ask before a host has enrolled: four times in 2000 seeds"),
-    (Group::Halt, "set back", "twice in 2000 seeds"),
-    (Group::Phase, "granted", "a host's own change begins with draining"),
-    (Group::Hold, "migration_failed", "needs a migration that fails only on a joiner: not in 2000 seeds"),
-];
-
-const NO_SYSTEMS: &str = "system releases are played with --systems";
-const NO_GATES: &str = "gates are played with --gates";
-const NO_TLS: &str = "connections and their keys are not simulated";
-
-/// Why what the planner chooses is not refused for this.
-const PLANNED: &str =
-    "the planner counts as the fleet machine does, and what it chose at another revision is refused whole";

@@ -22,6 +22,8 @@ mod p11_acknowledged;
 mod p12_caller;
 mod p13_no_gap;
 mod p14_floor;
+pub(crate) mod p21_safe_advice;
+pub(crate) mod p22_no_dead_end;
 mod recorded;
 pub(crate) mod rollbacks;
 mod users;
@@ -53,6 +55,18 @@ impl Applied<'_> {
     fn request(&self) -> Option<&Request> {
         let Act::Ask { request, .. } = self.act else { return None };
         self.after.events.back().is_some_and(|event| event.revision == self.after.revision).then_some(request)
+    }
+
+    /// The release whose quarantine an operator has asked to lift, directly or by passing over its failed migration.
+    fn pardoned(&self) -> Option<&ReleaseId> {
+        match self.request()? {
+            Request::ReleaseQuarantine { release }
+            | Request::RetryMigration { release }
+            | Request::ResolveMigration { release, verdict: model::fleet::Verdict::Succeeded } => {
+                Some(release)
+            }
+            _ => None,
+        }
     }
 
     /// Whether the entry may start the undo that an earlier one has deferred, whatever its own command is.
@@ -129,7 +143,7 @@ impl Invariants {
         recorded::applied(applied)?;
         rollbacks::applied(applied)?;
         if world.scenario.database.is_some() {
-            self.floor.applied(applied);
+            self.floor.applied(world, applied);
             self.downtime.applied(world, applied)?;
             backup::applied(world, applied)?;
             joint::applied(world, applied)?;
@@ -174,6 +188,7 @@ impl Invariants {
         if self.overridden.was_hidden(spot) {
             return Ok(());
         }
+        p21_safe_advice::runs(world, spot, release)?;
         self.floor.runs(world, spot, release)?;
         self.downtime.runs(world, spot, release)
     }

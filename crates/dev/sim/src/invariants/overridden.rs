@@ -55,10 +55,12 @@ impl Overridden {
             self.hosts.insert((service, host));
             self.broken.insert((service, host));
         }
-        if let Act::Ask { service, request: Request::ReleaseQuarantine { release }, .. } = applied.act
-            && let (Some(service), Reply::Done) = (world.service_number(service), applied.reply)
-        {
-            self.released.insert((service, release.clone()));
+        if let Some(release) = applied.pardoned() {
+            let was_quarantined = |name| {
+                applied.before.services.get(name).is_some_and(|it| it.quarantine.contains_key(release))
+            };
+            let services = world.services.iter().enumerate().filter(|(_, name)| was_quarantined(*name));
+            self.released.extend(services.map(|(service, _)| (service, release.clone())));
         }
         if let Act::Report { service, host, .. } = applied.act
             && let (Some(service), Some(host)) = (world.service_number(service), world.number(host))

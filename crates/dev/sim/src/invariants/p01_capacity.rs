@@ -50,7 +50,7 @@ impl Capacity {
                 let begun = changes.filter(|change| change.phase != PhaseKind::Granted);
                 self.stopped
                     .extend(begun.filter_map(|change| Some((world.service_number(name)?, change.fence))));
-                stays_stopped(applied.after, name, service).map_err(|text| ("P1", text))?;
+                stays_stopped(world, applied.after, name, service).map_err(|text| ("P1", text))?;
                 continue;
             }
             let stops = applied
@@ -168,13 +168,19 @@ fn is_out(here: &HostService) -> bool {
     here.availability != Availability::In || here.change.is_some()
 }
 
-fn stays_stopped(fleet: &Fleet, name: &ServiceName, service: &Service) -> Result<(), String> {
+fn stays_stopped(world: &World, fleet: &Fleet, name: &ServiceName, service: &Service) -> Result<(), String> {
     let starts = |here: &HostService| {
         here.change
             .as_ref()
             .is_some_and(|change| change.phase == PhaseKind::Granted && change.purpose != Purpose::Park)
     };
-    match (service.active, fleet.declaring(name).find(|(_, here)| starts(here))) {
+    if service.migration_lock.as_ref().is_some_and(|lock| lock.fence.revision == fleet.revision) {
+        return Err(format!("a program may start for {name}, which is stopped"));
+    }
+    // A stop for a restore suspends the rollout.
+    let active =
+        service.active.filter(|_| !world.excuses(Exception::Suspended, world.may_have_changed_schema()));
+    match (active, fleet.declaring(name).find(|(_, here)| starts(here))) {
         (Some(rollout), _) => Err(format!("{rollout} is under way, and {name} is stopped")),
         (None, Some((host, _))) => Err(format!("{host} may start {name}, which is stopped")),
         (None, None) => Ok(()),

@@ -41,7 +41,8 @@ pub(crate) struct MigrateOnce {
 impl MigrateOnce {
     pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         let Act::Ask { service, request, .. } = applied.act else { return Ok(()) };
-        let (Some(service), Reply::Done) = (world.service_number(service), applied.reply) else {
+        let (Some(service), Reply::Done | Reply::Joined(_)) = (world.service_number(service), applied.reply)
+        else {
             return Ok(());
         };
         let database = world.scenario.sharing(service).start;
@@ -50,6 +51,9 @@ impl MigrateOnce {
                 .push((world.traits(service, release).release().generation(), applied.after.revision));
         }
         match request {
+            Request::RecordRestore { .. } => {
+                self.contracts.retain(|generation, _| world.storage.data.contracted.contains(generation));
+            }
             Request::SetSchema { generation, undo, keep_migrations } if applied.request().is_some() => {
                 let releases = world.scenario.service(service).releases.iter().map(Traits::release);
                 for release in releases {
@@ -64,7 +68,8 @@ impl MigrateOnce {
                 }
             }
             Request::ResolveMigration { release, verdict: Word::Retry }
-            | Request::ReleaseQuarantine { release } => {
+            | Request::ReleaseQuarantine { release }
+            | Request::RetryMigration { release } => {
                 // Both leave to start again all that is not known to have succeeded.
                 *self.again.entry((database, release.clone())).or_default() += 1;
             }

@@ -2,7 +2,7 @@
 
 use model::{
     Fence, HostId,
-    fleet::{Act, Evidence, Fleet, Lock, MigrationLock, PhaseKind, Report, Request, Step},
+    fleet::{Act, EventKind, Evidence, Fleet, Lock, MigrationLock, PhaseKind, Report, Request, Step},
 };
 
 use super::{Applied, Verdict};
@@ -29,6 +29,10 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
             if holds(after, host, name, change.fence)
                 || frees(act, host, change.fence)
                 || world.excuses(Exception::StuckHostStopped, is_stopped && world.was_outage_asked())
+                || world.excuses(
+                    Exception::StuckHostTakenOver,
+                    is_taken_over(world, applied, host, name, change.fence),
+                )
             {
                 continue;
             }
@@ -41,6 +45,26 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
         }
     }
     Ok(())
+}
+
+/// Whether a rollout has replaced the grant of a host that really got stuck in it.
+fn is_taken_over(
+    world: &World,
+    applied: &Applied<'_>,
+    host: &HostId,
+    name: &model::ServiceName,
+    fence: Fence,
+) -> bool {
+    let mut events =
+        applied.after.events.iter().rev().take_while(|event| event.revision == applied.after.revision);
+    events.any(|event| {
+        matches!(event.kind, EventKind::Granted { .. })
+            && event.rollout.is_some()
+            && (event.host.as_ref(), event.service.as_ref()) == (Some(host), Some(name))
+    }) && world
+        .number(host)
+        .zip(world.service_number(name))
+        .is_some_and(|(host, service)| world.got_stuck.contains(&(host, service, fence)))
 }
 
 /// Whether the evidence is true.

@@ -44,7 +44,7 @@ impl FailedStaysFailed {
                     before.quarantine.keys().filter(|release| !service.quarantine.contains_key(*release))
                 {
                     self.since.remove(&(number, release.clone()));
-                    if !matches!(applied.act, Act::Ask { request: Request::ReleaseQuarantine { .. }, .. }) {
+                    if applied.pardoned() != Some(release) {
                         return Err((
                             "P6",
                             format!("{release} is no longer condemned after {:?}", applied.act),

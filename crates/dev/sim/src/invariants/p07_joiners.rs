@@ -1,6 +1,6 @@
 //! P7 joiners converge on the last completed release, or the new one once its canary wave has soaked; never on a failed or unproven one.
 
-use model::fleet::{Outcome, PartState, Purpose, Rollout, RolloutPhase};
+use model::fleet::{Fleet, Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
 use super::{Applied, Verdict, downtime::is_stop};
 use crate::{coverage::Exception, world::World};
@@ -40,35 +40,45 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
                 ));
             }
         }
-        let (Some(now), Some(then)) = (service.active(), then) else { continue };
-        let Some(was) = then.rollouts.get(&now.id) else { continue };
-        // A host that the downtime has stopped is no joiner.
-        let is_stopped = |host| {
-            was.downtime.stopped
-                && before.declaring(name).any(|(it, here)| {
-                    it == host
-                        && here.counts_toward_capacity()
-                        && here.current.is_none()
-                        && here.parked.is_none()
-                })
-        };
-        let runs_nothing = |host| {
-            let mut processes =
-                world.service_number(name).into_iter().flat_map(|number| world.processes(number));
-            processes.all(|(spot, _)| Some(spot.host) != world.number(host))
-        };
-        // Whoever is there when it begins to stage takes part; whoever comes later waits. What a roll back leads to has proven itself.
-        let rolls = was.phase == RolloutPhase::Rolling && was.has_canary();
-        let mut early =
-            now.parts.keys().filter(|host| rolls && !was.parts.contains_key(*host) && !may_take(was));
-        if let Some(joiner) = early
-            .find(|host| !world.excuses(Exception::StoppedCanary, is_stopped(*host) && runs_nothing(*host)))
+        if let Some(now) = service.active()
+            && let Some(was) = then.and_then(|then| then.rollouts.get(&now.id))
         {
-            return Err((
-                "P7",
-                format!("{joiner} takes part in {}, whose canary wave has not soaked", now.id),
-            ));
+            joins_in_time(world, before, was, now)?;
         }
+    }
+    Ok(())
+}
+
+fn joins_in_time(world: &World, before: &Fleet, was: &Rollout, now: &Rollout) -> Verdict {
+    let name = &now.service;
+    // A host that the downtime has stopped is no joiner.
+    let is_stopped = |host| {
+        was.downtime.stopped
+            && before.declaring(name).any(|(it, here)| {
+                it == host && here.counts_toward_capacity() && here.current.is_none() && here.parked.is_none()
+            })
+    };
+    let runs_nothing = |host| {
+        let mut processes = world.service_number(name).into_iter().flat_map(|number| world.processes(number));
+        processes.all(|(spot, _)| Some(spot.host) != world.number(host))
+    };
+    // A stuck host serves nothing, and may hold the only slot.
+    let is_stuck = |host| {
+        let change =
+            before.declaring(name).find(|(it, _)| *it == host).and_then(|(_, here)| here.change.as_ref());
+        let place = world.number(host).zip(world.service_number(name));
+        place
+            .zip(change)
+            .is_some_and(|((host, service), change)| world.got_stuck.contains(&(host, service, change.fence)))
+    };
+    // Whoever is there when it begins to stage takes part; whoever comes later waits. What a roll back leads to has proven itself.
+    let rolls = was.phase == RolloutPhase::Rolling && was.has_canary();
+    let mut early = now.parts.keys().filter(|host| rolls && !was.parts.contains_key(*host) && !may_take(was));
+    if let Some(joiner) = early.find(|host| {
+        !world.excuses(Exception::StoppedCanary, is_stopped(*host) && runs_nothing(*host))
+            && !world.excuses(Exception::StuckCanary, is_stuck(*host))
+    }) {
+        return Err(("P7", format!("{joiner} takes part in {}, whose canary wave has not soaked", now.id)));
     }
     Ok(())
 }

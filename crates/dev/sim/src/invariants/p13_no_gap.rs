@@ -41,6 +41,14 @@ pub(crate) fn leaves(world: &World, overridden: &Overridden, spot: Spot) -> Verd
     if world.excuses(Exception::BrokenSlot, is_gone && overridden.was_broken(spot)) {
         return Ok(());
     }
+    // The old release of a service that cannot run twice returns only after the new one has stopped.
+    let is_stuck = ledger
+        .change
+        .as_ref()
+        .is_some_and(|change| world.got_stuck.contains(&(spot.host, spot.service, change.fence)));
+    if world.excuses(Exception::FailedTrial, is_stuck && world.scenario.service(spot.service).singleton) {
+        return Ok(());
+    }
     Err(("P13", format!("{spot} leaves, and its other side is {:?}", world.standing(spot.other()))))
 }
 

@@ -59,7 +59,8 @@ fn follows(before: &MigrationState, after: &MigrationState, act: &Act) -> bool {
         act,
         Act::Ask {
             request: Request::ResolveMigration { verdict: Word::Retry, .. }
-                | Request::ReleaseQuarantine { .. },
+                | Request::ReleaseQuarantine { .. }
+                | Request::RetryMigration { .. },
             ..
         }
     );
@@ -68,7 +69,12 @@ fn follows(before: &MigrationState, after: &MigrationState, act: &Act) -> bool {
         Act::Report { report: Report::MigrationEnded { end: MigrationEnd::NotStarted { .. }, .. }, .. }
     );
     match (before, after) {
-        (_, MigrationState::Never) if matches!(act, Act::Ask { request: Request::SetSchema { .. }, .. }) => {
+        (_, MigrationState::Never)
+            if matches!(
+                act,
+                Act::Ask { request: Request::SetSchema { .. } | Request::RecordRestore { .. }, .. }
+            ) =>
+        {
             true
         }
         (MigrationState::Succeeded, after) => *after == MigrationState::Succeeded,

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use model::fleet::{EventKind, Fleet, MigrationState, Outcome, Reply, Rollout, RolloutKind, RolloutPhase};
+use model::fleet::{
+    EventKind, Fleet, MigrationState, Outcome, PhaseKind, Reply, Rollout, RolloutKind, RolloutPhase,
+};
 
 use super::{Applied, Verdict};
 
@@ -66,8 +68,19 @@ fn has_trouble(fleet: &Fleet, rollback: &Rollout) -> bool {
         member.is_halted()
             || contracts.any(|contract| contract.release.generation() < target.generation())
             || !service.allows(target)
+            || service.is_ahead(target)
+            || service
+                .database
+                .history
+                .unfinished
+                .contracts
+                .iter()
+                .any(|due| due.generation < target.generation())
             || fleet.declaring(name).any(|(host, here)| {
                 here.stage_trouble.contains_key(&target.id)
+                    || here.change.as_ref().is_some_and(|change| {
+                        change.phase == PhaseKind::Stuck && change.purpose.rollout() == Some(rollback.id)
+                    })
                     || matches!(
                         service.migration(target, host),
                         MigrationState::Failed { .. } | MigrationState::Unknown { .. }

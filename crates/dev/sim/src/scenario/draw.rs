@@ -40,6 +40,7 @@ impl Scenario {
             noise: noise(&mut chance),
             database: None,
             has_gates: false,
+            has_advice: false,
         };
         scenario.items = items(&mut chance, &scenario);
         scenario.services.iter_mut().for_each(|service| overlap(&mut Chance::new(seed, 6), service));
@@ -88,6 +89,7 @@ impl Scenario {
             noise: Noise::CALM,
             database: None,
             has_gates: false,
+            has_advice: false,
         }
     }
 }
@@ -102,7 +104,7 @@ pub(super) fn overlap(chance: &mut Chance, service: &mut Service) {
 }
 
 /// Gives some services without a second port several instances, which mostly change in batches.
-fn instances(chance: &mut Chance, service: &mut Service) {
+pub(super) fn instances(chance: &mut Chance, service: &mut Service) {
     if !service.beside && chance.one_in(5) {
         service.instances = *chance.pick(&[2, 3, 3]);
         service.instances_at_once = *chance.pick(&[None, Some(1), Some(1), Some(1), Some(2)]);
@@ -110,7 +112,7 @@ fn instances(chance: &mut Chance, service: &mut Service) {
     }
 }
 
-fn noise(chance: &mut Chance) -> Noise {
+pub(super) fn noise(chance: &mut Chance) -> Noise {
     if chance.one_in(4) {
         return Noise::CALM;
     }

@@ -77,6 +77,8 @@ pub(crate) enum Item {
     Remove { host: HostNo },
     /// People act on gates. The seed chooses the details.
     Gates { action: Action, seed: u64 },
+    /// An event of `--advice`.
+    Incident(super::Incident),
     /// A new host comes up.
     Join,
     /// An agent dies, and is started again.
@@ -217,6 +219,7 @@ impl Item {
             | Self::AgentFrozen { length, .. }
             | Self::HostFrozen { length, .. }
             | Self::Terminated { told: length, .. }
+            | Self::Incident(super::Incident::WrongVariable { length, .. } | super::Incident::Wait(length))
             | Self::DiskFull { length, .. }
             | Self::CutOff { length, .. }
             | Self::Deaf { length, .. }
@@ -276,6 +279,7 @@ words! {
     Item::Unquarantine { .. } => "release from quarantine",
     Item::Remove { .. } => "remove a host",
     Item::Gates { .. } => "gates",
+    Item::Incident(_) => "incident",
     Item::Join => "a host joins",
     Item::AgentDies { .. } => "an agent dies",
     Item::AgentDiesAt { .. } => "an agent dies at an effect",

@@ -3,6 +3,7 @@
 //! All that has a name is drawn here, before anything runs, so that a failure can be played again without some of it. What has no name (how
 //! long each message takes) is drawn while it runs, from the same seed.
 
+mod advice;
 mod database;
 mod draw;
 mod gates;
@@ -12,6 +13,7 @@ use std::{ops::Range, time::Duration};
 
 use model::{Policy, Release, Schema};
 
+pub(crate) use self::advice::{Build, Flaw, Incident};
 pub(crate) use self::database::Database;
 pub(crate) use self::item::{AMID, BLOWS, Blow, ITEMS, Item, Length, Work, blow_word, item_word};
 use crate::{At, HostNo, ServiceNo};
@@ -33,6 +35,8 @@ pub(crate) struct Scenario {
     pub(crate) database: Option<Database>,
     /// Whether it is played with `--gates`.
     pub(crate) has_gates: bool,
+    /// Whether it is played with `--advice`.
+    pub(crate) has_advice: bool,
 }
 
 /// A service.

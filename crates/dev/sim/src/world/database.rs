@@ -2,7 +2,10 @@
 
 use model::{
     Policy, Release, ReleaseId,
-    fleet::{Halting, MigrationState, Obstacle, PushOptions, Request, RolloutPhase, Service, Task, Verdict},
+    fleet::{
+        Act, Halting, MigrationState, Obstacle, PushOptions, Request, RolloutPhase, Service, Step, Task,
+        Verdict,
+    },
     planner::{Hold, Why},
 };
 
@@ -50,8 +53,21 @@ impl World {
         self.ask(service, Request::SetSchema { generation, undo, keep_migrations: self.at % 4 == 2 });
     }
 
+    /// Whether a host was told to change the shared database, or an operator has restored it.
+    pub(crate) fn may_have_changed_schema(&self) -> bool {
+        let is_grant = |step: &Step| matches!(step, Step::GrantMigration { .. } | Step::GrantContract { .. });
+        self.scenario.database.is_some()
+            && self.committed.iter().any(|command| match &command.act {
+                Act::Plan { steps, .. } => steps.iter().any(is_grant),
+                act => matches!(act, Act::Ask { request: Request::SetSchema { .. }, .. }),
+            })
+    }
+
     /// The duration and exit code of a program that starts now.
     pub(super) fn course_of(&mut self, task: Task, spot: Spot, release: &ReleaseId) -> (Length, i32) {
+        if task == Task::Migrate && self.is_database_away(release) {
+            return (Length(500), 1);
+        }
         if task == Task::Migrate {
             return self.traits(spot.service, release).migrates_on(spot.host);
         }
@@ -120,6 +136,7 @@ impl World {
             && self.known(service).is_some_and(|known| {
                 known.last_completed().is_some_and(|last| {
                     !known.allows(last)
+                        || known.is_ahead(last)
                         || last.schema.is_some()
                             && known.migration(last, &self.hosts[0].name) == MigrationState::Never
                 })
@@ -143,5 +160,5 @@ impl World {
 
 /// Waiting for another service must end by itself, so that services that wait for each other are found.
 fn needs_operator(why: &Why) -> bool {
-    matches!(why, Why::Blocked { obstacle } if !matches!(obstacle, Obstacle::OtherService { .. }))
+    matches!(why, Why::Blocked { obstacle } | Why::Misfit { obstacle, .. } if !matches!(obstacle, Obstacle::OtherService { .. }))
 }

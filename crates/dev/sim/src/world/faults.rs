@@ -68,6 +68,7 @@ impl World {
             }
             Item::Resolve { service, verdict } => self.resolve(service, verdict),
             Item::Unquarantine { service } => self.unquarantine(service),
+            Item::Incident(incident) => self.incident(incident),
             Item::Gates { action, seed } => self.act_on_gates(action, seed),
             other => self.goes_wrong(&other),
         }
@@ -358,7 +359,9 @@ impl World {
             self.balancers_will_look(host);
         }
         self.later(1, Happening::Elect);
-        self.later(1000, Happening::Tidy);
+        if !self.scenario.has_advice {
+            self.later(1000, Happening::Tidy);
+        }
     }
 
     /// P8: after a reboot, what was last in soaked service serves again, whoever can be reached.

@@ -210,7 +210,10 @@ impl World {
         let healthy = traits.healthy_after.ms() + 1;
         let locked =
             self.scenario.service(spot.service).singleton && self.keeper(spot.other()).process().is_some();
-        match locked.then_some(Ill::Exits).or(self.ill(spot, release)) {
+        match (self.has_wrong_variable(spot, release, fence) || locked)
+            .then_some(Ill::Exits)
+            .or(self.ill(spot, release))
+        {
             Some(Ill::Exits) => self.later(20, Happening::Exit { spot, pid }),
             Some(Ill::ExitsLater(after)) => {
                 self.later(healthy, Happening::Health { spot, pid, healthy: true });
@@ -307,6 +310,7 @@ impl World {
 
     /// A program is started under the migration lock.
     pub(super) fn spawn_migration(&mut self, spot: Spot, release: &ReleaseId, fence: Fence, task: Task) {
+        self.program_starts(spot, release, task);
         let (takes, code) = self.course_of(task, spot, release);
         let keeper = self.keeper_mut(spot);
         keeper.migrations += 1;
@@ -336,7 +340,10 @@ impl World {
             return;
         }
         migration.end = Some(exit);
-        let (release, task) = (migration.release.clone(), migration.task);
+        let (release, task, fence) = (migration.release.clone(), migration.task, migration.fence);
+        if well && self.scenario.has_advice {
+            self.storage.succeed(&self.traits(spot.service, &release).release(), task, fence);
+        }
         self.told(|| format!("{spot}: {task} of {release} ends: {exit:?}"));
         self.watch(|invariants, world| {
             if well {

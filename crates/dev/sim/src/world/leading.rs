@@ -96,6 +96,7 @@ impl World {
         let applied = Applied { before: &before, after: &after, command, act: &command.act, reply: &reply };
         self.watch(|invariants, world| invariants.applied(world, &applied));
         self.check_gated_entry(&applied);
+        self.storage.name_backup(&before, &after);
         self.rollouts += after
             .events
             .iter()

@@ -119,6 +119,8 @@ impl World {
                 let begins = here.change.is_none() && ledger.change.is_some();
                 let ends =
                     here.change.as_ref().map(|change| change.fence).filter(|_| ledger.change.is_none());
+                let stuck = ledger.change.as_ref().filter(|change| change.phase.kind() == PhaseKind::Stuck);
+                self.got_stuck.extend(stuck.map(|change| (host, service, change.fence)));
                 *here = *ledger;
                 let wants = self.hosts[host].disks[service].ledger.serving.as_ref();
                 let runs = self.keeper(self.front(host, service)).process().map(|process| &process.release);

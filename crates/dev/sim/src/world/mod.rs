@@ -1,5 +1,6 @@
 //! Lets a scenario happen: one queue of events in true time, and whatever each of them leads to.
 
+pub(crate) mod advice;
 mod agents;
 mod balancer;
 mod database;
@@ -25,7 +26,7 @@ use std::{
 };
 
 use model::{
-    HostId, ReleaseId, ServiceName,
+    Fence, HostId, ReleaseId, ServiceName,
     fleet::{Act, Command, Fleet},
     time::WallTime,
 };
@@ -108,7 +109,12 @@ pub(crate) struct World {
     pub(crate) reigns: u64,
     pub(crate) pushed: Vec<Pushed>,
     pub(crate) people: u64,
-    /// Releases of which a process was killed from outside.
+    /// The grants in which a host has been stuck, according to its own disk.
+    pub(crate) got_stuck: BTreeSet<(HostNo, ServiceNo, Fence)>,
+    /// With `--advice`: the real database and its backups.
+    pub(crate) storage: advice::Storage,
+    pub(crate) on_call: advice::OnCall,
+    /// Releases of which a process was killed, or made to fail, from outside.
     pub(crate) killed: BTreeSet<(ServiceNo, ReleaseId)>,
     /// Items that wait for a host to come to its work, and until when.
     armed: Vec<(usize, At)>,
@@ -134,7 +140,8 @@ type Slot = usize;
 pub(crate) fn run(scenario: &Scenario, tell: bool) -> Ended {
     let mut world = World::new(scenario.clone(), tell);
     let events = world.play();
-    let mut coverage = world.gates.map_or(world.coverage, |gates| gates.coverage);
+    let met = if scenario.has_advice { world.on_call.coverage } else { world.coverage };
+    let mut coverage = world.gates.map_or(met, |gates| gates.coverage);
     coverage.add(world.exceptions.get_mut());
     Ended {
         broken: world.broken,
@@ -175,6 +182,9 @@ impl World {
             pushed: Vec::new(),
             people: 0,
             killed: BTreeSet::new(),
+            got_stuck: BTreeSet::new(),
+            storage: advice::Storage::default(),
+            on_call: advice::OnCall::default(),
             armed: Vec::new(),
             settling: false,
             settles_until: 0,
@@ -192,6 +202,9 @@ impl World {
         };
         for _ in 0..world.scenario.hosts {
             world.add_host();
+        }
+        if world.scenario.has_advice {
+            world.later(1000, Happening::Tidy);
         }
         for number in 0..world.scenario.items.len() {
             world.later_at(world.scenario.items[number].0, Happening::Item(number));
@@ -295,6 +308,7 @@ impl World {
             Happening::Serves { host, boot } => self.must_serve(host, boot),
             Happening::Asks { letter, tries } => self.asks(letter, tries),
             Happening::Registers { spot, leaves } => self.registers(spot, leaves),
+            Happening::Tidy if self.scenario.has_advice => self.follow_advice(),
             Happening::Tidy => self.tidy(),
         }
     }

@@ -2,14 +2,13 @@
 
 use model::{
     fleet::{
-        Availability, Halt, Halting, MigrationState, Order, PhaseKind, Request, RolloutPhase, Service,
-        Verdict,
+        Availability, Halt, Halting, MigrationState, PhaseKind, Request, RolloutPhase, Service, Verdict,
     },
-    host::{Phase, Retirement, TargetHealth},
+    host::{Phase, TargetHealth},
 };
 
 use super::{Happening, Spot, World};
-use crate::{At, HostNo, ServiceNo, coverage::Exception};
+use crate::{At, HostNo, ServiceNo};
 
 /// Longest time until everything has settled, in milliseconds.
 pub(super) const LIMIT: At = 3 * 3600 * 1000;
@@ -170,16 +169,8 @@ impl World {
             ledger.serving.as_ref().is_some_and(|it| self.traits(number, &it.id).ill_on(host).is_some());
         let hopeless =
             wanted.is_none_or(|wanted| known.failed.as_ref().is_some_and(|(it, _)| *it == wanted.id));
-        // A service that cannot run twice starts a trial if its old process has just died. The new one then keeps serving.
-        let is_locked_out = self.scenario.service(number).singleton
-            && ledger.change.as_ref().is_some_and(|change| change.order == Order::Trial)
-            && ledger.other().is_some_and(|other| other.step == Retirement::Serving);
         let rests = ledger.change.is_none() && ledger.other().is_none()
-            || stuck
-                && (ill
-                    || hopeless
-                    || self.awaits_newer_release(number)
-                    || self.excuses(Exception::LockedOut, is_locked_out));
+            || stuck && (ill || hopeless || self.awaits_newer_release(number));
         if !agent.enrolled || !rests || !ledger.reports.is_empty() {
             return false;
         }
@@ -225,7 +216,7 @@ impl World {
         runs && (!spec.probe || self.serves(spot))
     }
 
-    fn unsettled(&self) -> String {
+    pub(super) fn unsettled(&self) -> String {
         let holds = self.leaders.last().map(|leader| {
             leader.holds.iter().map(|hold| hold.why.to_string()).collect::<Vec<_>>().join("; ")
         });

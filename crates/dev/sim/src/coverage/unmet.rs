@@ -1,0 +1,65 @@
+//! The names that a run without options need not meet.
+
+use super::Group;
+
+/// What need not be met, and why: it cannot happen in here, or takes more seeds than are enough for all else.
+pub(crate) const UNMET: &[(Group, &str, &str)] = &[
+    (Group::Command, "give way", "clusters that are rebuilt are not simulated"),
+    (Group::Step, "swap in", "about once in 2000 seeds"),
+    (Group::Request, "reboot", NO_SYSTEMS),
+    (Group::Request, "allow level", NO_SYSTEMS),
+    (Group::Report, "system", NO_SYSTEMS),
+    (Group::Halt, "wrong system", NO_SYSTEMS),
+    (Group::Halt, "trial", NO_SYSTEMS),
+    (Group::Hold, "system", NO_SYSTEMS),
+    (Group::Command, "gates", NO_GATES),
+    (Group::Request, "gates", NO_GATES),
+    (Group::Request, "quarantine", NO_GATES),
+    (Group::Step, "gates", NO_GATES),
+    (Group::Halt, "alarm", NO_GATES),
+    (Group::Hold, "gates", NO_GATES),
+    (Group::Item, "gates", NO_GATES),
+    (Group::Request, "record restore", NO_ADVICE),
+    (Group::Request, "retry migration", NO_ADVICE),
+    (Group::Hold, "service_stopped", NO_ADVICE),
+    (Group::Hold, "contract_pending: not scheduled", NO_ADVICE),
+    (Group::Item, "incident", NO_ADVICE),
+    (Group::Command, "outbox", "no host sends notifications"),
+    (Group::Command, "ban", NO_GATES),
+    (Group::Command, "lift ban", NO_GATES),
+    (Group::Command, "key", NO_TLS),
+    (Group::Command, "require tls", NO_TLS),
+    (Group::Refusal, "not allowed", NO_TLS),
+    (Group::Refusal, "denied", NO_GATES),
+    (Group::Refusal, "second key", NO_TLS),
+    (Group::Request, "break migration lock", "people break the grant that they were shown"),
+    (Group::Request, "sign", "no host requires signatures"),
+    (Group::Hold, "unsigned", "no host requires signatures"),
+    (Group::Refusal, "agent too old", "all agents are of one build"),
+    (Group::Refusal, "budget", PLANNED),
+    (Group::Refusal, "gives way", "clusters that are rebuilt are not simulated"),
+    (Group::Refusal, "host not free", "once in 2000 seeds"),
+    (Group::Refusal, "migration locked", PLANNED),
+    (Group::Refusal, "no free slot", PLANNED),
+    (Group::Refusal, "not migrated", PLANNED),
+    (Group::Refusal, "not staged", PLANNED),
+    (Group::Refusal, "reason missing", "whoever asks here gives a reason"),
+    (
+        Group::Refusal,
+        "terminated",
+        "it takes an enrolment on its way for longer than the cloud takes to say that its host is no more",
+    ),
+    (Group::Refusal, "unknown service", "people ask before a host has enrolled: four times in 2000 seeds"),
+    (Group::Halt, "set back", "twice in 2000 seeds"),
+    (Group::Phase, "granted", "a host's own change begins with draining"),
+    (Group::Hold, "migration_failed", "needs a migration that fails only on a joiner: not in 2000 seeds"),
+];
+
+const NO_SYSTEMS: &str = "system releases are played with --systems";
+const NO_GATES: &str = "gates are played with --gates";
+const NO_ADVICE: &str = "recoveries are played with --advice";
+const NO_TLS: &str = "connections and their keys are not simulated";
+
+/// Why what the planner chooses is not refused for this.
+const PLANNED: &str =
+    "the planner counts as the fleet machine does, and what it chose at another revision is refused whole";

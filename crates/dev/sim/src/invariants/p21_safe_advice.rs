@@ -1,0 +1,69 @@
+//! P21 safe advice: following it never runs code on data that does not fit it, never repeats a migration that a restore
+//! has undone, never skips a contract, and never restores a damaged backup when a good one exists.
+
+use model::{Release, ReleaseId, Revision, fleet::Task};
+
+use super::Verdict;
+use crate::world::{Spot, World, advice::Data};
+
+pub(crate) fn runs(world: &World, spot: Spot, release: &ReleaseId) -> Verdict {
+    let storage = &world.storage;
+    if storage.is_restoring {
+        return Err(("P21", format!("{spot} runs {release} during a restore")));
+    }
+    if world.scenario.has_advice && !storage.data.fits(&world.traits(spot.service, release).release()) {
+        return Err(("P21", format!("{spot} runs {release}, which does not fit {:?}", storage.data)));
+    }
+    Ok(())
+}
+
+pub(crate) fn program_starts(world: &World, release: &Release, task: Task) -> Verdict {
+    let (storage, reached) = (&world.storage, world.storage.data.generation());
+    let is_due = world.scenario.has_contract(reached) && !storage.data.contracted.contains(&reached);
+    let problem = match task {
+        _ if storage.is_restoring => "starts during a restore",
+        Task::Migrate if storage.before_restore.contains(&release.id) => {
+            "migrates the restored database without a push"
+        }
+        Task::Migrate if is_due && reached < release.generation() => "skips a contract",
+        Task::Contract if !storage.data.fits(release) => "does not fit the database",
+        _ => return Ok(()),
+    };
+    Err(("P21", format!("{task} of {} {problem}: {:?}", release.id, storage.data)))
+}
+
+/// The operator has begun to overwrite the database.
+pub(crate) fn restore_starts(world: &World) -> Verdict {
+    for service in 0..world.services.len() {
+        world.processes(service).try_for_each(|(spot, release)| runs(world, spot, release))?;
+        if let Some(host) =
+            (0..world.hosts.len()).find(|host| world.keeper(Spot::first(*host, service)).migrates())
+        {
+            return Err(("P21", format!("h{host} runs a program during a restore")));
+        }
+    }
+    Ok(())
+}
+
+/// The advice names this backup as the way back to `generation`, or else to the backup's own generation.
+pub(crate) fn names_backup(world: &World, id: Revision, generation: Option<u32>) -> Verdict {
+    let storage = &world.storage;
+    let generation = generation.or(storage.backups.get(&id).map(Data::generation)).unwrap_or_default();
+    let Some(named) = storage.backups.get(&id).filter(|data| data.supports(generation)) else {
+        return Err(("P21", format!("backup {id} does not fit generation {generation}")));
+    };
+    let is_good = |data: &Data| {
+        data.half_done.is_empty()
+            && data.supports(generation)
+            && named
+                .migrated
+                .iter()
+                .all(|(release, of)| generation < *of || data.migrated.contains_key(release))
+    };
+    match storage.backups.iter().find(|(other, data)| !storage.abandoned.contains(other) && is_good(data)) {
+        Some((good, _)) if !is_good(named) => {
+            Err(("P21", format!("backup {id} is damaged, and {good} is not")))
+        }
+        _ => Ok(()),
+    }
+}

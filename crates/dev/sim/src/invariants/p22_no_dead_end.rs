@@ -1,0 +1,32 @@
+//! P22 no dead end: once the faults stop, following the advice brings every service back in a bounded number of
+//! commands. An advised command is accepted, or its refusal says what to do instead.
+
+use model::{advice::Remedy, fleet::Refusal, planner::Hold};
+
+use super::Verdict;
+use crate::{At, world::World};
+
+/// Includes refused commands. The operator chooses at random, so this is well above the shortest way out.
+const MAX_COMMANDS: u32 = 40;
+const MAX_TIME: At = 20 * 60 * 1000;
+
+/// Whether nothing waits, and every host serves each service that was ever deployed.
+pub(crate) fn is_back(world: &World, holds: &[Hold]) -> bool {
+    holds.is_empty()
+        && (0..world.services.len()).all(|number| {
+            let mut hosts = (0..world.hosts.len()).filter(|host| !world.hosts[*host].terminated);
+            world.known(number).is_some_and(|service| {
+                service.active.is_none()
+                    && service.stopped.is_none()
+                    && (service.completed.is_empty() || hosts.all(|host| world.is_in_service(host, number)))
+            })
+        })
+}
+
+pub(crate) fn is_overdue(world: &World) -> bool {
+    MAX_COMMANDS < world.on_call.commands || world.scenario.ends() + MAX_TIME < world.at
+}
+
+pub(crate) fn refused_without_hint(remedy: &Remedy, refusal: &Refusal) -> Verdict {
+    Err(("P22", format!("the advice is to {remedy}, which is refused: {refusal}")))
+}

@@ -1,0 +1,178 @@
+//! Builds and pushes releases, and lets the incidents of `--advice` happen.
+
+use std::sync::LazyLock;
+
+use model::{
+    Fence, Release, ReleaseId, Schema,
+    fleet::{Obstacle, PushOptions, Refusal, Rejection, Request, Restore, Revert, SUPPORTED_LEVEL, Task},
+};
+
+use crate::{
+    ServiceNo,
+    invariants::p21_safe_advice,
+    scenario::{Build, Flaw, Incident, Length, Migration, Traits},
+    world::{Spot, World},
+};
+
+/// More names than a run can use before P22 ends it.
+static RELEASES: LazyLock<Vec<String>> =
+    LazyLock::new(|| (0..1000).map(|number| format!("v{number}")).collect());
+
+impl World {
+    pub(in crate::world) fn incident(&mut self, incident: Incident) {
+        match incident {
+            Incident::WrongVariable { service, length } => {
+                _ = self.on_call.wrong_until.insert(service, self.at + length.ms())
+            }
+            Incident::Wait(_) => (),
+            _ if self.working_leader().is_none() || self.fleet.level < SUPPORTED_LEVEL => (),
+            Incident::Push { build, only, downtime } => self.push_from_ci(build, only, downtime),
+            Incident::RollBack { service, is_far } => self.roll_back(service, is_far),
+        }
+    }
+
+    fn push_from_ci(&mut self, mut build: Build, only: Option<ServiceNo>, downtime: bool) {
+        for service in 0..self.services.len() {
+            let policy = self.scenario.service(service).policies[0].clone();
+            if self.lacks_policy(service) && self.request(service, Request::SetPolicy { policy }).is_err() {
+                return;
+            }
+        }
+        let services: Vec<_> = only.map_or_else(|| self.scenario.sharing(0).collect(), |only| vec![only]);
+        // CI does not know about rollbacks and restores.
+        let completed = self.known(services[0]).into_iter().flat_map(|it| &it.completed);
+        let base = completed.map(Release::generation).max().unwrap_or_default();
+        build.is_next_generation |= base == 0;
+        build.migrates |= build.is_next_generation;
+        let _ = self.push_build(services, base + u32::from(build.is_next_generation), build, downtime);
+    }
+
+    fn roll_back(&mut self, service: ServiceNo, is_far: bool) {
+        let Some(known) = self.known(service).filter(|_| self.on_call.steps.is_empty()) else { return };
+        let partners = known.database.partners.clone();
+        let current = known.last_completed().map_or(0, Release::generation);
+        let to =
+            known.completed.iter().rfind(|it| is_far && it.generation() < current).map(|it| it.id.clone());
+        if let Err(Refusal::BelowFloor { restore, generation, .. }) =
+            self.request(service, Request::Revert(Revert { to, ..Revert::default() }))
+        {
+            self.met("hint: restore");
+            let restore =
+                restore.map_or(Restore { generation, partners, ..Restore::default() }, |listed| *listed);
+            self.on_call.steps = restore.advice(&self.services[service]).remedies().cloned().collect();
+        }
+    }
+
+    pub(super) fn push_fix(&mut self, services: Vec<ServiceNo>, generation: u32) -> Result<(), Refusal> {
+        let mut build = Build::draw(&mut self.chance, &self.scenario);
+        build.flaw.take_if(|_| self.settling);
+        let data = &self.storage.data;
+        build.migrates |= !data.half_done.is_empty() || !data.migrated.values().any(|of| *of == generation);
+        self.push_build(services, generation, build, false)
+    }
+
+    /// Pushes a new release, and follows the hints of its refusals.
+    fn push_build(
+        &mut self,
+        mut services: Vec<ServiceNo>,
+        generation: u32,
+        build: Build,
+        mut downtime: bool,
+    ) -> Result<(), Refusal> {
+        let release = self.build(generation, build);
+        loop {
+            let also = services[1..].iter().map(|service| self.services[*service].clone()).collect();
+            let options = PushOptions { also, downtime };
+            let push = Request::Push {
+                release: release.clone(),
+                policy: None,
+                provenance: Default::default(),
+                options,
+            };
+            match self.request(services[0], push) {
+                Err(Refusal::NotTolerated { service, .. })
+                    if !downtime || !services.contains(&self.service_no(&service)) =>
+                {
+                    self.met("hint: downtime");
+                    downtime = true;
+                    services.extend(Some(self.service_no(&service)).filter(|old| !services.contains(old)));
+                }
+                Err(Refusal::Rejected(Rejection::Blocked(Obstacle::ContractDue {
+                    service,
+                    generation,
+                    ..
+                }))) => {
+                    self.met("hint: contract due");
+                    return self.push_fix(vec![self.service_no(&service)], generation);
+                }
+                Err(Refusal::Rejected(Rejection::ContractSkipped { generation })) => {
+                    self.met("hint: contract due");
+                    return self.push_fix(services, generation);
+                }
+                Err(Refusal::BelowFloor { floor, .. }) => return self.push_fix(services, floor),
+                result => return result,
+            }
+        }
+    }
+
+    fn build(&mut self, generation: u32, build: Build) -> Release {
+        let number = self.scenario.service(0).releases.len();
+        let tolerates = generation - u32::from(!(build.breaks && build.migrates));
+        let schema = Schema {
+            generation,
+            tolerates,
+            contracts: self.scenario.has_contract(generation),
+            ..Schema::default()
+        };
+        let code = i32::from(build.flaw == Some(Flaw::Migration));
+        for (place, service) in self.scenario.services.iter_mut().enumerate() {
+            service.releases.push(Traits {
+                id: &RELEASES[number],
+                migration: build.migrates.then_some(Migration { takes: Length(500), code, only: None }),
+                healthy_after: Length(100),
+                ill: match build.flaw {
+                    Some(Flaw::Code(ill, of, host)) if of == place => Some((ill, host)),
+                    _ => None,
+                },
+                deaf: false,
+                schema: Some(schema),
+            });
+        }
+        self.told(|| format!("v{number} is built: generation {generation}, {build:?}"));
+        self.scenario.service(0).releases[number].release()
+    }
+
+    pub(in crate::world) fn program_starts(&mut self, spot: Spot, release: &ReleaseId, task: Task) {
+        if self.scenario.has_advice {
+            let release = self.traits(spot.service, release).release();
+            self.watch(|_, world| p21_safe_advice::program_starts(world, &release, task));
+            self.storage.start(&release, task);
+        }
+    }
+
+    /// Draws whether a migration fails for a reason outside its release. The first one is spared.
+    pub(in crate::world) fn is_database_away(&mut self, release: &ReleaseId) -> bool {
+        let fails = 0 < self.storage.data.generation() && !self.settling && self.chance.one_in(8);
+        if fails {
+            self.killed.extend(self.scenario.sharing(0).map(|service| (service, release.clone())));
+        }
+        fails
+    }
+
+    /// A grant keeps the variables that it has read, so a correction takes effect only with a new grant.
+    pub(in crate::world) fn has_wrong_variable(
+        &mut self,
+        spot: Spot,
+        release: &ReleaseId,
+        fence: Fence,
+    ) -> bool {
+        let is_wrong_now = self.on_call.wrong_until.get(&spot.service).is_some_and(|until| self.at < *until);
+        let is_changing = self.ledger(spot).change.as_ref().is_some_and(|change| change.fence == fence);
+        let is_wrong = is_changing
+            && *self.on_call.has_read_wrong.entry((spot.host, spot.service, fence)).or_insert(is_wrong_now);
+        if is_wrong {
+            self.killed.insert((spot.service, release.clone()));
+        }
+        is_wrong
+    }
+}

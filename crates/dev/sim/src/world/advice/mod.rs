@@ -1,0 +1,243 @@
+//! The operator of `--advice`, who does only what `status` and refusals suggest.
+//!
+//! The operator chooses at random among the remedies, and answers their conditions from the real state of the world.
+
+mod incidents;
+mod remedies;
+mod storage;
+
+use std::collections::{BTreeMap, VecDeque};
+
+use model::{
+    Fence, HostId, Release, ReleaseId, ServiceName,
+    advice::Remedy,
+    fleet::{Act, Obstacle, PhaseKind, Refusal, Reply, Request, RolloutPhase},
+    planner::{self, Hold, Why},
+};
+
+pub(crate) use self::storage::{Data, Storage};
+use super::{Happening, World};
+use crate::{
+    At, Coverage, HostNo, ServiceNo,
+    coverage::{EXCEPTIONS, Group, Names},
+    invariants::p22_no_dead_end,
+};
+
+const EVENTS: &[&str] =
+    &["hint: restore", "hint: downtime", "hint: contract due", "hint: busy", "a restore fails halfway"];
+pub(crate) const NAMES: Names =
+    &[(Group::Advice, remedies::REMEDIES), (Group::Advice, EVENTS), (Group::Exception, EXCEPTIONS)];
+
+#[derive(Default)]
+pub(crate) struct OnCall {
+    /// The remaining steps of the chosen advice.
+    steps: VecDeque<Remedy>,
+    /// The generation of the fix that the chosen advice asks for.
+    generation: u32,
+    /// The service for which `stop --wait` is running.
+    stopping: Option<ServiceNo>,
+    /// The operator watches a rollout until then, instead of choosing new advice.
+    watches_until: At,
+    /// The commands since the faults ended.
+    pub(crate) commands: u32,
+    /// When each service's wrong variable is corrected.
+    wrong_until: BTreeMap<ServiceNo, At>,
+    has_read_wrong: BTreeMap<(HostNo, ServiceNo, Fence), bool>,
+    pub(super) coverage: Coverage,
+}
+
+impl World {
+    /// One round: the operator reads `status`, and follows one advice.
+    pub(super) fn follow_advice(&mut self) {
+        // Slow progress must not use up the commands, so the operator becomes more patient with each.
+        let pause = self.chance.between(500, 4000) + 500 * u64::from(self.on_call.commands);
+        self.later(pause, Happening::Tidy);
+        if self.settling && p22_no_dead_end::is_overdue(self) {
+            return self.break_promise(
+                "P22",
+                format!("after {} commands, {}", self.on_call.commands, self.unsettled()),
+            );
+        }
+        let Some(leader) = self.working_leader().and(self.leaders.last()) else { return };
+        let plan = planner::plan(&self.fleet, &leader.sightings, self.hosts[leader.host].clock.read(self.at));
+        let holds: Vec<Hold> = plan.holds.into_iter().map(|(hold, _)| hold).collect();
+        if self.settling {
+            self.welcome_hosts(&holds);
+            self.over = self.on_call.steps.is_empty()
+                && plan.acts.is_empty()
+                && p22_no_dead_end::is_back(self, &holds);
+        }
+        if self.on_call.stopping.is_some_and(|service| !self.has_stopped(service)) {
+            let mut choices = holds.iter().flat_map(|hold| self.choices(hold)).flatten();
+            if let Some(removal) = choices.find(|step| matches!(step, Remedy::Remove(_))) {
+                self.take_step(&removal);
+            }
+            return;
+        }
+        self.on_call.stopping = None;
+        if self.on_call.steps.is_empty() && self.on_call.watches_until <= self.at {
+            self.choose(&holds);
+        }
+        while let Some(step) = self.on_call.steps.pop_front() {
+            self.take_step(&step);
+            // Only these steps take time.
+            if self.on_call.stopping.is_some() || self.storage.is_restoring || self.broken.is_some() {
+                break;
+            }
+        }
+    }
+
+    /// Ends the drains and exclusions, which were meant for the time of a fault, and lets rebuilt hosts rejoin.
+    fn welcome_hosts(&mut self, holds: &[Hold]) {
+        (0..self.hosts.len()).for_each(|host| self.remove_old(host));
+        let fleet = self.fleet.clone();
+        for (service, name) in self.services.clone().iter().enumerate() {
+            for (host, _) in fleet.declaring(name).filter(|(_, here)| here.parked.is_some()) {
+                let _ = self.request(service, Request::Admit { host: host.clone() });
+            }
+            // An exclusion that lets a rollout proceed lasts until its end.
+            let is_missed = holds
+                .iter()
+                .any(|hold| hold.needs_person && matches!(hold.why, Why::NoHosts | Why::Blocked { .. }));
+            let is_over = is_missed || self.known(service).is_some_and(|it| it.active.is_none());
+            for (host, _) in fleet.declaring(name).filter(|(_, here)| is_over && here.excluded.is_some()) {
+                let _ = self.request(service, Request::Include { host: host.clone() });
+            }
+        }
+    }
+
+    /// Whether `stop --wait` returns.
+    fn has_stopped(&self, service: ServiceNo) -> bool {
+        self.known(service).is_some_and(|known| known.migration_lock.is_none())
+            && self.fleet.declaring(&self.services[service]).all(|(_, here)| {
+                here.change
+                    .as_ref()
+                    .map_or(here.current.is_none(), |change| change.phase == PhaseKind::Parked)
+            })
+    }
+
+    fn choose(&mut self, holds: &[Hold]) {
+        let mut choices = Vec::new();
+        for hold in holds.iter().filter(|hold| hold.needs_person) {
+            choices.extend(self.choices(hold).into_iter().map(|steps| (Some(hold), steps)));
+        }
+        for (name, service) in &self.fleet.services {
+            let is_restored =
+                holds.iter().any(|hold| hold.service == *name && hold.why.name() == "database_restored");
+            if service.stopped.is_some() && !is_restored {
+                choices.push((None, vec![Remedy::Start(name.clone())]));
+            }
+        }
+        if choices.is_empty() {
+            return;
+        }
+        let (hold, steps) = self.chance.pick(&choices).clone();
+        if let Some(hold) = hold {
+            self.told(|| format!("status of {}: {}; until {}", hold.service, hold.why, hold.ends_when()));
+            self.on_call.generation = self.generation_of_fix(hold);
+        }
+        self.on_call.steps = steps.into();
+    }
+
+    /// The alternatives whose conditions are true.
+    fn choices(&self, hold: &Hold) -> Vec<Vec<Remedy>> {
+        let advice = hold.ends_when();
+        let mut choices: Vec<Vec<Remedy>> = advice
+            .choices()
+            .into_iter()
+            .filter(|steps| self.applies(hold, steps[0]))
+            .map(|steps| steps.into_iter().cloned().collect())
+            .collect();
+        // This advice asks in words for an update or a stop of the service.
+        if let Why::Blocked { obstacle: Obstacle::OldRelease { host, service, .. } } = &hold.why
+            && !self.is_off(host)
+        {
+            choices.push(vec![Remedy::PushFix(vec![service.clone()])]);
+            if *service != hold.service {
+                choices.push(vec![Remedy::Stop(service.clone())]);
+            }
+        }
+        // This advice lets the operator choose a host that will be down for a long time.
+        if let Why::BudgetSpent { out, .. } = &hold.why {
+            let is_down = |host| {
+                self.number(host)
+                    .is_some_and(|host| !self.is_in_service(host, self.service_no(&hold.service)))
+            };
+            choices.extend(
+                out.iter()
+                    .filter(|(host, _)| is_down(host))
+                    .map(|(host, _)| vec![Remedy::Exclude(Some(host.clone()), None)]),
+            );
+        }
+        choices
+    }
+
+    fn applies(&self, hold: &Hold, remedy: &Remedy) -> bool {
+        // Half of the operators never override a guarantee for a live host, so the other remedies must suffice.
+        let overrides = self.scenario.seed.is_multiple_of(2);
+        let traits = |release: &ReleaseId| self.traits(self.service_no(&hold.service), release);
+        let migrates_well = |release| traits(release).migration.is_none_or(|it| it.code == 0);
+        match remedy {
+            // Another fix would only replace the one that is staging.
+            Remedy::PushFix(_) => {
+                self.fleet.services[&hold.service].next().is_none_or(|it| it.phase != RolloutPhase::Staging)
+            }
+            Remedy::Remove(host) => self.gone_host(host.as_ref()).is_some(),
+            Remedy::BreakSlot(..) if matches!(hold.why, Why::HostStuck { .. }) => overrides,
+            Remedy::BreakSlot(..) | Remedy::BreakMigrationLock(_) => {
+                self.gone_host(hold.why.host()).is_some()
+            }
+            Remedy::Exclude(Some(host), service) => {
+                !self.settling && if service.is_some() { overrides } else { self.is_off(host) }
+            }
+            Remedy::RetryMigration(release, _) | Remedy::ResolveMigration(release, _, Some(_)) => {
+                migrates_well(release)
+            }
+            Remedy::ReleaseQuarantine(release, _) => {
+                !self.settling || (migrates_well(release) && traits(release).ill.is_none())
+            }
+            Remedy::ListLocks(_) | Remedy::Exclude(None, _) => false,
+            _ => true,
+        }
+    }
+
+    fn generation_of_fix(&self, hold: &Hold) -> u32 {
+        let service = &self.fleet.services[&hold.service];
+        let newest = service.active().and_then(|it| it.target.as_ref()).or(service.last_completed());
+        match &hold.why {
+            Why::Blocked { obstacle: Obstacle::ContractDue { generation, .. } } => *generation,
+            Why::Blocked { obstacle: Obstacle::OldRelease { .. } } if hold.rollout.is_none() => {
+                self.storage.data.generation()
+            }
+            _ => newest.map_or(1, Release::generation),
+        }
+    }
+
+    fn is_off(&self, host: &HostId) -> bool {
+        self.number(host).is_some_and(|host| !self.hosts[host].power)
+    }
+
+    /// The named member, or any member, if it is permanently gone.
+    fn gone_host(&self, named: Option<&HostId>) -> Option<HostNo> {
+        let members = self.fleet.present().filter(|(host, _)| named.is_none_or(|named| named == *host));
+        members.filter_map(|(host, _)| self.number(host)).find(|host| self.hosts[*host].terminated)
+    }
+
+    fn service_no(&self, name: &ServiceName) -> ServiceNo {
+        self.service_number(name).unwrap_or_else(|| unreachable!("advice names only known services"))
+    }
+
+    fn met(&mut self, name: &'static str) {
+        self.on_call.coverage.met(Group::Advice, name);
+    }
+
+    /// Commits at once, so that a refusal is about the state for which the advice was given.
+    fn request(&mut self, service: ServiceNo, request: Request) -> Result<(), Refusal> {
+        self.people += 1;
+        let act = Act::Ask { service: self.services[service].clone(), by: self.caller(), request };
+        match self.commit(&Self::command(format!("person {}", self.people), 1, act)) {
+            Reply::Refused(refusal) => Err(refusal),
+            _ => Ok(()),
+        }
+    }
+}

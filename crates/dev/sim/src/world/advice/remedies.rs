@@ -1,0 +1,164 @@
+//! Carries out the steps of an advice.
+
+use model::{
+    ReleaseId, Revision,
+    advice::Remedy,
+    fleet::{MigrationState, Refusal, Rejection, Request, Revert, Verdict},
+};
+
+use super::Data;
+use crate::{
+    ServiceNo,
+    coverage::words,
+    invariants::{p21_safe_advice, p22_no_dead_end},
+    world::World,
+};
+
+/// How long the operator watches a rollout before reading `status` again, in milliseconds.
+const WATCH: u64 = 4000;
+
+words! {
+    pub(super) fn remedy_word(Remedy), REMEDIES:
+    Remedy::Contract(_) => "contract",
+    Remedy::SetSchema(..) => "restore an own backup",
+    Remedy::RecordRestore(..) => "restore a listed backup",
+    Remedy::Stop(_) => "stop",
+    Remedy::Start(_) => "start",
+    Remedy::Restart(_) => "restart",
+    Remedy::PushFix(services) if 1 < services.len() => "push a joint fix",
+    Remedy::PushFix(_) => "push a fix",
+    Remedy::RollBack(..) => "roll back",
+    Remedy::RetryMigration(..) => "retry a migration",
+    Remedy::Abort(_) => "abort",
+    Remedy::Resume(_) => "resume",
+    Remedy::ResolveMigration(..) => "resolve",
+    Remedy::ReleaseQuarantine(..) => "lift a quarantine",
+    _ => "remove, exclude or force-release",
+}
+
+impl World {
+    pub(super) fn take_step(&mut self, remedy: &Remedy) {
+        self.told(|| format!("the operator follows the advice: {remedy}"));
+        self.met(remedy_word(remedy));
+        self.on_call.commands += u32::from(self.settling);
+        let Err(refusal) = self.carry_out(remedy) else { return };
+        self.on_call.steps.clear();
+        match refusal {
+            // The database is already overwritten, so it is too late for any hint.
+            _ if matches!(remedy, Remedy::RecordRestore(..) | Remedy::SetSchema(..)) => (),
+            // The hint is to wait. If that never helps, the limit on commands is reached.
+            Refusal::Busy { .. }
+            | Refusal::HostNotFree { .. }
+            | Refusal::Rejected(Rejection::RollingBack { .. }) => {
+                self.on_call.watches_until = self.at + WATCH;
+                return self.met("hint: busy");
+            }
+            Refusal::Rejected(Rejection::TargetQuarantined { release, service }) => {
+                return self
+                    .on_call
+                    .steps
+                    .extend([Remedy::ReleaseQuarantine(release, service), remedy.clone()]);
+            }
+            Refusal::Stopped { service, .. } => return self.on_call.steps.push_back(Remedy::Start(service)),
+            _ => (),
+        }
+        self.watch(|_, _| p22_no_dead_end::refused_without_hint(remedy, &refusal));
+    }
+
+    fn carry_out(&mut self, remedy: &Remedy) -> Result<(), Refusal> {
+        let (service, request) = match remedy.clone() {
+            Remedy::PushFix(services) => {
+                self.on_call.watches_until = self.at + WATCH;
+                return self.push_fix(
+                    services.iter().map(|name| self.service_no(name)).collect(),
+                    self.on_call.generation,
+                );
+            }
+            Remedy::Remove(host) => {
+                self.gone_host(host.as_ref()).into_iter().for_each(|host| self.evidence(host));
+                return Ok(());
+            }
+            Remedy::Exclude(Some(host), None) => {
+                return self
+                    .scenario
+                    .sharing(0)
+                    .try_for_each(|service| self.request(service, Request::Exclude { host: host.clone() }));
+            }
+            Remedy::Stop(service) => {
+                self.request(self.service_no(&service), Request::Stop)?;
+                self.on_call.watches_until = self.at + WATCH;
+                self.on_call.stopping = Some(self.service_no(&service));
+                return Ok(());
+            }
+            Remedy::RecordRestore(..) | Remedy::SetSchema(..) if !self.try_restore() => {
+                self.on_call.steps.push_front(remedy.clone());
+                return Ok(());
+            }
+            Remedy::RecordRestore(backup, generation, service) => {
+                self.watch(|_, world| p21_safe_advice::names_backup(world, backup, generation));
+                self.finish_restore(self.storage.backups.get(&backup).cloned().unwrap_or_default(), backup);
+                (service, Request::RecordRestore { backup })
+            }
+            Remedy::SetSchema(generation, undo, service) => {
+                self.finish_restore(self.storage.data.rewound(generation, &undo), Revision::default());
+                (service, Request::SetSchema { generation, undo, keep_migrations: false })
+            }
+            Remedy::ResolveMigration(release, service, verdict) => {
+                let verdict =
+                    verdict.unwrap_or_else(|| self.true_verdict(self.service_no(&service), &release));
+                (service, Request::ResolveMigration { release, verdict })
+            }
+            Remedy::RollBack(to, service) => {
+                (service, Request::Revert(Revert { to: Some(to), ..Revert::default() }))
+            }
+            Remedy::Contract(service) => (service, Request::Contract),
+            Remedy::Start(service) => (service, Request::Start),
+            Remedy::Restart(service) => (service, Request::Restart),
+            Remedy::Resume(service) => (service, Request::Resume),
+            Remedy::Abort(service) => (service, Request::Abort { leave: false }),
+            Remedy::RetryMigration(release, service) => (service, Request::RetryMigration { release }),
+            Remedy::ReleaseQuarantine(release, service) => (service, Request::ReleaseQuarantine { release }),
+            Remedy::BreakSlot(host, service) => (service, Request::BreakSlot { host }),
+            Remedy::BreakMigrationLock(service) => (service, Request::BreakMigrationLock),
+            Remedy::Exclude(Some(host), Some(service)) => (service, Request::Exclude { host }),
+            Remedy::Admit(host) => {
+                return self
+                    .scenario
+                    .sharing(0)
+                    .try_for_each(|service| self.request(service, Request::Admit { host: host.clone() }));
+            }
+            other => unreachable!("these scenarios give no cause to {other}"),
+        };
+        self.request(self.service_no(&service), request)
+    }
+
+    /// Begins to overwrite the database. Returns whether this attempt succeeds.
+    fn try_restore(&mut self) -> bool {
+        self.storage.is_restoring = true;
+        self.watch(|_, world| p21_safe_advice::restore_starts(world));
+        let fails = !self.settling && self.chance.one_in(3);
+        if fails {
+            self.met("a restore fails halfway");
+        }
+        !fails
+    }
+
+    fn finish_restore(&mut self, data: Data, taken: Revision) {
+        let storage = &mut self.storage;
+        (storage.data, storage.is_restoring) = (data, false);
+        storage.abandoned.extend(storage.backups.keys().filter(|id| taken < **id));
+        storage.before_restore = self.scenario.service(0).releases.iter().map(|it| it.release().id).collect();
+    }
+
+    /// The result of "check what it did".
+    fn true_verdict(&mut self, service: ServiceNo, id: &ReleaseId) -> Verdict {
+        let contract = self.known(service).and_then(|it| it.contract.as_ref());
+        let data = &self.storage.data;
+        match contract.filter(|it| it.release.id == *id && it.state != MigrationState::Never) {
+            Some(it) if data.contracted.contains(&it.release.generation()) => Verdict::Succeeded,
+            Some(_) => Verdict::Retry,
+            None if data.migrated.contains_key(id) => Verdict::Succeeded,
+            None => *self.chance.pick(&[Verdict::Retry, Verdict::Failed]),
+        }
+    }
+}
