@@ -87,6 +87,8 @@ impl ServicePlanner<'_> {
             | Obstacle::NoBackupHost { .. } => true,
             Obstacle::OtherService { .. } => false,
             Obstacle::OldRelease { host, service, release } => self.keeps_release(service, host, release),
+            // The contract waits for this service's hosts, whose rollout waits for the contract.
+            Obstacle::ContractPending { generation, .. } if self.keeps_generation_below(*generation) => true,
             Obstacle::ContractPending { service, .. } => {
                 self.fleet.services.get(service).is_some_and(|service| {
                     let due_in = service
@@ -97,6 +99,14 @@ impl ServicePlanner<'_> {
                 })
             }
         }
+    }
+
+    fn keeps_generation_below(&self, generation: u32) -> bool {
+        self.fleet.declaring(self.name).any(|(host, here)| {
+            here.current
+                .as_ref()
+                .is_some_and(|it| it.generation() < generation && self.keeps_release(self.name, host, &it.id))
+        })
     }
 
     fn system_needs_person(&self, wait: &SystemWait) -> bool {
@@ -167,7 +177,11 @@ impl ServicePlanner<'_> {
             return false;
         }
         match service.active() {
-            Some(active) if active.downtime.requested && !active.downtime.irreversible => false,
+            Some(active) if active.downtime.requested && !active.downtime.irreversible => {
+                // The downtime may itself be waiting for the work that this host blocks.
+                let stop = self.fleet.view(name, service).check_stop(active);
+                matches!(stop, Err(Obstacle::OldRelease { .. } | Obstacle::ContractPending { .. }))
+            }
             Some(active) if active.has_host(host) => {
                 // Without downtime, hosts change only after the migration that this hold blocks.
                 active.phase == RolloutPhase::Migrating

@@ -11,12 +11,12 @@ const EARLIER_BACKUP: &str = "a backup from before the first failed rollout";
 impl Hold {
     pub(super) fn obstacle_advice(&self, obstacle: &Obstacle) -> Advice {
         match obstacle {
-            Obstacle::OldRelease { host, service, .. } => advice![
+            Obstacle::OldRelease { host, service, .. } => self.with_abort(advice![
                 format!(
                     "{host} is reachable, and {service} is updated or stopped there; excluding the host is not enough. If it is permanently gone, remove it: "
                 ),
                 Remedy::Remove(Some(host.clone()))
-            ],
+            ]),
             Obstacle::BelowFloor { .. } | Obstacle::Restored { .. } => self.push_fix(),
             Obstacle::ContractDue { service, generation, .. } => {
                 let mut advice = self.or_abort(format!(
@@ -26,10 +26,10 @@ impl Hold {
                 advice
             }
             Obstacle::ContractPending { service, .. } => {
-                advice![
+                self.with_abort(advice![
                     "it has run; to run it now and give up the way back: ",
                     Remedy::Contract(service.clone())
-                ]
+                ])
             }
             Obstacle::NoBackupHost { service } => {
                 self.or_abort(format!("such a host is back, or you push the release to {service} too"))

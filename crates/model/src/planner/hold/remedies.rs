@@ -145,11 +145,14 @@ impl Hold {
 
     /// Advice for a hold that clears automatically. Also offers `abort` if that applies to the rollout.
     pub(super) fn or_abort(&self, condition: String) -> Advice {
+        self.with_abort(advice![condition])
+    }
+
+    pub(super) fn with_abort(&self, mut advice: Advice) -> Advice {
         if self.abortable {
-            advice![condition, "; or abort the rollout: ", Remedy::Abort(self.service.clone())]
-        } else {
-            advice![condition]
+            advice += advice!["; or abort the rollout: ", Remedy::Abort(self.service.clone())];
         }
+        advice
     }
 }
 

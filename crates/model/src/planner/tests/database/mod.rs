@@ -2,6 +2,7 @@
 
 mod backup;
 mod contract;
+mod dead_ends;
 mod downtime;
 mod floor;
 mod gates;

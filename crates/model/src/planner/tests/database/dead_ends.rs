@@ -1,0 +1,34 @@
+//! Dead ends that the simulator's advice-following operator has found.
+
+use super::*;
+use crate::advice::Remedy;
+
+#[track_caller]
+fn assert_advised(rig: &Rig, why: &str, remedy: &Remedy) {
+    let mut holds = rig.play.holds.iter().filter(|(hold, _)| hold.needs_person && hold.why.name() == why);
+    assert!(
+        holds.any(|(hold, _)| hold.ends_when().remedies().any(|it| it == remedy)),
+        "{:?}",
+        rig.play.holds
+    );
+}
+
+#[test]
+fn downtimes_that_wait_for_each_other_ask_for_an_abort() {
+    let mut rig = Rig::partners();
+    for service in [WEB, WORKER] {
+        rig.ask(service, set_policy(|it| it.downtime = true));
+    }
+    rig.ask(WEB, push(plain("m1")));
+    rig.ask(WORKER, push(plain("m2")));
+    assert_advised(&rig, "old_release_runs", &Remedy::Abort(name(WEB)));
+}
+
+#[test]
+fn a_push_whose_hosts_block_the_contract_that_it_waits_for_asks_for_an_abort() {
+    let mut rig = Rig::partners();
+    rig.ask(WORKER, push(contracting("m1")));
+    rig.ask(WEB, push_with(schema(2, 2), &[WORKER], true));
+    rig.ask(WORKER, Request::Contract);
+    assert_advised(&rig, "contract_pending", &Remedy::Abort(name(WEB)));
+}
