@@ -67,8 +67,12 @@ impl View<'_> {
             || is_stalled)
             && matches!(progress.migration, MigrationStage::Idle | MigrationStage::AwaitsContract)
             && !matches!(active.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. });
+        // A rollout cannot take over its own stuck host, so it may never end.
+        let is_stuck = LEVEL_4 <= self.level
+            && !active.is_protected()
+            && self.whole_push(active).any(|member| self.has_stuck_host(member));
         // Replacing one rollout of a joint push rolls the others back.
-        let yields = is_interruptible && (!is_joint || active.is_halted() || is_stalled);
+        let yields = is_interruptible && (!is_joint || active.is_halted() || is_stalled || is_stuck);
         let has_gated_companion = || self.companions(active).into_iter().any(|other| self.is_gated(other));
         let is_migration_frozen = || {
             progress.migration == MigrationStage::Due
@@ -108,7 +112,9 @@ impl View<'_> {
             // A joint push cannot queue, because its rollouts would become active at different times.
             JointPush if is_before_gates => Now,
             JointPush
-                if is_interruptible && !is_paused && self.whole_push(active).any(Rollout::is_halted) =>
+                if is_interruptible
+                    && !is_paused
+                    && (is_stuck || self.whole_push(active).any(Rollout::is_halted)) =>
             {
                 Now
             }

@@ -32,3 +32,27 @@ fn a_push_whose_hosts_block_the_contract_that_it_waits_for_asks_for_an_abort() {
     rig.ask(WORKER, Request::Contract);
     assert_advised(&rig, "contract_pending", &Remedy::Abort(name(WEB)));
 }
+
+/// Lets h1 get stuck in its hanging change.
+fn get_stuck(rig: &mut Rig) {
+    let fence = rig.play.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
+    let failure = Failure {
+        phase: PhaseKind::Reverting,
+        cause: Cause::Release,
+        reason: "it exits".into(),
+        tail: "".into(),
+    };
+    rig.report(1, Report::Stuck { fence, failure });
+}
+
+#[test]
+fn a_fix_replaces_a_joint_push_with_a_stuck_host() {
+    for also in [&[][..], &[WORKER]] {
+        let mut rig = Rig::partners();
+        rig.hangs = "h1 b";
+        rig.ask(WEB, push_with(plain("b"), &[WORKER], false));
+        get_stuck(&mut rig);
+        rig.ask(WEB, push_with(plain("c"), also, false));
+        assert_eq!(rig.service(WEB).last_completed(), Some(&plain("c")));
+    }
+}
