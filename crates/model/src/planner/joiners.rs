@@ -88,11 +88,13 @@ impl ServicePlanner<'_> {
     }
 
     /// Records a hold for a host that is still out of service after a failed release. This happens when its revert
-    /// failed and its slot was force-released.
+    /// failed and its slot was force-released, or the grant that took it over was revoked.
     fn hold_if_failed(&mut self, host: &HostId, here: &HostService) {
         let out = here.availability == Availability::Out && here.current.is_some();
-        if let Some((_, failure)) = here.failed.as_ref().filter(|_| out) {
-            self.hold(None, Why::HostFailed { host: host.clone(), reason: failure.reason.clone() });
+        let failure = here.failed.as_ref().map(|(_, failure)| &failure.reason);
+        if let Some(reason) = failure.or(here.out_reason.as_ref().filter(|_| here.was_stuck)).filter(|_| out)
+        {
+            self.hold(None, Why::HostFailed { host: host.clone(), reason: reason.clone() });
         }
     }
 

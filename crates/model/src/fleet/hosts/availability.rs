@@ -114,6 +114,7 @@ impl ServiceContext<'_> {
             here.availability = availability;
             if availability == Availability::In {
                 here.counted = true;
+                here.was_stuck = false;
                 here.out_reason = None;
             }
         }

@@ -91,6 +91,9 @@ pub struct HostService {
     /// The number of consecutive reverts caused by infrastructure failures. Each one restarts the service.
     #[serde(default)]
     pub setbacks: u32,
+    /// The host got stuck, and has not been in service since, although it may have lost its slot. Recorded from fleet level 4 on.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub was_stuck: bool,
     #[serde(default, skip_serializing_if = "Overlap::is_none")]
     pub overlap: Overlap,
     /// For `@system`: the host's state, and the terms of its last grant.
@@ -117,6 +120,7 @@ impl HostService {
             abandoned_reason: None,
             out_reason: None,
             setbacks: 0,
+            was_stuck: false,
             overlap: Overlap::default(),
             system: None,
         }

@@ -195,7 +195,9 @@ impl ServiceContext<'_> {
         }
         change.phase = PhaseKind::Stuck;
         let (purpose, from) = (change.purpose, change.from.as_ref().map(|release| release.id.clone()));
+        let is_recorded = LEVEL_4 <= self.level && !self.name.is_system();
         let here = self.host_mut(host)?;
+        here.was_stuck = is_recorded;
         here.availability = Availability::Out;
         here.out_reason = Some(failure.reason.clone());
         self.emit(

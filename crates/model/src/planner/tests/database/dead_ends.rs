@@ -56,3 +56,16 @@ fn a_fix_replaces_a_joint_push_with_a_stuck_host() {
         assert_eq!(rig.service(WEB).last_completed(), Some(&plain("c")));
     }
 }
+
+#[test]
+fn a_stuck_host_that_has_lost_its_slot_still_has_a_hold() {
+    let mut rig = Rig::new();
+    rig.hangs = "h1 b";
+    rig.ask(WEB, push(plain("b")));
+    get_stuck(&mut rig);
+    rig.ask(WEB, ABORT);
+    rig.ask(WEB, Request::BreakSlot { host: h(1) });
+    assert_advised(&rig, "host_failed", &Remedy::Restart(name(WEB)));
+    rig.ask(WEB, Request::Restart);
+    assert_eq!(rig.play.holds, []);
+}
