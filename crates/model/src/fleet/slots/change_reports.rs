@@ -229,7 +229,9 @@ impl ServiceContext<'_> {
         // A host that started the change has rejoined, and one that declined it is unaffected. After a silence or a
         // recovery this report may be stale, so wait for the host's next availability report.
         let is_known = here.availability != Availability::Unknown;
-        if release.is_some() && change.phase != PhaseKind::Granted && is_known {
+        // A stuck host can decline a takeover after it has asked to begin.
+        let is_still_stuck = here.was_stuck && change.phase != PhaseKind::Aborting;
+        if release.is_some() && change.phase != PhaseKind::Granted && is_known && !is_still_stuck {
             self.set_availability(host, Availability::In);
         }
         if let Purpose::Rollout(rollout) = change.purpose {

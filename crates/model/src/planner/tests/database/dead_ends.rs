@@ -69,3 +69,15 @@ fn a_stuck_host_that_has_lost_its_slot_still_has_a_hold() {
     rig.ask(WEB, Request::Restart);
     assert_eq!(rig.play.holds, []);
 }
+
+#[test]
+fn a_stuck_host_that_declines_a_takeover_stays_out_of_service() {
+    let mut rig = Rig::new();
+    rig.hangs = "h1 a";
+    rig.ask(WEB, Request::Restart);
+    get_stuck(&mut rig);
+    rig.ask(WEB, Request::Restart);
+    let fence = rig.play.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref().unwrap().fence;
+    rig.report(1, Report::Abandoned { fence, reason: "asked to go back".into() });
+    assert_eq!(rig.play.fleet.hosts[&h(1)].services[&name(WEB)].availability, Availability::Out);
+}
