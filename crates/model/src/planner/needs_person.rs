@@ -131,7 +131,9 @@ impl ServicePlanner<'_> {
             .into_iter()
             .flatten();
         self.here(host).is_some_and(|here| {
-            open.any(|it| it.has_host(host) && it.takes_over(here) && !self.view.is_gated(it))
+            open.any(|it| {
+                it.has_host(host) && it.takes_over(here) && !it.is_done_with(host) && !self.view.is_gated(it)
+            })
         })
     }
 

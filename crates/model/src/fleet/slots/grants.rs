@@ -12,6 +12,11 @@ use crate::{
 pub(crate) const HANDOFF_LEVEL: u32 = 2;
 
 impl Rollout {
+    /// Whether the host has had its turn, and so gets no further grant.
+    pub(crate) fn is_done_with(&self, host: &HostId) -> bool {
+        self.parts.get(host).is_some_and(|part| matches!(part.state, PartState::Changed | PartState::Failed))
+    }
+
     /// Whether this rollout may replace the change that the host is stuck in. The host keeps its slot, so P1 holds.
     pub(crate) fn takes_over(&self, here: &HostService) -> bool {
         let is_other = here.change.as_ref().is_some_and(|change| change.purpose.rollout() != Some(self.id));
@@ -27,12 +32,14 @@ impl Rollout {
 }
 
 impl View<'_> {
-    /// Whether a host is stuck in a change of this rollout.
+    /// Whether a host is stuck in a change of this rollout, or after its turn in it.
     pub(in crate::fleet) fn has_stuck_host(&self, rollout: &Rollout) -> bool {
-        let mut changes = self.included(&rollout.service).filter_map(|(_, here)| here.change.as_ref());
         !rollout.service.is_system()
-            && changes.any(|change| {
-                change.phase == PhaseKind::Stuck && change.purpose.rollout() == Some(rollout.id)
+            && self.included(&rollout.service).any(|(host, here)| {
+                let change = here.change.as_ref().filter(|change| change.phase == PhaseKind::Stuck);
+                change.is_some_and(|change| {
+                    change.purpose.rollout() == Some(rollout.id) || rollout.is_done_with(host)
+                })
             })
     }
 }

@@ -81,3 +81,18 @@ fn a_stuck_host_that_declines_a_takeover_stays_out_of_service() {
     rig.report(1, Report::Abandoned { fence, reason: "asked to go back".into() });
     assert_eq!(rig.play.fleet.hosts[&h(1)].services[&name(WEB)].availability, Availability::Out);
 }
+
+#[test]
+fn a_host_that_gets_stuck_after_its_turn_asks_for_another_restart() {
+    let mut rig = Rig::new();
+    rig.hangs = "h1 a";
+    rig.ask(WEB, Request::Restart);
+    rig.ask(WEB, Request::Pause);
+    rig.hangs = "";
+    rig.ask(WEB, Request::Drain { host: h(1) });
+    rig.hangs = "h1 a";
+    rig.ask(WEB, Request::Admit { host: h(1) });
+    get_stuck(&mut rig);
+    rig.ask(WEB, Request::Resume);
+    assert_advised(&rig, "host_stuck", &Remedy::Restart(name(WEB)));
+}
