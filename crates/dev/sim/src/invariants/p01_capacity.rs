@@ -205,7 +205,10 @@ fn as_counted(
             && change.map(|change| change.fence) != Some(granted.fence)
         {
             within(after, name, here, availability, host.as_str())?;
-            slots(world, after, name, service, here, granted.purpose, host.as_str())?;
+            // A takeover adds no slot. P5 checks that the host was really stuck.
+            if change.is_none_or(|change| change.phase != PhaseKind::Stuck) {
+                slots(world, after, name, service, here, granted.purpose, host.as_str())?;
+            }
         }
         let begun = here.change.as_ref().is_some_and(|change| change.phase == change.order.first());
         if begun && change.is_some_and(|change| change.phase == PhaseKind::Granted) {

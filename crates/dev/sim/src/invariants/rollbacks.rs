@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use model::fleet::{
-    EventKind, Fleet, MigrationState, Outcome, PhaseKind, Reply, Rollout, RolloutKind, RolloutPhase,
+    EventKind, Fleet, MigrationState, Outcome, PartState, PhaseKind, Reply, Rollout, RolloutKind,
+    RolloutPhase,
 };
 
 use super::{Applied, Verdict};
@@ -79,7 +80,8 @@ fn has_trouble(fleet: &Fleet, rollback: &Rollout) -> bool {
             || fleet.declaring(name).any(|(host, here)| {
                 here.stage_trouble.contains_key(&target.id)
                     || here.change.as_ref().is_some_and(|change| {
-                        change.phase == PhaseKind::Stuck && change.purpose.rollout() == Some(rollback.id)
+                        change.phase == PhaseKind::Stuck
+                            && member.parts.get(host).is_none_or(|part| part.state != PartState::Pending)
                     })
                     || matches!(
                         service.migration(target, host),

@@ -44,7 +44,10 @@ impl World {
         let base = completed.map(Release::generation).max().unwrap_or_default();
         build.is_next_generation |= base == 0;
         build.migrates |= build.is_next_generation;
-        let _ = self.push_build(services, base + u32::from(build.is_next_generation), build, downtime);
+        let release = self.build(base + u32::from(build.is_next_generation), build);
+        self.on_call.is_ci = true;
+        let _ = self.push_with_hints(services, &release, downtime);
+        self.on_call.is_ci = false;
     }
 
     fn roll_back(&mut self, service: ServiceNo, is_far: bool) {
@@ -68,18 +71,17 @@ impl World {
         build.flaw.take_if(|_| self.settling);
         let data = &self.storage.data;
         build.migrates |= !data.half_done.is_empty() || !data.migrated.values().any(|of| *of == generation);
-        self.push_build(services, generation, build, false)
+        let release = self.build(generation, build);
+        self.push_with_hints(services, &release, false)
     }
 
-    /// Pushes a new release, and follows the hints of its refusals.
-    fn push_build(
+    /// Pushes a release, and follows the hints of its refusals.
+    pub(super) fn push_with_hints(
         &mut self,
         mut services: Vec<ServiceNo>,
-        generation: u32,
-        build: Build,
+        release: &Release,
         mut downtime: bool,
     ) -> Result<(), Refusal> {
-        let release = self.build(generation, build);
         loop {
             let also = services[1..].iter().map(|service| self.services[*service].clone()).collect();
             let options = PushOptions { also, downtime };

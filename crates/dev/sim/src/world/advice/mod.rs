@@ -34,6 +34,10 @@ pub(crate) struct OnCall {
     steps: VecDeque<Remedy>,
     /// The generation of the fix that the chosen advice asks for.
     generation: u32,
+    /// The release to push, if the chosen advice asks for an existing one.
+    release: Option<Release>,
+    /// The current request comes from CI, which lacks the role `operator`.
+    is_ci: bool,
     /// The service for which `stop --wait` is running.
     stopping: Option<ServiceNo>,
     /// The operator watches a rollout until then, instead of choosing new advice.
@@ -135,6 +139,7 @@ impl World {
         if let Some(hold) = hold {
             self.told(|| format!("status of {}: {}; until {}", hold.service, hold.why, hold.ends_when()));
             self.on_call.generation = self.generation_of_fix(hold);
+            self.on_call.release = self.release_without_backup(hold);
         }
         self.on_call.steps = steps.into();
     }
@@ -156,6 +161,12 @@ impl World {
             if *service != hold.service {
                 choices.push(vec![Remedy::Stop(service.clone())]);
             }
+        }
+        // This one asks in words for a push of the same release.
+        if let Why::Blocked { obstacle: Obstacle::NoBackupHost { service } } = &hold.why
+            && *service != hold.service
+        {
+            choices.push(vec![Remedy::PushFix(vec![service.clone()])]);
         }
         // This advice lets the operator choose a host that will be down for a long time.
         if let Why::BudgetSpent { out, .. } = &hold.why {
@@ -196,6 +207,13 @@ impl World {
             Remedy::ReleaseQuarantine(release, _) => {
                 !self.settling || (migrates_well(release) && traits(release).ill.is_none())
             }
+            // A cause within the release cannot be fixed without a push.
+            Remedy::Restart(service) => {
+                !self.settling
+                    || self.fleet.services[service]
+                        .last_completed()
+                        .is_none_or(|it| traits(&it.id).ill.is_none())
+            }
             Remedy::ListLocks(_) | Remedy::Exclude(None, _) => false,
             _ => true,
         }
@@ -210,6 +228,15 @@ impl World {
                 self.storage.data.generation()
             }
             _ => newest.map_or(1, Release::generation),
+        }
+    }
+
+    fn release_without_backup(&self, hold: &Hold) -> Option<Release> {
+        let Why::Blocked { obstacle: Obstacle::NoBackupHost { .. } } = hold.why else { return None };
+        let service = &self.fleet.services[&hold.service];
+        match hold.rollout {
+            Some(id) => service.rollouts[&id].target.clone(),
+            None => service.last_completed().cloned(),
         }
     }
 
@@ -234,7 +261,9 @@ impl World {
     /// Commits at once, so that a refusal is about the state for which the advice was given.
     fn request(&mut self, service: ServiceNo, request: Request) -> Result<(), Refusal> {
         self.people += 1;
-        let act = Act::Ask { service: self.services[service].clone(), by: self.caller(), request };
+        let mut by = self.caller();
+        by.rights.is_operator = !self.on_call.is_ci;
+        let act = Act::Ask { service: self.services[service].clone(), by, request };
         match self.commit(&Self::command(format!("person {}", self.people), 1, act)) {
             Reply::Refused(refusal) => Err(refusal),
             _ => Ok(()),

@@ -1,7 +1,7 @@
 //! Carries out the steps of an advice.
 
 use model::{
-    ReleaseId, Revision,
+    ReleaseId, Revision, ServiceName,
     advice::Remedy,
     fleet::{MigrationState, Refusal, Rejection, Request, Revert, Verdict},
 };
@@ -69,10 +69,11 @@ impl World {
         let (service, request) = match remedy.clone() {
             Remedy::PushFix(services) => {
                 self.on_call.watches_until = self.at + WATCH;
-                return self.push_fix(
-                    services.iter().map(|name| self.service_no(name)).collect(),
-                    self.on_call.generation,
-                );
+                let services = services.iter().map(|name| self.service_no(name)).collect();
+                return match self.on_call.release.take() {
+                    Some(release) => self.push_with_hints(services, &release, false),
+                    None => self.push_fix(services, self.on_call.generation),
+                };
             }
             Remedy::Remove(host) => {
                 self.gone_host(host.as_ref()).into_iter().for_each(|host| self.evidence(host));
@@ -108,26 +109,13 @@ impl World {
                     verdict.unwrap_or_else(|| self.true_verdict(self.service_no(&service), &release));
                 (service, Request::ResolveMigration { release, verdict })
             }
-            Remedy::RollBack(to, service) => {
-                (service, Request::Revert(Revert { to: Some(to), ..Revert::default() }))
-            }
-            Remedy::Contract(service) => (service, Request::Contract),
-            Remedy::Start(service) => (service, Request::Start),
-            Remedy::Restart(service) => (service, Request::Restart),
-            Remedy::Resume(service) => (service, Request::Resume),
-            Remedy::Abort(service) => (service, Request::Abort { leave: false }),
-            Remedy::RetryMigration(release, service) => (service, Request::RetryMigration { release }),
-            Remedy::ReleaseQuarantine(release, service) => (service, Request::ReleaseQuarantine { release }),
-            Remedy::BreakSlot(host, service) => (service, Request::BreakSlot { host }),
-            Remedy::BreakMigrationLock(service) => (service, Request::BreakMigrationLock),
-            Remedy::Exclude(Some(host), Some(service)) => (service, Request::Exclude { host }),
             Remedy::Admit(host) => {
                 return self
                     .scenario
                     .sharing(0)
                     .try_for_each(|service| self.request(service, Request::Admit { host: host.clone() }));
             }
-            other => unreachable!("these scenarios give no cause to {other}"),
+            other => as_request(other),
         };
         self.request(self.service_no(&service), request)
     }
@@ -160,5 +148,24 @@ impl World {
             None if data.migrated.contains_key(id) => Verdict::Succeeded,
             None => *self.chance.pick(&[Verdict::Retry, Verdict::Failed]),
         }
+    }
+}
+
+fn as_request(remedy: Remedy) -> (ServiceName, Request) {
+    match remedy {
+        Remedy::RollBack(to, service) => {
+            (service, Request::Revert(Revert { to: Some(to), ..Revert::default() }))
+        }
+        Remedy::Contract(service) => (service, Request::Contract),
+        Remedy::Start(service) => (service, Request::Start),
+        Remedy::Restart(service) => (service, Request::Restart),
+        Remedy::Resume(service) => (service, Request::Resume),
+        Remedy::Abort(service) => (service, Request::Abort { leave: false }),
+        Remedy::RetryMigration(release, service) => (service, Request::RetryMigration { release }),
+        Remedy::ReleaseQuarantine(release, service) => (service, Request::ReleaseQuarantine { release }),
+        Remedy::BreakSlot(host, service) => (service, Request::BreakSlot { host }),
+        Remedy::BreakMigrationLock(service) => (service, Request::BreakMigrationLock),
+        Remedy::Exclude(Some(host), Some(service)) => (service, Request::Exclude { host }),
+        other => unreachable!("these scenarios give no cause to {other}"),
     }
 }
