@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 use super::output_tails::Tail;
 use crate::{
     Fence, ReleaseId, Timestamp,
-    fleet::{Availability, ChangeGrant, Overlap, PhaseKind, Report, ServiceAssignment},
+    fleet::{Availability, Cause, ChangeGrant, Overlap, PhaseKind, Report, ServiceAssignment},
     host::{Answer, Effect, Host, MAX_GRANT_AGE, PendingReport, Phase, ReportId, Side, change::Clearance},
 };
 
@@ -241,6 +241,22 @@ impl Host {
             && unreported(&Topic::Availability)
         {
             return Some((self.availability_report(availability), Kind::Correction(Topic::Availability)));
+        }
+        // A stuck host that has lost its slot would otherwise stay recorded as silent.
+        if let Some(Phase::Stuck { failure, .. }) = self.ledger.change.as_ref().map(|change| &change.phase)
+            && assigned.change.is_none()
+            && !assigned.held_by_system
+            && assigned.availability == Availability::Unknown
+            && unreported(&Topic::Availability)
+        {
+            let report = Report::Availability {
+                availability: Availability::Out,
+                cause: Cause::Surroundings,
+                reason: failure.reason.clone(),
+                tail: "".into(),
+                of: None,
+            };
+            return Some((report, Kind::Correction(Topic::Availability)));
         }
         let staged = self.seen.staged.iter().flatten();
         let wanted = |id: &&ReleaseId| assigned.stage.iter().any(|release| release.id == **id);
