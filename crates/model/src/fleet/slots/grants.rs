@@ -149,7 +149,8 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         self.check_not_stopped()?;
         let (here, rollout) = (self.host(host)?, purpose.rollout().and_then(|id| self.rollout(id).ok()));
-        if rollout.is_some_and(|rollout| rollout.takes_over(here)) {
+        let takes_over = rollout.is_some_and(|rollout| rollout.takes_over(here));
+        if takes_over {
             self.check_no_system_change(host)?;
         } else {
             self.check_free(host, purpose)?;
@@ -160,6 +161,10 @@ impl ServiceContext<'_> {
         }
         if self.name.is_system() {
             return self.give_host_slot(host, purpose, to);
+        }
+        if takes_over {
+            // After a silence its availability is unknown, and the grant would be revoked for lack of budget.
+            self.set_availability(host, Availability::Out);
         }
         self.record_slot(host, purpose, to)
     }

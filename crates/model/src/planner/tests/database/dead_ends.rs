@@ -96,3 +96,18 @@ fn a_host_that_gets_stuck_after_its_turn_asks_for_another_restart() {
     rig.ask(WEB, Request::Resume);
     assert_advised(&rig, "host_stuck", &Remedy::Restart(name(WEB)));
 }
+
+#[test]
+fn a_takeover_needs_no_budget_after_a_silence() {
+    let mut rig = Rig::new();
+    rig.hangs = "h1 a";
+    rig.ask(WEB, Request::Restart);
+    get_stuck(&mut rig);
+    rig.play.apply(Act::Silent { host: h(1) });
+    // The host has no time to begin before the other one falls silent.
+    rig.play.silent.insert(h(1));
+    rig.ask(WEB, Request::Restart);
+    rig.play.apply(Act::Silent { host: h(2) });
+    let change = rig.play.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref();
+    assert_eq!(change.map(|change| change.phase), Some(PhaseKind::Granted));
+}
