@@ -181,8 +181,14 @@ impl ServicePlanner<'_> {
         match service.active() {
             Some(active) if active.downtime.requested && !active.downtime.irreversible => {
                 // The downtime may itself be waiting for the work that this host blocks.
-                let stop = self.fleet.view(name, service).check_stop(active);
-                matches!(stop, Err(Obstacle::OldRelease { .. } | Obstacle::ContractPending { .. }))
+                match self.fleet.view(name, service).check_stop(active) {
+                    Err(Obstacle::OtherService { service: first }) => {
+                        first == *self.name && name != self.name && self.service.migration_lock.is_none()
+                    }
+                    stop => {
+                        matches!(stop, Err(Obstacle::OldRelease { .. } | Obstacle::ContractPending { .. }))
+                    }
+                }
             }
             Some(active) if active.has_host(host) => {
                 // Without downtime, hosts change only after the migration that this hold blocks.

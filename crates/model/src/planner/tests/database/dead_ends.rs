@@ -111,3 +111,15 @@ fn a_takeover_needs_no_budget_after_a_silence() {
     let change = rig.play.fleet.hosts[&h(1)].services[&name(WEB)].change.as_ref();
     assert_eq!(change.map(|change| change.phase), Some(PhaseKind::Granted));
 }
+
+#[test]
+fn a_downtime_that_must_go_before_the_partner_that_blocks_it_asks_for_an_abort() {
+    let mut rig = Rig::partners();
+    rig.hangs = "h2 stops";
+    rig.ask(WEB, push_with(schema(1, 0), &[], true));
+    rig.ask(WORKER, set_policy(|it| it.downtime = true));
+    rig.hangs = "";
+    rig.run();
+    rig.ask(WORKER, push(schema(2, 2)));
+    assert_advised(&rig, "old_release_runs", &Remedy::Abort(name(WEB)));
+}
