@@ -69,14 +69,20 @@ impl ServiceContext<'_> {
         else {
             return Ok(());
         };
+        let mut names = Vec::new();
         for name in &failed.joint {
+            // A service without a way back has halted instead of rolling back, and was resumed.
+            if self.switch_to(name, |context| context.rollout_with(release))?.is_some() {
+                continue;
+            }
+            names.push(name.clone());
             if self.switch_to(name, |context| context.latest_request())? != Some(failed.id) {
                 return Err(
                     Rejection::NotLatestPush { service: name.clone(), release: release.clone() }.into()
                 );
             }
         }
-        let (first, also) = failed.joint.split_first().unwrap_or((&failed.service, &[]));
+        let (first, also) = names.split_first().unwrap_or((&failed.service, &[]));
         let options = PushOptions { also: also.to_vec(), downtime: failed.downtime.forced };
         let push =
             Push { release: target, policy: None, provenance: &failed.provenance, options: &options, by };

@@ -123,3 +123,14 @@ fn a_downtime_that_must_go_before_the_partner_that_blocks_it_asks_for_an_abort()
     rig.ask(WORKER, push(schema(2, 2)));
     assert_advised(&rig, "old_release_runs", &Remedy::Abort(name(WEB)));
 }
+
+#[test]
+fn a_retry_covers_a_partner_that_has_rolled_back_alone() {
+    let mut rig = Rig::partners();
+    rig.ask(WORKER, push(schema(1, 0)));
+    rig.fails = "h1 bin/migrate";
+    rig.ask(WEB, push_with(schema(2, 1), &[WORKER], true));
+    rig.fails = "";
+    rig.ask(WEB, Request::RetryMigration { release: schema(2, 1).id });
+    assert_eq!([WEB, WORKER].map(|service| rig.phase(service)), ["completed"; 2]);
+}
