@@ -204,9 +204,9 @@ fn as_counted(
         if let Some(granted) = &here.change
             && change.map(|change| change.fence) != Some(granted.fence)
         {
-            within(after, name, here, availability, host.as_str())?;
-            // A takeover adds no slot. P5 checks that the host was really stuck.
+            // A takeover adds no slot, and takes no further host out. P5 checks that the host was really stuck.
             if change.is_none_or(|change| change.phase != PhaseKind::Stuck) {
+                within(after, name, here, availability, host.as_str())?;
                 slots(world, after, name, service, here, granted.purpose, host.as_str())?;
             }
         }

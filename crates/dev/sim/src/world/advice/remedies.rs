@@ -1,7 +1,7 @@
 //! Carries out the steps of an advice.
 
 use model::{
-    ReleaseId, Revision, ServiceName,
+    Policy, ReleaseId, Revision, ServiceName,
     advice::Remedy,
     fleet::{MigrationState, Refusal, Rejection, Request, Revert, Verdict},
 };
@@ -59,6 +59,15 @@ impl World {
                     .steps
                     .extend([Remedy::ReleaseQuarantine(release, service), remedy.clone()]);
             }
+            Refusal::Rejected(
+                Rejection::AdmittedBelowFloor { host } | Rejection::DrainedBelowFloor { host },
+            ) => {
+                return self.on_call.steps.push_back(Remedy::Remove(Some(host)));
+            }
+            // The hint is to push another release.
+            Refusal::Quarantined { .. } if matches!(remedy, Remedy::PushFix(_)) => {
+                return self.on_call.steps.push_back(remedy.clone());
+            }
             Refusal::Stopped { service, .. } => return self.on_call.steps.push_back(Remedy::Start(service)),
             _ => (),
         }
@@ -115,9 +124,23 @@ impl World {
                     .sharing(0)
                     .try_for_each(|service| self.request(service, Request::Admit { host: host.clone() }));
             }
+            Remedy::Resume(service) => {
+                self.end_overlap(self.service_no(&service))?;
+                (service, Request::Resume)
+            }
             other => as_request(other),
         };
         self.request(self.service_no(&service), request)
+    }
+
+    /// "Fix the cause" for a service that cannot run twice, as its halt describes.
+    fn end_overlap(&mut self, service: ServiceNo) -> Result<(), Refusal> {
+        let spec = self.scenario.service(service);
+        if !(spec.singleton && self.settling) {
+            return Ok(());
+        }
+        let policy = Policy { beside: false, ..spec.policies[0].clone() };
+        self.request(service, Request::SetPolicy { policy })
     }
 
     /// Begins to overwrite the database. Returns whether this attempt succeeds.
@@ -159,7 +182,7 @@ fn as_request(remedy: Remedy) -> (ServiceName, Request) {
         Remedy::Contract(service) => (service, Request::Contract),
         Remedy::Start(service) => (service, Request::Start),
         Remedy::Restart(service) => (service, Request::Restart),
-        Remedy::Resume(service) => (service, Request::Resume),
+
         Remedy::Abort(service) => (service, Request::Abort { leave: false }),
         Remedy::RetryMigration(release, service) => (service, Request::RetryMigration { release }),
         Remedy::ReleaseQuarantine(release, service) => (service, Request::ReleaseQuarantine { release }),
