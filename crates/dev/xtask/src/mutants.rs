@@ -72,6 +72,9 @@ struct Mutant {
     /// It is looked for with `--gates`.
     #[serde(default)]
     gates: bool,
+    /// It is looked for with `--advice`.
+    #[serde(default)]
+    advice: bool,
     /// The replay of the recorded logs must notice it too.
     #[serde(default)]
     replay: bool,
@@ -271,10 +274,15 @@ fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<Stri
 
 fn in_seeds(
     binary: &Path,
-    Mutant { name, seed, systems, gates, .. }: &Mutant,
+    Mutant { name, seed, systems, gates, advice, .. }: &Mutant,
     seeds: u64,
 ) -> Result<Option<Caught>> {
-    let world = &[if *systems { " --systems" } else { "" }, if *gates { " --gates" } else { "" }].concat();
+    let world = &[
+        if *systems { " --systems" } else { "" },
+        if *gates { " --gates" } else { "" },
+        if *advice { " --advice" } else { "" },
+    ]
+    .concat();
     let known = seed.map(|seed| run(binary, world, name, seed, 1)).transpose()?.flatten();
     let found = known.map_or_else(|| run(binary, world, name, 1, seeds), |broken| Ok(Some(broken)))?;
     let Some(Broken { seed, promise }) = found else { return Ok(None) };
