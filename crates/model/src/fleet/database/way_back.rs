@@ -29,6 +29,7 @@ pub struct Restore {
     pub unlisted: Option<String>,
     /// Without a listed backup: the later migrations that `generation` alone would not undo.
     pub undo: Vec<ReleaseId>,
+    /// All services on a shared database. In a joint push, the refusal may come from any of them.
     pub partners: Vec<ServiceName>,
 }
 
@@ -68,7 +69,7 @@ impl Restore {
     #[must_use]
     pub fn advice(&self, service: &ServiceName) -> Advice {
         let mut steps = advice!["stop: ", Remedy::Stop(service.clone())];
-        for partner in &self.partners {
+        for partner in self.partners.iter().filter(|partner| *partner != service) {
             steps += advice![" and ", Then(Remedy::Stop(partner.clone()))];
         }
         let (source, record) = match &self.backup {
@@ -123,6 +124,13 @@ impl Restore {
 }
 
 impl Service {
+    fn sharing_names(&self) -> Vec<ServiceName> {
+        let partners = &self.database.partners;
+        let own =
+            self.rollouts.values().next().filter(|_| !partners.is_empty()).map(|rollout| &rollout.service);
+        partners.iter().chain(own).cloned().collect()
+    }
+
     pub(in crate::fleet) fn restore_for(&self, release: &Release) -> Restore {
         let (backup, generation) = (self.backup_for(release).cloned(), release.generation());
         let is_name_reused = backup.as_ref().is_some_and(|own| {
@@ -151,7 +159,7 @@ impl Service {
             newer,
             unlisted: self.floor_backup_for(release),
             undo,
-            partners: self.database.partners.clone(),
+            partners: self.sharing_names(),
         }
     }
 

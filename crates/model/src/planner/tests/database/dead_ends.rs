@@ -134,3 +134,16 @@ fn a_retry_covers_a_partner_that_has_rolled_back_alone() {
     rig.ask(WEB, Request::RetryMigration { release: schema(2, 1).id });
     assert_eq!([WEB, WORKER].map(|service| rig.phase(service)), ["completed"; 2]);
 }
+
+#[test]
+fn a_refusal_from_a_partner_advises_stopping_both_services() {
+    let mut rig = Rig::partners();
+    rig.enrol(1, WEB, true);
+    rig.fails = "h1 bin/migrate";
+    rig.ask(WEB, push_with(schema(1, 1), &[WORKER], true));
+    let Refusal::BelowFloor { restore: Some(restore), .. } = rig.refusal(WORKER, ABORT) else {
+        panic!("no restore is advised")
+    };
+    let advice = restore.advice(&name(WORKER));
+    assert_eq!(advice.choices()[0][..2], [&Remedy::Stop(name(WORKER)), &Remedy::Stop(name(WEB))]);
+}
