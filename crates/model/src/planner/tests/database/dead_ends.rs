@@ -147,3 +147,15 @@ fn a_refusal_from_a_partner_advises_stopping_both_services() {
     let advice = restore.advice(&name(WORKER));
     assert_eq!(advice.choices()[0][..2], [&Remedy::Stop(name(WORKER)), &Remedy::Stop(name(WEB))]);
 }
+
+#[test]
+fn a_contract_without_a_backup_host_asks_for_a_push_to_the_partner() {
+    let mut rig = Rig::partners();
+    rig.ask(WORKER, push(contracting("m1")));
+    rig.ask(WEB, push(contracting("m1")));
+    rig.enrol(1, WEB, true);
+    rig.ask(WORKER, Request::Contract);
+    assert_advised(&rig, "no_backup_host", &Remedy::PushFix(vec![name(WEB)]));
+    assert!(rig.ask(WEB, push(contracting("b"))).contains("h1 b"));
+    assert!(rig.ask(WEB, Request::Contract).contains("h1 bin/contract"));
+}
