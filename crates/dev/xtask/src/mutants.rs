@@ -272,17 +272,10 @@ fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<Stri
     Ok(found)
 }
 
-fn in_seeds(
-    binary: &Path,
-    Mutant { name, seed, systems, gates, advice, .. }: &Mutant,
-    seeds: u64,
-) -> Result<Option<Caught>> {
-    let world = &[
-        if *systems { " --systems" } else { "" },
-        if *gates { " --gates" } else { "" },
-        if *advice { " --advice" } else { "" },
-    ]
-    .concat();
+fn in_seeds(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Option<Caught>> {
+    let Mutant { name, seed, systems, gates, advice, .. } = mutant;
+    let flags = [(systems, " --systems"), (gates, " --gates"), (advice, " --advice")];
+    let world = &flags.map(|(is_set, flag)| if *is_set { flag } else { "" }).concat();
     let known = seed.map(|seed| run(binary, world, name, seed, 1)).transpose()?.flatten();
     let found = known.map_or_else(|| run(binary, world, name, 1, seeds), |broken| Ok(Some(broken)))?;
     let Some(Broken { seed, promise }) = found else { return Ok(None) };

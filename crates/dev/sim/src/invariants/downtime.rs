@@ -52,6 +52,16 @@ fn has_migrated(service: &Service, release: &ReleaseId) -> bool {
 }
 
 impl Downtime {
+    /// A retry repeats a failed push with its options.
+    pub(crate) fn inherit_on_retry(&mut self, applied: &Applied<'_>) {
+        let Some(Request::RetryMigration { release }) = applied.request() else { return };
+        let rollouts = applied.before.services.values().flat_map(|service| service.rollouts.values());
+        let pushes = rollouts.filter(|it| it.target.as_ref().is_some_and(|target| target.id == *release));
+        if let Some(has_flag) = pushes.filter_map(|it| self.asked.get(&it.id).copied()).max() {
+            self.asked.insert(RolloutId(applied.after.revision.0), has_flag);
+        }
+    }
+
     pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         let services = &applied.after.services;
         if let (Act::Ask { service, .. }, Some(request), Reply::Accepted(id)) =

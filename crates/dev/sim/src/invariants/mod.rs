@@ -35,6 +35,7 @@ use model::{
 
 use crate::{
     HostNo, Scenario, ServiceNo,
+    coverage::Exception,
     world::{Leader, Spot, World},
 };
 
@@ -66,6 +67,22 @@ impl Applied<'_> {
                 Some(release)
             }
             _ => None,
+        }
+    }
+
+    /// Whether the entry records a restore that the target of an open rollback does not fit.
+    fn outdates_rollback(&self, world: &World) -> bool {
+        let rollbacks =
+            self.before.services.values().filter_map(|it| it.active()).filter(|it| it.goes_back());
+        let mut targets = rollbacks.filter_map(|it| it.target.as_ref());
+        match self.request() {
+            Some(Request::SetSchema { generation, undo, .. }) if !world.scenario.has_advice => {
+                targets.any(|to| *generation < to.generation() || undo.contains(&to.id))
+            }
+            Some(Request::SetSchema { .. } | Request::RecordRestore { .. }) => {
+                targets.any(|to| !world.storage.data.fits(to))
+            }
+            _ => false,
         }
     }
 
@@ -141,9 +158,12 @@ impl Invariants {
         self.acknowledged.applied(applied)?;
         self.intent.applied(applied)?;
         recorded::applied(applied)?;
-        rollbacks::applied(applied)?;
+        if !world.excuses(Exception::RestoredRollback, applied.outdates_rollback(world)) {
+            rollbacks::applied(applied)?;
+        }
         if world.scenario.database.is_some() {
             self.floor.applied(world, applied);
+            self.downtime.inherit_on_retry(applied);
             self.downtime.applied(world, applied)?;
             backup::applied(world, applied)?;
             joint::applied(world, applied)?;

@@ -22,7 +22,7 @@ impl World {
     pub(in crate::world) fn incident(&mut self, incident: Incident) {
         match incident {
             Incident::WrongVariable { service, length } => {
-                _ = self.on_call.wrong_until.insert(service, self.at + length.ms())
+                self.on_call.wrong_until.insert(service, self.at + length.ms());
             }
             Incident::Wait(_) => (),
             _ if self.working_leader().is_none() || self.fleet.level < SUPPORTED_LEVEL => (),

@@ -34,8 +34,8 @@ pub(crate) struct OnCall {
     steps: VecDeque<Remedy>,
     /// The generation of the fix that the chosen advice asks for.
     generation: u32,
-    /// The release to push, if the chosen advice asks for an existing one.
-    release: Option<Release>,
+    /// The release to push and whether with downtime, if the chosen advice asks for an existing one.
+    release: Option<(Release, bool)>,
     /// The current request comes from CI, which lacks the role `operator`.
     is_ci: bool,
     /// The service for which `stop --wait` is running.
@@ -231,13 +231,11 @@ impl World {
         }
     }
 
-    fn release_without_backup(&self, hold: &Hold) -> Option<Release> {
+    fn release_without_backup(&self, hold: &Hold) -> Option<(Release, bool)> {
         let Why::Blocked { obstacle: Obstacle::NoBackupHost { .. } } = hold.why else { return None };
         let service = &self.fleet.services[&hold.service];
-        match hold.rollout {
-            Some(id) => service.rollouts[&id].target.clone(),
-            None => service.last_completed().cloned(),
-        }
+        let rollout = &service.rollouts[&hold.rollout?];
+        Some((rollout.target.clone()?, rollout.downtime.requested))
     }
 
     fn is_off(&self, host: &HostId) -> bool {

@@ -65,6 +65,9 @@ impl World {
                 return self.on_call.steps.push_back(Remedy::Remove(Some(host)));
             }
             // The hint is to push another release.
+            Refusal::Quarantined { .. } if let Remedy::Resume(service) = remedy => {
+                return self.on_call.steps.push_back(Remedy::PushFix(vec![service.clone()]));
+            }
             Refusal::Quarantined { .. } if matches!(remedy, Remedy::PushFix(_)) => {
                 return self.on_call.steps.push_back(remedy.clone());
             }
@@ -80,7 +83,7 @@ impl World {
                 self.on_call.watches_until = self.at + WATCH;
                 let services = services.iter().map(|name| self.service_no(name)).collect();
                 return match self.on_call.release.take() {
-                    Some(release) => self.push_with_hints(services, &release, false),
+                    Some((release, downtime)) => self.push_with_hints(services, &release, downtime),
                     None => self.push_fix(services, self.on_call.generation),
                 };
             }

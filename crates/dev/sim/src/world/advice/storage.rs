@@ -76,7 +76,7 @@ impl Storage {
             Task::Migrate => _ = self.data.migrated.insert(release.id.clone(), generation),
             Task::Contract => _ = self.data.contracted.insert(generation),
             Task::BackupForMigrate | Task::BackupForContract => {
-                _ = self.unreported.insert(fence, self.data.clone())
+                self.unreported.insert(fence, self.data.clone());
             }
         }
     }
