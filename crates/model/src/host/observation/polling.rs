@@ -202,8 +202,17 @@ impl Host {
             // Readiness has changed, so probe immediately.
             self.calls.probe.advance(now);
         }
+        // The second older response may be merely slow too. A running migration must not then seem lost.
+        let is_overtaken = self
+            .seen
+            .observed
+            .as_ref()
+            .is_some_and(|last| observed.change < last.change && observed.migration != last.migration);
+        if is_overtaken {
+            self.calls.observe.schedule(now);
+        }
         self.seen.observed = Some(observed);
-        self.seen.confirmed = true;
+        self.seen.confirmed = !is_overtaken;
     }
 
     /// Handles a supervisor notification. It is dropped if it is outdated or precedes the first observation.
