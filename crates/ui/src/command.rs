@@ -19,11 +19,19 @@ pub(crate) fn remedies(hold: &Hold, service: &str) -> Vec<Suggestion> {
     let is_undeclared = hold.needs_person.is_none() && hold.remedies.is_empty();
     split(&format!("It waits until {}", hold.ends_when), |command| {
         is_undeclared
+            || is_push(command)
             || hold.remedies.iter().any(|remedy| remedy.command == command)
             || command
                 .strip_prefix("deployinator locks list --service ")
                 .is_some_and(|name| name == service || name == api::SYSTEM)
     })
+}
+
+/// A push is no declared remedy, because it needs a release.
+fn is_push(command: &str) -> bool {
+    let services = command.strip_prefix("deployinator push RELEASE --service ");
+    services
+        .is_some_and(|all| all.split(" --service ").all(|name| name.parse::<model::ServiceName>().is_ok()))
 }
 
 /// Splits advice at the backquoted commands that `is_trusted` accepts.

@@ -35,7 +35,7 @@ pub(super) fn next(refusal: &Refusal, service: Option<&ServiceName>) -> Option<S
             let from = backup.as_ref().map(|name| format!(" from the backup {name}")).unwrap_or_default();
             let command = format!("deployinator {} --reason WHY", set_schema(*generation, of));
             format!(
-                "push a fix of generation {floor} or later; or stop the service, restore the database{from}, and then run: `{command}`"
+                "push a fix of generation {floor} or later; or stop every service on the database, restore the database{from}, and then run: `{command}`"
             )
         }
         Refusal::NotTolerated { service: old, .. } => not_tolerated(old, of),

@@ -34,7 +34,9 @@ pub(super) fn lines(all: &[Hold], options: RenderOptions, text: &mut String) {
         // Watching alarms is routine, so do not suggest an override for it.
         let has_advice = needs_person || (can_shorten && hold.name != "alarm_watch");
         if options.detailed || has_advice {
-            line(format!("    until {}", hold.ends_when));
+            super::text::choices(&format!("    until {}", hold.ends_when), "    ")
+                .lines()
+                .for_each(|choice| line(choice.into()));
         }
         if options.detailed && has_advice && hold_guide::help_for(&hold.name).is_some() {
             line(format!("    for more help: `deployinator explain {}`", hold.name));

@@ -23,6 +23,15 @@ pub(crate) fn clock(at_ms: u64) -> String {
     format!("{:02}:{:02}:{:02}.{:03}", ms / 3_600_000, ms / 60_000 % 60, ms / 1000 % 60, ms % 1000)
 }
 
+/// Puts each alternative of an advice on its own line, if there are more than two.
+pub(super) fn choices(advice: &str, indent: &str) -> String {
+    const SEPARATOR: &str = "`; or";
+    if advice.matches(SEPARATOR).count() < 2 {
+        return advice.to_owned();
+    }
+    advice.replace(SEPARATOR, &format!("`\n{indent}or"))
+}
+
 /// The display name of a host's phase. JSON output uses the API's name.
 pub(crate) fn host_phase(phase: i32) -> String {
     match HostPhase::try_from(phase) {
@@ -97,7 +106,7 @@ pub(crate) fn ended(ended: &Ended, is_system: bool, paint: Paint) -> String {
         let _ = write!(text, "\n{}", failed(failure, is_system, paint));
     }
     if !ended.next.is_empty() {
-        let _ = write!(text, "\n  next: {}", ended.next);
+        let _ = write!(text, "\n  next: {}", choices(&ended.next, "    "));
     }
     let _ = write!(text, "\n  {}", paint.faint(&format!("exit code {}", ended.exit())));
     text

@@ -91,7 +91,7 @@ fn commands(page: &Page<'_>, service: &ServiceStatus) -> Markup {
     match &service.active {
         _ if service.awaits_start() => advice.push(format!("Start it `deployinator start {name}`")),
         _ if service.stopped.is_some() => {
-            advice.push(format!("List the backups `deployinator schema show {name}`"))
+            advice.push(format!("List the backups `deployinator schema show {name}`"));
         }
         Some(active) => {
             advice.push(format!("Follow the rollout `deployinator watch --service {name}`"));

@@ -32,9 +32,11 @@ impl Hold {
                 ])
             }
             // That service may already run the release, and pushing it again would do nothing.
-Obstacle::NoBackupHost { service } if self.rollout.is_none() && *service != self.service => advice![format!("such a host is back, or you push a new release of this generation to {service}: "), Remedy::PushFix(vec![service.clone()])],
+Obstacle::NoBackupHost { service } if self.rollout.is_none() && *service != self.service => advice![format!("such a host is back, \
+                     or you push a new release of this generation to {service}: "), Remedy::PushFix(vec![service.clone()])],
 Obstacle::NoBackupHost { service } => {
-                self.or_abort(format!("such a host is back, or you push the release to {service} too, with --downtime if this rollout has a downtime"))
+                self.or_abort(format!("such a host is back, or you push the release to {service} too, \
+                 with --downtime if this rollout has a downtime"))
             }
             Obstacle::OtherService { service } => {
                 self.or_abort(format!("the rollout or migration of {service} has moved on"))
