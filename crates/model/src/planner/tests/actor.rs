@@ -183,7 +183,7 @@ impl FakeHost {
         let may_revert = grant.from.is_none() || grant.fallback;
         match active.phase {
             PhaseKind::Parked if !grant.park && grant.to.is_none() => {
-                self.finish(Report::Changed { fence: grant.fence }, None)
+                self.finish(Report::Changed { fence: grant.fence }, None);
             }
             PhaseKind::Parked if !grant.park => self.enter(PhaseKind::Starting, now),
             PhaseKind::Draining if grant.revert => self.enter(PhaseKind::Aborting, now),
