@@ -102,6 +102,9 @@ fn next_step(now: &ServiceStatus, before: &ServiceStatus, is_listed: bool) -> Op
         before.active.is_none() && now.completed.as_ref().is_some_and(|it| floor(before) <= it.generation());
     Some(match target.filter(|target| is_listed && was_current && target.generation() < floor(before)) {
         Some(target) => format!("{}, or keep its release and {start}", roll_back(target)),
+        None if was_current && floor(now) < floor(before) => {
+            format!("{start}, and repeat any rollback that was refused")
+        }
         None => start,
     })
 }

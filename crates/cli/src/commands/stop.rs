@@ -27,6 +27,10 @@ pub(super) async fn run(context: &mut Context, args: Stop) -> Result<u8, Failure
     let now = context.try_status(&service).await.unwrap_or_default();
     let next = match now.active.is_some() || now.is_ahead_of_database() {
         true => format!("for the next step, see `deployinator status {service}`"),
+        false if now.database.as_ref().is_some_and(|database| !database.backups.is_empty()) => format!(
+            "to start it again: `deployinator start {service}`. If you restore its database, first record that; \
+             `deployinator schema show {service}` lists the ids for `schema set --backup`"
+        ),
         false => format!("to start it again: `deployinator start {service}`"),
     };
     let done = Done::of("stop", service.clone(), revision)

@@ -220,7 +220,10 @@ fn channel_line(channel: &Channel, options: RenderOptions) -> String {
 fn stopped_line(service: &ServiceStatus, by: &api::v1::Operator) -> String {
     let hint =
         service.awaits_start().then(|| format!("; to start it: `deployinator start {}`", service.service));
-    format!("stopped by {}{}", text::by(by), hint.unwrap_or_default())
+    let has_backups = service.database.as_ref().is_some_and(|database| !database.backups.is_empty());
+    let caveat =
+        if has_backups && hint.is_some() { ", but record any restore first with `schema set`" } else { "" };
+    format!("stopped by {}{}{caveat}", text::by(by), hint.unwrap_or_default())
 }
 
 fn downtime_line(downtime: Downtime) -> &'static str {

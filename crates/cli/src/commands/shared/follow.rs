@@ -173,6 +173,9 @@ async fn follow_to_end(
                 |it: &&ServiceStatus| options.has_ended || !state.changed.contains(&it.service);
             context.printer.end_live_view();
             options.if_down.check(state.status.with_system().filter(is_unchanged))?;
+            if options.release.is_some() && options.has_ended {
+                state.status.service(service.as_str()).map_or(Ok(()), release::check_no_failed_release)?;
+            }
         }
         context.printer.ended(&service, &ended);
         return Ok(ended.exit());

@@ -8,11 +8,9 @@ use crate::failure::Failure;
 pub(super) fn check(service: &ServiceStatus, rollout: u64) -> Result<Option<String>, Failure> {
     let Some(channel) = &service.channel else { return Ok(None) };
     // A refusal stays on record after an operator has pushed by hand.
-    let is_outdated = channel.revision.is_some_and(|revision| revision < rollout)
-        || service
-            .completed
-            .as_ref()
-            .is_some_and(|it| Some(&it.id) == channel.release.as_ref() && channel.revision.is_none());
+    let open = service.active.iter().chain(&service.next).flat_map(|rollout| &rollout.target);
+    let is_pushed = open.chain(&service.completed).any(|it| Some(&it.id) == channel.release.as_ref());
+    let is_outdated = is_pushed || channel.revision.is_some_and(|revision| revision < rollout);
     let Some(why) = channel.refused.as_ref().filter(|_| !is_outdated) else { return Ok(None) };
     if channel.is_delayed() {
         return Ok(Some(format!("the channel's release has not been pushed yet: {why}")));

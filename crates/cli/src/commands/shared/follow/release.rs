@@ -139,3 +139,18 @@ fn replaced(now: &ServiceStatus, history: &HistoryResponse, rollout: &Rollout) -
     );
     Failure::new(exit, text, Some(&format!("see `deployinator history --service {service}`")))
 }
+
+/// Fails if a later, failed release is still on a host, so that the earlier success is out of date.
+pub(super) fn check_no_failed_release(service: &ServiceStatus) -> Result<(), Failure> {
+    let is_failed = |id: &str| service.quarantine.iter().any(|entry| entry.release == id);
+    let mut hosts = service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
+    let Some(host) = hosts.find(|host| host.current.as_ref().is_some_and(|it| is_failed(&it.id))) else {
+        return Ok(());
+    };
+    let text = format!("watch {}: {} still runs a quarantined release", service.service, host.host);
+    Err(Failure::new(
+        Exit::RollbackFailed,
+        text,
+        Some(&format!("see why: `deployinator status {}`", service.service)),
+    ))
+}
