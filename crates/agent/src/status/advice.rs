@@ -102,9 +102,10 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         Outcome::FailedInMigration if why.contains(DEADLINE_MARKER) => "deadlines.migrate",
         _ if !rollout.service.is_system() && rollout.failures.iter().any(timed_out) => "deadlines.healthy",
         _ if may_retry => {
-            let of = format!("--service {} --reason WHY", rollout.service);
+            let of = &rollout.service;
             return format!(
-                "{fix}. If the cause was outside the release, such as a database outage: `deployinator migration retry {release} {of}`. If the database needs no migration, skip it with `deployinator migration resolve {release} succeeded {of}`, and push again"
+                "{fix}. If the cause was outside the release, such as a database outage: `deployinator migration retry {release} --service {of} --reason WHY`. \
+                 If the database needs no migration, skip it with `deployinator migration resolve {release} succeeded --service {of} --reason WHY`, and push again"
             );
         }
         Outcome::FailedInMigration => {

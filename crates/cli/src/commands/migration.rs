@@ -71,7 +71,7 @@ async fn retry(context: &mut Context, args: Retry) -> Result<u8, Failure> {
     let Retry { release, service, wait, confirmation } = args;
     let service = context.service(service).await?;
     let status = context.client.status(Some(&service)).await?;
-    fleet_level::check_at_least(LEVEL_4, &status, "`migration retry`")?;
+    fleet_level::check_at_least(LEVEL_4, &status, "this command")?;
     let known = || status.services.iter().flat_map(|now| &now.migrations);
     let hint = format!("list the migrations: `deployinator migration show --service {service}`");
     let release = lookup::release(known().map(|known| &known.release), &release, "retry a migration", &hint)?;

@@ -222,7 +222,7 @@ fn stopped_line(service: &ServiceStatus, by: &api::v1::Operator) -> String {
         service.awaits_start().then(|| format!("; to start it: `deployinator start {}`", service.service));
     let has_backups = service.database.as_ref().is_some_and(|database| !database.backups.is_empty());
     let caveat =
-        if has_backups && hint.is_some() { ", but record any restore first with `schema set`" } else { "" };
+        if has_backups && hint.is_some() { ", but first record any restore of its database" } else { "" };
     format!("stopped by {}{}{caveat}", text::by(by), hint.unwrap_or_default())
 }
 

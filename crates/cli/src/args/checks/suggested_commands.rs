@@ -117,7 +117,7 @@ fn words(command: &str) -> Vec<String> {
         }
     }
     let one = |word: String| match word.as_str() {
-        "N" | "GENERATION" => "1".to_owned(),
+        "N" | "GENERATION" | "$id" => "1".to_owned(),
         "SHELL" => "bash".to_owned(),
         word => word.split('|').next().unwrap_or_default().to_owned(),
     };
