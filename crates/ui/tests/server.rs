@@ -274,7 +274,15 @@ async fn many_tabs_share_one_poll() {
 
 #[tokio::test]
 async fn nothing_is_healthy_while_the_fleet_does_not_answer() {
-    with_site(async |site| {
+    let host = v1::HostStatus {
+        availability: v1::Availability::In.into(),
+        counted: true,
+        current: Some(Default::default()),
+        ..Default::default()
+    };
+    let deployed =
+        v1::ServiceStatus { completed: Some(Default::default()), hosts: vec![host], ..Default::default() };
+    with_service(deployed, async |site| {
         let status = site.agent.script().status.take();
         assert!(!site.wait_for("", "The fleet does not answer").await.contains("Healthy"));
         site.agent.script().status = status;
