@@ -166,7 +166,9 @@ impl Service {
     /// The floor's backup dates from its last increase, so it suits only the generation just below.
     pub(super) fn floor_backup_for(&self, release: &Release) -> Option<String> {
         let floor = &self.database.floor;
-        let is_listed = self.database.history.backups.iter().any(|listed| listed.name == floor.backup);
+        let mut listed = self.database.history.backups.iter();
+        let is_listed =
+            listed.any(|it| it.name == floor.backup && Some(&it.before.release) == floor.raised_by.as_ref());
         floor.backup.clone().filter(|_| release.generation() + 1 == floor.generation && !is_listed)
     }
 
