@@ -2,7 +2,7 @@
 
 use super::Group;
 
-/// What need not be met, and why: it cannot happen in here, or takes more seeds than are enough for all else.
+/// Cases that coverage does not require, with the reason: they cannot occur here, or need too many seeds.
 pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Command, "give way", "clusters that are rebuilt are not simulated"),
     (Group::Step, "swap in", "about once in 2000 seeds"),
@@ -43,7 +43,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Refusal, "no free slot", PLANNED),
     (Group::Refusal, "not migrated", PLANNED),
     (Group::Refusal, "not staged", PLANNED),
-    (Group::Refusal, "reason missing", "whoever asks here gives a reason"),
+    (Group::Refusal, "reason missing", "simulated operators always give a reason"),
     (
         Group::Refusal,
         "terminated",

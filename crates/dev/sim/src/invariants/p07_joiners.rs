@@ -71,7 +71,7 @@ fn joins_in_time(world: &World, before: &Fleet, was: &Rollout, now: &Rollout) ->
             .zip(change)
             .is_some_and(|((host, service), change)| world.got_stuck.contains(&(host, service, change.fence)))
     };
-    // Whoever is there when it begins to stage takes part; whoever comes later waits. What a roll back leads to has proven itself.
+    // Hosts that are present when staging begins take part, and later ones wait. The target of a rollback is proven.
     let rolls = was.phase == RolloutPhase::Rolling && was.has_canary();
     let mut early = now.parts.keys().filter(|host| rolls && !was.parts.contains_key(*host) && !may_take(was));
     if let Some(joiner) = early.find(|host| {

@@ -21,7 +21,7 @@ use crate::{
 };
 
 enum Search<'a> {
-    /// `None` if the release is deployed, but its rollout is no longer in the history.
+    /// `None` if the release is deployed, but the history lacks its rollout.
     Found(Option<&'a Rollout>),
     NotPushed(String),
 }
