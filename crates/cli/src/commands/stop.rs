@@ -28,7 +28,7 @@ pub(super) async fn run(context: &mut Context, args: Stop) -> Result<u8, Failure
     let next = match now.active.is_some() || now.is_ahead_of_database() {
         true => format!("for the next step, see `deployinator status {service}`"),
         false if now.database.as_ref().is_some_and(|database| !database.backups.is_empty()) => format!(
-            "to start it again: `deployinator start {service}`. If you restore its database, first record that; \
+            "to start it again: `deployinator start {service}`. After a database restore, record it before you start; \
              `deployinator schema show {service}` lists the ids for `deployinator schema set --backup N --service {service} --reason WHY`"
         ),
         false => format!("to start it again: `deployinator start {service}`"),
