@@ -354,15 +354,7 @@ impl Failures {
         reason: String,
         next: Option<String>,
     ) {
-        let (attempted, exit) = (attempted.to_owned(), Exit::Rejected);
-        self.refused.get_or_insert(ClientError::Refused {
-            attempted,
-            address,
-            reason,
-            exit,
-            next,
-            code: None,
-        });
+        self.refused.get_or_insert(ClientError::unauthenticated(attempted.to_owned(), address, reason, next));
     }
 
     /// Returns the most informative error. In order: a lost response, no quorum, failed authentication, no reachable agent.

@@ -64,6 +64,16 @@ pub enum ClientError {
 }
 
 impl ClientError {
+    /// The refusal for a failed authentication of either end.
+    pub(super) fn unauthenticated(
+        attempted: String,
+        address: Address,
+        reason: String,
+        next: Option<String>,
+    ) -> Self {
+        Self::Refused { attempted, address, reason, exit: Exit::Rejected, code: None, next }
+    }
+
     /// The exit code for this error.
     #[must_use]
     pub fn exit(&self) -> Exit {

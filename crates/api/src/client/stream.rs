@@ -13,10 +13,7 @@ use super::{
     error::{AUTHENTICATION_HINT, Disposition, classify},
     source::{EventsSource, Quorum, Source, WatchSource},
 };
-use crate::{
-    Exit,
-    v1::{Cursor, events_response, watch_response},
-};
+use crate::v1::{Cursor, events_response, watch_response};
 
 /// The backoff between rounds in which every agent failed.
 const BACKOFF: Backoff = Backoff { first: Duration::from_millis(100), max: Duration::from_secs(1) };
@@ -309,17 +306,13 @@ impl<S: Source> Resuming<S> {
         match classify(status) {
             Disposition::TryNext { reason, no_quorum, next, .. } => {
                 if status.code() == Code::Unauthenticated {
-                    let (attempted, address, reason) =
-                        (self.source.attempted(), self.address(agent), reason.clone());
-                    let exit = Exit::Rejected;
-                    self.auth_errors.push(ClientError::Refused {
+                    let (attempted, address) = (self.source.attempted(), self.address(agent));
+                    self.auth_errors.push(ClientError::unauthenticated(
                         attempted,
                         address,
-                        reason,
-                        exit,
+                        reason.clone(),
                         next,
-                        code: None,
-                    });
+                    ));
                 }
                 // A lagging agent still proves that the address is correct.
                 let is_behind = status.code() == Code::OutOfRange;
@@ -384,17 +377,9 @@ impl<S: Source> Resuming<S> {
             Err(attempt) => {
                 self.client.agents.avoid(agent);
                 if attempt.auth_failed {
-                    let (attempted, exit) = (self.source.attempted(), Exit::Rejected);
                     let (address, reason) = (attempt.address.clone(), attempt.reason.clone());
-                    let next = Some(AUTHENTICATION_HINT.into());
-                    self.auth_errors.push(ClientError::Refused {
-                        attempted,
-                        address,
-                        reason,
-                        exit,
-                        next,
-                        code: None,
-                    });
+                    let (attempted, next) = (self.source.attempted(), Some(AUTHENTICATION_HINT.into()));
+                    self.auth_errors.push(ClientError::unauthenticated(attempted, address, reason, next));
                 }
                 return Ok(Err(attempt));
             }
