@@ -66,7 +66,7 @@ pub(crate) async fn run(context: Arc<Context>, link: Link, distribution: Arc<Dis
         let sweep = context
             .adapters
             .balancer_groups()
-            .map(|groups| tasks.repeat(target_sweep::Sweep::new(link.clone(), groups)));
+            .map(|groups| tasks.repeat(target_sweep::Sweep::new(link.clone(), leadership.clone(), groups)));
         tokio::select! {
             () = stop.cancelled() => return,
             () = tasks.run("planner".into(), |task| plan(task, &link, leadership)) => (),

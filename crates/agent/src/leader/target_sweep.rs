@@ -1,6 +1,6 @@
 //! Deregisters the load balancer targets that terminated hosts left behind.
 //!
-//! A target is removed only if its host is proven terminated, no current host has its address, the fleet declares its
+//! A target is removed only if its host is proven terminated, no current host has its address, a current host uses its
 //! target group, and the balancer reports it unhealthy. This is only cleanup: a leftover target gets no requests while
 //! another is healthy.
 
@@ -15,7 +15,14 @@ use model::fleet::{Evidence, Fleet};
 use ports::{BalancerGroups, fault::Chain};
 use tracing::{info, warn};
 
-use crate::{adapters::target_groups_in, cluster::link::Link, tasks::Periodic};
+use crate::{
+    adapters::target_groups_in,
+    cluster::{
+        leadership::{HostProfiles, Leadership},
+        link::Link,
+    },
+    tasks::Periodic,
+};
 
 /// A target that is still not unhealthy after this many checks is assumed to belong to something else.
 const MAX_CHECKS: u32 = 60;
@@ -23,14 +30,17 @@ const MAX_CHECKS: u32 = 60;
 /// The leader's task that deregisters the targets of terminated hosts.
 pub(super) struct Sweep {
     link: Link,
+    leadership: Leadership,
     balancer: Arc<dyn BalancerGroups>,
+    /// The target groups that `checks` applies to.
+    groups: BTreeSet<(String, u16)>,
     /// The number of checks so far, by address.
     checks: BTreeMap<IpAddr, u32>,
 }
 
 impl Sweep {
-    pub(super) fn new(link: Link, balancer: Arc<dyn BalancerGroups>) -> Self {
-        Self { link, balancer, checks: BTreeMap::new() }
+    pub(super) fn new(link: Link, leadership: Leadership, balancer: Arc<dyn BalancerGroups>) -> Self {
+        Self { link, leadership, balancer, groups: BTreeSet::new(), checks: BTreeMap::new() }
     }
 }
 
@@ -40,7 +50,13 @@ impl Periodic for Sweep {
 
     async fn run_once(&mut self) -> Result<(), String> {
         let fleet = self.link.node().state().borrow().clone();
-        let (mut gone, groups) = (terminated_addresses(&fleet), groups(&fleet));
+        let (mut gone, groups) =
+            (terminated_addresses(&fleet), groups(&fleet, &self.leadership.profiles(&fleet)));
+        // A new leader learns the groups as the hosts report.
+        if !groups.is_subset(&self.groups) {
+            self.checks.clear();
+        }
+        self.groups.clone_from(&groups);
         gone.retain(|ip| self.checks.get(ip).is_none_or(|count| *count < MAX_CHECKS));
         if gone.is_empty() || groups.is_empty() {
             return Ok(());
@@ -84,14 +100,61 @@ fn terminated_addresses(fleet: &Fleet) -> BTreeSet<IpAddr> {
     terminated.map(|host| host.address.ip()).filter(|ip| !present.contains(ip)).collect()
 }
 
-/// All target groups that the fleet's hosts declare.
-fn groups(fleet: &Fleet) -> BTreeSet<(String, u16)> {
-    let services = fleet.present().flat_map(|(_, host)| host.services.values());
+/// The target groups in use on the hosts that have reported to this leader.
+fn groups(fleet: &Fleet, profiles: &HostProfiles) -> BTreeSet<(String, u16)> {
     let mut groups = BTreeSet::new();
-    for here in services {
-        for (arn, port) in here.declaration.balancer.iter().flat_map(|balancer| target_groups_in(balancer)) {
-            groups.extend(here.overlap.port.into_iter().chain([port]).map(|port| (arn.clone(), port)));
+    for (host, record) in fleet.present() {
+        let Some(profile) = profiles.0.get(host) else { continue };
+        for (service, here) in &record.services {
+            for (arn, port) in profile.applied_balancer(service, here).into_iter().flat_map(target_groups_in)
+            {
+                groups.extend(here.overlap.port.into_iter().chain([port]).map(|port| (arn.clone(), port)));
+            }
         }
     }
     groups
+}
+
+#[cfg(test)]
+mod tests {
+    use model::{
+        Revision,
+        fleet::{Act, Command, Declaration, Enrolment, SUPPORTED_LEVEL},
+        time::WallTime,
+    };
+
+    use super::*;
+    use crate::cluster::leadership::HostProfile;
+
+    #[test]
+    fn the_groups_in_use_are_swept_and_not_those_in_the_files() {
+        let balancer = Some("arn:aws:new at 80".to_owned());
+        let declaration =
+            Declaration { port: 80, probe: None, balancer, channel: None, notifies: false, backs_up: false };
+        let act = Act::Enrol(Enrolment {
+            host: "h1".parse().unwrap(),
+            state: "1".into(),
+            address: "10.0.0.1:7400".parse().unwrap(),
+            zone: None,
+            declares: BTreeMap::from([("web".parse().unwrap(), declaration)]),
+            level: SUPPORTED_LEVEL,
+            obeyed: None,
+            migrated: BTreeMap::new(),
+            migrated_before: BTreeMap::new(),
+            system: None,
+        });
+        let mut fleet = Fleet::default();
+        fleet.apply(Revision(1), &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), act });
+        let swept = |applied: Option<&str>| -> Vec<String> {
+            let applied = applied.map(|text| ("web".parse().unwrap(), text.to_owned()));
+            let profile =
+                HostProfile { applied_balancers: applied.into_iter().collect(), ..HostProfile::default() };
+            let profiles = HostProfiles(BTreeMap::from([("h1".parse().unwrap(), profile)]));
+            groups(&fleet, &profiles).into_iter().map(|(arn, _)| arn).collect()
+        };
+        assert_eq!(swept(Some("arn:aws:old at 80")), ["arn:aws:old"]);
+        assert!(swept(Some("")).is_empty(), "the running service has no balancer");
+        assert_eq!(swept(None), ["arn:aws:new"], "an older agent declares the balancer in use");
+        assert!(groups(&fleet, &HostProfiles::default()).is_empty(), "the host has not reported");
+    }
 }

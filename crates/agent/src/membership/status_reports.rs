@@ -7,6 +7,7 @@ use tokio::sync::{Notify, watch};
 use tracing::error;
 
 use crate::{
+    adapters,
     cluster::{
         leadership::{HostProfile, ServiceReports},
         link::Link,
@@ -49,6 +50,8 @@ fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
     let names = settings.services.keys().cloned().chain([ServiceName::system()]);
     let signed = names.filter(|name| settings.release_rules(name).is_some_and(|it| it.signatures.is_some()));
     let notices = services::notices(context, roster).into_iter().chain(context.inventory.notice());
+    let balancer =
+        |it: &Running| it.table.settings.balancer.as_ref().map(adapters::declared).unwrap_or_default();
     HostProfile {
         roles: credentials.map(|_| roles::digest(&settings)).unwrap_or_default(),
         notices: notices.chain(task_notices(&context.tasks)).collect(),
@@ -57,6 +60,7 @@ fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
         expiries: credentials.map(tls::Credentials::expiries).unwrap_or_default(),
         signed_services: signed.map(|name| name.to_string()).collect(),
         notify_targets: settings.notify.keys().cloned().collect(),
+        applied_balancers: roster.iter().map(|(name, it)| (name.clone(), balancer(it))).collect(),
     }
 }
 

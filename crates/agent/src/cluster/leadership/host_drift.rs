@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use model::{
-    HostId,
-    fleet::{Fleet, LEVEL_3},
+    HostId, ServiceName,
+    fleet::{Fleet, HostService, LEVEL_3},
     key::KeyId,
     time::WallTime,
 };
@@ -20,6 +20,9 @@ const MAX_CLOCK_SKEW_MS: u64 = 120_000;
 const MAX_NOTICES: usize = 16;
 const MAX_NOTICE_CHARS: usize = 400;
 const MAX_TARGETS: usize = 64;
+const MAX_BALANCERS: usize = 256;
+/// Enough for the 16 target groups that a service may have.
+const MAX_BALANCER_BYTES: usize = 4096;
 
 /// Facts about a host that accompany each status report.
 #[derive(Debug, Clone, Default)]
@@ -37,6 +40,8 @@ pub(crate) struct HostProfile {
     /// The services for which the host requires signatures.
     pub(crate) signed_services: BTreeSet<String>,
     pub(crate) notify_targets: Vec<String>,
+    /// The balancer in use, by service, in the form of a declaration; empty for a headless service.
+    pub(crate) applied_balancers: BTreeMap<ServiceName, String>,
 }
 
 impl HostProfile {
@@ -56,6 +61,23 @@ impl HostProfile {
     pub(crate) fn bounded_targets(names: &[String]) -> Vec<String> {
         let is_plain = |name: &&String| name.len() <= MAX_NOTICE_CHARS && !name.contains(char::is_control);
         names.iter().filter(is_plain).take(MAX_TARGETS).cloned().collect()
+    }
+
+    /// A remote host's balancers, limited like its notices.
+    pub(crate) fn bounded_balancers(reported: &[api::v1::AppliedBalancer]) -> BTreeMap<ServiceName, String> {
+        let bounded =
+            reported.iter().filter(|it| it.balancer.len() <= MAX_BALANCER_BYTES).take(MAX_BALANCERS);
+        bounded.filter_map(|it| Some((it.service.parse().ok()?, it.balancer.clone()))).collect()
+    }
+
+    /// The balancer that a service uses on this host. Its declaration follows the configuration files, which may not be
+    /// applied yet, and so is only the fallback for older agents.
+    pub(crate) fn applied_balancer<'a>(
+        &'a self,
+        service: &ServiceName,
+        here: &'a HostService,
+    ) -> Option<&'a str> {
+        self.applied_balancers.get(service).or(here.declaration.balancer.as_ref()).map(String::as_str)
     }
 
     fn notification_notices(&self, level: u32, targets: &BTreeSet<&String>) -> Vec<String> {

@@ -114,6 +114,11 @@ impl Leadership {
         self.lock().as_ref().map(|state| state.profiles.present(fleet)).unwrap_or_default()
     }
 
+    /// Returns `None` if the host has not reported to this leader.
+    pub(crate) fn profile(&self, host: &HostId) -> Option<HostProfile> {
+        self.lock().as_ref()?.profiles.0.get(host).cloned()
+    }
+
     pub(crate) fn is_silent(&self, host: &HostId) -> bool {
         self.lock().as_ref().is_some_and(|state| state.sightings.is_silent(host, clock::now()))
     }

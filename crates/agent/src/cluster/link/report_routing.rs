@@ -75,6 +75,14 @@ impl Link {
             ca_expires_ms: millis(profile.expiries.ca),
             signed_services: profile.signed_services.iter().cloned().collect(),
             notify_targets: profile.notify_targets.clone(),
+            applied_balancers: profile
+                .applied_balancers
+                .iter()
+                .map(|(service, text)| api::v1::AppliedBalancer {
+                    service: service.to_string(),
+                    balancer: text.clone(),
+                })
+                .collect(),
         };
         let answer = within(limit, self.client(address).sight(request)).await;
         let answer = answer.inspect_err(|status| {

@@ -7,7 +7,10 @@ use model::{HostId, fleet::Fleet};
 use ports::{FaultKind, Target, fault::Chain};
 use tonic::Status;
 
-use crate::{adapters::target_groups_in, context::Context, membership::handle::Membership};
+use crate::{
+    adapters::target_groups_in, cluster::leadership::HostProfile, context::Context,
+    membership::handle::Membership,
+};
 
 /// The health of the calling host in a target group.
 pub(crate) async fn standing(
@@ -18,7 +21,9 @@ pub(crate) async fn standing(
     let host: HostId = request.host.parse().map_err(malformed)?;
     let address: SocketAddr = request.address.parse().map_err(malformed)?;
     let group = &request.group;
-    if !declares(&membership.link.node().state().borrow(), &host, group) {
+    // Until a new leader has the host's report, the declaration applies. Otherwise all hosts would query AWS at once.
+    let profile = context.leadership.profile(&host).unwrap_or_default();
+    if !uses(&membership.link.node().state().borrow(), &host, &profile, group) {
         return Err(Status::invalid_argument(format!("{host} declares no service behind {group}")));
     }
     let Some(groups) = context.adapters.balancer_groups() else {
@@ -53,10 +58,10 @@ pub(super) fn malformed(error: impl std::error::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Whether the host has declared a service behind this target group. AWS is never queried for other target groups.
-fn declares(fleet: &Fleet, host: &HostId, group: &str) -> bool {
-    let services = fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
-    let balancers = services.filter_map(|service| service.declaration.balancer.as_deref());
+/// Whether the host runs a service behind this target group. AWS is never queried for other target groups.
+fn uses(fleet: &Fleet, host: &HostId, profile: &HostProfile, group: &str) -> bool {
+    let services = fleet.hosts.get(host).into_iter().flat_map(|host| &host.services);
+    let balancers = services.filter_map(|(service, here)| profile.applied_balancer(service, here));
     balancers.flat_map(target_groups_in).any(|(arn, _)| arn == group)
 }
 
@@ -73,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_target_groups_that_the_host_declares_are_queried() {
+    fn only_target_groups_that_the_host_uses_are_queried() {
         let balancer = Some("arn:aws:web at 80, arn:aws:tls at 443".to_owned());
         let declaration =
             Declaration { port: 80, probe: None, balancer, channel: None, notifies: false, backs_up: false };
@@ -97,7 +102,13 @@ mod tests {
             ("h1", "arn:aws:other", false),
             ("h2", "arn:aws:web", false),
         ] {
-            assert_eq!(declares(&fleet, &host.parse().unwrap(), group), declared, "{host} {group}");
+            let older_agent = HostProfile::default();
+            assert_eq!(uses(&fleet, &host.parse().unwrap(), &older_agent, group), declared, "{host} {group}");
         }
+        let applied_balancers = BTreeMap::from([("web".parse().unwrap(), "arn:aws:old at 80".to_owned())]);
+        let (h1, edited) =
+            ("h1".parse().unwrap(), HostProfile { applied_balancers, ..HostProfile::default() });
+        assert!(uses(&fleet, &h1, &edited, "arn:aws:old"));
+        assert!(!uses(&fleet, &h1, &edited, "arn:aws:web"), "it is only in the files");
     }
 }

@@ -116,6 +116,7 @@ impl InternalService {
             },
             signed_services: sighting.signed_services.iter().take(MAX_SIGNED_SERVICES).cloned().collect(),
             notify_targets: HostProfile::bounded_targets(&sighting.notify_targets),
+            applied_balancers: HostProfile::bounded_balancers(&sighting.applied_balancers),
             ..HostProfile::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
         };
         Ok(self.backend.handle.context().leadership.record_report(&host, seen, profile))
@@ -239,6 +240,7 @@ impl Agent for InternalService {
             .iter()
             .chain(&sighting.signed_services)
             .chain(&sighting.notify_targets)
+            .chain(sighting.applied_balancers.iter().flat_map(|it| [&it.service, &it.balancer]))
             .chain([&sighting.roles, &sighting.host])
             .map(|text| text.len() + 2);
         let fits = sighting.sightings.len() + texts.sum::<usize>() <= MAX_STATUS_BYTES;
