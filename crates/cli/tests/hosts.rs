@@ -3,7 +3,7 @@
 use api::{
     Operation,
     fake::{FakeAgent, Script},
-    v1::HostPhase,
+    v1::{Availability, HostPhase, HostStatus},
 };
 
 use crate::support::{
@@ -106,4 +106,26 @@ async fn a_time_out_while_a_question_has_no_answer_ends_with_69_and_says_so() {
     let output = run(&[&silent], &["hosts", "drain", "h4", "--wait", "--timeout", "2s"]).await;
     assert_eq!(output.code, Some(69), "{}{}", output.out, output.err);
     assert!(output.err.contains("no answer for") && output.err.contains("stays in effect"), "{}", output.err);
+}
+
+#[tokio::test]
+async fn a_wait_for_a_return_to_service_prints_no_reason_from_before_the_request() {
+    let with_h4 = |edit: fn(&mut HostStatus)| {
+        let mut status = fleet::status();
+        status.services[0].hosts.drain(..3);
+        let h4 = &mut status.services[0].hosts[0];
+        h4.parked = None;
+        edit(h4);
+        status
+    };
+    let parked = with_h4(|h4| h4.waits_for = "an operator to end the maintenance".into());
+    let idle = with_h4(|h4| (h4.change, h4.trouble) = (None, "out for maintenance".into()));
+    let failing = with_h4(|h4| (h4.change, h4.trouble) = (None, "the probe fails".into()));
+    let serving = with_h4(|h4| (h4.change, h4.availability) = (None, Availability::In.into()));
+    let statuses = vec![parked.clone(), parked, idle, failing, serving];
+    for typed in [&["hosts", "admit", "h4", "--wait"][..], &["start", "web", "--wait"]] {
+        let output = run(&[&agent_with_statuses(statuses.clone()).await], typed).await;
+        assert_contains(&output, &["to receive the request", "the probe fails", "is in service"]);
+        assert!(!output.out.contains("maintenance"), "{}", output.out);
+    }
 }

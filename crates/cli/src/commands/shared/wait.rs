@@ -16,6 +16,8 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Advice after a timeout or an interruption.
 const STATUS_HINT: &str = "see what is blocking it: `deployinator status`";
+/// The reason that the fleet records for a drained or stopped host. It remains after `hosts admit` and `start`.
+const MAINTENANCE_REASON: &str = "out for maintenance";
 
 /// The state to wait for: out of service or in service.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -58,8 +60,15 @@ impl Goal {
             _ if migrates && self == Self::Out => {
                 format!("{} is still running there", service.migration_lock.as_ref()?.program_name())
             }
+            // The host's last report is from before the request, and still says that it waits for an operator.
+            (Some(_), _) if self == Self::In && phase == Some(HostPhase::Parked) => {
+                "waiting for its agent to receive the request".to_owned()
+            }
             (Some(change), _) => format!("{}{}", host_phase(change.phase), waiting_suffix(&host.waits_for)),
             (None, Some(hold)) => hold.text.clone(),
+            (None, None) if self == Self::In && host.trouble == MAINTENANCE_REASON => {
+                "waiting for its turn".to_owned()
+            }
             (None, None) => format!("waiting for its turn{}", detail_suffix(&host.trouble)),
         };
         Some(Pending { host: host.host.clone(), service: service.service.clone(), why })
