@@ -12,6 +12,7 @@ mod client;
 mod condition;
 mod convert;
 mod cursor;
+mod database;
 mod enum_names;
 pub mod exit;
 #[cfg(any(test, feature = "fake"))]

@@ -81,31 +81,6 @@ impl v1::StatusResponse {
     }
 }
 
-impl crate::v1::Database {
-    /// The name of the last backup, with a warning if it is not the one to restore.
-    #[must_use]
-    pub fn last_backup_label(&self) -> Option<String> {
-        let caveat = self.backups.last().and_then(|backup| backup.caveat()).map(|text| format!(" ({text})"));
-        Some(self.last_backup.clone()? + &caveat.unwrap_or_default())
-    }
-}
-
-impl crate::v1::DatabaseBackup {
-    /// The reason to prefer another backup.
-    #[must_use]
-    pub fn caveat(&self) -> Option<String> {
-        match self.failed.first() {
-            Some(failed) => {
-                Some(format!("may be damaged: {} of {} had failed", failed.program, failed.release))
-            }
-            None if self.unproven => {
-                Some("contains the migration of a rollout that had not completed".into())
-            }
-            None => self.abandoned.then(|| "lacks all writes since an earlier backup was restored".into()),
-        }
-    }
-}
-
 impl v1::ServiceStatus {
     /// Whether this is `@system`.
     #[must_use]
@@ -124,59 +99,6 @@ impl v1::ServiceStatus {
         let sent = self.policy.clone().unwrap_or_default();
         Policy::try_from(sent.clone()).map_or(sent, Into::into)
     }
-
-    /// Whether a restore has undone a migration that the completed release needs.
-    #[must_use]
-    pub fn is_ahead_of_database(&self) -> bool {
-        self.completed
-            .as_ref()
-            .zip(self.database.as_ref())
-            .is_some_and(|(release, database)| database.ahead.contains(&release.id))
-    }
-
-    /// Whether the service is stopped, and no restore stands in the way of `start`.
-    #[must_use]
-    pub fn awaits_start(&self) -> bool {
-        self.stopped.is_some() && self.active.is_none() && !self.is_ahead_of_database()
-    }
-
-    /// The next pending `bin/contract` on the service's database.
-    #[must_use]
-    pub fn contract(&self) -> Option<&v1::PendingContract> {
-        self.database.as_ref()?.contract.as_ref()
-    }
-}
-
-impl v1::Release {
-    /// The schema generation; 0 without `[schema]`.
-    #[must_use]
-    pub fn generation(&self) -> u32 {
-        self.schema.unwrap_or_default().generation
-    }
-}
-
-impl v1::MigrationState {
-    /// Whether the program has failed, or its result is unknown.
-    #[must_use]
-    pub fn needs_verdict(&self) -> bool {
-        matches!(self.word(), v1::MigrationWord::Failed | v1::MigrationWord::Unknown)
-    }
-}
-
-impl v1::PendingContract {
-    /// Whether `bin/contract` has failed, or its result is unknown.
-    #[must_use]
-    pub fn needs_verdict(&self) -> bool {
-        self.state.as_ref().is_some_and(v1::MigrationState::needs_verdict)
-    }
-}
-
-impl v1::MigrationLock {
-    /// The program that runs under this lock. Older agents leave the field empty.
-    #[must_use]
-    pub fn program_name(&self) -> &str {
-        if self.program.is_empty() { "bin/migrate" } else { &self.program }
-    }
 }
 
 impl v1::HostStatus {
@@ -187,19 +109,20 @@ impl v1::HostStatus {
     }
 }
 
-impl v1::Migration {
-    /// The migration's state, without its details.
-    #[must_use]
-    pub fn word(&self) -> v1::MigrationWord {
-        self.state.as_ref().map(v1::MigrationState::word).unwrap_or_default()
-    }
-}
-
 impl v1::Channel {
     /// The part of `refused` that marks a running download. The log stores only the text, so it must not change.
     pub const FETCHING: &str = "is being fetched and will be pushed afterwards";
     /// The same for a lookup that will be retried.
     pub const LOOKUP_FAILED: &str = "cannot be looked up now";
+    /// The same for a rollback in progress.
+    const ROLLING_BACK: &str = "is a rollback, which this request may not interrupt";
+
+    /// Whether the fleet has refused the release for a conflict that may need an operator, such as a due contract. The
+    /// leader retries such a release without limit.
+    #[must_use]
+    pub fn is_blocked(&self) -> bool {
+        self.release.is_some() && self.refused.as_ref().is_some_and(|why| !why.contains(Self::ROLLING_BACK))
+    }
 
     /// Whether `refused` is only a delay. Unlike the field `delayed`, this also works with agents before 0.4.0.
     #[must_use]
@@ -383,6 +306,16 @@ mod tests {
 
     /// An enum value that this version does not define.
     const UNKNOWN_VALUE: i32 = 99;
+
+    #[test]
+    fn a_rollback_in_progress_does_not_block_a_channel() {
+        use model::fleet::{Refusal, Rejection};
+
+        let refused = Some(Refusal::from(Rejection::RollingBack { rollout: RolloutId(7) }).to_string());
+        assert!(
+            !v1::Channel { release: Some("dir-2222".into()), refused, ..Default::default() }.is_blocked()
+        );
+    }
 
     #[test]
     fn the_end_of_a_watch_is_what_the_agent_says_its_exit_code_is() {

@@ -107,6 +107,14 @@ async fn status_says_how_long_the_way_back_stays_open() {
 }
 
 #[tokio::test]
+async fn status_names_the_backup_that_was_restored() {
+    let backup = |id| v1::DatabaseBackup { id, name: Some(format!("web-{id}.dump")), ..Default::default() };
+    let status = edited(|it| (it.backups, it.restored_backup) = (vec![backup(41), backup(53)], Some(41)));
+    check(&agent_with_statuses(vec![status]).await, "status", 0, "restored from: web-41.dump (backup 41)")
+        .await;
+}
+
+#[tokio::test]
 async fn a_wait_for_a_contract_succeeds_only_if_the_contract_does() {
     let ended = |word| edited(|it| it.contract.as_mut().unwrap().state = state(word));
     for (after, code, words) in [

@@ -2,6 +2,7 @@
 
 mod archives;
 mod back;
+mod channel;
 mod databases;
 mod fleets;
 mod follow;

@@ -11,7 +11,7 @@ use super::{
     text::{date, seconds, tail},
 };
 
-/// One line each for the floor, partners, last backup and due contracts.
+/// One line each for the floor, partners, last backup, restored backup and due contracts.
 pub(crate) fn database_lines(database: &Database) -> Vec<String> {
     let Database { floor, raised_by, floor_backup, partners, contract, .. } = database;
     let mut lines = Vec::new();
@@ -25,6 +25,7 @@ pub(crate) fn database_lines(database: &Database) -> Vec<String> {
         lines.push(format!("shares its database with {}", partners.join(", ")));
     }
     lines.extend(database.last_backup_label().map(|name| format!("last backup: {name}")));
+    lines.extend(database.restored_backup_label().map(|name| format!("restored from: {name}")));
     lines.extend(
         contract.iter().map(|contract| contract_line(contract) + &rollback_window_hint(contract, *floor)),
     );

@@ -184,6 +184,7 @@ fn database_facts(database: &Database) -> Vec<(&'static str, String)> {
         facts.push(("Database", format!("Shared with {}", database.partners.join(", "))));
     }
     facts.extend(database.last_backup_label().map(|name| ("Last backup", name)));
+    facts.extend(database.restored_backup_label().map(|name| ("Restored from", name)));
     if let Some(contract) = &database.contract {
         let state = match (contract.state.as_ref().map(|it| it.word()), contract.due_in_ms) {
             (Some(word), _) if word != MigrationWord::Never => word.to_string(),

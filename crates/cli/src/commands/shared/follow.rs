@@ -16,6 +16,7 @@ use api::{
 };
 use model::{RolloutId, ServiceName};
 
+use self::channel::Unpushed;
 pub(crate) use self::condition::IfDown;
 use super::{wait::POLL_INTERVAL, witness};
 use crate::{
@@ -113,6 +114,8 @@ struct FollowState {
     status: StatusResponse,
     /// The services in which a wave has started.
     changed: BTreeSet<String>,
+    /// The rollout that was named, or seen in progress. Its result stands even if the channel has changed since.
+    followed: Option<RolloutId>,
 }
 
 impl FollowState {
@@ -152,12 +155,19 @@ async fn follow_to_end(
             StreamEnd::Reached(exit) => return Ok(exit.code()),
         };
         if ended.exit() == Exit::Done.code() {
-            if let Some(now) = state.status.service(service.as_str()).filter(|_| options.rollout.is_none())
-                && let Some(delay) = channel::check(now, ended.rollout)?
-            {
-                options.after = state.status.cursor;
-                state.wait_for_push(context, &service, delay).await;
-                continue;
+            let now = state.status.service(service.as_str()).filter(|_| options.rollout.is_none());
+            match now.and_then(|now| Unpushed::after(now, ended.rollout)) {
+                Some(unpushed) if state.followed == Some(RolloutId(ended.rollout)) => {
+                    context.printer.end_live_view();
+                    unpushed.warn();
+                }
+                Some(unpushed) => {
+                    let delay = unpushed.expected_soon()?;
+                    options.after = state.status.cursor;
+                    state.wait_for_push(context, &service, delay).await;
+                    continue;
+                }
+                None => (),
             }
             // The awaited push can arrive after the agent has chosen the rollout, and before it sends the status.
             let has_newer = |now: &ServiceStatus| {
@@ -230,6 +240,7 @@ async fn stream_until_done(
                     // The rollout was never seen active, so its events are old.
                     state.changed.clear();
                 }
+                state.followed = rollout;
                 return Ok(StreamEnd::Outcome(ended.into()));
             }
             Step::Lost(attempt) => {

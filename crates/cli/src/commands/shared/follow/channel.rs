@@ -1,21 +1,54 @@
 //! Detects a channel whose release has no rollout to watch.
 
-use api::{Exit, v1::ServiceStatus};
+use api::{
+    Exit,
+    v1::{Channel, ServiceStatus},
+};
 
-use crate::failure::Failure;
+use crate::{failure::Failure, render};
 
-/// Fails if the channel's release was refused after `rollout` was requested. Returns the reason if it is only delayed.
-pub(super) fn check(service: &ServiceStatus, rollout: u64) -> Result<Option<String>, Failure> {
-    let Some(channel) = &service.channel else { return Ok(None) };
-    // A refusal stays on record after an operator has pushed by hand.
-    let open = service.active.iter().chain(&service.next).flat_map(|rollout| &rollout.target);
-    let is_pushed = open.chain(&service.completed).any(|it| Some(&it.id) == channel.release.as_ref());
-    let is_outdated = is_pushed || channel.revision.is_some_and(|revision| revision < rollout);
-    let Some(why) = channel.refused.as_ref().filter(|_| !is_outdated) else { return Ok(None) };
-    if channel.is_delayed() {
-        return Ok(Some(format!("the channel's release has not been pushed yet: {why}")));
+/// A channel whose release was refused or delayed after a rollout was requested.
+pub(super) struct Unpushed<'a> {
+    service: &'a str,
+    channel: &'a Channel,
+    why: &'a str,
+}
+
+impl<'a> Unpushed<'a> {
+    pub(super) fn after(service: &'a ServiceStatus, rollout: u64) -> Option<Self> {
+        let channel = service.channel.as_ref()?;
+        // A refusal stays on record after an operator has pushed by hand.
+        let open = service.active.iter().chain(&service.next).flat_map(|rollout| &rollout.target);
+        let is_pushed = open.chain(&service.completed).any(|it| Some(&it.id) == channel.release.as_ref());
+        let is_outdated = is_pushed || channel.revision.is_some_and(|revision| revision < rollout);
+        let why = channel.refused.as_ref().filter(|_| !is_outdated)?;
+        Some(Self { service: &service.service, channel, why })
     }
-    let text = format!("watch {}: the channel's release was refused: {why}", service.service);
-    let next = format!("fix the cause, or name another release in {}", channel.url);
-    Err(Failure::new(Exit::Rejected, text, Some(&next)))
+
+    /// Returns the reason to wait if the leader will retry the release. Fails otherwise.
+    pub(super) fn retried(&self) -> Result<String, Failure> {
+        if self.channel.is_delayed() { Ok(self.delay()) } else { Err(self.failure()) }
+    }
+
+    /// Like [`Self::retried`], but also fails if the retries may not succeed until an operator acts.
+    pub(super) fn expected_soon(&self) -> Result<String, Failure> {
+        if self.channel.is_blocked() { Err(self.failure()) } else { self.retried() }
+    }
+
+    pub(super) fn warn(&self) {
+        render::warn(&self.expected_soon().unwrap_or_else(|_| self.refusal()));
+    }
+
+    fn delay(&self) -> String {
+        format!("the channel's release has not been pushed yet: {}", self.why)
+    }
+
+    fn refusal(&self) -> String {
+        format!("the channel's release was refused: {}", self.why)
+    }
+
+    fn failure(&self) -> Failure {
+        let next = format!("fix the cause, or name another release in {}", self.channel.url);
+        Failure::new(Exit::Rejected, format!("watch {}: {}", self.service, self.refusal()), Some(&next))
+    }
 }

@@ -7,7 +7,7 @@ use api::{
 use model::{RolloutId, ServiceName, output::redact};
 use tokio::time::{Instant, sleep};
 
-use super::{FollowState, channel};
+use super::{FollowState, channel::Unpushed};
 use crate::{
     commands::{
         Context,
@@ -95,9 +95,9 @@ fn search<'a>(
         .filter(|it| it.target.as_ref().is_some_and(|it| ids.contains(&&it.id)))
         .max_by_key(|it| it.id);
     if naming.is_some()
-        && let Some(delay) = channel::check(now, newest.map_or(0, |it| it.id))?
+        && let Some(unpushed) = Unpushed::after(now, newest.map_or(0, |it| it.id))
     {
-        return Ok(Search::NotPushed(delay));
+        return Ok(Search::NotPushed(unpushed.retried()?));
     }
     let is_left = now.active.as_ref().is_some_and(|it| it.kind() == RolloutKind::Rollback);
     let is_current = !is_left && !now.mixed && now.completed.as_ref().is_some_and(|it| ids.contains(&&it.id));

@@ -1,0 +1,91 @@
+//! The result of `watch` for a service with a channel, and of `watch --release`.
+
+use api::{
+    fake::{FakeAgent, StreamStep},
+    v1::{Channel, Outcome, Rollout, ServiceStatus, StatusResponse, watch_response::Item},
+};
+use model::fleet::{Obstacle, Refusal};
+
+use crate::support::{agent, fleet, play_end, run};
+
+/// `web` is idle on dir-1111, and its channel has named dir-2222 since r7.
+fn idle(refused: Option<&str>, delayed: bool) -> ServiceStatus {
+    let mut web = ServiceStatus { active: None, ..fleet::service() };
+    let (refused, delayed) = (refused.map(str::to_owned), Some(delayed));
+    web.channel = web.channel.map(|channel| Channel { refused, delayed, ..channel });
+    web
+}
+
+fn status(web: ServiceStatus) -> StatusResponse {
+    StatusResponse { services: vec![web], ..fleet::status() }
+}
+
+/// An agent that streams these states, and then the success of r7.
+async fn completing(states: Vec<ServiceStatus>) -> FakeAgent {
+    let pictures = states.into_iter().map(|web| StreamStep::Send(Item::Picture(status(web))));
+    agent(pictures.chain([play_end(Outcome::Completed)]).collect()).await
+}
+
+#[tokio::test]
+async fn a_plain_watch_ends_with_a_refusal_that_the_leader_retries() {
+    let (service, release) = (|| "web".parse().unwrap(), || "dir-1111".parse().unwrap());
+    for refusal in [
+        Refusal::NotTolerated {
+            tolerates: 7,
+            host: "h1".parse().unwrap(),
+            service: service(),
+            running: release(),
+        },
+        Obstacle::ContractDue { service: service(), release: release(), generation: 7 }.into(),
+    ] {
+        let why = refusal.to_string();
+        let output = run(&[&completing(vec![idle(Some(&why), true)]).await], &["watch", "web"]).await;
+        assert!(output.code == Some(5) && output.err.contains(&why), "{}{}", output.out, output.err);
+    }
+}
+
+#[tokio::test]
+async fn a_rollout_that_was_watched_to_its_end_keeps_its_result() {
+    let rolling = ServiceStatus { active: Some(Rollout { id: 7, ..fleet::rollout() }), ..fleet::service() };
+    for is_retried in [false, true] {
+        let agent = completing(vec![rolling.clone(), idle(Some("no reason"), is_retried)]).await;
+        let output = run(&[&agent], &["watch", "web"]).await;
+        assert_eq!(output.code, Some(0), "{}{}", output.out, output.err);
+        assert!(
+            output.err.contains("warning: the channel's release was refused: no reason"),
+            "{}",
+            output.err
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_refusal_does_not_count_once_the_release_was_pushed_by_hand() {
+    let refused = idle(Some("no reason"), false);
+    let completed = ServiceStatus { completed: Some(fleet::release("dir-2222")), ..refused.clone() };
+    let queued = ServiceStatus { next: Some(fleet::rollout()), ..refused.clone() };
+    for (web, code) in [(refused, 5), (completed, 0), (queued, 0)] {
+        let output = run(&[&completing(vec![web]).await], &["watch", "web"]).await;
+        assert_eq!(output.code, Some(code), "{}{}", output.out, output.err);
+    }
+}
+
+#[tokio::test]
+async fn a_deployed_release_is_no_success_while_a_host_runs_a_quarantined_one() {
+    // h3 is excluded and h4 is drained.
+    for (host, code) in [(0, 2), (2, 0), (3, 0)] {
+        let mut web = idle(None, false);
+        web.hosts[host].current = Some(fleet::release("dir-0bad"));
+        let agent = completing(vec![web.clone()]).await;
+        agent.script().status = Some(Ok(status(web)));
+        agent.script().history.rollouts = vec![Rollout {
+            id: 7,
+            target: Some(fleet::release("dir-1111")),
+            phase: fleet::ended_phase(Outcome::Completed, 0),
+            ..fleet::failed()
+        }];
+        let output = run(&[&agent], &["watch", "web", "--release", "dir-1111"]).await;
+        assert_eq!(output.code, Some(code), "{}{}", output.out, output.err);
+        assert_eq!(output.err.contains("still runs a quarantined release"), code == 2, "{}", output.err);
+    }
+}
