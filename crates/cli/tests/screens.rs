@@ -61,7 +61,11 @@ fn troubled(release: &str) -> StatusResponse {
     service.migrations[1].release = release.into();
     service.hosts[0].trouble = format!("{release} is not staged");
     service.holds = vec![
-        hold(Why::Halted { reason: "failed on h1".into(), quarantined: Some(release.parse().unwrap()) }),
+        hold(Why::Halted {
+            reason: "failed on h1".into(),
+            quarantined: Some(release.parse().unwrap()),
+            may_retry: false,
+        }),
         hold(Why::HostSilent { host: "h2".parse().unwrap(), holds_slot: true }),
     ];
     status

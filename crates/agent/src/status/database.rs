@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, time::Duration};
 use api::{millis, v1};
 use model::{
     ServiceName,
-    fleet::{Backup, Database, EventKind, Fleet, Program, Service, Timer},
+    fleet::{Backup, Database, Fleet, Program, Service, Timer},
 };
 
 use crate::context::Context;
@@ -29,7 +29,7 @@ pub(super) fn database(
         due_contracts: due.map(program).collect(),
         ahead: service.ahead.iter().map(ToString::to_string).collect(),
         only_backup_host: backup_hosts.first().filter(|_| backup_hosts.len() == 1).map(ToString::to_string),
-        restored_backup: restored_backup(fleet, name, &service.database),
+        restored_backup: history.restored.map(|backup| backup.0),
         floor: floor.generation,
         raised_by: floor.raised_by.map(Into::into),
         floor_backup: floor.backup,
@@ -38,25 +38,6 @@ pub(super) fn database(
         contracted,
     };
     (database != v1::Database::default()).then_some(database)
-}
-
-/// The backup that was restored since the last one was taken. Only the event log records that.
-fn restored_backup(fleet: &Fleet, name: &ServiceName, database: &Database) -> Option<u64> {
-    let newest = database.history.backups.last()?.id;
-    let since = fleet.events.iter().rev().take_while(|event| newest < event.revision);
-    let own = since.filter(|event| {
-        event.service.as_ref().is_some_and(|it| it == name || database.partners.contains(it))
-    });
-    for event in own {
-        let EventKind::Asked { what, .. } = &event.kind else { continue };
-        if let Some(id) = what.strip_prefix("record the restore of backup ") {
-            return id.parse().ok();
-        }
-        if what.starts_with("set the schema generation") {
-            break;
-        }
-    }
-    None
 }
 
 fn program(program: &Program) -> v1::SchemaProgram {
@@ -97,63 +78,4 @@ fn contract(context: &Context, fleet: &Fleet, name: &ServiceName) -> Option<v1::
         state: Some(contract.state.clone().into()),
         due_in_ms: contract.due_in(&service.policy, waited.max(contract.waited)).map(millis),
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Arc;
-
-    use model::{
-        Revision,
-        fleet::{Act, Command, Operator, Reply, Request, SUPPORTED_LEVEL, Task},
-        time::WallTime,
-    };
-
-    use super::*;
-
-    fn web() -> ServiceName {
-        "web".parse().unwrap()
-    }
-
-    fn take_backup(fleet: &mut Fleet, id: u64) {
-        let release = "dir-2222".parse().unwrap();
-        fleet.services.entry(web()).or_default().database.history.backups.push(Arc::new(Backup {
-            id: Revision(id),
-            name: None,
-            host: "h1".parse().unwrap(),
-            at: WallTime(0),
-            before: Program { generation: 1, task: Task::Contract, service: web(), release },
-            generation: 0,
-            floor: Default::default(),
-            contracted: 0,
-            unfinished: Default::default(),
-            is_unproven: false,
-            is_abandoned: false,
-            undone: BTreeSet::new(),
-        }));
-    }
-
-    fn ask(fleet: &mut Fleet, revision: u64, request: Request) {
-        let act = Act::Ask { service: web(), by: Operator::new("ann", "restored"), request };
-        let command = Command { proposer: "p".into(), sequence: revision, at: WallTime(0), act };
-        assert_eq!(fleet.apply(Revision(revision), &command), Reply::Done);
-    }
-
-    #[test]
-    fn a_restore_is_shown_until_the_schema_is_set_or_a_backup_is_taken() {
-        let restored = |fleet: &Fleet| restored_backup(fleet, &web(), &fleet.services[&web()].database);
-        let mut fleet = Fleet::default();
-        fleet.level = SUPPORTED_LEVEL;
-        take_backup(&mut fleet, 1);
-        take_backup(&mut fleet, 2);
-        assert_eq!(restored(&fleet), None);
-        ask(&mut fleet, 3, Request::RecordRestore { backup: Revision(1) });
-        assert_eq!(restored(&fleet), Some(1));
-        ask(&mut fleet, 4, Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false });
-        assert_eq!(restored(&fleet), None);
-        ask(&mut fleet, 5, Request::RecordRestore { backup: Revision(2) });
-        assert_eq!(restored(&fleet), Some(2));
-        take_backup(&mut fleet, 6);
-        assert_eq!(restored(&fleet), None);
-    }
 }

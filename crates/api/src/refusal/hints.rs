@@ -88,7 +88,10 @@ fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
             "wait for it: `deployinator watch {rollout} --service {of}`. If it is paused: `deployinator resume --service {of}`. If it has halted, push a fix, or choose another target: {with_target}"
         ),
         Rejection::Blocked(Obstacle::ContractDue { service, release, generation }) => format!(
-            "first deploy a release of generation {generation} to {service}, such as a fix of {release}; its completion schedules the contract"
+            "first deploy a release of generation {generation} to {service}, such as a fix of {release}, or restart the service if it runs one: `deployinator restart {service}`. Either schedules the contract"
+        ),
+        Rejection::ContractSkipped { generation } => format!(
+            "let the rollout of generation {generation} complete. If it has, and a restore has undone its contract, schedule that again: `deployinator restart {of}`"
         ),
         Rejection::Blocked(Obstacle::Restored { .. }) => format!(
             "push a release with bin/migrate, or see which earlier release fits: `deployinator status {of}`"

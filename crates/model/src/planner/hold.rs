@@ -89,7 +89,11 @@ impl Hold {
             }
             _ => {
                 let quarantined = target.filter(|target| state.quarantine.contains_key(*target));
-                Why::Halted { reason: halt.to_string(), quarantined: quarantined.cloned() }
+                Why::Halted {
+                    reason: halt.to_string(),
+                    quarantined: quarantined.cloned(),
+                    may_retry: view.retryable_migration(rollout).is_some(),
+                }
             }
         };
         Self::of(&view, Some(rollout), why)
@@ -179,6 +183,9 @@ pub enum Why {
         reason: String,
         /// The target release, if its quarantine must be lifted before the rollout can resume.
         quarantined: Option<ReleaseId>,
+        /// The release's migration has failed, and can be retried.
+        #[serde(default)]
+        may_retry: bool,
     },
     /// Another rollout must end first.
     Queued { behind: RolloutId },

@@ -196,9 +196,14 @@ impl ServicePlanner<'_> {
                     || active.target.as_ref().is_some_and(|target| target.id == *release)
             }
             _ => {
+                // A release that has failed on a host is not retried there.
+                let has_failed =
+                    |id: &ReleaseId| here.failed.as_ref().is_some_and(|(failed, _)| failed == id);
                 here.excluded.is_some()
                     || service.mixed
-                    || service.last_completed().is_none_or(|wanted| wanted.id == *release)
+                    || service
+                        .last_completed()
+                        .is_none_or(|wanted| wanted.id == *release || has_failed(&wanted.id))
             }
         }
     }

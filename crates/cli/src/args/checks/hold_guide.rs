@@ -46,8 +46,9 @@ pub(super) fn holds() -> Vec<Hold> {
         Why::RetryLater { host: host.clone(), reason: reason() },
         Why::WaveSoak { wave: 1 },
         Why::Paused { by: "ann".into() },
-        Why::Halted { reason: reason(), quarantined: None },
-        Why::Halted { reason: reason(), quarantined: Some(release()) },
+        Why::Halted { reason: reason(), quarantined: None, may_retry: false },
+        Why::Halted { reason: reason(), quarantined: Some(release()), may_retry: false },
+        Why::Halted { reason: reason(), quarantined: Some(release()), may_retry: true },
         Why::Queued { behind: RolloutId(3) },
         Why::ConfigurationDiffers {
             key: "port".into(),

@@ -16,8 +16,6 @@ pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub(super) const OUTAGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Advice after a timeout or an interruption.
 const STATUS_HINT: &str = "see what is blocking it: `deployinator status`";
-/// The reason that the fleet records for a drained or stopped host. It remains after `hosts admit` and `start`.
-const MAINTENANCE_REASON: &str = "out for maintenance";
 
 /// The state to wait for: out of service or in service.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -66,7 +64,9 @@ impl Goal {
             }
             (Some(change), _) => format!("{}{}", host_phase(change.phase), waiting_suffix(&host.waits_for)),
             (None, Some(hold)) => hold.text.clone(),
-            (None, None) if self == Self::In && host.trouble == MAINTENANCE_REASON => {
+            (None, None)
+                if self == Self::In && host.trouble == model::fleet::HostService::MAINTENANCE_REASON =>
+            {
                 "waiting for its turn".to_owned()
             }
             (None, None) => format!("waiting for its turn{}", detail_suffix(&host.trouble)),

@@ -155,9 +155,10 @@ impl Fleet {
             rollout: change.purpose.rollout(),
             to: change.to.clone(),
             from: change.from.clone(),
-            fallback: change.from.as_ref().is_some_and(|from| {
-                !service.quarantine.contains_key(&from.id) && service.allows(from) && !service.is_ahead(from)
-            }),
+            fallback: change
+                .from
+                .as_ref()
+                .is_some_and(|from| !service.quarantine.contains_key(&from.id) && service.fits(from)),
             park: change.purpose == Purpose::Park || is_system_changing,
             revert: change.revert,
             phase: change.phase,

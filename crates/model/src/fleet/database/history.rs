@@ -23,6 +23,8 @@ pub struct History {
     pub unfinished: Unfinished,
     /// A host has had `before_migrate`, and no push has migrated with a warning of its absence since.
     pub expects_backups: bool,
+    /// The listed backup that was restored last, unless a backup was taken or the schema was set since.
+    pub restored: Option<Revision>,
 }
 
 /// Schema changes that have begun, but not ended.
@@ -208,7 +210,10 @@ impl ServiceContext<'_> {
             is_abandoned: false,
             undone: BTreeSet::new(),
         });
-        self.update_history(|history| history.add(backup.clone()));
+        self.update_history(|history| {
+            history.add(backup.clone());
+            history.restored = None;
+        });
     }
 
     /// Records the effect that a migration or contract has had on the database.

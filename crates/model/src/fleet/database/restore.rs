@@ -22,6 +22,11 @@ impl Service {
         self.ahead.contains(&release.id)
     }
 
+    /// Whether the release is neither too old for the database nor ahead of it.
+    pub(crate) fn fits(&self, release: &Release) -> bool {
+        self.allows(release) && !self.is_ahead(release)
+    }
+
     pub(crate) fn check_not_ahead(&self, release: &Release) -> Result<(), Obstacle> {
         if self.is_ahead(release) { Err(Obstacle::Restored { release: release.id.clone() }) } else { Ok(()) }
     }
@@ -57,6 +62,7 @@ impl ServiceContext<'_> {
         self.update_database(|database| {
             database.contracted = backup.contracted;
             database.history.unfinished = backup.unfinished.clone();
+            database.history.restored = Some(id);
         });
         let is_undone =
             |_: &ReleaseId, known: &Migrations| id < known.ended || backup.generation < known.generation;
@@ -103,6 +109,7 @@ impl ServiceContext<'_> {
         self.set_floor(&Floor { generation, ..Floor::default() });
         self.update_database(|database| database.contracted = database.contracted.min(generation));
         self.update_history(|history| {
+            history.restored = None;
             history.unfinished.contracts.retain(|due| due.generation == generation || keep_migrations);
             history.unfinished.failed.retain(|failed| match failed.task {
                 Task::Contract => failed.generation <= generation,

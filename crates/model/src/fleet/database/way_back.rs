@@ -201,7 +201,7 @@ impl View<'_> {
         let members = || active.into_iter().flat_map(|active| self.whole_push(active));
         let halted = active.filter(|active| active.is_halted());
         let target = halted.and_then(|halted| halted.target.as_ref());
-        let retry = target.filter(|target| LEVEL_4 <= self.level && service.has_failed_migration(&target.id));
+        let retry = halted.and_then(|halted| self.retryable_migration(halted));
         let fits = |member: &Rollout| {
             let service = self.service_of(member);
             member.before.as_ref().is_none_or(|it| service.allows(it) && !service.is_migration_undone(it))
@@ -215,7 +215,7 @@ impl View<'_> {
                 None => vec![self.name.clone()],
             },
             way_back: self.way_back(),
-            retry: retry.map(|target| target.id.clone()),
+            retry: retry.cloned(),
             may_resume: target.is_some_and(|target| {
                 retry.is_none() && service.allows(target) && !service.quarantine.contains_key(&target.id)
             }),

@@ -102,6 +102,9 @@ pub struct HostService {
 }
 
 impl HostService {
+    /// The `out_reason` of a drained or stopped host. It remains after `hosts admit` and `start`.
+    pub const MAINTENANCE_REASON: &str = "out for maintenance";
+
     /// The initial state of a newly declared service.
     #[must_use]
     pub fn new(declaration: Declaration) -> Self {

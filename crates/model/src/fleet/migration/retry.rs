@@ -3,8 +3,8 @@
 use crate::{
     ReleaseId, RolloutId,
     fleet::{
-        MigrationState, Operator, PushOptions, Refusal, Rejection, Reply, RolloutKind, Service, Verdict,
-        context::ServiceContext, rollout::push::Push,
+        LEVEL_4, MigrationState, Operator, PushOptions, Refusal, Rejection, Reply, Rollout, RolloutKind,
+        Service, Verdict, View, context::ServiceContext, rollout::push::Push,
     },
 };
 
@@ -12,6 +12,14 @@ impl Service {
     pub(in crate::fleet) fn has_failed_migration(&self, release: &ReleaseId) -> bool {
         let mut states = self.migrations.get(release).into_iter().flat_map(|known| known.states());
         states.any(|(_, state)| matches!(state, MigrationState::Failed { .. }))
+    }
+}
+
+impl View<'_> {
+    /// The rollout's release, if its migration has failed and `RetryMigration` is available.
+    pub(crate) fn retryable_migration<'r>(&self, rollout: &'r Rollout) -> Option<&'r ReleaseId> {
+        let target = &rollout.target.as_ref()?.id;
+        (LEVEL_4 <= self.level && self.service.has_failed_migration(target)).then_some(target)
     }
 }
 

@@ -171,8 +171,7 @@ impl View<'_> {
                 self.members(&member.service).filter(|(host, _)| has_state(*host, PartState::Pending));
             let blocked: Vec<bool> = pending
                 .map(|(host, here)| {
-                    !service.allows(target)
-                        || service.is_ahead(target)
+                    !service.fits(target)
                         || self.check_contracted(target).is_err()
                         || here.stage_trouble.contains_key(&target.id)
                         || matches!(

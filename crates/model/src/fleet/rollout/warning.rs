@@ -42,8 +42,8 @@ pub enum Warning {
     NoBackup { service: ServiceName },
     #[error("the database was restored, and this runs bin/migrate of {release} on it again")]
     MigratesAgain { release: ReleaseId },
-    #[error("{other} uses the same releases, but is not part of this migration{}. If they share a database, push them together: `deployinator push RELEASE{}`",
-        if *is_partner { "" } else { ", which runs once for each separate push" }, service_flags(services))]
+    #[error("{other} uses the same releases, but is not part of this migration{} push them together: `deployinator push RELEASE{}`",
+        if *is_partner { ". They share a database, so" } else { ", which runs once for each separate push. If they share a database," }, service_flags(services))]
     NotJoint { other: ServiceName, is_partner: bool, services: Vec<ServiceName> },
     #[error("{service} has no probe, so only a soak of {} checks it, and a release that fails later counts as deployed. Set probe or ready = \"notify\" on its hosts, or a soak of at least {} in its policy", format_duration(*soak), format_duration(SHORT_SOAK))]
     ShortSoak { service: ServiceName, soak: Duration },

@@ -58,18 +58,14 @@ impl ServiceContext<'_> {
         if !self.name.is_system() && self.check_no_system_change(host).is_err() {
             return Err(Rejection::SlotHeldBySystem { host: host.clone() }.into());
         }
-        let is_barred = |old| {
-            !self.service.allows(old)
-                || self.service.is_ahead(old)
-                || here.change.as_ref().is_some_and(|change| change.to.is_none())
-        };
+        let is_barred =
+            |old| !self.service.fits(old) || here.change.as_ref().is_some_and(|change| change.to.is_none());
         if here.is_parked() && here.current.as_ref().is_some_and(is_barred) {
             return Err(Rejection::DrainedBelowFloor { host: host.clone() }.into());
         }
         // Without its slot, an admitted host would restart its old release.
         let is_stopped = here.change.as_ref().is_some_and(|change| change.phase == PhaseKind::Parked);
-        let is_too_old =
-            |old| !self.service.allows(old) || self.service.is_ahead(old) || self.service.keeps_down(old);
+        let is_too_old = |old| !self.service.fits(old) || self.service.keeps_down(old);
         if is_stopped && !here.is_parked() && here.current.as_ref().is_some_and(is_too_old) {
             return Err(Rejection::AdmittedBelowFloor { host: host.clone() }.into());
         }

@@ -3,8 +3,8 @@
 use crate::{
     Fence, HostId, RolloutId,
     fleet::{
-        Availability, Cause, Change, EventKind, Failure, Halt, Halting, LEVEL_3, LEVEL_4, Order, PartState,
-        PhaseKind, Purpose, Refusal, RolloutPhase, Settled, context::ServiceContext,
+        Availability, Cause, Change, EventKind, Failure, Halt, Halting, HostService, LEVEL_3, LEVEL_4, Order,
+        PartState, PhaseKind, Purpose, Refusal, RolloutPhase, Settled, context::ServiceContext,
     },
 };
 
@@ -255,7 +255,7 @@ impl ServiceContext<'_> {
         let release = change.from.as_ref().map(|release| release.id.clone());
         let here = self.host_mut(host)?;
         here.availability = Availability::Out;
-        here.out_reason = Some("out for maintenance".into());
+        here.out_reason = Some(HostService::MAINTENANCE_REASON.into());
         self.emit(None, Some(host), EventKind::HostSettled { release, end: Settled::Parked });
         Ok(())
     }

@@ -172,3 +172,29 @@ fn a_host_that_is_admitted_without_its_quarantined_release_gets_another_turn() {
     lab.changes(1);
     assert_eq!((lab.here(1).current_id(), lab.part(rollout, 1)), (None, PartState::Pending));
 }
+
+/// `h1` was drained on `a`, and admitted. It has not reported its restart when `b` completes without it.
+fn admitted_and_overtaken() -> Lab {
+    let mut lab = Lab::newest(2);
+    lab.ask(Request::SetPolicy { policy: policy(2) });
+    lab.parks(1);
+    lab.ask(Request::Admit { host: h(1) });
+    lab.ask(Request::Exclude { host: h(1) });
+    lab.staged("b");
+    lab.ask(Request::Include { host: h(1) });
+    lab.finishes();
+    lab
+}
+
+#[test]
+fn a_completion_withdraws_the_old_release_of_an_admitted_host() {
+    let lab = admitted_and_overtaken();
+    assert_eq!(lab.here(1).change.as_ref().unwrap().to, None);
+}
+
+#[test]
+fn a_host_that_has_already_restarted_keeps_the_withdrawn_release_on_record() {
+    let mut lab = admitted_and_overtaken();
+    lab.moves(1, &[PhaseKind::Starting]);
+    assert_eq!(lab.here(1).change.as_ref().unwrap().to, Some(release("a")));
+}

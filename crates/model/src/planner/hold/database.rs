@@ -2,6 +2,7 @@
 
 use super::Hold;
 use crate::{
+    ReleaseId,
     advice::{Advice, Part::Then, Remedy, advice},
     fleet::{Obstacle, Recovery, WayBack},
 };
@@ -32,12 +33,14 @@ impl Hold {
                 ])
             }
             // That service may already run the release, and pushing it again would do nothing.
-Obstacle::NoBackupHost { service } if self.rollout.is_none() && *service != self.service => advice![format!("such a host is back, \
-                     or you push a new release of this generation to {service}: "), Remedy::PushFix(vec![service.clone()])],
-Obstacle::NoBackupHost { service } => {
-                self.or_abort(format!("such a host is back, or you push the release to {service} too, \
-                 with --downtime if this rollout has a downtime"))
+            Obstacle::NoBackupHost { service } if self.rollout.is_none() && *service != self.service => {
+                let push = format!("you push a new release of this generation to {service}: ");
+                advice!["such a host is back, or ", push, Remedy::PushFix(vec![service.clone()])]
             }
+            Obstacle::NoBackupHost { service } => self.or_abort(format!(
+                "such a host is back, or you push the release to {service} too, \
+                 with --downtime if this rollout has a downtime"
+            )),
             Obstacle::OtherService { service } => {
                 self.or_abort(format!("the rollout or migration of {service} has moved on"))
             }
@@ -92,10 +95,7 @@ Obstacle::NoBackupHost { service } => {
         let service = || self.service.clone();
         let mut advice = advice!["you push a fix: ", Remedy::PushFix(recovery.services.clone())];
         if let Some(release) = &recovery.retry {
-            advice += advice![
-                "; or, if the cause was outside the release, retry: ",
-                Remedy::RetryMigration(release.clone(), service())
-            ];
+            advice += self.or_retry_migration(release);
         }
         if recovery.may_resume {
             advice += advice!["; or fix the cause and resume: ", Remedy::Resume(service())];
@@ -107,6 +107,13 @@ Obstacle::NoBackupHost { service } => {
             ];
         }
         advice
+    }
+
+    pub(super) fn or_retry_migration(&self, release: &ReleaseId) -> Advice {
+        advice![
+            "; or, if the cause was outside the release, retry: ",
+            Remedy::RetryMigration(release.clone(), self.service.clone())
+        ]
     }
 
     pub(super) fn end_stop(&self) -> Advice {

@@ -96,7 +96,7 @@ impl Hold {
             Why::RetryLater { .. } => self.or_abort("the retry delay has passed".into()),
             Why::WaveSoak { .. } => self.or_abort("wave_soak has passed".into()),
             Why::Paused { .. } => advice!["you resume it: ", Remedy::Resume(service_name())],
-            Why::Halted { quarantined, .. } => self.halt_advice(quarantined.as_ref()),
+            Why::Halted { quarantined, may_retry, .. } => self.halt_advice(quarantined.as_ref(), *may_retry),
             Why::Queued { behind } => advice![format!("{behind} finishes")],
             Why::ConfigurationDiffers { values, .. } => advice![
                 "they agree: fix the files and reload deployinatord there; or skip the host: ",
@@ -121,7 +121,7 @@ impl Hold {
         advice
     }
 
-    fn halt_advice(&self, quarantined: Option<&ReleaseId>) -> Advice {
+    fn halt_advice(&self, quarantined: Option<&ReleaseId>, may_retry: bool) -> Advice {
         let service = || self.service.clone();
         // `abort` applies neither to a rollback nor to a queued rollout.
         let mut advice = if self.abortable {
@@ -133,8 +133,12 @@ impl Hold {
             advice += advice!["; or fix the cause and resume: ", Remedy::Resume(service())];
             return advice;
         };
+        advice += advice![if self.abortable { "" } else { "; or roll back further" }];
+        if may_retry {
+            advice += self.or_retry_migration(release);
+            return advice;
+        }
         advice += advice![
-            if self.abortable { "" } else { "; or roll back further" },
             "; or lift the quarantine: ",
             Remedy::ReleaseQuarantine(release.clone(), service()),
             " and then resume: ",

@@ -1,7 +1,7 @@
 //! Dead ends that the simulator's advice-following operator has found.
 
 use super::*;
-use crate::advice::Remedy;
+use crate::{advice::Remedy, policy::OnFailure};
 
 #[track_caller]
 fn assert_advised(rig: &Rig, why: &str, remedy: &Remedy) {
@@ -158,4 +158,30 @@ fn a_contract_without_a_backup_host_asks_for_a_push_to_the_partner() {
     assert_advised(&rig, "no_backup_host", &Remedy::PushFix(vec![name(WEB)]));
     assert!(rig.ask(WEB, push(contracting("b"))).contains("h1 b"));
     assert!(rig.ask(WEB, Request::Contract).contains("h1 bin/contract"));
+}
+
+#[test]
+fn a_host_that_keeps_an_old_release_after_a_failure_asks_for_an_abort() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, Request::Exclude { host: h(1) });
+    rig.ask(WEB, push(schema(1, 0)));
+    rig.ask(WEB, push(schema(2, 1)));
+    rig.fails = "h1 m1";
+    rig.ask(WEB, Request::Include { host: h(1) });
+    rig.assert_held("host_failed");
+    assert_advised(&rig, "old_release_runs", &Remedy::Abort(name(WEB)));
+}
+
+#[test]
+fn a_paused_joint_migration_asks_for_one_retry() {
+    let mut rig = Rig::partners();
+    for service in [WEB, WORKER] {
+        rig.ask(service, set_policy(|it| it.on_failure = OnFailure::Pause));
+    }
+    rig.fails = "h1 bin/migrate";
+    rig.ask(WEB, push_with(schema(1, 0), &[WORKER], true));
+    assert_advised(&rig, "halted", &Remedy::RetryMigration(schema(1, 0).id, name(WEB)));
+    rig.fails = "";
+    rig.ask(WEB, Request::RetryMigration { release: schema(1, 0).id });
+    assert_eq!([WEB, WORKER].map(|service| rig.phase(service)), ["completed"; 2]);
 }

@@ -252,3 +252,18 @@ fn only_an_operator_ends_a_stop_by_migrating_the_restored_database() {
         assert_eq!(rig.run().ends_with("h2 m1"), is_operator);
     }
 }
+
+#[test]
+fn a_restore_is_recorded_until_the_schema_is_set_or_a_backup_is_taken() {
+    let set_schema = Request::SetSchema { generation: 0, undo: Vec::new(), keep_migrations: false };
+    for request in [set_schema, push(plain("m2"))] {
+        let mut rig = Rig::new();
+        rig.enrol(1, WEB, true);
+        rig.ask(WEB, push(plain("m1")));
+        let backup = backups(&rig)[0].id;
+        rig.ask(WEB, Request::RecordRestore { backup });
+        assert_eq!(rig.service(WEB).database.history.restored, Some(backup));
+        rig.ask(WEB, request);
+        assert_eq!(rig.service(WEB).database.history.restored, None);
+    }
+}
