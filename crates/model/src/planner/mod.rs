@@ -231,7 +231,10 @@ impl<'a> ServicePlanner<'a> {
             None => (),
         }
         match &next.phase {
-            RolloutPhase::Staging => self.stage(next, may_supersede && paused.is_none()),
+            RolloutPhase::Staging => {
+                self.stage(next, may_supersede && paused.is_none());
+                self.drop_superseded_takeovers(next);
+            }
             RolloutPhase::Halted { why, .. } => {
                 let hold = Hold::of_halt(self.fleet, self.service, next, why);
                 self.hold(Some(next), hold.why);

@@ -199,8 +199,13 @@ impl ServicePlanner<'_> {
                 // A release that has failed on a host is not retried there.
                 let has_failed =
                     |id: &ReleaseId| here.failed.as_ref().is_some_and(|(failed, _)| failed == id);
+                // A stuck host may wait for the rollout that this host blocks, and keep the slot that this host needs.
+                let stuck =
+                    self.fleet.declaring(name).filter(|(_, it)| it.is_stuck() && it.counts_toward_capacity());
                 here.excluded.is_some()
                     || service.mixed
+                    || (here.counts_toward_capacity()
+                        && self.fleet.max_unavailable(name) as usize <= stuck.count())
                     || service
                         .last_completed()
                         .is_none_or(|wanted| wanted.id == *release || has_failed(&wanted.id))

@@ -194,11 +194,30 @@ impl ServicePlanner<'_> {
         blocked
     }
 
+    /// Leaves stuck hosts to `next` if this plan lets it supersede the active rollout. That would revoke their new grants,
+    /// and leave them without a slot.
+    pub(super) fn drop_superseded_takeovers(&mut self, next: &Rollout) {
+        if self
+            .steps
+            .iter()
+            .any(|step| matches!(step, Step::EndStaging { rollout, .. } if *rollout == next.id))
+        {
+            let mut steps = std::mem::take(&mut self.steps);
+            steps.retain(|step| {
+                !matches!(step, Step::Grant { host, .. } if self.here(host).is_some_and(HostService::is_stuck))
+            });
+            self.steps = steps;
+        }
+    }
+
     /// Whether the host is ready for its change. Otherwise records a hold.
     fn is_ready(&mut self, rollout: &Rollout, host: &HostId) -> bool {
         let Some(here) = self.here(host) else { return false };
         if here.change.is_some() && !rollout.takes_over(here) {
             return false; // The hold is already recorded.
+        }
+        if self.awaits_new_host(rollout, host, here) {
+            return false; // The new host's change has its own hold.
         }
         if !self.is_responsive(Some(rollout), host)
             || !self.has_drained(Some(rollout), host, rollout.target.as_ref())
@@ -216,6 +235,27 @@ impl ServicePlanner<'_> {
             return false;
         }
         self.migrate_on(Some(rollout), host, target)
+    }
+
+    /// Whether this is the only host in service, and a new host is about to join it. A new host uses no budget, so
+    /// nothing else keeps both from being out at once. A rollback does not wait.
+    fn awaits_new_host(&self, rollout: &Rollout, host: &HostId, here: &HostService) -> bool {
+        let others = || self.fleet.declaring(self.name).filter(|(other, _)| *other != host);
+        let is_starting = |(other, new): (&HostId, &HostService)| {
+            let is_granted =
+                || self.steps.iter().any(|step| matches!(step, Step::Grant { host, .. } if host == other));
+            let is_moving =
+                |phase| !matches!(phase, PhaseKind::Parked | PhaseKind::Reverting | PhaseKind::Stuck);
+            !new.counted
+                && new.excluded.is_none()
+                && !self.is_silent(other)
+                && new.change.as_ref().map_or_else(is_granted, |change| is_moving(change.phase))
+        };
+        here.availability == Availability::In
+            && !self.name.is_system()
+            && !rollout.goes_back()
+            && others().all(|(_, other)| other.availability != Availability::In)
+            && others().any(is_starting)
     }
 
     /// Reserves a slot and budget for the host, or records a hold. Returns whether it succeeded.

@@ -382,7 +382,10 @@ impl Host {
             return Some(Outcome::Done);
         }
         // A host that was already out of service need not recover now. Its availability is reported afterwards.
-        let waited = self.has_elapsed(self.policy().deadlines.join, now) && self.wait.standing_ok;
+        // It must be registered, however long that takes, because a steady host does not register itself.
+        let is_registered = self.wait.acted_at.is_some();
+        let waited =
+            self.has_elapsed(self.policy().deadlines.join, now) && self.wait.standing_ok && is_registered;
         // Polling begins only after the attempt to register.
         (waited || self.is_in_service()).then_some(Outcome::Done)
     }

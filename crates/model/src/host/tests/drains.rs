@@ -78,3 +78,16 @@ fn the_end_of_a_drain_that_is_known_is_seen_soon_and_with_few_looks() {
     let late = world.now.since(began).saturating_sub(world.drain);
     assert!(late < Duration::from_millis(400), "seen {late:?} late");
 }
+
+#[test]
+fn an_abort_ends_only_when_the_host_is_registered_again() {
+    // Depending on when the outage ends, a health query succeeds before the next attempt to register.
+    for outage in 0..40 {
+        let mut world = serving(HEADFUL, Some("a"));
+        world.drain = secs(60);
+        world.change(Some("a"), Some("b")).run(secs(5));
+        world.api_down_until = world.now + Policy::default().deadlines.drain + secs(600 + outage);
+        assert!(world.run_until(secs(3600), settled));
+        assert_eq!(world.acts, ["leave", "join"], "{outage}");
+    }
+}

@@ -12,12 +12,20 @@ const EARLIER_BACKUP: &str = "a backup from before the first failed rollout";
 impl Hold {
     pub(super) fn obstacle_advice(&self, obstacle: &Obstacle) -> Advice {
         match obstacle {
-            Obstacle::OldRelease { host, service, .. } => self.with_abort(advice![
-                format!(
-                    "{host} is reachable, and {service} is updated or stopped there; excluding the host is not enough. If it is permanently gone, remove it: "
-                ),
-                Remedy::Remove(Some(host.clone()))
-            ]),
+            Obstacle::OldRelease { host, service, .. } => {
+                let mut advice = self.with_abort(advice![
+                    format!(
+                        "{host} is reachable, and {service} is updated or stopped there; excluding the host is not enough. If it is permanently gone, remove it: "
+                    ),
+                    Remedy::Remove(Some(host.clone()))
+                ]);
+                // Separate pushes can each wait for the other service's hosts.
+                if self.abortable && *service != self.service {
+                    let both = vec![self.service.clone(), service.clone()];
+                    advice += advice![" and then push to both services: ", Then(Remedy::PushFix(both))];
+                }
+                advice
+            }
             Obstacle::BelowFloor { .. } | Obstacle::Restored { .. } => self.push_fix(),
             Obstacle::ContractDue { service, generation, .. } => {
                 let mut advice = self.or_abort(format!(
@@ -26,12 +34,10 @@ impl Hold {
                 advice += advice!["; or push that generation: ", Remedy::PushFix(vec![service.clone()])];
                 advice
             }
-            Obstacle::ContractPending { service, .. } => {
-                self.with_abort(advice![
-                    "it has run; to run it now and give up the way back: ",
-                    Remedy::Contract(service.clone())
-                ])
-            }
+            Obstacle::ContractPending { service, .. } => self.with_abort(advice![
+                "it has run; to run it now and give up the way back: ",
+                Remedy::Contract(service.clone())
+            ]),
             // That service may already run the release, and pushing it again would do nothing.
             Obstacle::NoBackupHost { service } if self.rollout.is_none() && *service != self.service => {
                 let push = format!("you push a new release of this generation to {service}: ");

@@ -112,6 +112,15 @@ impl World {
                     return self.push_fix(services, generation);
                 }
                 Err(Refusal::BelowFloor { floor, .. }) => return self.push_fix(services, floor),
+                // The hint is to push a release with `bin/migrate`.
+                Err(Refusal::Rejected(Rejection::Blocked(Obstacle::Restored { .. })))
+                    if !release.migrates && !self.on_call.is_ci =>
+                {
+                    let build =
+                        Build { migrates: true, flaw: None, ..Build::draw(&mut self.chance, &self.scenario) };
+                    let fix = self.build(release.generation(), build);
+                    return self.push_with_hints(services, &fix, downtime);
+                }
                 result => return result,
             }
         }

@@ -22,6 +22,7 @@ fn downtimes_that_wait_for_each_other_ask_for_an_abort() {
     rig.ask(WEB, push(plain("m1")));
     rig.ask(WORKER, push(plain("m2")));
     assert_advised(&rig, "old_release_runs", &Remedy::Abort(name(WEB)));
+    assert_advised(&rig, "old_release_runs", &Remedy::PushFix(vec![name(WEB), name(WORKER)]));
 }
 
 #[test]
@@ -184,4 +185,27 @@ fn a_paused_joint_migration_asks_for_one_retry() {
     rig.fails = "";
     rig.ask(WEB, Request::RetryMigration { release: schema(1, 0).id });
     assert_eq!([WEB, WORKER].map(|service| rig.phase(service)), ["completed"; 2]);
+}
+
+#[test]
+fn a_host_that_needs_the_slot_of_a_stuck_one_asks_for_an_abort() {
+    let mut rig = Rig::new();
+    rig.ask(WEB, Request::Exclude { host: h(2) });
+    rig.ask(WEB, push(schema(1, 0)));
+    rig.hangs = "h1 m1";
+    rig.ask(WEB, Request::Restart);
+    get_stuck(&mut rig);
+    rig.ask(WEB, push(schema(2, 1)));
+    rig.ask(WEB, Request::Include { host: h(2) });
+    assert_advised(&rig, "old_release_runs", &Remedy::Abort(name(WEB)));
+}
+
+#[test]
+fn the_only_serving_host_waits_for_a_new_one_that_is_starting() {
+    let mut rig = Rig::new();
+    rig.hangs = "h4 a";
+    rig.enrol(4, WORKER, false);
+    assert_eq!(rig.ask(WORKER, push(plain("b"))), "");
+    rig.hangs = "";
+    assert_eq!(rig.run(), "h4 a, h3 b, h4 b");
 }
