@@ -65,8 +65,8 @@ async fn a_rollout_is_paused_resumed_and_aborted() -> Result<()> {
 async fn hosts_are_listed_drained_admitted_excluded_and_included_and_services_restarted() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let release = first.release.context("a release")?.id;
-    let said = done(&stage, "hosts drain h2 --wait --timeout 60s --reason disk").await?;
-    assert!(said.contains("h2 is drained"), "{said}");
+    let said = done(&stage, "hosts drain h2 --service web --wait --timeout 60s --reason disk").await?;
+    assert!(said.contains("h2 is drained") && said.contains("hosts admit h2 --service web"), "{said}");
     let status = stage.fleet.status().await?;
     assert_eq!(phase_of(&status, "h2"), HostPhase::Parked);
     let silent = web(&status).context("the service")?.hosts.iter().find(|host| host.silent_ms.is_some());

@@ -136,3 +136,18 @@ async fn a_fleet_without_tls_takes_no_ban() -> Result<()> {
     let stage = started(Stage::plaintext(1).await?).await?;
     ends_with(&stage, &[], 0, "ban add --person ann", (5, "would have no effect")).await.map(drop)
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_admin_who_bans_themselves_is_warned() -> Result<()> {
+    let stage = started(Stage::headless(1, "[people.ann]\nrole = 'admin'\n")?).await?;
+    let ann = person(&stage, "ann", "laptop")?;
+    let said = ends_with(&stage, &ann, 0, "ban add --person bob", (0, "is banned")).await?;
+    ensure!(!said.contains("this bans you"), "{said}");
+    // The ban may close the connection before the answer is sent.
+    let (code, said) = typed_with(&stage, &ann, &[0], "ban add --person ann").await?;
+    ensure!(
+        said.contains("this bans you") && (code == 0 || said.contains("deployinator whoami")),
+        "{code}: {said}"
+    );
+    comes_to(&stage, &ann, 0, "whoami", (5, "is banned")).await
+}

@@ -3,11 +3,11 @@
 use api::{Exit, Operation, v1};
 use model::{Revision, fleet::Ban};
 
-use super::{Context, operator, stale_exit_code};
+use super::{Context, operator, shared::confirm, stale_exit_code};
 use crate::{
     args::{self, BanChange},
     failure::Failure,
-    render::Done,
+    render::{self, Done},
 };
 
 pub(super) async fn run(context: &mut Context, args: args::Ban) -> Result<u8, Failure> {
@@ -26,7 +26,17 @@ pub(super) async fn run(context: &mut Context, args: args::Ban) -> Result<u8, Fa
 
 async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     let (ban, request) = read(change);
-    let revision = context.client.operate(Operation::AddBan(request)).await?;
+    let is_own = confirm_if_own(context, &ban).await?;
+    let revision = context.client.operate(Operation::AddBan(request)).await.map_err(|error| {
+        let failure = Failure::from(error);
+        // The ban closes the caller's connection, often before the answer is sent.
+        let next = "if the ban has taken effect, this is refused: `deployinator whoami`";
+        if is_own && failure.exit == Exit::Unavailable {
+            Failure { next: Some(next.into()), ..failure }
+        } else {
+            failure
+        }
+    })?;
     let mut done =
         done("ban add", revision).line(format!("{ban} is banned; all hosts apply this within 15 s"));
     // Print the ban's note, which reveals a misspelt name. Ignore errors: a caller who has banned itself cannot list bans.
@@ -48,6 +58,24 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
             done.line("approvals that were given with this key still count; banning the person revokes them")
         }
     })
+}
+
+/// Returns whether the ban applies to the caller. If so, warns, and asks on a terminal. A script goes on, for compatibility.
+async fn confirm_if_own(context: &Context, ban: &Ban) -> Result<bool, Failure> {
+    let is_own = context.client.who_am_i().await.is_ok_and(|caller| match ban {
+        Ban::Person(name) => *name == caller.name,
+        Ban::Key(key) => key.to_string() == caller.key,
+        Ban::Host(_) => false,
+    });
+    if is_own {
+        render::warn(
+            "this bans you. Only another admin, or root on a voter, can then run `deployinator ban lift`",
+        );
+        if confirm::can_prompt() {
+            confirm::prompt(&format!("ban {ban}"))?;
+        }
+    }
+    Ok(is_own)
 }
 
 async fn lift(context: &Context, change: BanChange) -> Result<Done, Failure> {

@@ -55,6 +55,7 @@ async fn include(context: &mut Context, args: HostInclude) -> Result<u8, Failure
 
 async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal) -> Result<u8, Failure> {
     let HostMaintenance { host, service, wait, by } = args;
+    let scope = service_option(service.as_ref());
     let (services, _) = services(context, &host, service).await?;
     let by = super::operator(by);
     let named = join_names(&services);
@@ -65,7 +66,7 @@ async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal
             let done = done.line(format!(
                 "draining {host} ({named}) as soon as it gets a slot; it stays out of service"
             ));
-            let waits = format!("return it to service: `deployinator hosts admit {host}`");
+            let waits = format!("return it to service: `deployinator hosts admit {host}{scope}`");
             done.next(waits)
         }
         Goal::In => {
@@ -101,6 +102,11 @@ async fn drain_or_admit(context: &mut Context, args: HostMaintenance, goal: Goal
         wait::until(context, host.as_str(), None, |status| Ok(migrating(status, &host, &services))).await?;
     }
     Ok(0)
+}
+
+/// Repeats `--service` in advice. Without it, the command would affect other services, or be refused for the caller's role.
+fn service_option(service: Option<&ServiceName>) -> String {
+    service.map(|service| format!(" --service {service}")).unwrap_or_default()
 }
 
 /// Drains all services in one request, so that they acquire their slots together.

@@ -18,6 +18,7 @@ const SYSTEM_HALTS: &str = "the system rollout halts";
 
 pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<u8, Failure> {
     let HostExclude { host, service, confirmation } = args;
+    let scope = super::service_option(service.as_ref());
     let (services, now) = services_and_system(context, &host, service).await?;
     Override {
         action: format!("exclude {host} from {}", join_names(&services)),
@@ -32,7 +33,7 @@ pub(super) async fn exclude(context: &mut Context, args: HostExclude) -> Result<
     let revision =
         for_each_service(context, &services, &confirmation.operator(), &host, Operation::ExcludeHost).await?;
     let text = format!("{host} is excluded from {}: rollouts skip it", join_names(&services));
-    let next = format!("to undo this: `deployinator hosts include {host}`");
+    let next = format!("to undo this: `deployinator hosts include {host}{scope}`");
     let done = Done::for_services("hosts exclude", services, revision).line(text).next(next);
     context.printer.done(&Done { host: Some(host), ..done });
     Ok(0)
