@@ -22,6 +22,8 @@ mod http;
 mod probes;
 mod process;
 mod protocol;
+mod proxy_header;
+mod rejections;
 mod state;
 
 pub use self::{

@@ -16,6 +16,7 @@ macro_rules! for_setups {
     };
 }
 
+mod check_protocols;
 mod disturbances;
 mod example;
 mod misconfigured;

@@ -11,6 +11,7 @@ use super::{
 };
 
 const SEE_SNIPPET: &str = "`deployinatord check` prints the balancer's configuration";
+const USE_HTTP: &str = "set the balancer's health check to HTTP, without TLS";
 
 #[ports::async_trait]
 impl Balancer for ResponderClient {
@@ -134,9 +135,13 @@ impl ResponderClient {
                 "the balancer checks port {}, but not port {port}: add it to the balancer; {SEE_SNIPPET}",
                 list(ports)
             )
+        } else if let Some(senders) = rejected_senders(report, true) {
+            format!("no balancer checks {listen} with plain HTTP/1: {senders}; {USE_HTTP}; {SEE_SNIPPET}")
         } else if unlisted.is_empty() {
+            // HAProxy resets a TCP check before the handshake completes, so the responder never sees it.
             format!(
-                "no balancer checks {listen} every {interval:?}: point its HTTP health check there; {SEE_SNIPPET}"
+                "no balancer checks {listen} every {interval:?}: point its HTTP health check there (a TCP check does \
+                 not count); {SEE_SNIPPET}"
             )
         } else {
             format!(
@@ -170,12 +175,30 @@ impl ResponderClient {
                  there; {SEE_SNIPPET}"
             )
         });
-        slow.chain(unlisted).chain(adopting).collect()
+        let advice = [
+            (true, USE_HTTP),
+            (
+                false,
+                "if that is a balancer, use an HTTP check and add it to balancer.from, or else block it in the firewall",
+            ),
+        ];
+        let rejected = advice.into_iter().filter_map(|(listed, advice)| {
+            let senders = rejected_senders(report, listed)?;
+            Some(format!("recently could not understand a connection to {listen}: {senders}; {advice}"))
+        });
+        slow.chain(unlisted).chain(rejected).chain(adopting).collect()
     }
 }
 
 fn attempt(verb: &str, target: &Target) -> String {
     format!("{verb} {} at port {}", target.host, target.address.port())
+}
+
+/// Describes the rejected connections from inside or outside the `from` networks, if there are any.
+fn rejected_senders(report: &Report, listed: bool) -> Option<String> {
+    let rejections = report.rejections.iter().filter(|it| it.listed == listed);
+    let senders: Vec<_> = rejections.map(|it| format!("{} {}", it.source, it.cause)).collect();
+    (!senders.is_empty()).then(|| senders.join("; "))
 }
 
 fn name_no_target(coverage: &Coverage) -> String {

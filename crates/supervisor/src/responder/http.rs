@@ -1,22 +1,29 @@
-//! Answers health checks over HTTP/1.
+//! Answers health checks over HTTP/1, with or without a PROXY header.
 
 use std::{
     collections::BTreeMap,
     convert::Infallible,
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::{Duration, Instant},
 };
 
 use hyper::{HeaderMap, Response, StatusCode, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::{
+    io::AsyncReadExt,
     net::{TcpListener, TcpStream},
     sync::Semaphore,
     task::JoinSet,
+    time::timeout,
 };
 
-use super::{checkers::Origin, probes::Probes, state::State};
+use super::{
+    checkers::Origin, probes::Probes, protocol::Rejection, proxy_header, rejections::Cause, state::State,
+};
 
 /// Connection limits. Clients outside the `from` networks have a separate limit, so they cannot starve the balancer.
 const LISTED_CONNECTIONS: usize = 384;
@@ -59,21 +66,35 @@ impl Shared {
         while checks.try_join_next().is_some() {}
         let shared = self.clone();
         checks.spawn(async move {
-            shared.serve(stream, source, listed).await;
+            if let Err(cause) = shared.serve(stream, source, listed).await {
+                shared.state().rejected(Rejection { source, listed, cause: cause.to_string() });
+            }
             drop(permit);
         });
     }
 
-    async fn serve(&self, stream: TcpStream, source: IpAddr, listed: bool) {
+    /// Answers the connection's request, or returns why there is none.
+    async fn serve(&self, mut stream: TcpStream, source: IpAddr, listed: bool) -> Result<(), Cause> {
+        let (began, (mut reader, writer)) = (Instant::now(), stream.split());
+        let first_bytes = timeout(HEADER_TIMEOUT, proxy_header::skip(&mut reader))
+            .await
+            .map_err(|_| Cause::NoRequest)??;
+        let has_request = AtomicBool::new(false);
         let service = service_fn(|request| {
+            has_request.store(true, Ordering::Relaxed);
             let checker = identify(source, listed, request.headers());
             async move { Ok::<_, Infallible>(self.respond(checker).await) }
         });
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT);
+        server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT.saturating_sub(began.elapsed()));
         server.keep_alive(false).half_close(true).max_buf_size(HEADER_LIMIT_BYTES);
-        // Connections without a valid HTTP request are not counted.
-        let _ = server.serve_connection(TokioIo::new(stream), service).await;
+        let stream = tokio::io::join(first_bytes.as_slice().chain(reader), writer);
+        match server.serve_connection(TokioIo::new(stream), service).await {
+            // A balancer may reset the connection once it has the status line.
+            _ if has_request.load(Ordering::Relaxed) => Ok(()),
+            Err(error) if error.is_parse_too_large() => Err(Cause::TooLarge),
+            _ => Err(Cause::from_first_bytes(&first_bytes)),
+        }
     }
 
     async fn respond(&self, checker: (Origin, Option<bool>)) -> Response<String> {

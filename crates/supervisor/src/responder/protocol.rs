@@ -103,6 +103,18 @@ pub(super) struct Report {
     /// The targets that are admitted or draining, by port.
     pub(super) targets: BTreeMap<u16, Progress>,
     pub(super) coverage: Coverage,
+    #[serde(default)]
+    pub(super) rejections: Vec<Rejection>,
+}
+
+/// A recent connection that carried no valid HTTP/1 request.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Rejection {
+    pub(super) source: IpAddr,
+    /// Whether the source address is in one of the configured `from` networks.
+    pub(super) listed: bool,
+    /// A phrase to append to the address. It is text, so that an older agent can show a newer responder's causes.
+    pub(super) cause: String,
 }
 
 /// The state of a target, as inferred from the checks.

@@ -13,7 +13,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     checkers::{Checkers, Origin},
-    protocol::{Failure, Report, Settings},
+    protocol::{Failure, Rejection, Report, Settings},
+    rejections::Rejections,
 };
 
 const TARGETS_FILE: &str = "targets.json";
@@ -44,6 +45,8 @@ pub(super) struct State {
     /// Whether `targets` has unsaved changes.
     is_unsaved: bool,
     checkers: Checkers,
+    #[serde(default)]
+    rejections: Rejections,
     /// The agent's failed probes, by port, with their time.
     failures: BTreeMap<u16, (String, Duration)>,
 }
@@ -65,6 +68,7 @@ impl State {
             targets: Targets::new(),
             is_unsaved: false,
             checkers,
+            rejections: Rejections::default(),
             failures: BTreeMap::new(),
         };
         match stored {
@@ -169,6 +173,10 @@ impl State {
         passes
     }
 
+    pub(super) fn rejected(&mut self, rejection: Rejection) {
+        self.rejections.record(&self.settings, rejection, now());
+    }
+
     pub(super) fn report(&self) -> Report {
         let (settings, now) = (&self.settings, now());
         let progress = |(port, admission): (&u16, &Admission)| {
@@ -181,6 +189,7 @@ impl State {
             is_new: now.saturating_sub(self.started) < warm_up,
             targets: self.targets.iter().map(progress).collect(),
             coverage: self.checkers.coverage(settings, now),
+            rejections: self.rejections.recent(now),
         }
     }
 

@@ -1,6 +1,7 @@
 //! The check responder as a real process, with a checker that polls it as a balancer does.
 
 mod contract;
+mod protocols;
 mod rig;
 
 use std::time::Duration;

@@ -112,6 +112,19 @@ impl Rig {
         check([127, 0, 0, 99].into(), self.options.settings.listen, target.map(|target| target.address)).await
     }
 
+    /// Sends `bytes` from `source`, and returns what arrives until the responder closes the connection.
+    pub(crate) async fn send(&self, source: [u8; 4], bytes: &[u8]) -> String {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind((source, 0).into()).unwrap();
+        let mut stream = socket.connect(self.options.settings.listen).await.unwrap();
+        let mut response = String::new();
+        // The responder resets a connection that it has not read to its end.
+        let _ = stream.write_all(bytes).await;
+        let _ = stream.shutdown().await;
+        let _ = stream.read_to_string(&mut response).await;
+        response
+    }
+
     /// Checks both targets repeatedly from `source`, until the returned handle is dropped.
     pub(crate) fn checker(&self, source: [u8; 4], names_targets: bool) -> JoinSet<()> {
         let (listen, targets, checks) = (self.options.settings.listen, self.targets(), self.checks.clone());

@@ -1,0 +1,38 @@
+//! HAProxy's checks with a PROXY header, and with protocols that the check responder does not speak.
+
+use anyhow::{Result, ensure};
+use tests::says;
+
+use crate::{
+    proxy::Kind,
+    site::{Setup, Site},
+    upstreams,
+};
+
+/// HAProxy's snippet, with `options` added to each server.
+async fn reconfigure(site: &Site, options: &str) -> Result<()> {
+    let snippet = upstreams::from_snippets(Kind::Haproxy, &site.stage).await?;
+    ensure!(snippet.contains(" inter "), "{snippet}");
+    site.proxy.reconfigure(&snippet.replace(" inter ", &format!(" {options} inter "))).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn checks_with_a_proxy_header_allow_a_rollout() -> Result<()> {
+    let site = Site::start(Setup::haproxy_beside()).await?;
+    // The demo service does not speak the protocol, so it gets no requests here.
+    for (release, version) in [("one", "send-proxy"), ("two", "send-proxy-v2")] {
+        reconfigure(&site, &format!("check-send-proxy {version}")).await?;
+        site.roll_out(release).await?;
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_names_the_sender_of_checks_that_are_not_understood() -> Result<()> {
+    let site = Site::start(Setup::haproxy_beside()).await?;
+    for (options, cause) in [("check-ssl verify none", "a TLS handshake"), ("check-proto h2", "HTTP/2")] {
+        reconfigure(&site, options).await?;
+        says(&site.stage, "status", &format!("{} sent {cause}", site.proxy.address.ip())).await?;
+    }
+    Ok(())
+}
