@@ -8,7 +8,9 @@ use model::{fleet::Message, time::WallTime};
 use serde_json::{Value, json};
 
 /// Slack rejects a section of more than 3,000 characters.
-const MAX_SLACK_BYTES: usize = 2990;
+const MAX_SECTION_BYTES: usize = 2990;
+/// Discord rejects a message of more than 2,000 characters.
+const MAX_TEXT_BYTES: usize = 2000;
 
 /// A message that is ready to be sent.
 pub(super) struct Envelope {
@@ -37,22 +39,70 @@ pub(super) fn webhook(cluster: &str, Envelope { id, at, message }: &Envelope) ->
     })
 }
 
-/// Users' text appears only in `plain_text` objects, in which Slack parses no markup, links or mentions.
+/// In the blocks, users' text appears only in `plain_text` objects, in which Slack parses no markup, links or mentions.
 pub(super) fn slack(cluster: &str, Envelope { id, at, message }: &Envelope) -> Value {
-    let plain = |text: &str| json!({ "type": "plain_text", "text": escape(text), "emoji": false });
-    let title = escape(&format!("{cluster}: {}", message.title));
-    let heading = json!({ "type": "mrkdwn", "text": format!("*{title}*"), "verbatim": true });
+    let section = |text: &str| shorten(&escape(text), MAX_SECTION_BYTES);
+    let plain = |text: &str| json!({ "type": "plain_text", "text": section(text), "emoji": false });
+    let title = format!("{cluster}: {}", message.title);
+    let heading = json!({ "type": "mrkdwn", "text": format!("*{}*", section(&title)), "verbatim": true });
     let texts =
         [heading].into_iter().chain(message.details.iter().chain(&message.next).map(|line| plain(line)));
     let mut blocks: Vec<Value> = texts.map(|text| json!({ "type": "section", "text": text })).collect();
     blocks.push(json!({ "type": "context", "elements": [plain(&format!("{} · {id}", time(*at)))] }));
-    json!({ "text": title, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false, "blocks": blocks })
+    let text = full_text(title, message);
+    json!({ "text": text, "mrkdwn": false, "unfurl_links": false, "unfurl_media": false, "blocks": blocks })
+}
+
+/// All lines, for chats that ignore blocks. The details get the space that the title and the commands leave.
+fn full_text(title: String, message: &Message) -> String {
+    let title = fit(&[title], MAX_TEXT_BYTES / 8);
+    let next = fit(&message.next, MAX_TEXT_BYTES * 5 / 8);
+    let details = fit(&message.details, MAX_TEXT_BYTES - title.len() - next.len());
+    [title, details, next].concat().trim_end().to_owned()
+}
+
+/// Escapes the lines and ends each with a newline. Shortens the longest ones until all fit into `limit` bytes.
+fn fit(lines: &[String], limit: usize) -> String {
+    let lines: Vec<_> = lines.iter().map(|line| escape(&break_mentions_and_links(line))).collect();
+    let fits = |width: &usize| lines.iter().map(|line| line.len().min(*width) + 1).sum::<usize>() <= limit;
+    let width = (0..limit).rfind(fits).unwrap_or_default();
+    lines.iter().map(|line| shorten(line, width) + "\n").collect()
+}
+
+/// Mattermost and Discord ignore `mrkdwn: false`, so they would act on `@name` and `[text](url)`. A zero-width space
+/// prevents that. Email addresses and the service `@system` stay intact, because people copy them into commands.
+fn break_mentions_and_links(line: &str) -> String {
+    let mut broken = String::new();
+    for (at, character) in line.char_indices() {
+        broken.push(character);
+        let (before, after) = (&line[..at], &line[at + character.len_utf8()..]);
+        let is_markup = match character {
+            // Discord finds these two inside a word too.
+            '@' if after.starts_with("everyone") || after.starts_with("here") => true,
+            '@' => {
+                let name = after.split(|it: char| !it.is_alphanumeric() && !"._-".contains(it)).next();
+                !before.ends_with(char::is_alphanumeric) && name != Some("system")
+            }
+            ']' => after.starts_with('('),
+            _ => false,
+        };
+        broken.extend(is_markup.then_some('\u{200b}'));
+    }
+    broken
 }
 
 fn escape(text: &str) -> String {
-    let mut escaped = text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;");
-    escaped.truncate(escaped.floor_char_boundary(MAX_SLACK_BYTES));
-    escaped
+    text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;")
+}
+
+/// Cuts escaped text to `limit` bytes, but not inside an entity such as `&amp;`.
+fn shorten(escaped: &str, limit: usize) -> String {
+    if escaped.len() <= limit {
+        return escaped.to_owned();
+    }
+    let kept = &escaped[..escaped.floor_char_boundary(limit.saturating_sub('…'.len_utf8()))];
+    let cut_entity = kept.rfind('&').filter(|at| !kept[*at..].contains(';'));
+    format!("{}…", &kept[..cut_entity.unwrap_or(kept.len())])
 }
 
 fn time(at: WallTime) -> String {
@@ -85,11 +135,33 @@ mod tests {
         let details = vec!["<!channel> *a* &".into(), "&".repeat(700)];
         let message = Message { title: "web is down".into(), details, ..Message::default() };
         let body = slack("prod", &Envelope { id: "msg_1".into(), at: WallTime(0), message });
-        assert_eq!(body["text"], "prod: web is down");
+        let text = body["text"].as_str().unwrap();
+        assert!(text.starts_with("prod: web is down\n&lt;!channel&gt; *a* &amp;\n&amp;"), "{text}");
+        assert!(text.len() <= 2000 && text.ends_with("&amp;…"), "{text}");
         assert_eq!(
             body["blocks"][1]["text"],
             json!({ "type": "plain_text", "text": "&lt;!channel&gt; *a* &amp;", "emoji": false })
         );
         assert!(body["blocks"][2]["text"]["text"].as_str().unwrap().len() <= 3000);
+    }
+
+    #[test]
+    fn long_details_leave_room_for_every_line_and_the_whole_command() {
+        let details = (0..6).map(|number| format!("h{number}: {}", "é".repeat(350))).collect();
+        let command = format!("`deployinator approve {}`", "a".repeat(600));
+        let message = Message { details, next: vec![command.clone()], ..Message::default() };
+        let text = full_text("title".into(), &message);
+        assert!(text.len() <= 2000 && text.lines().count() == 8 && text.ends_with(&command), "{text}");
+    }
+
+    #[test]
+    fn text_mentions_nobody_and_disguises_no_link() {
+        for (line, expected) in [
+            ("@channel, (@bob) x@everyone @system-admins", "@|channel, (@|bob) x@|everyone @|system-admins"),
+            ("[runbook](https://example.com)", "[runbook]|(https://example.com)"),
+            ("ann@example.com [::1]:80 `--service @system`", "ann@example.com [::1]:80 `--service @system`"),
+        ] {
+            assert_eq!(full_text(line.into(), &Message::default()).replace('\u{200b}', "|"), expected);
+        }
     }
 }
