@@ -25,7 +25,7 @@ pub(super) struct Crashed(pub(super) i32);
 
 /// The author of a valid signature.
 pub struct Signer {
-    /// The principals on the key's first line, or in its certificate.
+    /// The principals on the line that accepts the key, or in its certificate.
     pub(super) names: Vec<String>,
     /// The key's fingerprint, and all names and keys that the list connects with it.
     pub(super) aliases: Aliases,
@@ -53,36 +53,60 @@ pub async fn verify(
 ) -> Result<Result<Signer, &'static str>, Fault> {
     // `ssh-keygen` fails in the same way for a missing file as for an unknown key.
     let list = read_signers(signers)?;
-    let file = TempFile(dir.join(format!("{}.sig", uuid::Uuid::new_v4().simple())));
-    fs::write(&file.0, armored)
-        .map_err(|error| Fault::new(FaultKind::Transient, "write a signature to a temporary file", error))?;
-    let command = |arguments: &[&str]| {
-        let mut command = Command::new(PROGRAM);
-        command.arg("-Y").args(arguments).arg("-f").arg(signers).arg("-s").arg(&file.0);
-        command
-    };
-    let Some(found) = run(command(&["find-principals"]), "").await? else {
+    let signature = TempFile::write(dir, "sig", armored)?;
+    let first = principals(signers, &signature).await?;
+    if first.is_empty() {
         return Ok(Err("its key is not among the signers, or has expired"));
+    }
+    let signer = |names: Vec<String>, fingerprint: String| {
+        let own: Aliases = names.iter().chain(&first).cloned().chain([fingerprint]).collect();
+        let listed =
+            signers::people(signers::lines(&list)).into_iter().filter(|person| !person.is_disjoint(&own));
+        let aliases = listed.flatten().chain(own.clone()).collect();
+        Signer { names, aliases }
     };
-    let names: Vec<String> = found.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect();
-    for name in &names {
-        if let Some(output) =
-            run(command(&["verify", "-n", NAMESPACE, "-I", name]), &statement.to_string()).await?
-        {
-            // Good "NAMESPACE" signature for NAME with TYPE key FINGERPRINT
-            let fingerprint = output
-                .split_whitespace()
-                .rfind(|word| word.starts_with("SHA256:"))
-                .unwrap_or_default()
-                .to_owned();
-            let own: Aliases = names.iter().cloned().chain([fingerprint]).collect();
-            let listed =
-                signers::people(signers::lines(&list)).into_iter().filter(|person| !person.is_disjoint(&own));
-            let aliases = listed.flatten().chain(own.clone()).collect();
-            return Ok(Ok(Signer { names, aliases }));
+    if let Some(fingerprint) = verify_as(&first, signers, &signature, statement).await? {
+        return Ok(Ok(signer(first.clone(), fingerprint)));
+    }
+    // `find-principals` stops at the key's first line, even if that line is for another namespace.
+    for line in signers::repeats(&list, &first) {
+        let line = TempFile::write(dir, "signers", &format!("{line}\n"))?;
+        let names = principals(&line.0, &signature).await?;
+        if let Some(fingerprint) = verify_as(&names, signers, &signature, statement).await? {
+            return Ok(Ok(signer(names, fingerprint)));
         }
     }
     Ok(Err("it signs a different statement, or its key is limited to other namespaces"))
+}
+
+/// The names for the signature's key on the first line that has it and has not expired.
+async fn principals(signers: &Path, signature: &TempFile) -> Result<Vec<String>, Fault> {
+    let found = run(command(&["find-principals"], signers, signature), "").await?.unwrap_or_default();
+    Ok(found.lines().filter(|name| !name.is_empty()).map(str::to_owned).collect())
+}
+
+/// Returns the key's fingerprint if the signature is valid for one of the names.
+async fn verify_as(
+    names: &[String],
+    signers: &Path,
+    signature: &TempFile,
+    statement: &Statement,
+) -> Result<Option<String>, Fault> {
+    for name in names {
+        let verify = command(&["verify", "-n", NAMESPACE, "-I", name], signers, signature);
+        if let Some(output) = run(verify, &statement.to_string()).await? {
+            // Good "NAMESPACE" signature for NAME with TYPE key FINGERPRINT
+            let fingerprint = output.split_whitespace().rfind(|word| word.starts_with("SHA256:"));
+            return Ok(Some(fingerprint.unwrap_or_default().to_owned()));
+        }
+    }
+    Ok(None)
+}
+
+fn command(arguments: &[&str], signers: &Path, signature: &TempFile) -> Command {
+    let mut command = Command::new(PROGRAM);
+    command.arg("-Y").args(arguments).arg("-f").arg(signers).arg("-s").arg(&signature.0);
+    command
 }
 
 /// Returns the program's output if it exited with 0.
@@ -107,6 +131,16 @@ async fn run(mut command: Command, input: &str) -> Result<Option<String>, Fault>
 
 /// A temporary file that is removed even if the check is cancelled.
 pub(super) struct TempFile(pub(super) PathBuf);
+
+impl TempFile {
+    fn write(dir: &Path, extension: &str, text: &str) -> Result<Self, Fault> {
+        let file = Self(dir.join(format!("{}.{extension}", uuid::Uuid::new_v4().simple())));
+        fs::write(&file.0, text).map_err(|error| {
+            Fault::new(FaultKind::Transient, "write a temporary file to check a signature", error)
+        })?;
+        Ok(file)
+    }
+}
 
 impl Drop for TempFile {
     fn drop(&mut self) {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 /// One line of the list.
 pub(super) struct Line<'a> {
     pub(super) number: usize,
+    text: &'a str,
     pub(super) names: Vec<&'a str>,
     /// The options and the key.
     pub(super) rest: &'a str,
@@ -32,8 +33,23 @@ pub(super) fn lines(text: &str) -> impl Iterator<Item = Line<'_>> {
             None => line.split_once([' ', '\t']),
         };
         let (names, rest) = split.unwrap_or((line, ""));
-        Line { number, names: names.split(',').collect(), rest: rest.trim_start() }
+        Line { number, text: line, names: names.split(',').collect(), rest: rest.trim_start() }
     })
+}
+
+/// The lines that repeat the key of an earlier line that may have matched `names`. An authority's line has patterns
+/// instead of names, so it always may.
+pub(super) fn repeats<'a>(text: &'a str, names: &[String]) -> Vec<&'a str> {
+    let (mut keys, mut repeats) = (BTreeSet::new(), Vec::new());
+    for line in lines(text) {
+        let Some(key) = line.key() else { continue };
+        if keys.contains(key) {
+            repeats.push(line.text);
+        } else if line.is_authority() || names.iter().any(|name| line.names.contains(&name.as_str())) {
+            keys.insert(key.to_owned());
+        }
+    }
+    repeats
 }
 
 /// Names and keys that belong to one person.

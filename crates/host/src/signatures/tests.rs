@@ -140,6 +140,26 @@ async fn only_another_person_who_signs_the_same_statement_counts_and_is_checked_
 }
 
 #[tokio::test]
+async fn a_key_or_an_authority_may_be_listed_for_git_first() {
+    let Some(site) = Site::new() else { return };
+    site.keygen(&["-s", "old", "-I", "bob", "-n", "bob@example.com,bob", "bob.pub"]);
+    site.allow(&[
+        ("ann@example.com namespaces=\"git\"", "ann"),
+        ("eve@example.com namespaces=\"git\"", "eve"),
+        ("*@example.com cert-authority,namespaces=\"git\"", "old"),
+        ("ann namespaces=\"release@deployinator\"", "ann"),
+        ("ann@example.com", "laptop"),
+        ("eve namespaces=\"file\"", "eve"),
+        ("bob cert-authority", "old"),
+    ]);
+    let mut all = ["ann", "laptop", "eve"].map(|key| site.sign(key, NAMESPACE, TEXT)).to_vec();
+    let refused = site.may_run(&Ledger::default(), all.clone()).await.unwrap_err();
+    assert!(refused.starts_with("too few signatures: 1 of 2 people signed (ann); "), "{refused}");
+    all.push(site.sign("bob-cert.pub", NAMESPACE, TEXT));
+    assert_eq!(site.may_run(&Ledger::default(), all).await, Ok(()));
+}
+
+#[tokio::test]
 async fn the_ledger_counts_only_when_the_setting_is_switched_on() {
     let Some(mut site) = Site::new() else { return };
     let ran = Ledger { serving: Some(release()), ..Ledger::default() };
