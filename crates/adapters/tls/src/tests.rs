@@ -200,3 +200,21 @@ fn a_ca_is_kept_and_never_overwritten() {
     fs::write(folder.join("ca.crt"), "x").unwrap();
     assert!(Authority::open(&folder).is_err());
 }
+
+#[test]
+fn the_version_of_an_old_root_is_named() {
+    // From `openssl x509 -req -signkey` of OpenSSL 3.0.
+    let pem = "\
+-----BEGIN CERTIFICATE-----
+MIIBFzCBvwIUZ4v7YPvSM9OoEamZsl/2KF9vtHEwCgYIKoZIzj0EAwIwDzENMAsG
+A1UEAwwEcm9vdDAeFw0yNjEyMjgyMzMyMzlaFw0zNjEyMjUyMzMyMzlaMA8xDTAL
+BgNVBAMMBHJvb3QwWTATBgcqhkjOPQIBBggqhkjOPQMBBwNCAAQXpfMK7fBP+8dA
+Hr6cduoed2dmFzUxeie4q9iZQp/kN4hk0Kv7UAu+aVYug4UXgEEwnsALrNkGfbFL
+w4g1Bg8kMAoGCCqGSM49BAMCA0cAMEQCIGYbd/xluVhyuAAngYmZhBWn5iUGnya0
+WnHjJpaI2OosAiAoVULczJGhEgPfHGeeu41S/OZ9YIGiFvIfZi6X2/9/mw==
+-----END CERTIFICATE-----
+";
+    let root = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let problem = anchors(&[root], UnixTime::now()).unwrap_err();
+    assert!(problem.contains("version 1") && problem.contains("CA:TRUE"), "{problem}");
+}

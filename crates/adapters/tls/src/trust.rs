@@ -203,23 +203,34 @@ fn malformed(error: &Error) -> TrustError {
 pub(crate) fn anchors(
     certificates: &[CertificateDer<'static>],
     now: UnixTime,
-) -> Result<Vec<TrustAnchor<'static>>, &'static str> {
-    const UNREADABLE: &str = "contains a certificate that cannot be read";
+) -> Result<Vec<TrustAnchor<'static>>, String> {
     let (mut anchors, mut why) = (Vec::new(), "contains no certificate");
     for certificate in certificates {
-        let leaf = EndEntityCert::try_from(certificate).map_err(|_| UNREADABLE)?;
+        let leaf = EndEntityCert::try_from(certificate).map_err(|error| unreadable_ca(&error))?;
         match leaf.verify_for_usage(ALL_VERIFICATION_ALGS, &[], &[], now, KeyUsage::client_auth(), None, None)
         {
             Err(Error::CaUsedAsEndEntity) => {
-                anchors.push(anchor_from_trusted_cert(certificate).map_err(|_| UNREADABLE)?.to_owned());
+                let anchor = anchor_from_trusted_cert(certificate).map_err(|error| unreadable_ca(&error))?;
+                anchors.push(anchor.to_owned());
             }
             Err(Error::CertExpired { .. }) => why = CA_EXPIRED,
             // A host may boot before its clock is set. The leaf certificates' own dates are still checked.
             Err(Error::CertNotValidYet { not_before, .. }) => {
                 anchors.extend(self::anchors(std::slice::from_ref(certificate), not_before)?);
             }
-            _ => return Err("contains a certificate that is not a CA certificate"),
+            _ => return Err("contains a certificate that is not a CA certificate".into()),
         }
     }
-    if anchors.is_empty() { Err(why) } else { Ok(anchors) }
+    if anchors.is_empty() { Err(why.into()) } else { Ok(anchors) }
+}
+
+fn unreadable_ca(error: &Error) -> String {
+    match error {
+        Error::UnsupportedCertVersion => {
+            "contains a certificate of X.509 version 1 or 2, which cannot be marked as a CA; issue it again as \
+            version 3, with the same key and subject, and with basicConstraints=critical,CA:TRUE"
+                .into()
+        }
+        other => format!("contains a certificate that cannot be read: {other}"),
+    }
 }
