@@ -32,8 +32,11 @@ impl Http {
             // detect a replaced archive.
             request = request.header("range", &resume.range());
         }
-        let limits =
-            Limits { connect: Some(self.timeout), first_byte: Some(FIRST_BYTE_TIMEOUT), ..Limits::default() };
+        let limits = Limits {
+            connect: Some(self.connect_timeout),
+            first_byte: Some(FIRST_BYTE_TIMEOUT),
+            ..Limits::default()
+        };
         let response = self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
         let head = Head::read(response.status().as_u16(), |name| response.header(name));
         let head = head.map_err(|(kind, cause)| self.fault(kind, cause))?;
@@ -106,10 +109,10 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut http =
             Http::plain(&Web { authority: listener.local_addr().unwrap().to_string(), path: "/a".into() });
-        http.timeout = Duration::from_secs(1);
+        http.connect_timeout = Duration::from_secs(1);
         let slow = async {
             let (mut stream, _) = listener.accept().await.unwrap();
-            tokio::time::sleep(http.timeout * 3 / 2).await;
+            tokio::time::sleep(http.connect_timeout * 3 / 2).await;
             stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nab").await.unwrap();
             stream
         };

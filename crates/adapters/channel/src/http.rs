@@ -11,7 +11,9 @@ use ports::{
 
 use crate::redirects::{Redirects, is_plaintext};
 
-/// Timeout for reading a whole pointer, or for connecting to download an archive.
+/// Timeout for reading a whole pointer. A serverless function or a proxy may need many seconds to wake.
+pub const POINTER_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for connecting to download an archive.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Like `HTTP_TIMEOUT`, with extra time for the TLS handshake.
 const HTTPS_TIMEOUT: Duration = Duration::from_secs(6);
@@ -22,7 +24,7 @@ const MAX_REDIRECTS: u8 = 5;
 #[derive(Debug, Clone)]
 pub struct Http {
     pub(crate) client: Client,
-    pub(crate) timeout: Duration,
+    pub(crate) connect_timeout: Duration,
     url: String,
     headers: Headers,
 }
@@ -40,10 +42,11 @@ impl Http {
         Self::new("https", address, HTTPS_TIMEOUT)
     }
 
-    fn new(scheme: &str, Web { authority, path }: &Web, timeout: Duration) -> Self {
+    fn new(scheme: &str, Web { authority, path }: &Web, connect_timeout: Duration) -> Self {
         let url = format!("{scheme}://{authority}{path}");
         let client = Client::new().follow_redirects(MAX_REDIRECTS);
-        Self { client, timeout, url, headers: Headers::default() }.with_redirects(Redirects::default())
+        Self { client, connect_timeout, url, headers: Headers::default() }
+            .with_redirects(Redirects::default())
     }
 
     /// Sends these headers with each request.
@@ -88,7 +91,7 @@ impl Http {
 impl Channel for Http {
     async fn poll(&self, known: Option<&str>) -> Result<Poll, Fault> {
         let request = self.request().headers(known.map(|tag| ("if-none-match", tag)));
-        let limits = Limits { total: Some(self.timeout), ..Limits::default() };
+        let limits = Limits { total: Some(POINTER_TIMEOUT), ..Limits::default() };
         let mut response =
             self.client.send(request, limits).await.map_err(|error| self.request_fault(error))?;
         let status = response.status().as_u16();
@@ -140,6 +143,24 @@ mod tests {
 
     fn answer(status: &str, headers: &str, body: &str) -> String {
         format!("HTTP/1.1 {status}\r\n{headers}content-length: {}\r\n\r\n{body}", body.len())
+    }
+
+    #[tokio::test]
+    async fn a_server_may_take_many_seconds_to_answer() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let channel =
+            Http::plain(&Web { authority: listener.local_addr().unwrap().to_string(), path: "/a".into() });
+        let slow = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            stream.read_u8().await.unwrap();
+            tokio::time::pause();
+            tokio::time::sleep(Duration::from_secs(15)).await;
+            tokio::time::resume();
+            stream.write_all(answer("200 OK", "", "/a").as_bytes()).await.unwrap();
+            stream
+        };
+        let (polled, _stream) = tokio::join!(channel.poll(None), slow);
+        assert_eq!(polled.unwrap(), Poll::Content(Content { bytes: b"/a".to_vec(), tag: None }));
     }
 
     #[tokio::test]

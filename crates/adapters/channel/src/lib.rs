@@ -14,6 +14,6 @@ mod redirects;
 
 pub use archive::ArchiveBody;
 pub use file::File;
-pub use http::Http;
+pub use http::{Http, POINTER_TIMEOUT};
 pub use pointer::{InvalidPointer, Pointer, mark};
 pub use redirects::Redirects;

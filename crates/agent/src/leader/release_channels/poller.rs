@@ -30,7 +30,8 @@ use crate::{
 };
 use host::store::sources;
 
-const POLL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Longer than the limit for a web server, whose own error names the step that took too long.
+const POLL_TIMEOUT: Duration = channel::POINTER_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// How long to wait for an archive before telling the fleet that it is still being fetched.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum backoff after a failed poll or a failed release lookup.
