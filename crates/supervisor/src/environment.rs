@@ -13,7 +13,7 @@ use std::{
     collections::BTreeMap,
     fs::OpenOptions,
     io::{self, Read},
-    iter::Peekable,
+    iter::{self, Peekable},
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     str::Chars,
@@ -76,22 +76,34 @@ fn text(path: &Path) -> io::Result<String> {
 /// A line number and an error message.
 type ParseError = (usize, String);
 
+/// The line and name of each variable whose value includes what `.env` files treat as a comment. A malformed file has
+/// none, because [`read`] rejects it.
+#[must_use]
+pub fn trailing_comments(text: &str) -> Vec<(usize, String)> {
+    let mut reader = Reader::new(text);
+    if reader.variables().is_ok() { reader.trailing_comments } else { Vec::new() }
+}
+
 fn parse(text: &str) -> Result<Vec<(String, String)>, ParseError> {
-    let mut reader = Reader { rest: text.chars().peekable(), line: 1 };
-    let mut found = Vec::new();
-    while let Some(variable) = reader.variable()? {
-        found.push(variable);
-    }
-    Ok(found)
+    Reader::new(text).variables()
 }
 
 struct Reader<'a> {
     rest: Peekable<Chars<'a>>,
     /// The line number of the next character.
     line: usize,
+    trailing_comments: Vec<(usize, String)>,
 }
 
-impl Reader<'_> {
+impl<'a> Reader<'a> {
+    fn new(text: &'a str) -> Self {
+        Self { rest: text.chars().peekable(), line: 1, trailing_comments: Vec::new() }
+    }
+
+    fn variables(&mut self) -> Result<Vec<(String, String)>, ParseError> {
+        iter::from_fn(|| self.variable().transpose()).collect()
+    }
+
     fn next(&mut self) -> Option<char> {
         let next = self.rest.next()?;
         self.line += usize::from(next == '\n');
@@ -121,15 +133,15 @@ impl Reader<'_> {
         }
         let name = name.trim_end();
         check_name(name).map_err(|problem| (line, problem))?;
-        let value = self.value(line)?;
+        let value = self.value(name, line)?;
         if value.contains('\0') {
             return Err((line, "must not contain a NUL byte".to_owned()));
         }
         Ok(Some((name.to_owned(), value)))
     }
 
-    fn value(&mut self, line: usize) -> Result<String, ParseError> {
-        while self.rest.next_if(|&c| c.is_whitespace() && c != '\n').is_some() {}
+    fn value(&mut self, name: &str, line: usize) -> Result<String, ParseError> {
+        let spaces = iter::from_fn(|| self.rest.next_if(|&c| c.is_whitespace() && c != '\n')).count();
         match self.rest.peek() {
             Some(&quote @ ('\'' | '"')) => {
                 self.next();
@@ -137,15 +149,24 @@ impl Reader<'_> {
                 self.expect_end_of_line()?;
                 Ok(value)
             }
-            _ => Ok(self.unquoted()),
+            _ => {
+                let (value, has_comment) = self.unquoted(0 < spaces);
+                if has_comment {
+                    self.trailing_comments.push((line, name.to_owned()));
+                }
+                Ok(value)
+            }
         }
     }
 
     /// Parses an unquoted value up to the end of the line. Trailing whitespace is dropped unless it is escaped.
-    fn unquoted(&mut self) -> String {
+    /// Also returns whether a `#` follows whitespace.
+    fn unquoted(&mut self, mut follows_space: bool) -> (String, bool) {
         let mut value = String::new();
-        let mut trimmed_len = 0;
+        let (mut trimmed_len, mut has_comment) = (0, false);
         while let Some(c) = self.next() {
+            has_comment |= follows_space && c == '#';
+            follows_space = c.is_whitespace();
             match c {
                 '\n' => break,
                 '\\' => match self.next() {
@@ -164,7 +185,7 @@ impl Reader<'_> {
             }
         }
         value.truncate(trimmed_len);
-        value
+        (value, has_comment)
     }
 
     fn quoted(&mut self, quote: char, line: usize) -> Result<String, ParseError> {
@@ -190,7 +211,15 @@ impl Reader<'_> {
             match c {
                 '\n' => return Ok(()),
                 c if c.is_whitespace() => (),
-                _ => return Err((line, "has text after the closing quote".to_owned())),
+                '#' => {
+                    return Err((
+                        line,
+                        "has a comment after the closing quote; put it on its own line".to_owned(),
+                    ));
+                }
+                _ => {
+                    return Err((line, "has text after the closing quote; quote the whole value".to_owned()));
+                }
             }
         }
         Ok(())
@@ -198,16 +227,20 @@ impl Reader<'_> {
 }
 
 fn check_name(name: &str) -> Result<(), String> {
+    if name.strip_prefix("export").is_some_and(|rest| rest.starts_with(char::is_whitespace)) {
+        return Err("the name must not be preceded by `export`; remove that word".to_owned());
+    }
     let is_valid = name.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_')
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
     if !is_valid {
         return Err(
-            "the name before `=` may contain only letters, digits and `_`, must not start with a digit, and must not be preceded by `export`"
+            "the name before `=` may contain only letters, digits and `_`, and must not start with a digit"
                 .to_owned(),
         );
     }
     if ["PORT", "NOTIFY_SOCKET"].contains(&name) || name.starts_with("DEPLOYINATOR_") {
-        return Err(format!("{name} is set by Deployinator itself"));
+        let instead = if name == "PORT" { ", and set the service's `port` instead" } else { "" };
+        return Err(format!("{name} is set by Deployinator itself; remove the line{instead}"));
     }
     Ok(())
 }

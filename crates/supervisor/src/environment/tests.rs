@@ -48,7 +48,8 @@ fn what_means_nothing_is_named_by_its_line_and_never_shown() {
         ("=secret", 1, "name before `=`"),
         ("# x\nA='secret\n\n", 2, "is not closed"),
         ("A=\"b\nc\" secret", 2, "after the closing quote"),
-        ("PORT=1", 1, "set by Deployinator"),
+        ("A=\"b\"  # secret", 1, "comment after the closing quote; put it on its own line"),
+        ("PORT=1", 1, "set by Deployinator itself; remove the line"),
         ("DEPLOYINATOR_HOST=x", 1, "set by Deployinator"),
         ("A=1\nB=secret\0", 2, "NUL byte"),
     ] {
@@ -56,6 +57,13 @@ fn what_means_nothing_is_named_by_its_line_and_never_shown() {
         assert_eq!(at, line, "{text:?}: {message}");
         assert!(message.contains(problem) && !message.contains("secret"), "{text:?}: {message}");
     }
+}
+
+#[test]
+fn a_trailing_comment_is_found_only_where_it_becomes_part_of_a_value() {
+    let text = "# A=b # c\nB=1 # c\nC=#fff\nD='a # b\nsecret= # c'\nE= # c\nF=a \\# b\n";
+    assert_eq!(trailing_comments(text), [(2, "B".to_owned()), (6, "E".to_owned())]);
+    assert_eq!(trailing_comments("A=\"x\"  # note"), []);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use std::{
 use model::HostId;
 use ports::{Listed, ListedState};
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::InventoryOptions;
 use crate::process::printable;
@@ -20,7 +21,7 @@ struct Line {
     host: HostId,
     address: String,
     zone: Option<String>,
-    launched: Option<u64>,
+    launched: Option<Value>,
     state: Option<State>,
 }
 
@@ -63,9 +64,14 @@ pub(super) fn parse(output: &str, options: &InventoryOptions) -> Result<Vec<List
 
 fn parse_line(text: &str, options: &InventoryOptions) -> Result<Listed, String> {
     // serde would also accept an array of the fields.
-    if !text.trim_start().starts_with('{') {
+    if !text.trim_start().starts_with('{') || text.trim() == "{" {
         let start: String = text.chars().take(80).collect();
-        return Err(format!("{start:?} is not an object like {EXAMPLE}"));
+        let advice = match text.trim_start().chars().next() {
+            Some('[') => ". Print each host on its own line, as `jq -c '.[]'` does",
+            Some('{') => ". Print each host on one line, as `jq -c` does",
+            _ => "",
+        };
+        return Err(format!("{start:?} is not an object like {EXAMPLE}{advice}"));
     }
     let Line { host, address, zone, launched, state } =
         serde_json::from_str(text).map_err(|error| error.to_string().replace(" at line 1 ", " at "))?;
@@ -88,5 +94,14 @@ fn parse_line(text: &str, options: &InventoryOptions) -> Result<Listed, String> 
         Some(State::Terminated) => ListedState::Terminated,
     };
     // Line order cannot replace `launched`, because sources such as DNS vary the order.
-    Ok(Listed { host, address, zone, launched: launched.unwrap_or(0), state })
+    let launched = launched.as_ref().map_or(Ok(0), whole_number)?;
+    Ok(Listed { host, address, zone, launched, state })
+}
+
+/// Reads `launched`. Scripts often print a Unix time with a fraction, or in quotes.
+fn whole_number(value: &Value) -> Result<u64, String> {
+    let text = value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+    let (whole, fraction) = text.split_once('.').unwrap_or((&text, ""));
+    let number = whole.parse().ok().filter(|_| fraction.bytes().all(|byte| byte.is_ascii_digit()));
+    number.ok_or_else(|| format!("`launched` must be a number from 0 up, such as a Unix time, not {value}"))
 }

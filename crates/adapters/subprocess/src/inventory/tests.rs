@@ -56,12 +56,24 @@ async fn all_fields_are_read() {
 }
 
 #[tokio::test]
+async fn a_launch_time_may_have_a_fraction_or_quotes() {
+    for launched in ["1767225600.0", "1767225600.25", "\"1767225600\""] {
+        let (_script, inventory) = listing(&[&H1.replace('}', &format!(", \"launched\": {launched}}}"))]);
+        assert_eq!(inventory.list().await.unwrap()[0].launched, 1_767_225_600);
+    }
+}
+
+#[tokio::test]
 async fn bad_output_terminates_no_host_and_is_a_notice() {
     for (line, expected) in [
         ("", "sh lists no running hosts; correct the program, or inventory.command"),
         ("<html>", "invalid line 2: \"<html>\" is not an object like {\"host\""),
         (r#"["h1", "10.0.0.1", null, null, null]"#, "is not an object"),
         (r#"{"host": "h1", "addr"#, "invalid line 2: EOF while parsing a string at column"),
+        (&format!("[{H1}]"), "as `jq -c '.[]'` does"),
+        ("{\n  \"host\": \"h1\"\n}", "on one line, as `jq -c` does"),
+        (&H1.replace('}', r#", "launched": "2026-01-01"}"#), "`launched` must be a number"),
+        (&H1.replace('}', r#", "launched": 1.5e30}"#), "`launched` must be a number"),
         (r#"{"host": "h1"}"#, "missing field `address`"),
         (r#"{"host": "h 1", "address": "10.0.0.1"}"#, "may contain only letters"),
         (r#"{"host": "h1", "address": "h1.example"}"#, "is neither IP nor IP:PORT"),

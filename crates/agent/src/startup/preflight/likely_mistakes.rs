@@ -48,27 +48,17 @@ pub(super) fn warnings(settings: &Settings) -> Vec<String> {
 
 /// Warns of lines that systemd's rules read differently from those of `.env` files. No value is quoted: it may be a secret.
 fn environment_file(text: &str) -> Vec<String> {
-    let comment = |(number, line): (usize, &str)| {
-        let (name, value) = line.split_once('=').filter(|_| !line.trim_start().starts_with(['#', ';']))?;
-        has_comment(value).then(|| {
-            format!(", line {number}: the # and the text after it are part of the value of {}; put the comment on its own line", name.trim())
-        })
+    let comment = |(line, name)| {
+        format!(
+            ", line {line}: the # and the text after it are part of the value of {name}; put the comment on its own line, or quote the value"
+        )
     };
-    let mut warnings: Vec<String> = (1..).zip(text.lines()).filter_map(comment).collect();
+    let mut warnings: Vec<String> =
+        supervisor::environment::trailing_comments(text).into_iter().map(comment).collect();
     if text.trim_end().replace("\r\n", "").contains('\r') {
         warnings.push(" has lines that end with a bare carriage return, which does not end a comment; save it with LF line endings".into());
     }
     warnings
-}
-
-/// Whether a `#` follows a space or tab, outside quotes.
-fn has_comment(value: &str) -> bool {
-    let value = value.trim_start();
-    let unquoted = match value.chars().next() {
-        Some(quote @ ('"' | '\'')) => value[1..].rsplit_once(quote).map_or("", |(_, after)| after),
-        _ => value,
-    };
-    unquoted.contains(" #") || unquoted.contains("\t#")
 }
 
 #[cfg(test)]
@@ -77,14 +67,14 @@ mod tests {
 
     #[test]
     fn a_trailing_comment_is_reported_without_the_value() {
-        let text =
-            "# A=b # c\nURL=postgres://secret  # checked\nCOLOUR=#fff\nQUOTED='a # b'\nAFTER=\"a\" # b\n";
+        let text = "# A=b # c\nURL=postgres://secret  # checked\nCOLOUR=#fff\nQUOTED='a # b'\nEMPTY= # b\n";
         let found = environment_file(text);
         assert_eq!(found.len(), 2, "{found:?}");
         assert!(
             found[0].starts_with(", line 2: ") && found[0].contains("URL") && !found[0].contains("secret")
         );
         assert!(found[1].starts_with(", line 5: "), "{found:?}");
+        assert_eq!(environment_file("A=\"a\" # b"), [""; 0], "this line is an error, not a value");
         assert_eq!(
             [environment_file("# top\rA=1\r").len(), environment_file("A=1\r\nB=2\r\n").len()],
             [1, 0]
