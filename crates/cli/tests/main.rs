@@ -11,6 +11,8 @@ mod hosts;
 mod json;
 mod logs;
 mod operating;
+mod policy;
+mod readers;
 mod screens;
 mod support;
 mod system;

@@ -22,6 +22,7 @@ mod files;
 mod fragment;
 mod instance;
 mod log_filter;
+mod lookalikes;
 mod monitoring;
 mod people;
 mod policy;
@@ -36,13 +37,16 @@ mod tree;
 mod values;
 
 pub use access::{Access, HeaderFile};
-pub use alarms::{Alarms, AllowedSource};
+pub use alarms::{Alarms, AllowedSource, lasting_warnings};
 pub use files::{Files, load};
 pub use instance::{Instance, Loaded, Partial};
 pub use log_filter::unknown_levels;
 pub use monitoring::{Metrics, Notify, NotifyEvent, NotifyFormat};
-pub use people::{Oidc, People, Person};
-pub use policy::policy;
+pub use people::{Oidc, People, Person, providers::token_notices};
+pub use policy::{
+    policy,
+    windows::{open_hours, window_warnings},
+};
 pub use principal::Principal;
 pub use problem::Problem;
 pub use reference::{EXAMPLE, POLICY_EXAMPLE, reference};

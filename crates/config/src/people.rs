@@ -1,5 +1,7 @@
 //! The `[people]` table, which maps identities to names and roles.
 
+pub(crate) mod providers;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     net::IpAddr,

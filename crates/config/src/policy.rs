@@ -1,6 +1,7 @@
 //! Parses a rollout policy file.
 
 mod gates;
+pub(crate) mod windows;
 
 use std::{num::NonZeroU32, ops::RangeInclusive, time::Duration};
 

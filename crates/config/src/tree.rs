@@ -4,7 +4,10 @@ use std::{collections::BTreeMap, rc::Rc};
 
 use toml::{Table, Value, de::DeTable};
 
-use crate::problem::{Problem, Sink};
+use crate::{
+    lookalikes,
+    problem::{Problem, Sink},
+};
 
 /// A key's value, with the file it came from.
 #[derive(Debug, Clone)]
@@ -90,11 +93,12 @@ fn read(file: &str, text: &str, sink: &Sink) -> Option<Table> {
         }
         (false, _) => None,
     };
-    let mut last = None;
+    let (explanations, mut last) = (lookalikes::explanations(text), None);
     for error in errors {
         let line = error.span().map(|span| line_of(text, span.start));
         if line.is_none() || line != last {
-            let text = error.message().replace('\n', ", ");
+            let explanation = line.and_then(|line| explanations.get(&line).cloned());
+            let text = explanation.unwrap_or_else(|| error.message().replace('\n', ", "));
             sink.add(Problem { file: file.to_owned(), line, key: String::new(), text });
         }
         last = line;
@@ -102,6 +106,6 @@ fn read(file: &str, text: &str, sink: &Sink) -> Option<Table> {
     table
 }
 
-fn line_of(text: &str, offset: usize) -> usize {
+pub(crate) fn line_of(text: &str, offset: usize) -> usize {
     1 + text.bytes().take(offset).filter(|byte| *byte == b'\n').count()
 }

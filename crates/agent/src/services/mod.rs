@@ -171,5 +171,6 @@ pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String
     let missing = loaded.services.keys().filter(|name| !roster.contains_key(*name));
     notices.extend(missing.map(|name| format!("could not load service {name}; see its agent's log")));
     notices.extend(orphans::notices(&loaded));
+    notices.extend(config::token_notices(&loaded.people));
     notices
 }

@@ -20,6 +20,9 @@ pub(crate) struct PolicySet {
     pub(crate) file: PathBuf,
     #[command(flatten)]
     pub(crate) service_arg: ServiceArg,
+    /// Do not ask before an empty file removes gates or alarms.
+    #[arg(long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) by: OperatorArgs,
 }

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use api::{Exit, Operation, v1::SetPolicyRequest};
-use model::{Policy, RolloutId};
+use model::{Policy, RolloutId, ServiceName};
 
 use super::{
     Context, operator,
-    shared::{fleet_level, input},
+    shared::{confirm, fleet_level, input},
     status_exit_code,
 };
 use crate::{
@@ -30,10 +30,12 @@ async fn show(context: &mut Context, args: ServiceFilter) -> Result<u8, Failure>
 }
 
 async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
-    let policy = read(&args.file)?;
-    fleet_level::require(context, fleet_level::policy_feature(&policy)).await?;
-    let policy = policy.into();
+    let file = PolicyFile::read(&args.file)?;
+    fleet_level::require(context, fleet_level::policy_feature(&file.policy)).await?;
     let service = context.service(args.service_arg.name()).await?;
+    file.confirm_removals(context, std::slice::from_ref(&service), !args.yes).await?;
+    let hours = config::open_hours(&file.policy);
+    let policy = file.policy.into();
     let before = context.try_status(&service).await;
     let changes = before.map(|before| render::changes(&before.effective_policy(), &policy));
     let (by, policy) = (Some(operator(args.by).into()), Some(policy));
@@ -53,21 +55,71 @@ async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
         Some([]) => done = done.line("the policy is unchanged"),
         changes => done.details.extend(changes.into_iter().flatten().cloned()),
     }
+    done.details.extend(hours);
     context.printer.done(&done);
     Ok(0)
 }
 
-/// Reads a policy file, and reports all of its errors at once.
+/// Reads only the policy of a [`PolicyFile`].
 pub(super) fn read(path: &Path) -> Result<Policy, Failure> {
-    let named = if input::is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
-    let text = input::text(path)
-        .map_err(|why| Failure::new(Exit::Usage, format!("read the policy {named}: {why}"), None))?;
-    if text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#')) {
-        render::warn(&format!("the policy {named} is empty: every key is reset to its default"));
+    Ok(PolicyFile::read(path)?.policy)
+}
+
+/// A valid policy file.
+pub(super) struct PolicyFile {
+    pub(super) policy: Policy,
+    /// The file has no keys, as after a failed `policy show > FILE`.
+    is_empty: bool,
+}
+
+impl PolicyFile {
+    /// Reports all of the file's errors at once, and warns of likely mistakes.
+    pub(super) fn read(path: &Path) -> Result<Self, Failure> {
+        let named =
+            if input::is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
+        let text = input::text(path)
+            .map_err(|why| Failure::new(Exit::Usage, format!("read the policy {named}: {why}"), None))?;
+        let is_empty = text.lines().map(str::trim).all(|line| line.is_empty() || line.starts_with('#'));
+        if is_empty {
+            render::warn(&format!("the policy {named} is empty: every key is reset to its default"));
+        }
+        let policy = config::policy(&text, &named).map_err(|problems| {
+            let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
+            let next = "edit a copy of the current policy, which has every key: `deployinator policy show`";
+            Failure::new(Exit::Usage, problems.join("\n  "), Some(next))
+        })?;
+        for warning in config::window_warnings(&policy).into_iter().chain(config::lasting_warnings(&policy)) {
+            render::warn(&format!("{named}: {warning}"));
+        }
+        Ok(Self { policy, is_empty })
     }
-    config::policy(&text, &named).map_err(|problems| {
-        let problems: Vec<String> = problems.iter().map(ToString::to_string).collect();
-        let next = "edit a copy of the current policy, which has every key: `deployinator policy show`";
-        Failure::new(Exit::Usage, problems.join("\n  "), Some(next))
-    })
+
+    /// Names the gates and alarms that an empty file removes. With `should_ask`, a user on a terminal must confirm that.
+    pub(super) async fn confirm_removals(
+        &self,
+        context: &Context,
+        services: &[ServiceName],
+        should_ask: bool,
+    ) -> Result<(), Failure> {
+        if !self.is_empty {
+            return Ok(());
+        }
+        let mut removes_any = false;
+        for service in services {
+            let Some(status) = context.try_status(service).await else { continue };
+            let current = status.effective_policy();
+            let gates = current.gates.iter().map(|gate| format!("gate {}", gate.name));
+            let alarms = current.alarms.iter().map(|alarm| format!("alarm {}", alarm.name));
+            let removed: Vec<String> = gates.chain(alarms).collect();
+            if !removed.is_empty() {
+                let text = format!("the empty policy removes from {service}: {}", removed.join(", "));
+                render::warn(&model::output::neutral(&text));
+                removes_any = true;
+            }
+        }
+        if removes_any && should_ask && confirm::can_prompt() {
+            confirm::prompt("set an empty policy")?;
+        }
+        Ok(())
+    }
 }

@@ -9,6 +9,7 @@
 mod parse;
 #[cfg(test)]
 mod tests;
+mod week;
 
 use std::{iter, ops::RangeInclusive};
 
@@ -16,6 +17,7 @@ use jiff::{SignedDuration, Timestamp, civil::Date, tz::TimeZone};
 use model::{planner::WindowReading, policy::Window, time::WallTime};
 
 pub use parse::{EVERY_WEEKS, Invalid};
+pub use week::{are_disjoint, warnings, weekly_hours};
 
 const DAY_MINUTES: i64 = 24 * 60;
 /// A window that does not open within this many years is treated as never opening.
@@ -70,9 +72,13 @@ impl Schedule {
                 "the window never opens in the next {OPENING_HORIZON_YEARS} years; correct `open`, `closed` or `starting`"
             ));
         };
-        let (local, zone) = (self.zone.to_datetime(opening), self.zone.iana_name().unwrap_or("UTC"));
+        let (local, zone) = (self.zone.to_datetime(opening), self.zone_name());
         let opens_at = format!("{} {zone}", local.strftime("%a %Y-%m-%d %H:%M"));
         Ok(WindowReading::Closed { opens_in: time_until(opening), opens_at })
+    }
+
+    fn zone_name(&self) -> &str {
+        self.zone.iana_name().unwrap_or("UTC")
     }
 
     fn is_open(&self, at: Timestamp) -> bool {

@@ -149,3 +149,55 @@ fn invalid_keys_are_named_with_their_cause() {
     refused(Window { every_weeks: Some(2), ..Window::default() }, "starting", "is required");
     refused(Window::default(), "open", "never closes");
 }
+
+#[test]
+fn the_week_is_described_as_it_is_evaluated() {
+    for (open, expected) in [
+        (
+            "Mon-Thu 9:00-16:00;Fri 09:00-12:30",
+            "Mon-Thu 09:00-16:00, Fri 09:00-12:30 in UTC (31h 30m a week)",
+        ),
+        ("Mon-Fri;09:00-17:00", "Mon-Fri all day, Sat-Sun 09:00-17:00 in UTC (136h a week)"),
+        ("Sun 23:00-01:00;Mon 01:00-02:00", "Mon 00:00-02:00, Sun 23:00-24:00 in UTC (3h a week)"),
+        ("22:00-02:00", "Mon-Sun 00:00-02:00 and 22:00-24:00 in UTC (28h a week)"),
+    ] {
+        assert_eq!(weekly_hours(&window(open, "UTC")).unwrap(), expected);
+    }
+    assert_eq!(
+        weekly_hours(&closed_on("2027-05-01", every(2, "2027-01-04", window("Sat", BERLIN)))).unwrap(),
+        "Sat all day in Europe/Berlin (24h a week), every 2 weeks from 2027-01-04, except on its closed dates"
+    );
+}
+
+#[test]
+fn likely_mistakes_get_a_warning_with_the_correction() {
+    for (open, expected) in [
+        (
+            "Mon-Fri;09:00-17:00",
+            "is open all day. Write days and hours in one entry: \"Mon-Fri 09:00-17:00\"",
+        ),
+        (
+            "Mon-Fri 09:00-12:00;13:00-17:00",
+            "week. Write days and hours in one entry: \"Mon-Fri 13:00-17:00\"",
+        ),
+        ("Mon-Fri 9:00-5:00", "open for 20h, until 05:00 on the next day. Did you mean 09:00-17:00?"),
+        ("12:30-1:30", "Did you mean 12:30-13:30?"),
+        ("Mon 17:00-09:00", "Did you mean 09:00-17:00?"),
+        ("Sun-Sat", "never closes"),
+    ] {
+        let found = warnings(&window(open, BERLIN));
+        assert!(matches!(&found[..], [it] if it.contains(expected)), "{open}: {found:?}");
+    }
+    for open in ["22:00-06:00", "Mon 08:00-00:00", "Sat,Sun;Mon-Sun 20:00-08:00", "17:00-24:00;00:00-09:00"] {
+        assert_eq!(warnings(&window(open, BERLIN)), [""; 0], "{open}");
+    }
+    assert_eq!(warnings(&closed_on("2027-05-01", window("Mon-Sun", BERLIN))), [""; 0]);
+}
+
+#[test]
+fn windows_are_disjoint_if_they_share_no_minute() {
+    let night = window("Sun 23:00-01:00", BERLIN);
+    assert!(are_disjoint(&night, &window("Mon 01:00-02:00", BERLIN)));
+    assert!(!are_disjoint(&night, &window("Mon 00:59-02:00", BERLIN)));
+    assert!(!are_disjoint(&night, &window("Sun 22:00-23:00", "UTC")));
+}

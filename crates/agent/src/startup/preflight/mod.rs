@@ -24,6 +24,7 @@ pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, CgroupE
         Store::Nix(nix) => nixstore::obstacle(nix.nix_bin.as_deref()),
     });
     let nix = nix.map(|why| format!("store: no release can be staged or started: {why}"));
+    let notices = host::orphans::notices(settings).into_iter().chain(config::token_notices(&settings.people));
     let security = crate::trust::certificates::warnings(settings);
     security
         .into_iter()
@@ -37,7 +38,7 @@ pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, CgroupE
         .chain(crate::notifications::warnings(settings))
         .chain(likely_mistakes::warnings(settings))
         .chain(unsafe_defaults::warnings(settings, rustix::process::geteuid().is_root()))
-        .chain(host::orphans::notices(settings).into_iter().map(|notice| format!("this host {notice}")))
+        .chain(notices.map(|notice| format!("this host {notice}")))
         .collect()
 }
 
@@ -81,6 +82,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let own = if rustix::process::geteuid().is_root() { "user = 'root'" } else { "" };
         assert_eq!(warnings(&settings(dir.path(), own)), [""; 0]);
+    }
+
+    #[test]
+    fn a_github_entry_without_a_repository_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let entry = "[people.bob]\nrole = 'deployer'\noidc.claims.actor_id = '4'\n\
+                     oidc.issuer = 'https://token.actions.githubusercontent.com'";
+        let found = warnings(&settings(dir.path(), entry));
+        assert!(found.iter().any(|text| text.ends_with("to people.bob.oidc.claims")), "{found:?}");
     }
 
     #[test]

@@ -1,0 +1,79 @@
+//! The warnings and the confirmation of `policy set`.
+
+use std::{io::ErrorKind, process::Stdio};
+
+use api::fake::FakeAgent;
+use tempfile::NamedTempFile;
+use tokio::{io::AsyncWriteExt as _, process::Command};
+
+use crate::{
+    gates,
+    support::{
+        Output, ended,
+        operators::{agent_with_statuses, assert_contains, operations},
+        run,
+    },
+};
+
+/// An agent whose service has the gate `review` and two alarms, and a file with this text.
+async fn gated_agent_and_file(text: &str) -> (FakeAgent, NamedTempFile) {
+    let file = NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    (agent_with_statuses(vec![gates::status(&[])]).await, file)
+}
+
+/// Runs the CLI on a terminal. `None` if `script` is not installed.
+async fn on_terminal(agent: &FakeAgent, arguments: &str, typed: &str) -> Option<Output> {
+    let line = format!("'{}' {arguments}", env!("CARGO_BIN_EXE_deployinator"));
+    let mut script = Command::new("script");
+    script
+        .args(["-qec", &line, "/dev/null"])
+        .env_clear()
+        .env("DEPLOYINATOR_AGENTS", agent.address().to_string());
+    let mut child = match script.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn() {
+        Err(error) if error.kind() == ErrorKind::NotFound => {
+            eprintln!("skipped: this machine has no `script`");
+            return None;
+        }
+        spawned => spawned.unwrap(),
+    };
+    let mut keyboard = child.stdin.take().unwrap();
+    keyboard.write_all(typed.as_bytes()).await.unwrap();
+    Some(ended(child).await)
+}
+
+#[tokio::test]
+async fn a_doubtful_window_is_set_with_a_warning_and_its_hours() {
+    let (agent, file) =
+        gated_agent_and_file("[[gate]]\nname = 'office'\nopen = ['Mon-Fri', '09:00-17:00']").await;
+    let path = file.path().to_str().unwrap();
+    let warning = "gate office: \"09:00-17:00\" applies to every day";
+    let set = run(&[&agent], &["policy", "set", path]).await;
+    assert!(set.code == Some(0) && set.err.contains(warning), "{}", set.err);
+    assert_contains(&set, &["gate office is open Mon-Fri all day, Sat-Sun 09:00-17:00 in UTC (136h a week)"]);
+    let release = tempfile::tempdir().unwrap();
+    let pushed = run(&[&agent], &["push", release.path().to_str().unwrap(), "--policy", path]).await;
+    assert!(pushed.err.contains(warning), "{}", pushed.err);
+}
+
+#[tokio::test]
+async fn in_a_script_an_empty_policy_names_what_it_removes() {
+    let (agent, file) = gated_agent_and_file("# the policy of web\n").await;
+    let output = run(&[&agent], &["policy", "set", file.path().to_str().unwrap(), "--output", "json"]).await;
+    assert_eq!((output.code, operations(&agent).len()), (Some(0), 1), "{}", output.err);
+    assert!(output.err.contains("removes from web: gate review, alarm errors, alarm odd"), "{}", output.err);
+}
+
+#[tokio::test]
+async fn on_a_terminal_only_an_empty_policy_needs_confirmation() {
+    for (text, option, typed, code) in
+        [("", "", "no\n", 5), ("", "", "yes\n", 0), ("", "--yes", "", 0), ("canary = 1", "", "", 0)]
+    {
+        let (agent, file) = gated_agent_and_file(text).await;
+        let arguments = format!("policy set {} {option}", file.path().display());
+        let Some(output) = on_terminal(&agent, &arguments, typed).await else { return };
+        assert_eq!(output.code, Some(code), "{}", output.out);
+        assert_eq!(output.out.contains("type yes"), !typed.is_empty(), "{}", output.out);
+        assert_eq!(operations(&agent).len(), usize::from(code == 0));
+    }
+}

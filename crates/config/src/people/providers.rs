@@ -1,0 +1,83 @@
+//! Finds entries of `[people]` that match the tokens of other people's repositories.
+//!
+//! All repositories of a CI provider share its issuer and choose their own audience. A claim such as `actor_id` therefore
+//! also matches a job that this user sets off in a stranger's repository.
+
+use super::{Oidc, People};
+
+struct Provider {
+    /// The provider's term for its repositories.
+    repositories: &'static str,
+    is_issuer: fn(&str) -> bool,
+    /// The ids of a repository and of its owner, the recommended two first. Names do not count, because others can
+    /// register them later.
+    ids: &'static [&'static str],
+}
+
+const PROVIDERS: [Provider; 2] = [
+    Provider {
+        repositories: "GitHub repositories",
+        // The second form is that of GitHub Enterprise Server.
+        is_issuer: |url| url.starts_with("https://token.actions.") || url.ends_with("/_services/token"),
+        ids: &["repository_id", "repository_owner_id"],
+    },
+    Provider {
+        repositories: "GitLab projects",
+        is_issuer: |url| url.starts_with("https://gitlab."),
+        ids: &["project_id", "namespace_id", "job_project_id", "job_namespace_id"],
+    },
+];
+
+/// One notice for each provider that has such entries. A notice follows the host's name.
+#[must_use]
+pub fn token_notices(people: &People) -> Vec<String> {
+    let notice = |provider: &Provider| {
+        let is_unlimited = |oidc: &Oidc| {
+            (provider.is_issuer)(&oidc.issuer) && !provider.ids.iter().any(|id| oidc.claims.contains_key(*id))
+        };
+        let entries = people.iter().filter(|(_, person)| person.oidc.as_ref().is_some_and(is_unlimited));
+        let keys: Vec<String> = entries.map(|(name, _)| format!("people.{name}.oidc.claims")).collect();
+        (!keys.is_empty()).then(|| {
+            format!(
+                "may accept tokens from other people's {}: add {} to {}",
+                provider.repositories,
+                provider.ids[..2].join(" or "),
+                keys.join(", ")
+            )
+        })
+    };
+    PROVIDERS.iter().filter_map(notice).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_needs_the_id_of_a_repository_or_of_its_owner() {
+        const GITHUB: &str = "https://token.actions.githubusercontent.com";
+        for (issuer, claims, advice) in [
+            (GITHUB, "actor_id = '4', ref = 'refs/heads/main'", Some("repository_id or repository_owner_id")),
+            (GITHUB, "actor_id = '4', repository = 'ann/web'", Some("repository_id or repository_owner_id")),
+            (GITHUB, "actor_id = '4', repository_id = '1'", None),
+            (GITHUB, "repository_owner_id = '1'", None),
+            (
+                "https://git.example/_services/token",
+                "run_id = '4'",
+                Some("repository_id or repository_owner_id"),
+            ),
+            ("https://gitlab.com", "user_id = '4'", Some("project_id or namespace_id")),
+            ("https://gitlab.com", "project_id = '1'", None),
+            ("https://ci.example", "user_id = '4'", None),
+        ] {
+            let entry = format!(
+                "people.bob = {{ role = 'deployer', oidc = {{ issuer = '{issuer}', claims = {{ {claims} }} }} }}"
+            );
+            let sources = [("1".into(), crate::EXAMPLE.into()), ("2".into(), entry)];
+            let notices = token_notices(&crate::parse("dir", &sources).unwrap().people);
+            let found: Vec<_> = notices.iter().map(|it| it.split_once(": ").unwrap().1.to_owned()).collect();
+            let expected = advice.map(|ids| format!("add {ids} to people.bob.oidc.claims"));
+            assert_eq!(found, Vec::from_iter(expected), "{issuer} {claims}");
+        }
+    }
+}
