@@ -110,3 +110,17 @@ async fn a_pending_setting_that_differs_holds_a_push_until_the_file_is_corrected
     assert_eq!(stage.watch(&push).ended().await?.exit_code, 0);
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_warns_of_a_github_entry_until_it_names_a_repository() -> Result<()> {
+    let (stage, daemon) = serving().await?;
+    let entry = "[people.approver]\nrole = 'deployer'\noidc.issuer = 'https://token.actions.githubusercontent.com'\n\
+                 oidc.claims = { actor_id = '456' }\n[service.web]";
+    daemon.replace("[service.web]", entry)?;
+    stage.fleet.signal(0, Signal::HUP)?;
+    says(&stage, "status", "h1: may accept tokens from other people's GitHub repositories").await?;
+    done(&stage, &[0], "status").await?;
+    daemon.replace("actor_id", "repository_id = '123', actor_id")?;
+    stage.fleet.signal(0, Signal::HUP)?;
+    stops_saying(&stage, "may accept tokens").await
+}
