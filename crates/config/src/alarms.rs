@@ -2,7 +2,10 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use model::policy::AlarmSource;
+use model::{
+    Policy,
+    policy::{Alarm, AlarmSource},
+};
 use ports::{
     alarm::AlarmArn,
     channel::{Address, is_below},
@@ -14,6 +17,11 @@ use crate::{
     section::Section,
     values::{boolean, duration, host_command, label, program_timeout, texts},
 };
+
+/// The path of Prometheus's instant queries. Hosted services often show their URL with it.
+const QUERY_PATH: &str = "/api/v1/query";
+/// VictoriaMetrics' default delay, and also two scrapes at the usual interval of 15 s.
+const USUAL_METRICS_DELAY: Duration = Duration::from_secs(30);
 
 /// Settings for polling alarms while this host is the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -66,7 +74,8 @@ impl Alarms {
         match source {
             AlarmSource::Prometheus { url, query } => {
                 check_base_url(url).map_err(|problem| format!("prometheus {problem}"))?;
-                let endpoint = format!("{}/api/v1/query", url.trim_end_matches('/'));
+                let base = url.trim_end_matches('/');
+                let endpoint = format!("{}{QUERY_PATH}", base.strip_suffix(QUERY_PATH).unwrap_or(base));
                 listed(&endpoint, url)?;
                 Ok(AllowedSource::Prometheus { endpoint, query })
             }
@@ -89,6 +98,20 @@ impl Alarms {
             },
         }
     }
+}
+
+/// Warns of alarms that would let a wave pass before its errors can show in the metrics.
+pub fn lasting_warnings(policy: &Policy) -> impl Iterator<Item = String> {
+    let is_too_short = |alarm: &&Alarm| {
+        matches!(alarm.source, AlarmSource::Prometheus { .. } | AlarmSource::CloudWatch { .. })
+            && alarm.lasting <= USUAL_METRICS_DELAY
+    };
+    policy.alarms.iter().filter(is_too_short).map(|Alarm { name, lasting, .. }| {
+        format!(
+            "alarm {name} has lasting = \"{lasting:?}\", but metrics are often {USUAL_METRICS_DELAY:?} late, so a bad \
+             release may pass; set lasting above your metrics' delay"
+        )
+    })
 }
 
 /// Validates an alarm's URL. The error does not quote the URL, which may contain a credential.

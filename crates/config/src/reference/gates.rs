@@ -104,14 +104,19 @@ pub(super) fn alarm() -> Vec<Key> {
             REQUIRED,
             "Name of an [alarm](guide/alarms.md). It needs one of `prometheus`, `cloudwatch`, `url` and `program`.",
         ),
-        key("alarm[].prometheus", "URL", "none", "Base URL of a Prometheus server."),
+        key(
+            "alarm[].prometheus",
+            "URL",
+            "none",
+            "URL of a Prometheus server, with or without `/api/v1/query`.",
+        ),
         key(
             "alarm[].query",
             "PromQL",
             "required with `prometheus`",
             "Must return one number: 0 is quiet, any other is firing. May use `$changed` and `$unchanged`.",
         ),
-        key("alarm[].cloudwatch", "ARN", "none", "A metric alarm or composite alarm in CloudWatch."),
+        key("alarm[].cloudwatch", "ARN", "none", "A metric, composite or log alarm in CloudWatch."),
         key("alarm[].url", "URL", "none", "Status 2xx is quiet, and 503 is firing."),
         key(
             "alarm[].program",

@@ -112,6 +112,38 @@ fn only_urls_below_a_listed_prefix_are_allowed() {
 }
 
 #[test]
+fn an_alarms_url_may_end_in_the_query_path() {
+    let more = "alarms.allow = ['http://p/prom', 'http://q/api/v1/query', 'http://r/api/v1/query/below']";
+    let alarms = read(&[("10.toml", EXAMPLE), ("20.toml", more)]).unwrap().alarms;
+    for (url, expected) in [
+        ("http://p/prom", Some("http://p/prom/api/v1/query")),
+        ("http://p/prom/api/v1/query", Some("http://p/prom/api/v1/query")),
+        ("http://q/api/v1/query/", Some("http://q/api/v1/query")),
+        ("http://p/api/v1/query", None),
+        ("http://r/api/v1/query", None),
+    ] {
+        let source = AlarmSource::Prometheus { url: url.into(), query: "up".into() };
+        let expected =
+            expected.map(|it| crate::AllowedSource::Prometheus { endpoint: it.into(), query: "up" });
+        assert_eq!(alarms.allowed(&source).ok(), expected, "{url}");
+    }
+}
+
+#[test]
+fn a_lasting_within_the_usual_delay_of_metrics_gets_a_warning() {
+    let text = "alarm = [
+        { name = 'short', prometheus = 'http://p', query = 'up', lasting = '30s' },
+        { name = 'default', prometheus = 'http://p', query = 'up' },
+        { name = 'direct', url = 'http://p', lasting = '0s' },
+    ]";
+    let warnings: Vec<_> = crate::lasting_warnings(&policy(text, "p.toml").unwrap()).collect();
+    assert!(
+        matches!(&warnings[..], [it] if it.starts_with("alarm short has lasting = \"30s\"")),
+        "{warnings:?}"
+    );
+}
+
+#[test]
 fn all_problems_of_the_hosts_table_are_reported() {
     check(
         "[alarms]\nallow = ['http://']\npoll = '0s'\nprogram.a.timeout = '1s'",

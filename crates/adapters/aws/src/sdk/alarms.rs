@@ -13,6 +13,8 @@ use super::{
 use crate::{error::CallError, permissions::Action, rate_limit::Bucket};
 
 const RESPONSE_LIMIT_BYTES: usize = 512 * 1024;
+/// A response has one list for each type, named by its plural.
+const ALARM_TYPES: [&str; 3] = ["MetricAlarm", "CompositeAlarm", "LogAlarm"];
 
 /// Reads alarms. It has its own rate limit, so load balancer calls never wait for it.
 #[derive(Debug)]
@@ -55,8 +57,8 @@ impl Alarms {
         let url =
             endpoint(&self.config, Service::CloudWatch, &alarm.region).await.map_err(transport_error)?;
         let credentials = self.credential_cache.credentials().await?;
-        // CloudWatch omits composite alarms unless `AlarmTypes` requests them.
-        let body = json!({ "AlarmNames": [alarm.name], "AlarmTypes": ["MetricAlarm", "CompositeAlarm"] });
+        // CloudWatch omits composite and log alarms unless `AlarmTypes` requests them.
+        let body = json!({ "AlarmNames": [alarm.name], "AlarmTypes": ALARM_TYPES });
         let mut request =
             post(&url, "application/x-amz-json-1.0", body.to_string()).map_err(transport_error)?;
         request.headers_mut().insert("x-amz-target", "GraniteServiceVersion20100801.DescribeAlarms");
@@ -71,7 +73,7 @@ impl Alarms {
 }
 
 fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
-    let lists = ["MetricAlarms", "CompositeAlarms"].into_iter().filter_map(|list| response[list].as_array());
+    let lists = ALARM_TYPES.into_iter().filter_map(|kind| response[format!("{kind}s")].as_array());
     // Compare ARNs: the request contains only the name, but the configured ARN may belong to another account.
     let found = lists.flatten().find(|entry| entry["AlarmArn"] == alarm.arn);
     let evaluation = found.and_then(|entry| entry["EvaluationState"].as_str());
@@ -88,12 +90,10 @@ fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
         }
         Some(Some("OK")) => return AlarmReading::Quiet,
         Some(Some("INSUFFICIENT_DATA")) => {
-            "CloudWatch has insufficient data; check the alarm's metric, and how it treats missing data"
+            "CloudWatch has insufficient data; if no data means that all is well, set the alarm to treat missing data as notBreaching"
         }
         Some(_) => "CloudWatch returned an unknown state",
-        None => {
-            "the alarm does not exist as a metric or composite alarm in the hosts' AWS account; correct its ARN"
-        }
+        None => "the alarm does not exist in the hosts' AWS account; correct its ARN",
     };
     AlarmReading::Unknown { reason: reason.to_owned() }
 }

@@ -16,9 +16,9 @@ fn assert_unknown(reading: &AlarmReading, cause: &str) {
 }
 
 #[tokio::test]
-async fn metric_and_composite_alarms_have_three_states() {
+async fn metric_composite_and_log_alarms_have_three_states() {
     let (stage, account) = (TestAccount::new().await, Settings::default().account);
-    for (kind, name) in [("MetricAlarm", "web:p99"), ("CompositeAlarm", "all")] {
+    for (kind, name) in [("MetricAlarm", "web:p99"), ("CompositeAlarm", "all"), ("LogAlarm", "panics")] {
         let read_in = async |state: &str| {
             stage.control.put_object(kind, name, state.into()).await.expect("set the state");
             read(&stage, &account, name).await
@@ -27,7 +27,7 @@ async fn metric_and_composite_alarms_have_three_states() {
         assert_eq!(read_in("ALARM").await, AlarmReading::Firing);
         assert_unknown(&read_in("INSUFFICIENT_DATA").await, "insufficient data");
     }
-    assert_eq!(stage.calls("cloudwatch:DescribeAlarms").await, 6);
+    assert_eq!(stage.calls("cloudwatch:DescribeAlarms").await, 9);
 }
 
 #[tokio::test]

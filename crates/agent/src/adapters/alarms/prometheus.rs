@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, net::IpAddr};
 
+use httpclient::StatusCode;
 use model::{
     HostId,
     fleet::Fleet,
@@ -22,6 +23,8 @@ const TOO_LONG: &str = "the query is too long with this many hosts; use $changed
 const INCOMPLETE: &str = "the server warns that the result is incomplete; run the query there to see why";
 const AGGREGATE: &str = "reduce it to one number with sum() or max()";
 const NOT_PROMETHEUS: &str = "the response is not a query result; set `prometheus` to the server's base URL";
+const NEEDS_SIGNATURE: &str = "the server answered 403; Amazon Managed Prometheus needs signed requests, so \
+     query it through a signing proxy whose role allows aps:QueryMetrics";
 
 pub(super) async fn read(http: &Http<'_>, endpoint: &str, query: &str) -> Result<Sample, String> {
     let url = format!("{endpoint}?query={}", utf8_percent_encode(query, ENCODED));
@@ -30,13 +33,7 @@ pub(super) async fn read(http: &Http<'_>, endpoint: &str, query: &str) -> Result
     }
     let mut response = http.get(&url).await?;
     if !response.status().is_success() {
-        let fix = match response.status().as_u16() {
-            400 | 422 => "the query is invalid; run it in Prometheus to see why",
-            404 => "set `prometheus` to the server's base URL",
-            414 | 431 => TOO_LONG,
-            _ => "check Prometheus",
-        };
-        return Err(unexpected(response.status(), fix));
+        return Err(refusal(endpoint, response.status()));
     }
     let body = response.prefix(RESPONSE_LIMIT_BYTES + 1).await.map_err(|error| failed(&error))?;
     if RESPONSE_LIMIT_BYTES < body.len() {
@@ -44,6 +41,18 @@ pub(super) async fn read(http: &Http<'_>, endpoint: &str, query: &str) -> Result
     }
     let value = number(&body)?;
     Ok((if value == 0.0 { AlarmReading::Quiet } else { AlarmReading::Firing }, Some(value.to_string())))
+}
+
+fn refusal(endpoint: &str, status: StatusCode) -> String {
+    let fix = match status.as_u16() {
+        // A workspace has this path behind a signing proxy too. No fixed header can authorize the request.
+        403 if endpoint.contains("/workspaces/ws-") => return NEEDS_SIGNATURE.into(),
+        400 | 422 => "the query is invalid; run it in Prometheus to see why",
+        404 => "set `prometheus` to the server's base URL",
+        414 | 431 => TOO_LONG,
+        _ => "check Prometheus",
+    };
+    unexpected(status, fix)
 }
 
 fn number(body: &[u8]) -> Result<f64, String> {
@@ -125,6 +134,18 @@ mod tests {
             );
             assert_eq!(number(body.as_bytes()).is_ok(), is_complete, "{field}");
             assert_eq!(number(body.replace('0', "1").as_bytes()), Ok(1.0));
+        }
+    }
+
+    #[test]
+    fn the_advice_for_a_403_depends_on_the_server() {
+        for (base, advice) in [
+            ("https://aps-workspaces.eu-west-1.amazonaws.com/workspaces/ws-1", "signing proxy"),
+            ("http://127.0.0.1:8005/workspaces/ws-1", "aps:QueryMetrics"),
+            ("https://prometheus.example.com", "alarms.headers"),
+        ] {
+            let reason = refusal(&format!("{base}/api/v1/query"), StatusCode::FORBIDDEN);
+            assert!(reason.contains(advice), "{reason}");
         }
     }
 

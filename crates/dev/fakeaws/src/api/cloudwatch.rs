@@ -1,5 +1,5 @@
-//! CloudWatch's `DescribeAlarms`. An alarm is an object in the bucket `MetricAlarm` or `CompositeAlarm`, and the object's
-//! content is its state.
+//! CloudWatch's `DescribeAlarms`. An alarm is an object in the bucket `MetricAlarm`, `CompositeAlarm` or `LogAlarm`, and
+//! the object's content is its state.
 
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -23,14 +23,17 @@ pub(super) fn execute(cloud: &Cloud, call: &Call) -> Result<Reply, Refusal> {
     let request: DescribeAlarms = serde_json::from_slice(&call.body)
         .map_err(|error| Refusal::new("SerializationException", format!("read the body: {error}")))?;
     let (region, account) = (&cloud.settings.region, &cloud.settings.account);
-    let mut response = json!({ "MetricAlarms": [], "CompositeAlarms": [] });
+    let mut response = json!({ "MetricAlarms": [], "CompositeAlarms": [], "LogAlarms": [] });
     for kind in request.alarm_types.unwrap_or_else(|| vec!["MetricAlarm".to_owned()]) {
+        let Some(list) = response.get_mut(format!("{kind}s")) else {
+            return Err(Refusal::new("ValidationError", format!("{kind} is not an alarm type")));
+        };
         let alarms = request.alarm_names.iter().filter_map(|name| {
             let state = String::from_utf8_lossy(&cloud.objects.get(&kind, name).ok()?.bytes);
             let arn = format!("arn:aws:cloudwatch:{region}:{account}:alarm:{name}");
             Some(json!({ "AlarmName": name, "AlarmArn": arn, "StateValue": state }))
         });
-        response[format!("{kind}s")] = alarms.collect::<Value>();
+        *list = alarms.collect::<Value>();
     }
     Ok(Reply { content_type: CONTENT_TYPE, ..reply(&response) })
 }
