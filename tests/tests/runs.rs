@@ -1,6 +1,8 @@
 //! `run` and `runs`.
 
 mod access;
+mod local;
+mod suspension;
 mod terminal;
 
 use std::{fs, path::Path, process::Stdio};
@@ -31,6 +33,10 @@ async fn detach(stage: &Stage, script: &str) -> Result<String> {
     let output = timeout(PATIENCE, shell(stage, &["--detach"], script).output()).await??;
     assert!(output.status.success(), "{output:?}");
     Ok(String::from_utf8(output.stdout)?.trim().to_owned())
+}
+
+fn pid_of(child: &Child) -> Result<Pid> {
+    child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("a pid")
 }
 
 async fn exits(pid: &str) -> Result<()> {
@@ -151,4 +157,38 @@ async fn a_drained_host_runs_a_command_without_a_leader() -> Result<()> {
     stage.fleet.kill(2)?;
     stage.wait_at(0, "there is no leader", |status| status.stale).await?;
     ends_with(&stage, &[], 0, "run --host h1 -- cat NAME", (0, "release-1")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_stdin_leaves_the_input_to_the_caller() -> Result<()> {
+    let (stage, _) = Stage::serving(1).await?;
+    let (unread, mut input) = std::io::pipe()?;
+    std::io::Write::write_all(&mut input, b"next line\n")?;
+    let output = shell(&stage, &["-n"], "cat; echo ended").stdin(unread.try_clone()?).output();
+    assert_eq!(timeout(PATIENCE, output).await??.stdout, b"ended\n");
+    drop(input);
+    assert_eq!(std::io::read_to_string(unread)?, "next line\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_quiet_command_is_not_followed_after_its_reader_has_left() -> Result<()> {
+    let (stage, _) = Stage::serving(1).await?;
+    let script = "echo $$; exec sleep 600";
+    let mut logs = Command::from(stage.fleet.cli());
+    logs.args(["runs", "logs", &detach(&stage, script).await?, "--follow"])
+        .stdout(Stdio::piped())
+        .kill_on_drop(true);
+    for (mut command, is_attached) in [(logs, false), (shell(&stage, &[], script), true)] {
+        let mut child = command.spawn()?;
+        let pid = first_line(&mut child).await?;
+        child.stdout = None;
+        assert_eq!(timeout(PATIENCE, child.wait()).await??.code(), Some(1));
+        if !is_attached {
+            // It is still running, or this would fail.
+            signal(Pid::from_raw(pid.parse()?).context("a pid")?, Signal::TERM)?;
+        }
+        exits(&pid).await?;
+    }
+    Ok(())
 }

@@ -62,6 +62,8 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 /// The maximum message size in either direction. It fits the status of a large fleet, including failure output.
 pub const MESSAGE_LIMIT_BYTES: usize = 8 * 1024 * 1024;
+/// An HTTP/2 ping timeout that never expires in practice. It cannot be turned off while pings are on.
+pub const NO_PING_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(365 * 24 * 3600);
 
 /// The maximum size of a Raft message in either direction.
 pub const PEER_LIMIT_BYTES: usize = 64 << 20;

@@ -30,9 +30,9 @@ impl Failure {
             let _ = writeln!(std::io::stdout(), "{}", neutral_json(&redact(&text.to_string())));
             return;
         }
-        eprintln!("{}", render::format_for_stderr(&format!("deployinator: {}", self.text)));
+        render::to_stderr(&render::format_for_stderr(&format!("deployinator: {}", self.text)));
         if let Some(next) = &self.next {
-            eprintln!("{}", render::format_for_stderr(&format!("  next: {next}")));
+            render::to_stderr(&render::format_for_stderr(&format!("  next: {next}")));
         }
     }
 }

@@ -1,13 +1,14 @@
-//! Time filters and timestamps of `logs`.
+//! Filters, timestamps and several services in `logs`.
 
 use std::time::UNIX_EPOCH;
 
 use api::{
     fake::{FakeAgent, Script, StreamStep},
-    v1::{LogLine, LogsRequest, logs_response::Item},
+    v1::{LogLine, LogLines, LogsRequest, logs_response::Item},
 };
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 
-use crate::support::{Output, fleet, run};
+use crate::support::{Output, fleet, run, start};
 
 /// Runs `logs` against an agent that has an exact, an estimated and an untimed line.
 async fn logs(arguments: &[&str]) -> (Output, Option<LogsRequest>) {
@@ -79,4 +80,76 @@ async fn json_names_the_hosts_that_could_not_filter() {
     let (output, asked) = logs(&["-f", "--until", "1h", "--output", "json"]).await;
     assert_eq!(output.out.lines().last(), Some(r#"{"hosts":["h1"],"item":"unfiltered","service":"web"}"#));
     assert_eq!((output.code, asked.unwrap().follow), (Some(0), false), "a past range has nothing to follow");
+}
+
+/// One batch, in which each line's time is also its position.
+fn batch(lines: &[(u64, &str)]) -> StreamStep<Item> {
+    let Item::Lines(batch) = fleet::lines() else { unreachable!("it is a batch of lines") };
+    let line = |&(at, text): &(u64, &str)| LogLine {
+        next: at,
+        at_ms: Some(at),
+        text: text.into(),
+        ..LogLine::default()
+    };
+    StreamStep::Send(Item::Lines(LogLines { lines: lines.iter().map(line).collect(), ..batch }))
+}
+
+fn texts(output: &str) -> Vec<&str> {
+    output.lines().map(|line| line.split_once("│ ").expect("a label").1).collect()
+}
+
+#[tokio::test]
+async fn grep_matches_the_text_and_searches_all_kept_lines() {
+    for (arguments, expected, tail_lines) in [
+        (&["--grep", "web|^error"][..], &["error 1"][..], u32::MAX),
+        (&["-ig", r"error \d", "-n", "5"], &["error 1", "ERROR 2"], 5),
+        (&["--grep", "--nothing"], &[], u32::MAX),
+    ] {
+        let logs = [vec![batch(&[(1, "fine")]), batch(&[(2, "error 1"), (3, "ok"), (4, "ERROR 2")])]].into();
+        let agent = FakeAgent::start(Script { logs, ..Script::default() }).await;
+        let output = run(&[&agent], &[&["logs", "web"], arguments].concat()).await;
+        assert_eq!((output.code, &*texts(&output.out)), (Some(0), expected));
+        assert_eq!(output.err.contains("no log lines of web match"), expected.is_empty());
+        assert_eq!(agent.script().read[0].tail_lines, tail_lines);
+    }
+    let (output, asked) = logs(&["--grep", "main("]).await;
+    assert_eq!((output.code, asked), (Some(64), None));
+    assert!(output.err.contains("backslash"), "{}", output.err);
+}
+
+fn two_services() -> Script {
+    let logs = [
+        vec![batch(&[(1, "a"), (4, "d")]), batch(&[(5, "e")])],
+        vec![batch(&[(2, "b"), (3, "c"), (6, "f")])],
+    ];
+    Script { logs: logs.into(), ..Script::default() }
+}
+
+#[tokio::test]
+async fn several_services_are_merged_by_time_only_on_request() {
+    let agent = FakeAgent::start(two_services()).await;
+    let output = run(&[&agent], &["logs", "web", "worker", "-t"]).await;
+    assert_eq!(texts(&output.out).concat(), "abcdef");
+    let agent = FakeAgent::start(two_services()).await;
+    let output = run(&[&agent], &["logs", "--service", "web", "--service", "worker"]).await;
+    assert_eq!(texts(&output.out).concat(), "adebcf");
+    assert!(output.out.starts_with("web    h1 ") && output.out.contains("\nworker h1 "), "{}", output.out);
+    assert_eq!(run(&[&agent], &["logs", "web", "web"]).await.code, Some(64));
+}
+
+#[tokio::test]
+async fn a_quiet_service_does_not_hold_back_the_new_lines_of_another() {
+    let mut script = two_services();
+    script
+        .logs
+        .extend([vec![StreamStep::KeepOpen], vec![batch(&[(7, "skip"), (8, "g")]), StreamStep::KeepOpen]]);
+    let agent = FakeAgent::start(script).await;
+    let mut child = start(&[&agent], &["logs", "web", "worker", "-tf", "--grep", "^.$"]);
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    for expected in "abcdefg".chars() {
+        let line = tokio::time::timeout(std::time::Duration::from_secs(30), lines.next_line()).await;
+        let line = line.expect("a line in time").unwrap().expect("more output");
+        assert!(line.ends_with(expected), "{line}");
+    }
+    assert!(agent.script().read[2..].iter().all(|request| request.follow && !request.after.is_empty()));
 }

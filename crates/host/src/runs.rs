@@ -8,7 +8,7 @@ use std::{
 
 use model::{Fence, Incarnation, Release, ReleaseId, Revision, ServiceName, fleet::Assignment, host::Ledger};
 use ports::Fault;
-use supervisor::runs::{self, About, Attachment, Mode, Request, Run};
+use supervisor::runs::{self, About, Attachment, Mode, Modes, Request, Run};
 
 use crate::{
     clock,
@@ -35,6 +35,10 @@ pub struct Command {
     pub mode: Mode,
     /// The value of `TERM`.
     pub term: Option<String>,
+    /// The modes of the caller's terminal.
+    pub modes: Modes,
+    /// Whether the caller's terminal uses UTF-8.
+    pub utf8: bool,
     /// The maximum output to keep for a detached command.
     pub log_limit_bytes: u64,
     /// The default limit of open files, if the agent has raised its own.
@@ -82,7 +86,7 @@ pub async fn start(
     service: &ServiceName,
     command: Command,
 ) -> Result<(Run, Option<Attachment>), RunError> {
-    let Command { id, words, by, mode, term, log_limit_bytes, open_files } = command;
+    let Command { id, words, by, mode, term, modes, utf8, log_limit_bytes, open_files } = command;
     let (program, arguments) = words.split_first().ok_or(RunError::Empty)?;
     let state_dir = &world.site.directories.state;
     let ledger = ledger::load(&ledger::service_dir(state_dir, service))?;
@@ -92,6 +96,10 @@ pub async fn start(
     let mut launch = world.describe(fence, &release, root, Purpose::Command(program, arguments)).await?;
     launch.environment.insert("DEPLOYINATOR_RUN".into(), id.clone());
     launch.environment.extend(term.map(|term| ("TERM".into(), term)));
+    if utf8 {
+        // The caller's own locale may not be installed here. The service's environment files and `LC_*` override this.
+        launch.environment.entry("LANG".into()).or_insert_with(|| "C.UTF-8".into());
+    }
 
     let parent = dir(state_dir, service);
     make_room(&parent)?;
@@ -104,7 +112,7 @@ pub async fn start(
         detached: mode == Mode::Detached,
     };
     let request = Request { launch, mode, log_limit_bytes, open_files };
-    let attachment = run.start(&own_program::keeper(), about, &request).await?;
+    let attachment = run.start(&own_program::keeper(), about, &request, &modes).await?;
     Ok((run, attachment))
 }
 

@@ -17,6 +17,8 @@ use ports::supervisor::{Exit, Launch};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
+pub use ttymodes::Modes;
+
 pub use self::streams::{Attachment, Stream};
 use crate::{
     logs,

@@ -5,7 +5,9 @@ use std::{
     io::{Read as _, Write as _},
 };
 
-use rustix::termios::{LocalModes, Winsize, tcgetattr, tcsetwinsize};
+use rustix::termios::{
+    InputModes, LocalModes, OptionalActions, SpecialCodeIndex, Winsize, tcgetattr, tcsetattr, tcsetwinsize,
+};
 
 use super::*;
 
@@ -41,7 +43,7 @@ async fn a_console_gets_window_sizes_and_control_keys() -> Result<()> {
     terminal.write_all(b"\x1ahello\r")?;
     shows(terminal, "got hello").await?;
     resize(47)?;
-    signal(child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())).context("a pid")?, Signal::WINCH)?;
+    signal(pid_of(&child)?, Signal::WINCH)?;
     shows(terminal, "47 99").await?;
     terminal.write_all(b"\x03")?;
     assert_eq!(timeout(PATIENCE, child.wait()).await??.code(), Some(9));
@@ -53,4 +55,80 @@ async fn a_console_gets_window_sizes_and_control_keys() -> Result<()> {
     shows(terminal, "job control").await?;
     child.kill().await?;
     says(&stage, "runs list", "stopped").await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_console_gets_the_terminals_modes_and_a_locale_unless_the_service_has_one() -> Result<()> {
+    let (stage, _) = Stage::serving(1).await?;
+    let pty = nix::pty::openpty(None, None)?;
+    let mut terminal = &File::from(pty.master);
+    rustix::io::ioctl_fionbio(terminal, true)?;
+    let mut modes = tcgetattr(&pty.slave)?;
+    modes.input_modes |= InputModes::IUTF8;
+    modes.special_codes[SpecialCodeIndex::VERASE] = 8;
+    tcsetattr(&pty.slave, OptionalActions::Now, &modes)?;
+    let console = |locale, script| {
+        let end = || pty.slave.try_clone();
+        shell(&stage, &[], script).env("LC_ALL", locale).stdin(end()?).stdout(end()?).stderr(end()?).spawn()
+    };
+    let mut child = console("de_DE.utf8", "echo [$LANG]; head -n 1 | od -An -tx1")?;
+    shows(terminal, "[C.UTF-8]").await?;
+    terminal.write_all("é\x08ë\r".as_bytes())?;
+    shows(terminal, "\n c3 ab 0a").await?;
+    timeout(PATIENCE, child.wait()).await??;
+
+    timeout(PATIENCE, console("de_DE.ISO-8859-1", "echo [$LANG]")?.wait()).await??;
+    shows(terminal, "[]").await?;
+
+    let source = stage.release(&Recipe::good("two"))?;
+    fs::write(format!("{source}/deployinator.toml"), "[environment]\nLANG = 'POSIX'")?;
+    assert_eq!(stage.watch(&stage.push(&source, tests::policy()).await?).ended().await?.exit_code, 0);
+    timeout(PATIENCE, console("de_DE.UTF-8", "echo [$LANG]")?.wait()).await??;
+    shows(terminal, "[POSIX]").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_console_follows_the_shells_job_control() -> Result<()> {
+    let (stage, _) = Stage::serving(1).await?;
+    let pty = nix::pty::openpty(None, None)?;
+    let mut terminal = &File::from(pty.master);
+    rustix::io::ioctl_fionbio(terminal, true)?;
+    let is_raw = || tcgetattr(&pty.slave).map(|it| !it.local_modes.contains(LocalModes::ICANON));
+    let becomes_raw = async || within("the terminal is raw", async || is_raw().ok().filter(|raw| *raw)).await;
+    // Unlike bash, dash does not reset the terminal when a job is suspended. Each `read` waits for the test.
+    let script = r#"set -m
+        "$0" run -- sh -c 'echo started; while read line; do echo "got $line"; done; exit 3' &
+        echo $! > "$1"
+        for step in 1 2 3; do read line; echo "shell $line"; fg; echo "fg $?"; done"#;
+    let (cli, pid_file, end) = (stage.fleet.cli(), stage.dir().join("pid"), || pty.slave.try_clone());
+    let mut command = Command::new("setsid");
+    command.args(["--ctty", "sh", "-c", script]).arg(cli.get_program()).arg(&pid_file);
+    command.envs(cli.get_envs().filter_map(|(name, value)| Some((name, value?))));
+    let _shell = command.stdin(end()?).stdout(end()?).stderr(end()?).kill_on_drop(true).spawn()?;
+
+    shows(terminal, "started").await?;
+    assert!(!is_raw()?);
+    terminal.write_all(b"one\n")?;
+    shows(terminal, "shell one").await?;
+    becomes_raw().await?;
+    terminal.write_all(b"two\r")?;
+    shows(terminal, "got two").await?;
+
+    let pid = Pid::from_raw(fs::read_to_string(pid_file)?.trim().parse()?).context("a pid")?;
+    signal(pid, Signal::TSTP)?;
+    shows(terminal, "fg 147").await?;
+    assert!(!is_raw()?);
+    let cooked = tcgetattr(&pty.slave)?;
+    terminal.write_all(b"\n")?;
+    becomes_raw().await?;
+
+    signal(pid, Signal::STOP)?;
+    shows(terminal, "fg 147").await?;
+    tcsetattr(&pty.slave, OptionalActions::Now, &cooked)?;
+    terminal.write_all(b"\n")?;
+    becomes_raw().await?;
+    terminal.write_all(b"\x04")?;
+    shows(terminal, "fg 3").await?;
+    assert!(!is_raw()?);
+    Ok(())
 }

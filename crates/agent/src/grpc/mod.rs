@@ -88,8 +88,9 @@ pub(crate) async fn serve(
         .max_decoding_message_size(api::MESSAGE_LIMIT_BYTES)
         .max_encoding_message_size(api::MESSAGE_LIMIT_BYTES);
     Server::builder()
-        .http2_keepalive_interval(Some(std::time::Duration::from_secs(5)))
-        .http2_keepalive_timeout(Some(std::time::Duration::from_secs(5)))
+        .http2_keepalive_interval(Some(listener::liveness::PING_INTERVAL))
+        // `listener::liveness` closes the connections that do not answer.
+        .http2_keepalive_timeout(Some(api::NO_PING_TIMEOUT))
         .add_service(health_service.max_decoding_message_size(UNAUTHENTICATED_LIMIT_BYTES))
         .add_service(reflection.max_decoding_message_size(UNAUTHENTICATED_LIMIT_BYTES))
         .add_service(alpha_reflection.max_decoding_message_size(UNAUTHENTICATED_LIMIT_BYTES))

@@ -22,6 +22,9 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The keepalive timeout of a pinned client. Longer than usual, because such a client cannot fail over.
 const PINNED_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Large, so that streams which are not being read cannot block the others. Each stream's own window limits the memory.
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
+
 /// Time for both ends to verify identities with STS or a token issuer.
 const PROOF_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -53,6 +56,17 @@ impl Agents {
         let address = address.or_else(|| self.in_order().next().map(|agent| self.address(agent).clone()));
         let agents = Self::new(address.into_iter().collect(), self.timeouts, self.tls.clone());
         Self { keepalive_timeout: PINNED_KEEPALIVE_TIMEOUT, ..agents }
+    }
+
+    /// Returns a list with only the preferred agent, whose connection survives a suspension of this process. A ping that is
+    /// in flight at that moment would otherwise time out on resuming, before its answer is read.
+    pub(super) fn suspendable(&self) -> Self {
+        Self { keepalive_timeout: crate::NO_PING_TIMEOUT, ..self.pinned(None) }
+    }
+
+    /// Whether calls go to a Unix socket, with no credentials for any other agent.
+    pub(super) fn is_socket_only(&self) -> bool {
+        self.tls.is_none() && self.in_order().next().is_some_and(|agent| self.address(agent).is_socket())
     }
 
     /// The extra time that the first connection may need for identity proofs.
@@ -129,6 +143,7 @@ impl Agents {
         let endpoint = Endpoint::from_shared(self.address(agent).uri())
             .map_err(|error| self.attempt(agent, root_cause(&error)))?
             .tcp_nodelay(true)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
             .http2_keep_alive_interval(KEEPALIVE_INTERVAL)
             .keep_alive_timeout(self.keepalive_timeout)
             .keep_alive_while_idle(true);

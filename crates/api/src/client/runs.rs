@@ -1,6 +1,9 @@
 //! Calls for one-off commands. Each applies to the called agent's own host, so use a [pinned](Client::pinned) client.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
@@ -8,19 +11,33 @@ use tonic::{Status, Streaming};
 
 use super::{Address, Client, ClientError, calls::CallInfo};
 use crate::{
-    Call, Edit, Signing, Texts,
+    Call, Edit, Exit, Signing, Texts,
     v1::{self, deployinator_client::DeployinatorClient as Stub, run_request, run_response},
 };
+
+/// How long a command may be silent before the client checks that its agent still responds.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A command's output and state.
 pub struct RunOutput {
     stream: Streaming<v1::RunResponse>,
     edit: Option<Edit>,
+    /// Another connection to the agent. The stream's own has no ping timeout, and unread input can block calls on it.
+    agent: Client,
 }
 
 impl RunOutput {
-    fn new(stream: Streaming<v1::RunResponse>) -> Self {
-        Self { stream, edit: None }
+    fn new(stream: Streaming<v1::RunResponse>, agent: &Client) -> Self {
+        Self { stream, edit: None, agent: agent.clone() }
+    }
+
+    async fn message(&mut self) -> Result<Option<v1::RunResponse>, String> {
+        tokio::select! {
+            biased;
+            message = self.stream.message() => message.map_err(|it| it.message().to_owned()),
+            // The kernel reports the end of a local agent.
+            () = self.agent.until_unreachable(), if !self.agent.is_socket_only() => Err("the agent does not respond".into()),
+        }
     }
 
     /// The next item, or `None` at the end.
@@ -28,7 +45,7 @@ impl RunOutput {
     /// # Errors
     /// Fails if the stream is interrupted.
     pub async fn next(&mut self) -> Result<Option<run_response::Item>, String> {
-        while let Some(mut message) = self.stream.message().await.map_err(|it| it.message().to_owned())? {
+        while let Some(mut message) = self.message().await? {
             if let Some(edit) = self.edit {
                 message.edit_texts("", edit);
             }
@@ -54,6 +71,26 @@ impl Client {
         Self { agents: Arc::new(self.agents.pinned(address)), neutralizes: self.neutralizes }
     }
 
+    /// Whether this client calls a Unix socket, and has no credentials for any other agent.
+    #[must_use]
+    pub fn is_socket_only(&self) -> bool {
+        self.agents.is_socket_only()
+    }
+
+    fn suspendable(&self) -> Self {
+        Self { agents: Arc::new(self.agents.suspendable()), neutralizes: self.neutralizes }
+    }
+
+    /// Returns after two failed calls in a row. One can also fail because this process was suspended.
+    async fn until_unreachable(&self) {
+        let mut failures = 0;
+        while failures < 2 {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let has_failed = self.who_am_i().await.is_err_and(|error| error.exit() == Exit::Unavailable);
+            failures = if has_failed { failures + 1 } else { 0 };
+        }
+    }
+
     /// Starts a command, at most once, and sends it `input`.
     ///
     /// # Errors
@@ -71,9 +108,9 @@ impl Client {
             let requests = requests.lock().unwrap_or_else(PoisonError::into_inner).take();
             let requests =
                 requests.ok_or_else(|| Status::unavailable("not tried: a command is sent only once"))?;
-            Ok(stub.run(requests).await?.map(RunOutput::new))
+            Ok(stub.run(requests).await?.map(|stream| RunOutput::new(stream, self)))
         };
-        self.call(attempted, call).await
+        self.suspendable().call(attempted, call).await
     }
 
     /// Lists a service's commands.
@@ -91,9 +128,12 @@ impl Client {
     /// # Errors
     /// Fails if the request is refused, or the agent is unreachable.
     pub async fn read_run(&self, request: v1::ReadRunRequest) -> Result<RunOutput, ClientError> {
-        let call =
-            async |mut stub: Stub<Signing>| Ok(stub.read_run(request.clone()).await?.map(RunOutput::new));
-        self.call(CallInfo::query(Call::ReadRun, format!("read run {}", request.run)), call).await
+        let call = async |mut stub: Stub<Signing>| {
+            Ok(stub.read_run(request.clone()).await?.map(|stream| RunOutput::new(stream, self)))
+        };
+        self.suspendable()
+            .call(CallInfo::query(Call::ReadRun, format!("read run {}", request.run)), call)
+            .await
     }
 
     /// Stops a command, and waits until it has exited.

@@ -4,14 +4,16 @@ use std::time::SystemTime;
 
 use chrono::{DateTime, NaiveDate, NaiveDateTime, NaiveTime, TimeDelta, Utc};
 use clap::Args;
-use model::HostId;
-
-use super::ServiceArg;
+use model::{HostId, ServiceName};
 
 #[derive(Debug, Args)]
 pub(crate) struct Logs {
-    #[command(flatten)]
-    pub(crate) service_arg: ServiceArg,
+    /// Service names. Optional if the fleet has only one service.
+    #[arg(value_name = "SERVICE", conflicts_with = "service")]
+    pub(crate) named: Vec<ServiceName>,
+    /// Same as the SERVICE argument. Can be repeated.
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) service: Vec<ServiceName>,
     /// Keep printing new output, including that of new attempts, releases and hosts.
     #[arg(short, long)]
     pub(crate) follow: bool,
@@ -27,6 +29,12 @@ pub(crate) struct Logs {
     /// Show only the output of bin/migrate.
     #[arg(long)]
     pub(crate) migration: bool,
+    /// Show only lines whose text matches this regular expression. Searches all kept output; with --follow or --tail, only the recent lines and new ones.
+    #[arg(short, long, value_name = "PATTERN", allow_hyphen_values = true)]
+    pub(crate) grep: Option<String>,
+    /// Make --grep ignore the case of ASCII letters.
+    #[arg(short, long, requires = "grep")]
+    pub(crate) ignore_case: bool,
     /// Number of recent lines to show per host, or per instance if it runs several. 0 shows only new lines. Default: 100, or all with --since.
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) tail: Option<u32>,

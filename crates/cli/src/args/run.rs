@@ -15,6 +15,9 @@ pub(crate) struct Run {
     /// Print the run's id and return. The command keeps running, and its output is saved.
     #[arg(short, long)]
     pub(crate) detach: bool,
+    /// Do not read standard input: the command gets an empty input, and no terminal. Use it in a `while read` loop.
+    #[arg(short = 'n', long)]
+    pub(crate) no_stdin: bool,
     /// Do not allocate a terminal. By default there is one if standard input, output and error are terminals.
     #[arg(short = 'T', long)]
     pub(crate) no_tty: bool,

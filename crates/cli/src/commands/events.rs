@@ -2,10 +2,14 @@
 
 use api::{Step, v1::events_response::Item};
 
-use super::Context;
+use super::{Context, shared::reader};
 use crate::{args::Events, failure::Failure};
 
 pub(super) async fn run(context: &mut Context, args: Events) -> Result<u8, Failure> {
+    reader::while_present(print(context, args)).await
+}
+
+async fn print(context: &mut Context, args: Events) -> Result<u8, Failure> {
     let mut events = context.client.events(args.service.name().as_ref(), args.after, args.follow);
     while let Some(step) = events.next().await? {
         match step {

@@ -1,6 +1,6 @@
 //! `run`: runs a command in a service's environment on one host.
 
-use api::v1;
+use api::v1::{self, run_request::Item};
 use tokio::sync::mpsc;
 
 use super::{
@@ -8,6 +8,7 @@ use super::{
     shared::{
         run_console::{self, exit_code},
         run_hosts::{self, Hosts},
+        run_terminal,
     },
 };
 use crate::{args::Run, failure::Failure};
@@ -22,7 +23,8 @@ pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure>
         None => hosts.choose().await?,
     };
     let client = hosts.client(&host).await?;
-    let terminal = run_console::window().filter(|_| !args.detach && !args.no_tty);
+    let terminal = run_terminal::window().filter(|_| !args.detach && !args.no_tty && !args.no_stdin);
+    let modes = terminal.map(|_| run_terminal::modes()).unwrap_or_default();
     let start = v1::RunStart {
         service: service.to_string(),
         host,
@@ -30,6 +32,8 @@ pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure>
         detach: args.detach,
         terminal,
         term: terminal.and_then(|_| std::env::var("TERM").ok()).unwrap_or_default(),
+        utf8: terminal.is_some() && run_terminal::is_utf8(&modes),
+        modes: modes.into_iter().map(|(name, value)| v1::RunMode { name, value }).collect(),
     };
     let (input, queued) = mpsc::channel(QUEUED_CHUNKS);
     let mut output = client.run(start, queued).await.map_err(run_hosts::failure)?;
@@ -39,5 +43,10 @@ pub(super) async fn run(context: &mut Context, args: Run) -> Result<u8, Failure>
         return Ok(0);
     }
     let printing = run_console::print_until_status(&mut output, &service);
+    if args.no_stdin {
+        // A closed connection is reported by the output stream.
+        let _ = input.send(Item::EndOfInput(true)).await;
+        return exit_code(&printing.await?);
+    }
     exit_code(&run_console::attach(printing, input, terminal.is_some()).await?)
 }

@@ -42,7 +42,7 @@ async fn list(
 ) -> Result<u8, Failure> {
     let names = match only {
         Some(host) => vec![host.to_string()],
-        None => hosts.all().await?.iter().map(|it| it.host.clone()).collect(),
+        None => hosts.names().await?,
     };
     let (mut runs, mut missing) = (Vec::new(), Vec::new());
     for host in names {

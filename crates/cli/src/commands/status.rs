@@ -5,7 +5,7 @@ use std::time::Duration;
 use api::{Exit, v1::StatusResponse};
 use model::ServiceName;
 
-use super::{Context, status_exit_code};
+use super::{Context, shared::reader, status_exit_code};
 use crate::{args::Status, failure::Failure, render::StatusFeed};
 
 /// The poll interval grows by one second per this many host rows, to limit the load on the leader.
@@ -17,7 +17,7 @@ pub(super) async fn run(context: &mut Context, args: Status) -> Result<u8, Failu
     // Even with `--follow`, the first query is not retried: the address or the name may be wrong.
     let status = context.client.status(service.as_ref()).await?;
     if args.follow {
-        return follow(context, service.as_ref(), status, args.all).await;
+        return reader::while_present(follow(context, service.as_ref(), status, args.all)).await;
     }
     context.printer.status(&status, args.all);
     let is_alarming = status.with_system().any(|service| service.capacity().condition.is_alarming());
@@ -36,7 +36,7 @@ async fn follow(
     all: bool,
 ) -> Result<u8, Failure> {
     let mut feed = StatusFeed::start(&mut context.printer, first, all);
-    while feed.has_reader() {
+    while !feed.is_closed() {
         tokio::time::sleep(interval(feed.last())).await;
         match context.client.status(service).await {
             Ok(status) => feed.update(status),

@@ -29,8 +29,17 @@ pub(super) async fn run(context: &mut Context, args: Watch) -> Result<u8, Failur
     }
     let if_down = if release.is_some() { IfDown::Fail } else { IfDown::Warn };
     let release = release.map(resolve_if_path);
-    let options =
-        FollowOptions { service, rollout, release, after: None, until, witness, has_ended: false, if_down };
+    let options = FollowOptions {
+        service,
+        rollout,
+        release,
+        after: None,
+        until,
+        witness,
+        outlives_reader: false,
+        has_ended: false,
+        if_down,
+    };
     follow(context, options, timeout).await
 }
 

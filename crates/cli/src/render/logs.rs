@@ -16,6 +16,7 @@ use super::{
     ids::short,
     json::{log_gap, log_lines},
     paint::{Paint, pad},
+    to_stderr,
 };
 
 const TIME_WIDTH: usize = 24;
@@ -23,11 +24,12 @@ const RELEASE_WIDTH: usize = 12;
 const ATTEMPT_WIDTH: usize = 4;
 const KIND_WIDTH: usize = 8;
 
-/// Layout state that keeps labels aligned: the widest host name so far, and the hosts with several instances.
+/// Layout state that keeps labels aligned: the widest service and host names, and the hosts with several instances.
 #[derive(Debug, Default)]
 pub(super) struct Columns {
+    service: usize,
     host: usize,
-    multi_instance: BTreeSet<String>,
+    multi_instance: BTreeSet<(ServiceName, String)>,
     shows_times: bool,
 }
 
@@ -40,6 +42,10 @@ pub(crate) fn timestamp(at_ms: u64) -> String {
 impl Printer {
     pub(crate) fn show_log_times(&mut self) {
         self.columns.shows_times = true;
+    }
+
+    pub(crate) fn align_log_services(&mut self, services: &[ServiceName]) {
+        self.columns.service = services.iter().map(|it| it.as_str().len()).max().unwrap_or(0);
     }
 
     pub(crate) fn log_lines(&mut self, service: &ServiceName, batch: &LogLines) {
@@ -64,15 +70,20 @@ impl Printer {
         } else {
             let log_key = gap.from.clone().unwrap_or_default().log_key();
             let time = self.columns.time(None, false, self.paint);
-            format!("{time}{service} {} {}", self.columns.host(&log_key), self.paint.bad(&gap_text(gap)))
+            let name = pad(service.as_str(), self.columns.service);
+            format!(
+                "{time}{name} {} {}",
+                self.columns.host(service, &log_key),
+                self.paint.bad(&gap_text(gap))
+            )
         };
         self.write(&text);
     }
 
     /// Records whether the host runs several instances.
-    pub(crate) fn log_places(&mut self, host: &LogHost) {
+    pub(crate) fn log_places(&mut self, service: &ServiceName, host: &LogHost) {
         if host.places.iter().any(|place| 0 < place.instance % LogKey::BESIDE) {
-            self.columns.multi_instance.insert(host.host.clone());
+            self.columns.multi_instance.insert((service.clone(), host.host.clone()));
         }
     }
 
@@ -91,8 +102,8 @@ impl Printer {
             "its lines are missing".to_owned()
         };
         match host.reached {
-            true => eprintln!("{}: reachable again", host.host),
-            false => eprintln!("{}: unreachable, {}; {next}", host.host, host.reason),
+            true => to_stderr(&format!("{}: reachable again", host.host)),
+            false => to_stderr(&format!("{}: unreachable, {}; {next}", host.host, host.reason)),
         }
     }
 
@@ -102,7 +113,7 @@ impl Printer {
                 json!({ "item": "lost", "agent": attempt.address.to_string(), "reason": attempt.reason });
             return self.write(&text.to_string());
         }
-        eprintln!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason);
+        to_stderr(&format!("(lost {}: {}; trying another agent)", attempt.address, attempt.reason));
     }
 
     /// Reports that no agent is responding. Text goes to stderr.
@@ -110,7 +121,7 @@ impl Printer {
         if self.json {
             return self.status_unavailable(waits);
         }
-        eprintln!("({})", waits.reason);
+        to_stderr(&format!("({})", waits.reason));
     }
 
     /// Warns that the time filter could not apply to lines of these hosts, if there are any.
@@ -122,17 +133,17 @@ impl Printer {
             return self
                 .write(&json!({ "item": "unfiltered", "service": service, "hosts": hosts }).to_string());
         }
-        eprintln!(
+        to_stderr(&format!(
             "{}: --since and --until cannot apply to lines without a time, so the last of those are shown unfiltered. \
              Times need agents of 0.3.0 or later, and a restart of {service} after the upgrade.",
             hosts.join(", ")
-        );
+        ));
     }
 
     /// Reports that no line matched. Includes the parsed time range, which reveals a mistaken time zone.
     pub(crate) fn log_no_match(
         &mut self,
-        service: &ServiceName,
+        services: &[ServiceName],
         since_ms: Option<u64>,
         until_ms: Option<u64>,
     ) {
@@ -140,11 +151,12 @@ impl Printer {
             let bound = |word, at_ms: Option<u64>| {
                 at_ms.map(|at_ms| format!(" {word} {}", timestamp(at_ms))).unwrap_or_default()
             };
-            eprintln!(
-                "no log lines of {service} match{}{}",
+            to_stderr(&format!(
+                "no log lines of {} match{}{}",
+                services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", "),
                 bound("since", since_ms),
                 bound("until", until_ms)
-            );
+            ));
         }
     }
 }
@@ -171,8 +183,8 @@ impl Columns {
         };
         format!(
             "{} {} {} {painted} {}",
-            paint.faint(service.as_str()),
-            self.host(&batch.log_key()),
+            paint.faint(&pad(service.as_str(), self.service)),
+            self.host(service, &batch.log_key()),
             paint.faint(&format!(
                 "{} {}",
                 pad(&release, RELEASE_WIDTH),
@@ -182,8 +194,8 @@ impl Columns {
         )
     }
 
-    fn host(&mut self, log_key: &LogKey) -> String {
-        let multi_instance = self.multi_instance.contains(&log_key.host);
+    fn host(&mut self, service: &ServiceName, log_key: &LogKey) -> String {
+        let multi_instance = self.multi_instance.contains(&(service.clone(), log_key.host.clone()));
         let name = match (log_key.instance.checked_sub(LogKey::BESIDE), multi_instance) {
             (None, false) => log_key.host.clone(),
             (None, true) => format!("{}/{}", log_key.host, log_key.instance),
@@ -242,12 +254,12 @@ mod tests {
 
     #[test]
     fn a_label_tells_whose_a_line_is() {
-        let (web, plain) = ("web".parse().unwrap(), Paint { colored: false });
+        let (web, plain) = ("web".parse::<ServiceName>().unwrap(), Paint { colored: false });
         let mut columns = Columns::default();
         assert_eq!(columns.label(&web, &source(false), plain), "web h1 dir-01234567 #3   serve    │");
         let mut other = source(true);
         (other.host, other.instance) = ("host-2".into(), 4);
-        columns.multi_instance.insert(other.host.clone());
+        columns.multi_instance.insert((web.clone(), other.host.clone()));
         assert_eq!(columns.label(&web, &other, plain), "web host-2/4 dir-01234567 #3   restored │");
         (other.restored, other.stream, other.release) = (false, LogStream::Migrate.into(), None);
         assert_eq!(columns.label(&web, &other, plain), "web host-2/4 ?            #3   migrate  │");

@@ -47,7 +47,7 @@ use model::{HostId, RolloutId, ServiceName, output};
 use serde_json::{Value, json};
 
 pub(crate) use self::{
-    database::{backup_line, contract_line, contract_remedy, contract_report, database_lines},
+    database::{backup_line, contract_line, contract_remedy, contract_report, database_lines, schema_line},
     done::Done,
     fleet_options::set_fleet_options,
     gates::{frozen_by, gate_line},
@@ -88,8 +88,12 @@ fn lay_out(text: &str, width: Option<usize>, indent: usize) -> String {
 
 /// Prints a warning to standard error.
 pub(crate) fn warn(text: &str) {
-    // A failure to print a warning is not fatal.
-    let _ = writeln!(std::io::stderr(), "{}", format_for_stderr(&format!("warning: {text}")));
+    to_stderr(&format_for_stderr(&format!("warning: {text}")));
+}
+
+/// Prints a line to standard error. Unlike `eprintln!`, it does not panic if the reader has left.
+pub(crate) fn to_stderr(line: &str) {
+    let _ = writeln!(std::io::stderr(), "{line}");
 }
 
 /// The result of `pack`.
@@ -146,7 +150,7 @@ impl Printer {
         }
     }
 
-    /// Records a write error instead of failing, so that a closed pipe does not change the exit code of a wait.
+    /// Records a write error instead of failing, so that a closed pipe does not hide the result of a command.
     fn write(&mut self, text: &str) {
         let text = if self.json { output::neutral_json(text) } else { output::without_commands(text) };
         let written = writeln!(std::io::stdout(), "{text}");

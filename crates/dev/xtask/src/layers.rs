@@ -20,6 +20,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("ports", &["model"]),
     ("atomicfile", &[]),
     ("tomldepth", &[]),
+    ("ttymodes", &[]),
     ("manifest", &["model", "tomldepth"]),
     ("schedule", &["model"]),
     ("httpclient", &[]),
@@ -36,7 +37,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("oidc", &["httpclient", "model", "ports"]),
     ("probe", &["model", "ports", "subprocess"]),
     ("subprocess", &["model", "ports"]),
-    ("supervisor", &["atomicfile", "model", "ports", "probe"]),
+    ("supervisor", &["atomicfile", "model", "ports", "probe", "ttymodes"]),
     (
         "host",
         &[
@@ -91,6 +92,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "ports",
             "tls",
             "tomldepth",
+            "ttymodes",
             "ui",
             "version",
         ],

@@ -98,6 +98,19 @@ fn parse(line: &str) -> Option<Listener> {
 
 /// The uid that owns the local socket connected `from` one address `to` another.
 pub fn owner_of(from: SocketAddr, to: SocketAddr) -> Option<u32> {
+    find_connection(from, to, |fields| fields.get(7)?.parse().ok())
+}
+
+/// How many retransmissions or probes in a row the remote end of a local socket has not acknowledged.
+pub fn unanswered_packets(from: SocketAddr, to: SocketAddr) -> Option<u32> {
+    find_connection(from, to, |fields| {
+        let retransmissions = u32::from_str_radix(fields.get(6)?, 16).ok()?;
+        Some(retransmissions.max(fields.get(8)?.parse().ok()?))
+    })
+}
+
+/// Reads a value from the row of the local socket connected `from` one address `to` another.
+fn find_connection(from: SocketAddr, to: SocketAddr, read: fn(&[&str]) -> Option<u32>) -> Option<u32> {
     let wanted = [from, to].map(|end| Some(SocketAddr::new(end.ip().to_canonical(), end.port())));
     let tables =
         ["tcp", "tcp6"].into_iter().filter_map(|name| fs::File::open(format!("/proc/self/net/{name}")).ok());
@@ -107,7 +120,7 @@ pub fn owner_of(from: SocketAddr, to: SocketAddr) -> Option<u32> {
             // A socket that its process has closed has inode 0, and is listed as root's.
             let is_match =
                 [address(fields.get(1)?), address(fields.get(2)?)] == wanted && *fields.get(9)? != "0";
-            fields.get(7).filter(|_| is_match)?.parse().ok()
+            is_match.then(|| read(&fields))?
         },
     )
 }

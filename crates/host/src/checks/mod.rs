@@ -31,7 +31,10 @@ pub(crate) use self::{
     capacity::{outgoing_ports, second_copy_obstacle},
     listeners::{Listener, listeners_at, with_owner},
 };
-pub use self::{disk::full, listeners::owner_of};
+pub use self::{
+    disk::full,
+    listeners::{owner_of, unanswered_packets},
+};
 
 /// The result of one or more checks.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]

@@ -10,13 +10,14 @@ use std::{
 
 use tokio::{process::Child, time::timeout};
 
-use super::{About, Attachment, Record, Request, Run, streams};
+use super::{About, Attachment, Modes, Record, Request, Run, streams};
 use crate::{client::spawn::isolated, processes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Run {
-    /// Spawns the `keeper` executable to run the command. Returns the command's streams, unless it is detached.
+    /// Spawns the `keeper` executable to run the command. Returns the command's streams, unless it is detached. `modes`
+    /// apply only to a terminal.
     ///
     /// # Errors
     /// The command was definitely not started. If the outcome is uncertain, [`Self::status`] reports an unknown exit instead.
@@ -25,6 +26,7 @@ impl Run {
         keeper: &Path,
         about: About,
         request: &Request,
+        modes: &Modes,
     ) -> io::Result<Option<Attachment>> {
         let agent = processes::identify(std::process::id())?;
         let record = Record {
@@ -41,7 +43,7 @@ impl Run {
             let _ = self.remove();
             error
         };
-        let (mut child, attachment) = self.spawn(keeper, &record, request).map_err(discard)?;
+        let (mut child, attachment) = self.spawn(keeper, &record, request, modes).map_err(discard)?;
         loop {
             let exited = timeout(POLL_INTERVAL, child.wait()).await.is_ok();
             match self.load() {
@@ -68,11 +70,12 @@ impl Run {
         keeper: &Path,
         record: &Record,
         request: &Request,
+        modes: &Modes,
     ) -> io::Result<(Child, Option<Attachment>)> {
         DirBuilder::new().recursive(true).mode(0o700).create(&self.dir)?;
         self.save(record)?;
         fs::write(self.request_file(), serde_json::to_vec(request)?)?;
-        let ([input, output, errors], attachment) = streams::open(request.mode, &self.output_file())?;
+        let ([input, output, errors], attachment) = streams::open(request.mode, modes, &self.output_file())?;
         let mut command = isolated(keeper);
         command.args(["command", "--dir"]).arg(&self.dir).stdin(input).stdout(output).stderr(errors);
         Ok((command.spawn()?, attachment))

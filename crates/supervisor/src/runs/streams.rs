@@ -12,11 +12,11 @@ use nix::{fcntl::OFlag, pty};
 use rustix::{
     fs::OFlags,
     io::Errno,
-    termios::{Winsize, tcsetwinsize},
+    termios::{OptionalActions, Winsize, tcgetattr, tcsetattr, tcsetwinsize},
 };
 use tokio::io::{Interest, unix::AsyncFd};
 
-use super::{CHUNK_BYTES, Mode, Window};
+use super::{CHUNK_BYTES, Mode, Modes, Window};
 use crate::keeper::watch_fd;
 
 /// The agent's ends of a command's streams. Dropping them stops the command.
@@ -74,7 +74,7 @@ impl Stream {
 }
 
 /// Returns the command's three streams, and the agent's ends.
-pub(super) fn open(mode: Mode, log: &Path) -> io::Result<([Stdio; 3], Option<Attachment>)> {
+pub(super) fn open(mode: Mode, modes: &Modes, log: &Path) -> io::Result<([Stdio; 3], Option<Attachment>)> {
     match mode {
         Mode::Detached => {
             let log = File::options().append(true).create_new(true).open(log)?;
@@ -97,6 +97,9 @@ pub(super) fn open(mode: Mode, log: &Path) -> io::Result<([Stdio; 3], Option<Att
             pty::unlockpt(&master)?;
             let flags = OFlags::RDWR | OFlags::NOCTTY | OFlags::CLOEXEC;
             let terminal = rustix::fs::open(pty::ptsname_r(&master)?, flags, rustix::fs::Mode::empty())?;
+            let mut settings = tcgetattr(&terminal)?;
+            ttymodes::apply(modes, &mut settings);
+            tcsetattr(&terminal, OptionalActions::Now, &settings)?;
             let end = || Stream::new(master.as_fd().try_clone_to_owned()?);
             let ends = Attachment { input: end()?, output: end()?, errors: None };
             ends.input.resize(window)?;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::configuration::Configuration;
+use crate::{configuration::Configuration, grpc::listener::liveness::Suspendable};
 use model::{HostId, Role, key::KeyId};
 use tls::{ClientCertificate, Credentials};
 use tonic::{Code, Request, Status, codegen::http::Extensions, transport::server::TcpConnectInfo};
@@ -20,7 +20,10 @@ pub(crate) enum Principal {
     /// A plaintext caller at a fleet host's address, while the fleet switches to TLS. It may make agent-to-agent calls.
     Plaintext,
     /// Root on this host, through a Unix socket that other users cannot open.
-    Root,
+    Root {
+        /// False for another account, for which the socket's permissions were widened.
+        is_admin: bool,
+    },
     /// The agent of the given host.
     Host(HostId),
     /// A person, or a CI job.
@@ -34,6 +37,7 @@ pub(crate) enum Principal {
 pub(crate) struct RemoteEnd {
     pub(crate) tcp: TcpConnectInfo,
     pub(crate) presented: Presented,
+    pub(crate) suspendable: Suspendable,
 }
 
 /// The credentials that the remote end presented.
@@ -43,8 +47,8 @@ pub(crate) enum Presented {
     Nothing,
     /// A fleet host's address, which is sufficient until the fleet requires TLS.
     Address(Credentials),
-    /// Access to the agent's Unix socket.
-    Root,
+    /// Access to the agent's Unix socket. `is_admin` means that the account is root or the agent's user.
+    Root { is_admin: bool },
     /// No credentials, although they are required.
     Insufficient,
     /// No credentials, which is sufficient until a reload restricts `access.local_accounts`.
@@ -60,7 +64,7 @@ impl Presented {
     pub(crate) fn principal(&self) -> Principal {
         match self {
             Self::Nothing => Principal::Anyone,
-            Self::Root => Principal::Root,
+            Self::Root { is_admin } => Principal::Root { is_admin: *is_admin },
             Self::Address(credentials) if !credentials.is_tls_only() => Principal::Plaintext,
             Self::Address(_) | Self::Insufficient => Principal::Unauthenticated(PLAINTEXT_REFUSED.into()),
             Self::AnyAccount(configuration)
@@ -116,7 +120,7 @@ impl Principal {
         match self {
             Self::Anyone => Role::Admin,
             Self::Person(person) => person.role,
-            Self::Plaintext | Self::Root | Self::Host(_) | Self::Unauthenticated(_) => Role::Viewer,
+            Self::Plaintext | Self::Root { .. } | Self::Host(_) | Self::Unauthenticated(_) => Role::Viewer,
         }
     }
 
@@ -166,7 +170,7 @@ impl std::fmt::Display for Principal {
         match self {
             Self::Anyone => f.write_str("anyone"),
             Self::Plaintext => f.write_str("a caller in plaintext"),
-            Self::Root => f.write_str("root on this host"),
+            Self::Root { .. } => f.write_str("root on this host"),
             Self::Host(host) => write!(f, "host {host}"),
             Self::Person(person) => f.write_str(&person.name),
             Self::Unauthenticated(_) => f.write_str("a stranger"),
@@ -187,7 +191,7 @@ pub(crate) fn require_agent(request: Request<()>) -> Result<Request<()>, Status>
 
 /// An interceptor that accepts any authenticated caller, and attaches its [`Principal`] to the request.
 pub(crate) fn require_authenticated(mut request: Request<()>) -> Result<Request<()>, Status> {
-    let Some(RemoteEnd { tcp, presented }) = request.extensions().get::<RemoteEnd>().cloned() else {
+    let Some(RemoteEnd { tcp, presented, .. }) = request.extensions().get::<RemoteEnd>().cloned() else {
         return Err(Status::internal("the call has no connection information"));
     };
     let principal = presented.principal();

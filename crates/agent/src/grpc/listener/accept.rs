@@ -13,7 +13,10 @@ use tokio::{
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tracing::warn;
 
-use super::connection::{Acceptor, Connection};
+use super::{
+    connection::{Acceptor, Connection},
+    liveness,
+};
 
 /// File descriptors reserved for the agent's state, its keepers and its outgoing calls.
 const RESERVED_FILES: u64 = 256;
@@ -112,7 +115,7 @@ async fn accept_tcp(
             }
         };
         // If the connection is already closed, its first use reports that.
-        let _ = stream.set_nodelay(true);
+        let _ = stream.set_nodelay(true).and_then(|()| liveness::enable_tcp_keepalive(&stream));
         // A handshake waits for the remote end, and must not block other connections.
         let (acceptor, accepted) = (acceptor.clone(), accepted.clone());
         tokio::spawn(async move {

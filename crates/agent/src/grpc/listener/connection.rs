@@ -8,7 +8,10 @@ use std::{
     time::Duration,
 };
 
-use super::handshake_limits::{HandshakeLimits, Permit};
+use super::{
+    handshake_limits::{HandshakeLimits, Permit},
+    liveness::{Liveness, Suspendable},
+};
 use crate::{
     cluster::{leadership::Leadership, peers::Peers},
     configuration::Configuration,
@@ -60,8 +63,8 @@ impl Acceptor {
         if self.credentials.is_none()
             && self.configuration.settings().access.all_local_accounts != Some(false)
         {
-            let end = RemoteEnd { tcp, presented: Presented::AnyAccount(self.configuration.clone()) };
-            return Some(Connection::new(Either::Left(Wire::Plain(stream)), end, permit));
+            let presented = Presented::AnyAccount(self.configuration.clone());
+            return Some(Connection::new(Either::Left(Wire::Plain(stream)), tcp, presented, permit));
         }
         let address = stream.peer_addr().ok()?.ip().to_canonical();
         let is_fleet_address = self.peers.has(address);
@@ -79,7 +82,7 @@ impl Acceptor {
         }
         let deadline = why.is_some().then(|| Box::pin(sleep(UNAUTHENTICATED_TIMEOUT)));
         let handshake_permit = Some(handshake_permit).filter(|_| why.is_some());
-        let connection = Connection::new(Either::Left(wire), RemoteEnd { tcp, presented }, permit);
+        let connection = Connection::new(Either::Left(wire), tcp, presented, permit);
         Some(Connection { deadline, _handshake_permit: handshake_permit, ..connection })
     }
 
@@ -108,9 +111,11 @@ impl Acceptor {
 
     /// Prepares a connection on the agent's Unix socket for serving.
     pub(crate) fn receive_local(&self, stream: UnixStream, permit: OwnedSemaphorePermit) -> Connection {
-        let presented = if self.credentials.is_some() { Presented::Root } else { Presented::Nothing };
+        let is_admin = stream.peer_cred().is_ok_and(|peer| is_admin(peer.uid()));
+        let presented =
+            if self.credentials.is_some() { Presented::Root { is_admin } } else { Presented::Nothing };
         let tcp = TcpConnectInfo { local_addr: None, remote_addr: None };
-        Connection::new(Either::Right(stream), RemoteEnd { tcp, presented }, permit)
+        Connection::new(Either::Right(stream), tcp, presented, permit)
     }
 }
 
@@ -118,14 +123,20 @@ impl Acceptor {
 async fn authenticate_account(stream: TcpStream) -> Option<(Wire, Presented)> {
     let (theirs, ours) = (stream.peer_addr().ok()?, stream.local_addr().ok()?);
     let uid = tokio::task::spawn_blocking(move || checks::owner_of(theirs, ours)).await.ok()?;
-    let is_admin = uid.is_some_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw());
+    let is_admin = uid.is_some_and(is_admin);
     Some((Wire::Plain(stream), if is_admin { Presented::Nothing } else { Presented::OtherAccount }))
+}
+
+/// Whether the account is root or the agent's own user.
+fn is_admin(uid: u32) -> bool {
+    uid == 0 || uid == rustix::process::geteuid().as_raw()
 }
 
 /// An open connection, with the permits that count it against the limits.
 pub(crate) struct Connection {
     wire: Either<Wire, UnixStream>,
     end: RemoteEnd,
+    liveness: Liveness,
     /// The deadline at which an unauthenticated connection is closed.
     deadline: Option<Pin<Box<Sleep>>>,
     _handshake_permit: Option<Permit>,
@@ -133,15 +144,23 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    fn new(wire: Either<Wire, UnixStream>, end: RemoteEnd, permit: OwnedSemaphorePermit) -> Self {
-        Self { wire, end, deadline: None, _handshake_permit: None, _permit: permit }
+    fn new(
+        wire: Either<Wire, UnixStream>,
+        tcp: TcpConnectInfo,
+        presented: Presented,
+        permit: OwnedSemaphorePermit,
+    ) -> Self {
+        let suspendable = Suspendable::default();
+        let liveness = Liveness::new(suspendable.clone(), tcp.clone());
+        let end = RemoteEnd { tcp, presented, suspendable };
+        Self { wire, end, liveness, deadline: None, _handshake_permit: None, _permit: permit }
     }
 
     /// Also checked on writes, so that a client cannot keep the connection open by not reading.
     fn check_deadline(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         let is_expired =
             self.deadline.as_mut().is_some_and(|deadline| deadline.as_mut().poll(context).is_ready());
-        if is_expired { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) }
+        if is_expired { Err(io::ErrorKind::TimedOut.into()) } else { self.liveness.check(context) }
     }
 }
 
@@ -166,7 +185,12 @@ impl AsyncRead for Connection {
         {
             return Poll::Ready(Err(io::ErrorKind::PermissionDenied.into()));
         }
-        Pin::new(&mut self.wire).poll_read(context, buffer)
+        let filled = buffer.filled().len();
+        let read = Pin::new(&mut self.wire).poll_read(context, buffer);
+        if filled < buffer.filled().len() {
+            self.liveness.received();
+        }
+        read
     }
 }
 

@@ -3,3 +3,4 @@
 pub(crate) mod accept;
 pub(crate) mod connection;
 pub(crate) mod handshake_limits;
+pub(crate) mod liveness;

@@ -252,7 +252,7 @@ impl Dispatcher {
     fn check_root(&self, principal: &Principal, act: &Act) -> Result<(), Status> {
         let this_host = &self.context().settings.agent.host;
         match act {
-            _ if *principal != Principal::Root => Ok(()),
+            _ if !matches!(principal, Principal::Root { .. }) => Ok(()),
             Act::Ask { request: FleetRequest::Drain { host } | FleetRequest::Admit { host }, .. }
                 if host == this_host =>
             {
@@ -327,7 +327,13 @@ fn check_role<M>(incoming: &Incoming<M>, service: Option<&str>) -> Result<(), St
             Ok(())
         }
         // `check_root` checks the request itself.
-        Principal::Root if matches!(call, Call::DrainHost | Call::AdmitHost | Call::LiftBan) => Ok(()),
+        Principal::Root { .. } if matches!(call, Call::DrainHost | Call::AdmitHost | Call::LiftBan) => Ok(()),
+        // These calls are never forwarded, so they affect only this host.
+        Principal::Root { is_admin: true }
+            if matches!(call, Call::Run | Call::ListRuns | Call::ReadRun | Call::StopRun) =>
+        {
+            Ok(())
+        }
         _ => principal.check_role(call.rules().role, service),
     }
 }

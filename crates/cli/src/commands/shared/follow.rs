@@ -18,7 +18,7 @@ use model::{RolloutId, ServiceName};
 
 use self::channel::Unpushed;
 pub(crate) use self::condition::IfDown;
-use super::{wait::POLL_INTERVAL, witness};
+use super::{reader, wait::POLL_INTERVAL, witness};
 use crate::{
     args::{Until, Wait},
     commands::Context,
@@ -36,6 +36,8 @@ pub(crate) struct FollowOptions {
     pub(crate) until: Until,
     /// Whether to act as the host's witness meanwhile.
     pub(crate) witness: bool,
+    /// Whether to keep following if the output is closed.
+    pub(crate) outlives_reader: bool,
     /// Whether the rollout is known to have ended before this command.
     pub(crate) has_ended: bool,
     pub(crate) if_down: IfDown,
@@ -57,7 +59,8 @@ pub(crate) fn watch_command(service: &ServiceName, rollout: Option<RolloutId>) -
     }
 }
 
-/// Follows a rollout until the `until` point, the timeout or Ctrl-C. The rollout itself is not affected.
+/// Follows a rollout until the `until` point, the timeout, Ctrl-C or the exit of the output's reader. The rollout
+/// itself is not affected.
 pub(crate) async fn follow(
     context: &mut Context,
     mut options: FollowOptions,
@@ -75,6 +78,7 @@ pub(crate) async fn follow(
         ..FollowState::default()
     };
     let witnessing = witness::serve(context.client.clone());
+    let mut cause = "interrupted";
     let code = tokio::select! {
         never = witnessing, if options.witness => match never {},
         ended = follow_to_end(context, &mut options, &mut state) => {
@@ -83,6 +87,11 @@ pub(crate) async fn follow(
         }
         () = deadline => Exit::GaveUp,
         _ = tokio::signal::ctrl_c() => Exit::Interrupted,
+        // A witness stays: without it, the host would roll back its system.
+        () = reader::left_before_result(), if !options.witness && !options.outlives_reader => {
+            cause = "the output was closed";
+            Exit::Interrupted
+        }
     };
     context.printer.end_live_view();
     let hint = format!("keep watching: `{}`", options.resume_command());
@@ -94,7 +103,7 @@ pub(crate) async fn follow(
             (Exit::Unavailable, why)
         }
         (Exit::GaveUp, None) => (code, format!("timed out; {situation}")),
-        _ => (code, format!("interrupted; {situation}")),
+        _ => (code, format!("{cause}; {situation}")),
     };
     Err(Failure::new(code, format!("watch {}: {why}", options.service), Some(&hint)))
 }
@@ -331,6 +340,7 @@ pub(crate) async fn report_and_follow(
         after: end_cursor.or(pushed.after),
         until,
         witness: wait.witness,
+        outlives_reader: wait.outlives_reader,
         release: None,
         has_ended: ended.is_some(),
         if_down,

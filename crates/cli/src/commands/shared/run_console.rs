@@ -4,31 +4,35 @@ use std::io::{self, IsTerminal as _, Read as _, Write};
 
 use api::{
     Exit, RunOutput,
-    v1::{RunStatus, RunWindow, run_request::Item as Input, run_response::Item},
+    v1::{RunStatus, run_request::Item as Input, run_response::Item},
 };
 use model::ServiceName;
-use rustix::termios::{self, OptionalActions, Termios};
-use tokio::{
-    signal::unix::{SignalKind, signal},
-    sync::{mpsc, oneshot},
-};
+use nix::sys::signal::{SigSet, Signal};
+use rustix::io::Errno;
+use tokio::sync::{mpsc, oneshot};
 
+use super::{reader, run_terminal};
 use crate::{failure::Failure, render};
 
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// The terminal's size, or `None` if any standard stream is redirected.
-pub(crate) fn window() -> Option<RunWindow> {
-    let size = termios::tcgetwinsize(io::stdout()).ok()?;
-    let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
-    is_interactive.then(|| RunWindow { rows: size.ws_row.into(), columns: size.ws_col.into() })
-}
-
-/// Prints the command's output unchanged, up to the next status.
+/// Prints the command's output unchanged, up to the next status. Fails if the output's reader leaves.
 pub(crate) async fn print_until_status(
     output: &mut RunOutput,
     service: &ServiceName,
 ) -> Result<RunStatus, Failure> {
+    tokio::select! {
+        status = print(output, service) => status,
+        () = reader::left_before_result() => Err(write_failed(&io::ErrorKind::BrokenPipe.into())),
+    }
+}
+
+fn write_failed(error: &io::Error) -> Failure {
+    let next = "only a command that was started with --detach keeps running when its output is closed";
+    Failure::new(Exit::Failed, format!("write the command's output: {error}"), Some(next))
+}
+
+async fn print(output: &mut RunOutput, service: &ServiceName) -> Result<RunStatus, Failure> {
     let reason = loop {
         let written = match output.next().await {
             Ok(Some(Item::Status(status))) => return Ok(status),
@@ -41,7 +45,7 @@ pub(crate) async fn print_until_status(
             Ok(None) => break "the stream ended early".to_owned(),
             Err(reason) => break reason,
         };
-        written.map_err(failed("write the command's output"))?;
+        written.map_err(|error| write_failed(&error))?;
     };
     let next = format!(
         "only a detached command keeps running; check its result: `deployinator runs list --service {service}`"
@@ -55,47 +59,34 @@ pub(crate) async fn attach(
     input: mpsc::Sender<Input>,
     has_terminal: bool,
 ) -> Result<RunStatus, Failure> {
-    let _raw = has_terminal.then(RawMode::enter).transpose().map_err(failed("set up the terminal"))?;
     let (done, read) = oneshot::channel();
     let sender = input.clone();
     // Use a plain thread: with a blocking task, the runtime would wait for the stdin read before exiting.
     std::thread::spawn(move || done.send(send_input(&sender)));
     tokio::select! {
-        status = printing => status,
-        Ok(Err(error)) = read => Err(failed("read standard input")(error)),
-        watched = watch_terminal(&input), if has_terminal => {
-            watched.map_err(failed("handle signals"))?;
+        // The terminal must be raw before the first output.
+        biased;
+        managed = run_terminal::manage(&input), if has_terminal => {
+            managed.map_err(failed("set up the terminal"))?;
             Err(Failure::new(Exit::Interrupted, "interrupted; the command is being stopped", None))
         }
-    }
-}
-
-/// Sends each new window size. Returns on a signal that would otherwise leave the terminal in raw mode.
-async fn watch_terminal(input: &mpsc::Sender<Input>) -> io::Result<()> {
-    let mut resized = signal(SignalKind::window_change())?;
-    let (mut terminated, mut interrupted) =
-        (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-    loop {
-        let send_size = async {
-            if let Some(size) = window() {
-                // A closed connection is reported by the output stream.
-                let _ = input.send(Input::Resize(size)).await;
-            }
-            resized.recv().await
-        };
-        tokio::select! {
-            _ = send_size => (),
-            _ = terminated.recv() => return Ok(()),
-            _ = interrupted.recv() => return Ok(()),
-        }
+        status = printing => status,
+        Ok(Err(error)) = read => Err(failed("read standard input")(error)),
     }
 }
 
 fn send_input(input: &mpsc::Sender<Input>) -> io::Result<()> {
+    // With SIGTTIN blocked, reading the terminal in the background fails with EIO instead of suspending this process.
+    SigSet::from(Signal::SIGTTIN).thread_block()?;
+    let is_terminal = io::stdin().is_terminal();
     let mut chunk = vec![0; CHUNK_BYTES];
     loop {
         let length = match io::stdin().read(&mut chunk) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Err(error) if is_terminal && Errno::from_io_error(&error) == Some(Errno::IO) => {
+                std::thread::sleep(run_terminal::FOREGROUND_POLL_INTERVAL);
+                continue;
+            }
             read => read?,
         };
         let item = if length == 0 { Input::EndOfInput(true) } else { Input::Input(chunk[..length].to_vec()) };
@@ -112,26 +103,6 @@ async fn write(mut to: impl Write + Send + 'static, bytes: Vec<u8>) -> io::Resul
 
 fn failed(attempted: &'static str) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::new(Exit::Failed, format!("{attempted}: {error}"), None)
-}
-
-/// Restores the terminal's settings when dropped.
-struct RawMode(Termios);
-
-impl RawMode {
-    fn enter() -> io::Result<Self> {
-        let before = termios::tcgetattr(io::stdin())?;
-        let mut raw = before.clone();
-        raw.make_raw();
-        termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw)?;
-        Ok(Self(before))
-    }
-}
-
-impl Drop for RawMode {
-    fn drop(&mut self) {
-        // Fails only if the terminal is gone.
-        let _ = termios::tcsetattr(io::stdin(), OptionalActions::Now, &self.0);
-    }
 }
 
 /// Returns 0 only if the command is known to have exited with 0 without being stopped.

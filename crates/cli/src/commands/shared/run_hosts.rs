@@ -1,7 +1,7 @@
 //! Connects directly to a host for `run` and `runs`, because agents do not forward these calls.
 
 use api::{Client, ClientError, Exit, InvalidAddress, v1::HostStatus};
-use model::ServiceName;
+use model::{Role, ServiceName};
 
 use crate::{commands::into_service, failure::Failure};
 
@@ -14,17 +14,30 @@ pub(crate) struct Hosts {
     service: ServiceName,
     /// The host that responded at a configured address. That address is reused, because it may be a tunnel.
     connected: (String, Client),
+    /// The caller is root on the connected host, and has no access to any other.
+    is_local_only: bool,
     all: Option<Vec<HostStatus>>,
 }
 
 impl Hosts {
     pub(crate) async fn new(client: &Client, service: &ServiceName) -> Result<Self, Failure> {
-        let connected = (client.who_am_i().await?.answered_by, client.pinned(None));
-        Ok(Self { client: client.clone(), service: service.clone(), connected, all: None })
+        let caller = client.who_am_i().await?;
+        // In a fleet without TLS, the socket's caller is an admin, and can call the other hosts too.
+        let is_local_only = client.is_socket_only() && caller.role != Role::Admin.as_str();
+        let connected = (caller.answered_by, client.pinned(None));
+        Ok(Self { client: client.clone(), service: service.clone(), connected, is_local_only, all: None })
+    }
+
+    /// The names of the hosts that the caller can ask for their runs.
+    pub(crate) async fn names(&mut self) -> Result<Vec<String>, Failure> {
+        if self.is_local_only {
+            return Ok(vec![self.connected.0.clone()]);
+        }
+        Ok(self.all().await?.iter().map(|it| it.host.clone()).collect())
     }
 
     /// The service's hosts. They are fetched lazily, so that commands for the connected host work without a quorum.
-    pub(crate) async fn all(&mut self) -> Result<&[HostStatus], Failure> {
+    async fn all(&mut self) -> Result<&[HostStatus], Failure> {
         if self.all.is_none() {
             self.all = into_service(self.client.status(Some(&self.service)).await?, &self.service)
                 .map(|it| it.hosts);
@@ -36,6 +49,9 @@ impl Hosts {
     /// outdated.
     pub(crate) async fn choose(&mut self) -> Result<String, Failure> {
         let connected = self.connected.0.clone();
+        if self.is_local_only {
+            return Ok(connected);
+        }
         let best = self.all().await?.iter().min_by_key(|it| {
             (
                 it.current.is_none(),
@@ -50,6 +66,12 @@ impl Hosts {
     pub(crate) async fn client(&mut self, host: &str) -> Result<Client, Failure> {
         if host == self.connected.0 {
             return Ok(self.connected.1.clone());
+        }
+        if self.is_local_only {
+            let text = format!("root on {} has no access to commands on {host}", self.connected.0);
+            let next =
+                format!("run this as root on {host}, or as an operator with --tls and --agent ADDRESS");
+            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
         }
         let Some(found) = self.all().await?.iter().find(|it| it.host == host) else {
             let text = format!("{host} is not a host of {}", self.service);

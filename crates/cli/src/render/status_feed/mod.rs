@@ -7,7 +7,6 @@ use std::time::UNIX_EPOCH;
 
 use api::v1::StatusResponse;
 use model::output;
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::{
     Printer, json, live,
@@ -64,14 +63,9 @@ impl<'a> StatusFeed<'a> {
         self.is_unavailable = true;
     }
 
-    /// Whether stdout is still open. Polls it, because an idle fleet causes no writes that would detect the exit of `|
-    /// grep -m1`.
-    pub(crate) fn has_reader(&self) -> bool {
-        let stdout = std::io::stdout();
-        let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
-        let is_closed = poll(&mut watched, Some(&Timespec::default())).is_ok()
-            && watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP);
-        !is_closed && !self.printer.is_closed()
+    /// Whether a write to stdout has failed.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.printer.is_closed()
     }
 
     fn show(&mut self, before: Option<&StatusResponse>) {

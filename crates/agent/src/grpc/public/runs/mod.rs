@@ -12,12 +12,12 @@ use supervisor::runs::{Mode, Run};
 use tokio::time::timeout;
 use tonic::{Request, Response, Status, Streaming};
 
-use self::session::Session;
+use self::session::{Client, Session};
 use super::{
     dispatch::{Dispatcher, Incoming},
     routing::Streamed,
 };
-use crate::{grpc::auth::revocation::RoleWatch, services::Running};
+use crate::services::Running;
 
 const FIRST_MESSAGE_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_COMMAND_BYTES: usize = 64 << 10;
@@ -28,9 +28,9 @@ type Output = Response<Streamed<v1::RunResponse>>;
 
 pub(super) async fn handle_run(dispatcher: &Dispatcher, request: Request<Input>) -> Result<Output, Status> {
     let (request, input) = split_start(request).await;
-    let role = RoleWatch::new(Call::Run, &request);
+    let client = Client::of(Call::Run, &request);
     dispatcher
-        .handle_for(Call::Run, request, |it| Some(&it.service), |it| start(dispatcher, it, input, role))
+        .handle_for(Call::Run, request, |it| Some(&it.service), |it| start(dispatcher, it, input, client))
         .await
 }
 
@@ -38,9 +38,9 @@ pub(super) async fn handle_read(
     dispatcher: &Dispatcher,
     request: Request<v1::ReadRunRequest>,
 ) -> Result<Output, Status> {
-    let role = RoleWatch::new(Call::ReadRun, &request);
+    let client = Client::of(Call::ReadRun, &request);
     dispatcher
-        .handle_for(Call::ReadRun, request, |it| Some(&it.service), |it| read(dispatcher, it, role))
+        .handle_for(Call::ReadRun, request, |it| Some(&it.service), |it| read(dispatcher, it, client))
         .await
 }
 
@@ -62,7 +62,7 @@ async fn start(
     dispatcher: &Dispatcher,
     incoming: Incoming<v1::RunStart>,
     input: Input,
-    role: RoleWatch,
+    client: Client,
 ) -> Result<Streamed<v1::RunResponse>, Status> {
     let Incoming { audit, caller, message: start, .. } = incoming;
     let context = dispatcher.context();
@@ -87,6 +87,8 @@ async fn start(
             None => Mode::Pipes,
         },
         term: Some(start.term).filter(|term| !term.is_empty()),
+        modes: start.modes.into_iter().map(|mode| (mode.name, mode.value)).collect(),
+        utf8: start.utf8,
         log_limit_bytes: running.table.settings.log_limit_bytes,
         open_files: context.open_files,
     };
@@ -97,7 +99,7 @@ async fn start(
     let task = tokio::spawn(async move {
         let started = host::runs::start(&running.world, &service, command).await;
         let (run, attachment) = started.map_err(|error| not_started(&service, &error))?;
-        Ok(Session::open(run, service, role, stop, |session| session.attend(attachment, input)))
+        Ok(Session::open(run, service, client, stop, |session| session.attend(attachment, input)))
     });
     task.await.map_err(|error| Status::internal(error.to_string()))?
 }
@@ -116,7 +118,7 @@ pub(super) async fn list(
 async fn read(
     dispatcher: &Dispatcher,
     incoming: Incoming<v1::ReadRunRequest>,
-    role: RoleWatch,
+    client: Client,
 ) -> Result<Streamed<v1::RunResponse>, Status> {
     let v1::ReadRunRequest { service, run, follow } = incoming.message;
     incoming.audit.set_run(&service, &run, None);
@@ -129,7 +131,7 @@ async fn read(
         ));
     }
     let permit = dispatcher.context().stream_limits.reader()?;
-    Ok(Session::open(run, service, role, dispatcher.context().stop.clone(), |session| async move {
+    Ok(Session::open(run, service, client, dispatcher.context().stop.clone(), |session| async move {
         let _permit = permit;
         session.replay(follow).await
     }))

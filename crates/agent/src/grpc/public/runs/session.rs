@@ -2,20 +2,40 @@
 
 use std::{io, time::Duration};
 
-use api::v1::{self, run_request, run_response::Item};
+use api::{
+    Call,
+    v1::{self, run_request, run_response::Item},
+};
 use model::ServiceName;
 use ports::supervisor::Exit;
 use supervisor::runs::{About, Attachment, Run, Status as RunStatus, Stream, Window};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::{sync::CancellationToken, task::AbortOnDropHandle};
-use tonic::Status;
+use tonic::{Request, Status};
 
-use super::{Input, RoleWatch, Streamed, unreadable};
+use super::{Input, Streamed, unreadable};
+use crate::grpc::{
+    auth::{principal::RemoteEnd, revocation::RoleWatch},
+    listener::liveness::Suspendable,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A slow caller blocks the command, instead of filling the agent's memory.
 const QUEUED_CHUNKS: usize = 4;
+
+/// The caller of a session.
+pub(super) struct Client {
+    role: RoleWatch,
+    suspendable: Suspendable,
+}
+
+impl Client {
+    pub(super) fn of<M>(call: Call, request: &Request<M>) -> Self {
+        let suspendable = request.extensions().get::<RemoteEnd>().map(|end| end.suspendable.clone());
+        Self { role: RoleWatch::new(call, request), suspendable: suspendable.unwrap_or_default() }
+    }
+}
 
 /// One response stream.
 pub(super) struct Session {
@@ -29,17 +49,18 @@ impl Session {
     pub(super) fn open<F: Future<Output = io::Result<()>> + Send + 'static>(
         run: Run,
         service: ServiceName,
-        role: RoleWatch,
+        client: Client,
         stop: CancellationToken,
         serve: impl FnOnce(Self) -> F,
     ) -> Streamed<v1::RunResponse> {
+        client.suspendable.allow();
         let (caller, responses) = mpsc::channel(QUEUED_CHUNKS);
         let serving = serve(Self { run, service: service.clone(), caller: caller.clone() });
         tokio::spawn(async move {
             let result = tokio::select! {
                 result = serving => result.map_err(|error| unreadable(&error)),
                 () = caller.closed() => Ok(()),
-                refusal = role.revoked(&service) => Err(refusal),
+                refusal = client.role.revoked(&service) => Err(refusal),
                 () = stop.cancelled() => Err(Status::unavailable("the agent is stopping")),
             };
             if let Err(status) = result {
