@@ -1,6 +1,6 @@
 //! Requests to a fleet while something happens to it, and what became of them. Half of them come by the data plane of fakeaws, half by HAProxy.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use anyhow::{Context, Result, ensure};
 use demo::load::{Load, LoadOptions, Totals};
@@ -25,7 +25,7 @@ pub(crate) struct Traffic {
     by_plane: Load,
     by_haproxy: Load,
     haproxy: Haproxy,
-    calls: u64,
+    calls: BTreeMap<String, u64>,
 }
 
 /// What became of the requests.
@@ -96,9 +96,15 @@ impl Traffic {
         let samples = lab.cloud.samples(self.service).await.context("read the samples")?;
         let least = samples.iter().map(|sample| sample.healthy).min().unwrap_or_default() as usize;
         let sum = |of: fn(&Totals) -> u64| of(&by_plane) + of(&by_haproxy);
+        let mut calls = calls(lab).await?;
+        for (action, count) in &mut calls {
+            *count = count.saturating_sub(self.calls.get(action).copied().unwrap_or_default());
+        }
+        calls.retain(|_, count| 0 < *count);
+        let by_action: Vec<_> = calls.iter().map(|(action, count)| format!("{count} {action}")).collect();
         println!(
             "figures: {name}: {} hosts, {:.1} s, {} requests ({} by HAProxy; {} long, {} uploads), {} failed, {least} hosts in service at \
-             the least, {} calls of AWS",
+             the least, {} calls of AWS ({})",
             lab.hosts.len(),
             took.as_secs_f64(),
             sum(|totals| totals.requests),
@@ -106,7 +112,8 @@ impl Traffic {
             sum(|totals| totals.long_requests),
             sum(|totals| totals.uploads),
             sum(|totals| totals.failed),
-            calls(lab).await?.saturating_sub(self.calls),
+            calls.values().sum::<u64>(),
+            by_action.join(", "),
         );
         Ok(Seen { by_plane, by_haproxy, least, counted: counters.failed() })
     }
@@ -118,8 +125,12 @@ fn load(lab: &Lab, front: SocketAddr) -> Load {
     Load::start(LoadOptions { long_ms: lab.long_ms.clone(), keep: lab.lag.map(|_| KEEP), ..options })
 }
 
-/// How many calls the hosts have made so far.
-async fn calls(lab: &Lab) -> Result<u64> {
+/// The hosts' API calls so far, by action. Requests to the metadata service are left out, because they use no API quota.
+async fn calls(lab: &Lab) -> Result<BTreeMap<String, u64>> {
     let calls = lab.cloud.calls().await.context("read the calls")?;
-    Ok(calls.iter().map(|call| call.calls).sum())
+    let mut by_action = BTreeMap::new();
+    for call in calls.into_iter().filter(|call| !call.action.starts_with("imds:")) {
+        *by_action.entry(call.action).or_default() += call.calls;
+    }
+    Ok(by_action)
 }
