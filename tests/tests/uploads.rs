@@ -1,6 +1,7 @@
 //! Releases that only the client has. All hosts share this machine's files, so `sources` keeps them from reading the directory.
 
 mod access;
+mod checkouts;
 mod faults;
 mod repairs;
 

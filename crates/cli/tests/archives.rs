@@ -1,14 +1,23 @@
 //! Packing release archives, and pushing them by URL.
 
-use std::{fs, os::unix::fs::PermissionsExt as _, path::PathBuf};
+use std::{
+    fs,
+    net::TcpListener,
+    os::unix::{fs::PermissionsExt as _, process::ExitStatusExt as _},
+    path::PathBuf,
+    process::Stdio,
+    time::Duration,
+};
 
 use api::{
     fake::{FakeAgent, Script},
     refusal, v1,
     v1::PushResponse,
 };
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tempfile::TempDir;
+use tokio::process::{Child, Command};
 
 use crate::support::{Output, command, ended, run};
 
@@ -84,4 +93,55 @@ async fn a_push_of_an_archive_waits_until_an_agent_has_it() {
     let output = run(&[&agent], &["push", &address, "--service", "web"]).await;
     assert!(output.code == Some(5) && output.err.contains("it unpacks to too much"), "{}", output.err);
     assert_eq!(agent.script().pushed.len(), 1, "what cannot be fetched is not pushed");
+}
+
+#[tokio::test]
+async fn pack_leaves_out_excluded_files_and_warns_of_the_others() {
+    let (folder, root) = release();
+    let pack = async |more: &[&str]| run_in(&folder, &[&["pack", "dist"], more].concat()).await;
+    let clean = pack(&[]).await;
+    fs::write(root.join(".env"), "KEY=secret").unwrap();
+    let (whole, partial) = (pack(&[]).await, pack(&["--exclude", ".env"]).await);
+    assert!(whole.out != clean.out && whole.err.contains("a copy: .env."), "{}", whole.err);
+    assert_eq!((partial.out, partial.err), (clean.out, clean.err));
+}
+
+/// Starts a push of an archive to an agent that never answers, and waits until it has unpacked the archive.
+async fn stalled_push(folder: &TempDir, agent: &TcpListener, options: &str) -> (Child, PathBuf) {
+    run_in(folder, &["pack", "dist", "-o", "web.tar.zst"]).await;
+    let scratch = folder.path().join("tmp");
+    fs::create_dir(&scratch).unwrap();
+    let mut push = Command::new("/usr/bin/env");
+    push.arg(options);
+    push.args([env!("CARGO_BIN_EXE_deployinator"), "push", "web.tar.zst", "--service", "web", "--agent"]);
+    push.arg(agent.local_addr().unwrap().to_string()).current_dir(folder.path());
+    push.env_clear().env("TMPDIR", &scratch).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    let push = push.kill_on_drop(true).spawn().unwrap();
+    let is_unpacked =
+        || fs::read_dir(&scratch).unwrap().any(|it| it.unwrap().path().join("release/bin/serve").exists());
+    let unpacked = async {
+        while !is_unpacked() {
+            tokio::task::yield_now().await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(30), unpacked).await.unwrap();
+    (push, scratch)
+}
+
+#[tokio::test]
+async fn a_signal_ends_a_push_and_leaves_no_unpacked_copy() {
+    let agent = TcpListener::bind("127.0.0.1:0").unwrap();
+    for (options, signals) in [
+        ("--default-signal", &[Signal::INT][..]),
+        ("--default-signal", &[Signal::TERM]),
+        ("--default-signal", &[Signal::HUP]),
+        ("--ignore-signal=INT,HUP", &[Signal::INT, Signal::HUP, Signal::TERM]),
+    ] {
+        let (folder, _) = release();
+        let (mut push, scratch) = stalled_push(&folder, &agent, options).await;
+        let pid = Pid::from_raw(push.id().unwrap().cast_signed()).unwrap();
+        signals.iter().for_each(|signal| kill_process(pid, *signal).unwrap());
+        assert_eq!(push.wait().await.unwrap().signal(), signals.last().map(|last| last.as_raw()));
+        assert_eq!(fs::read_dir(scratch).unwrap().count(), 0, "{signals:?}");
+    }
 }

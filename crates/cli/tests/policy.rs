@@ -65,6 +65,16 @@ async fn in_a_script_an_empty_policy_names_what_it_removes() {
 }
 
 #[tokio::test]
+async fn a_push_asks_before_an_empty_policy_removes_gates() {
+    let (agent, file) = gated_agent_and_file("").await;
+    let arguments =
+        format!("push s3://releases/{}.tar.zst web --policy {}", "0".repeat(64), file.path().display());
+    let Some(output) = on_terminal(&agent, &arguments, "no\n").await else { return };
+    assert_eq!((output.code, agent.script().pushed.len()), (Some(5), 0), "{}", output.out);
+    assert!(output.out.contains("removes from web: gate review"), "{}", output.out);
+}
+
+#[tokio::test]
 async fn on_a_terminal_only_an_empty_policy_needs_confirmation() {
     for (text, option, typed, code) in
         [("", "", "no\n", 5), ("", "", "yes\n", 0), ("", "--yes", "", 0), ("canary = 1", "", "", 0)]

@@ -70,6 +70,11 @@ pub trait Parcels: Send + Sync + 'static {
         bases: &[ReleaseId],
         closure: &[ClosurePath],
     ) -> Result<Option<Missing>, NotARelease>;
+    /// The permission bits for other users of each entry of this host's copy, in the order of their paths. They are not
+    /// part of the id. Empty if there is no copy, or the store's releases have fixed permissions.
+    async fn modes(&self, _release: &ReleaseId) -> Vec<u8> {
+        Vec::new()
+    }
     /// Unpacks and verifies an untrusted parcel, so that staging the release soon afterwards needs no source. The parcel may
     /// refer only to files of `bases`.
     async fn import(

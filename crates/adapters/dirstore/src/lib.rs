@@ -48,6 +48,7 @@ use ports::{
 pub use archive::{Archive, Archives, LocalRelease, Packed, pack};
 pub use limits::Limits;
 pub use listing::digest;
+pub use read::Filter;
 
 use crate::{error::StoreError, release_dir::ReleaseDir};
 
@@ -159,6 +160,14 @@ impl Store {
         };
         blocking(&attempted, exclusive).await
     }
+}
+
+/// Removes a directory that may contain an unpacked, read-only release. Succeeds if it does not exist.
+///
+/// # Errors
+/// An entry cannot be removed, or was added meanwhile.
+pub fn remove_tree(path: &Path) -> Result<(), Fault> {
+    write::remove(path).map_err(|error| error.into_fault("remove temporary files"))
 }
 
 /// Runs `work` on a blocking thread. It runs to completion even if the caller is cancelled.

@@ -40,13 +40,16 @@ pub(crate) fn release(
     Ok((entries, migrates))
 }
 
+/// Decides whether an entry belongs to a release, by its path below the root. A rejected directory is not entered.
+pub type Filter<'a> = &'a (dyn Fn(&Path, &Metadata) -> bool + Sync);
+
 /// Like [`release`], but absolute link targets need not exist on this machine.
 pub(crate) fn release_for_upload(
     root: &Path,
-    limits: &Limits,
+    include: Filter<'_>,
     target: Target,
 ) -> Result<Vec<Entry>, StoreError> {
-    let entries = scan(root, limits)?;
+    let entries = scan_filtered(root, &Limits::default(), include)?;
     links::check_for_upload(root, &entries).map_err(StoreError::InvalidRelease)?;
     content::migrates(&entries, target).map_err(StoreError::InvalidRelease)?;
     Ok(entries)
@@ -54,14 +57,14 @@ pub(crate) fn release_for_upload(
 
 /// Returns all entries below `root`, sorted. Symlinks are not followed, except for `root` itself.
 pub(crate) fn scan(root: &Path, limits: &Limits) -> Result<Vec<Entry>, StoreError> {
-    scan_filtered(root, limits, |_| true)
+    scan_filtered(root, limits, &|_, _| true)
 }
 
 /// Like [`scan`], but skips the entries and subtrees that `include` rejects.
 pub(crate) fn scan_filtered(
     root: &Path,
     limits: &Limits,
-    include: impl Fn(&Metadata) -> bool,
+    include: Filter<'_>,
 ) -> Result<Vec<Entry>, StoreError> {
     match fs::metadata(root) {
         Ok(found) if found.is_dir() => (),
@@ -81,7 +84,7 @@ pub(crate) fn scan_filtered(
         let path = root.join(&folder);
         for found in fs::read_dir(&path).map_err(StoreError::io("list", &path))? {
             let name = found.map_err(StoreError::io("list", &path))?.file_name();
-            let Some(entry) = read_entry(root, folder.join(name), &include)? else { continue };
+            let Some(entry) = read_entry(root, folder.join(name), include)? else { continue };
             match entry.kind {
                 Kind::Directory => folders.push(entry.path.clone()),
                 Kind::File { bytes: more, .. } => bytes = bytes.saturating_add(more),
@@ -97,14 +100,14 @@ pub(crate) fn scan_filtered(
     Ok(entries)
 }
 
-fn read_entry(
-    root: &Path,
-    path: PathBuf,
-    include: impl Fn(&Metadata) -> bool,
-) -> Result<Option<Entry>, StoreError> {
+fn read_entry(root: &Path, path: PathBuf, include: Filter<'_>) -> Result<Option<Entry>, StoreError> {
     let full_path = root.join(&path);
-    let found = fs::symlink_metadata(&full_path).map_err(StoreError::io("inspect", &full_path))?;
-    if !include(&found) {
+    let found = match fs::symlink_metadata(&full_path) {
+        // A temporary file can vanish after the listing, and may have been excluded anyway.
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        found => found.map_err(StoreError::io("inspect", &full_path))?,
+    };
+    if !include(&path, &found) {
         return Ok(None);
     }
     let kind = found.file_type();

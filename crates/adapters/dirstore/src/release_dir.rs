@@ -150,8 +150,8 @@ impl ReleaseDir {
         {
             return Ok(listing);
         }
-        let staged = |found: &fs::Metadata| found.is_symlink() || found.permissions().readonly();
-        let found = match list(read::scan_filtered(&root, &self.limits, staged)) {
+        let staged = |_: &Path, found: &fs::Metadata| found.is_symlink() || found.permissions().readonly();
+        let found = match list(read::scan_filtered(&root, &self.limits, &staged)) {
             Ok(listing) if listing.id() == *id => return Ok(listing),
             Ok(listing) => format!("its content hash is {}", listing.id()),
             Err(StoreError::InvalidRelease(why)) => why,

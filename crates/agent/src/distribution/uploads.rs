@@ -97,6 +97,7 @@ impl Distribution {
         let store = self.store(&service)?.parcels();
         let missing = store.missing(&release, &bases, &closure.collect::<Vec<_>>()).await;
         let missing = missing.map_err(|error| not_a_release(&error))?;
+        let modes = store.modes(&release).await;
         let has_copy = match &missing {
             Some(Missing::StorePaths(paths)) => paths.is_empty(),
             Some(Missing::Files(base)) if bases.contains(&release) => {
@@ -108,7 +109,7 @@ impl Distribution {
             // An earlier upload's parcel is no substitute: it may refer to files that are damaged or gone.
             self.outdate_seed(&(service.clone(), release));
         }
-        let plan = PlanUploadResponse { host: self.link.host().to_string(), ..Default::default() };
+        let plan = PlanUploadResponse { host: self.link.host().to_string(), modes, ..Default::default() };
         Ok(match missing {
             None if service.is_system() => {
                 unsupported("the hosts' system.kind is for another kind of release")
@@ -120,6 +121,15 @@ impl Distribution {
             }
             Some(Missing::StorePaths(store_paths)) => PlanUploadResponse { store_paths, ..plan },
         })
+    }
+
+    /// The plan for a release that the hosts read from its source.
+    pub(crate) async fn plan_in_place(&self, service: &ServiceName, release: &str) -> PlanUploadResponse {
+        let modes = match (self.store(service), release.parse()) {
+            (Ok(store), Ok(release)) => store.parcels().modes(&release).await,
+            _ => Vec::new(),
+        };
+        PlanUploadResponse { in_place: true, modes, ..Default::default() }
     }
 
     /// Stores one chunk. The last one starts the import.

@@ -18,6 +18,9 @@ pub(crate) struct Push {
     /// Upload nothing: the hosts must have the release at the same path, or in a Nix cache.
     #[arg(long)]
     pub(crate) no_upload: bool,
+    /// Leave files of the directory out, like a line of .deployinatorignore, in the syntax of .gitignore. Can be repeated.
+    #[arg(long, value_name = "PATTERN", conflicts_with = "no_upload")]
+    pub(crate) exclude: Vec<String>,
     /// Sign the Nix closure with this secret key before uploading it.
     #[arg(long, value_name = "FILE", conflicts_with = "no_upload")]
     pub(crate) nix_key: Option<PathBuf>,

@@ -68,9 +68,7 @@ async fn confirm_if_own(context: &Context, ban: &Ban) -> Result<bool, Failure> {
         Ban::Host(_) => false,
     });
     if is_own {
-        render::warn(
-            "this bans you. Only another admin, or root on a voter, can then run `deployinator ban lift`",
-        );
+        render::warn("this bans you. Only another admin, or root on a voter, can then lift the ban");
         if confirm::can_prompt() {
             confirm::prompt(&format!("ban {ban}"))?;
         }

@@ -89,7 +89,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     match command {
         Command::Setup(args) => setup::run(&mut context.printer, &args, &common).await,
         Command::Push(args) => push::run(context, args).await,
-        Command::Pack(args) => pack::run(context, &args),
+        Command::Pack(args) => pack::run(context, &args).await,
         Command::Sign(args) => sign::run(context, args).await,
         Command::Rollback(args) => rollback::run(context, args).await,
         Command::Restart(args) => restart::run(context, args).await,

@@ -1,7 +1,7 @@
 //! `pack`: creates a release archive. Works offline.
 
 use std::{
-    fs::{self, File},
+    fs::{self, File, Metadata},
     io::{self, BufWriter},
     path::{Path, PathBuf},
 };
@@ -9,14 +9,20 @@ use std::{
 use api::Exit;
 use ports::{fault::Chain, store::NotARelease};
 
-use super::{Context, shared::shebangs};
+use super::{
+    Context,
+    shared::{
+        folder::{Folder, HOW_TO_EXCLUDE},
+        scratch::{self, Scratch},
+    },
+};
 use crate::{
     args::Pack,
     failure::Failure,
-    render::{PackResult, ProgressMeter},
+    render::{self, PackResult, ProgressMeter},
 };
 
-pub(super) fn run(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
     let read_error = |error: io::Error| {
         let next = "name a directory with an executable bin/serve, or bin/apply for a system";
         Failure::new(Exit::Rejected, format!("pack {}: {error}", args.dir.display()), Some(next))
@@ -34,32 +40,42 @@ pub(super) fn run(context: &mut Context, args: &Pack) -> Result<u8, Failure> {
         let text = "pack: the archive would be inside the directory being packed";
         return Err(Failure::new(Exit::Usage, text, Some("choose a path outside it with --to FILE")));
     }
-    // Write to a temporary name, so that a partial archive never has the final one.
-    let draft = folder.join(format!(".{}.{}.new", stem(&root), std::process::id()));
-    let file = File::create(&draft).map_err(write_error(&draft))?;
-    let mut meter = ProgressMeter::begin();
-    let packed = dirstore::pack(&root, BufWriter::new(file), |so_far| meter.show("packed", so_far));
-    drop(meter);
-    let done = packed.map_err(failure).and_then(|packed| {
+    let source = Folder::open(&root, &args.exclude)?;
+    source.warnings(None).iter().for_each(|warning| render::warn(warning));
+    let archived = scratch::with_cleanup(async {
+        // Write to a temporary name, so that a partial archive never has the final one.
+        let scratch = Scratch::inside(or_current_dir(&folder)).map_err(write_error(&folder))?;
+        let draft = scratch.path().join("archive");
+        let file = File::create(&draft).map_err(write_error(&draft))?;
+        let packed = scratch::blocking(move || write_archive(&source, file)).await?;
         let own = || format!("{}-{}.tar.zst", stem(&root), packed.sha256);
         let path = folder.join(name.map_or_else(|| own().into(), PathBuf::from));
         fs::rename(&draft, &path).map_err(write_error(&path))?;
-        Ok(PackResult { path, packed })
-    });
-    let archived = done.inspect_err(|_| {
-        // Ignore a cleanup error, and report the original one.
-        let _ = fs::remove_file(&draft);
-    })?;
-    shebangs::warn(&root);
+        Ok::<_, Failure>(PackResult { path, packed })
+    })
+    .await?;
     context.printer.packed(&archived);
     Ok(Exit::Done.code())
 }
 
+fn write_archive(source: &Folder, to: File) -> Result<dirstore::Packed, Failure> {
+    let mut meter = ProgressMeter::begin();
+    let include = |path: &Path, found: &Metadata| source.includes(path, found);
+    let packed =
+        dirstore::pack(source.root(), &include, BufWriter::new(to), |so_far| meter.show("packed", so_far));
+    drop(meter);
+    let packed = packed.map_err(failure)?;
+    source.changes().iter().for_each(|changes| render::warn(changes));
+    Ok(packed)
+}
+
 fn failure(error: NotARelease) -> Failure {
     match error {
-        NotARelease::Invalid { source_name, problem, next } => {
-            Failure::new(Exit::Rejected, format!("pack {source_name}: {problem}"), Some(&next))
-        }
+        NotARelease::Invalid { source_name, problem, next } => Failure::new(
+            Exit::Rejected,
+            format!("pack {source_name}: {problem}"),
+            Some(&format!("{next}; {HOW_TO_EXCLUDE}")),
+        ),
         NotARelease::Fault(fault) => Failure::new(Exit::Failed, Chain(&fault).to_string(), None),
     }
 }

@@ -60,11 +60,6 @@ async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// Reads only the policy of a [`PolicyFile`].
-pub(super) fn read(path: &Path) -> Result<Policy, Failure> {
-    Ok(PolicyFile::read(path)?.policy)
-}
-
 /// A valid policy file.
 pub(super) struct PolicyFile {
     pub(super) policy: Policy,

@@ -3,10 +3,7 @@
 mod provenance;
 mod upload;
 
-use std::{
-    path::Path,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use api::{
     Exit, provenance_to_wire,
@@ -17,11 +14,12 @@ use model::{RolloutId, ServiceName, StageProgress};
 
 use self::upload::Upload;
 use super::{
-    Context, operator, policy,
+    Context, operator,
+    policy::PolicyFile,
     shared::{
         fleet_level,
         follow::{IfDown, report_and_follow},
-        input, shebangs, source, witness,
+        input, scratch, source, witness,
     },
 };
 use crate::{
@@ -35,8 +33,12 @@ const FETCH_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure> {
     let source = checked_source(&args)?;
-    let policy = args.policy.as_deref().map(policy::read).transpose()?;
+    let file = args.policy.as_deref().map(PolicyFile::read).transpose()?;
     let services = context.services(args.services.names()).await?;
+    if let Some(file) = &file {
+        file.confirm_removals(context, &services, !args.dry_run).await?;
+    }
+    let policy = file.map(|file| file.policy);
     fleet_level::require(context, fleet_level::push_feature(&args, &source, policy.as_ref())).await?;
     if !args.dry_run {
         witness::check(context, &services[0], args.wait.witness).await?;
@@ -44,13 +46,24 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
     if Archive::is_named(&source) {
         wait_for_fetch(context, &services[0], &source).await?;
     }
-    let mut delivery = upload::deliver(&context.client, &services, &source, &args).await?;
+    let policy = policy.map(Into::into);
+    scratch::with_cleanup(deliver_and_push(context, args, &services, source, policy)).await
+}
+
+async fn deliver_and_push(
+    context: &mut Context,
+    args: Push,
+    services: &[ServiceName],
+    source: String,
+    policy: Option<Policy>,
+) -> Result<u8, Failure> {
+    let mut delivery = upload::deliver(&context.client, services, &source, &args).await?;
     delivery.uploads().iter().for_each(|upload| context.printer.progress(&upload.summary));
     let push = PushRequest {
         service: services[0].to_string(),
         also: services[1..].iter().map(ToString::to_string).collect(),
         source: delivery.uploads().first().map_or(source, Upload::pushed_source),
-        policy: policy.map(Into::into),
+        policy,
         downtime: args.downtime,
         by: Some(operator(args.by).into()),
         provenance: provenance_to_wire(provenance::resolve(args.from, |name| std::env::var(name).ok())),
@@ -61,16 +74,19 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
         context.printer.preview(&preview);
         return Ok(preview.exit());
     }
-    let changes = policy_changes(context, &services, push.policy.as_ref()).await;
+    let changes = policy_changes(context, services, push.policy.as_ref()).await;
     let pushed = context.client.push(push).await.map_err(|error| delivery.explain(error))?;
     delivery.warn_if_different(pushed.release.as_ref());
+    if let Some(schema) = pushed.release.as_ref().and_then(render::schema_line) {
+        context.printer.progress(&format!("schema: {schema}"));
+    }
     changes.iter().for_each(|change| context.printer.progress(change));
     let rollout = RolloutId(pushed.rollout);
     if args.wait.until().is_none() {
         for upload in delivery.uploads() {
             upload.wait_for_copies(rollout, Some(ProgressMeter::begin())).await?;
         }
-        return report_and_follow(context, &services, pushed, &args.wait, IfDown::Fail).await;
+        return report_and_follow(context, services, pushed, &args.wait, IfDown::Fail).await;
     }
     let replace_lost_uploads = async {
         for upload in delivery.uploads() {
@@ -80,7 +96,7 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
         std::future::pending().await
     };
     let code = tokio::select! {
-        ended = report_and_follow(context, &services, pushed, &args.wait, IfDown::Fail) => ended?,
+        ended = report_and_follow(context, services, pushed, &args.wait, IfDown::Fail) => ended?,
         never = replace_lost_uploads => never,
     };
     if args.wait.until == Some(Until::Held) && code == Exit::Halted.code() {
@@ -99,9 +115,6 @@ fn checked_source(args: &Push) -> Result<String, Failure> {
         return Err(Failure::new(Exit::Usage, text, Some("pass one of them as a file")));
     }
     let source = source::resolve(&args.source, args.sha256.as_deref())?;
-    if !Archive::is_named(&source) && !source::is_store_path(Path::new(&source)) {
-        shebangs::warn(Path::new(&source));
-    }
     if model::output::has_token(&source) {
         crate::render::warn(
             "the address has a token in its query. The token is hidden in output, but every voter stores \

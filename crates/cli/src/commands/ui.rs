@@ -38,6 +38,7 @@ pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions
             .map_err(|error| Failure::new(Exit::Unavailable, format!("handle signals: {error}"), None))
     };
     let (mut interrupt, mut terminate) = (handle(SignalKind::interrupt())?, handle(SignalKind::terminate())?);
+    let hangup = super::shared::scratch::received(SignalKind::hangup());
     context.printer.page_address(&server.url());
     let _redirect_file = browser().filter(|_| !args.no_open).and_then(|browser| {
         let warning =
@@ -46,6 +47,7 @@ pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions
     });
     tokio::select! {
         never = server.serve(&client, status, options) => match never {},
+        _ = hangup => Ok(Exit::Done.code()),
         _ = interrupt.recv() => Ok(Exit::Done.code()),
         _ = terminate.recv() => Ok(Exit::Done.code()),
     }

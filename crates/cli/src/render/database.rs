@@ -155,3 +155,14 @@ pub(super) fn schemas(status: &StatusResponse, paint: Paint) -> String {
     }
     text
 }
+
+/// The `[schema]` that the agent has read from a release. `None` if the release neither declares nor changes a schema.
+pub(crate) fn schema_line(release: &api::v1::Release) -> Option<String> {
+    let Some(schema) = release.schema.filter(|schema| 0 < schema.generation) else {
+        return release
+            .migrates
+            .then(|| "none declared, so any release may start after bin/migrate".to_owned());
+    };
+    let contract = if schema.contracts { ", with bin/contract" } else { "" };
+    Some(format!("generation {}, tolerates {}{contract}", schema.generation, schema.tolerates))
+}

@@ -55,6 +55,7 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     if ahead.downtime {
         line("downtime", &paint.busy("all hosts would stop first"));
     }
+    line("schema", &ahead.release.as_ref().and_then(super::schema_line).unwrap_or_default());
     line("migration", &ahead.migration.as_ref().map(migration).unwrap_or_default());
     for wave in &ahead.waves {
         let canary = if wave.canary { " (canary)" } else { "" };

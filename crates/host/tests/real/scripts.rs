@@ -57,9 +57,14 @@ async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
     let nixery = Nixery::new();
     let (site, archive) = (Site::new(&nixery, SCRIPT), nixery.path("one.tar.zst"));
     let (system, service) = (release(&nixery, "one", &["apply"]), release(&nixery, "web", &["serve"]));
-    dirstore::pack(Path::new(&system), File::create(&archive).unwrap(), drop).unwrap();
+    dirstore::pack(Path::new(&system), &|_, _| true, File::create(&archive).unwrap(), drop).unwrap();
     let upload = async |path: &Path, target| {
-        let local = atomicfile::blocking(|| LocalRelease::open(path, target, &nixery.path("home"), drop))?;
+        let unpacked = nixery.path("home/release");
+        dirstore::remove_tree(&unpacked)?;
+        let local = atomicfile::blocking(|| match path.is_file() {
+            true => LocalRelease::from_file(path, &unpacked, target, drop),
+            false => LocalRelease::from_directory(path, &|_, _| true, target, drop),
+        })?;
         let mut parcel = Vec::new();
         local.write_parcel(None, &mut parcel, drop)?;
         site.store().parcels().import(&local.id(), &[], Box::new(Cursor::new(parcel))).await?.release

@@ -24,7 +24,7 @@ pub fn read(root: &Path, nix_store: Option<&Path>) -> Result<Manifest, Error> {
 }
 
 /// Reads at most one byte more than [`MAX_BYTES`]. Returns `None` if the file does not exist.
-fn read_file(root: &Path, name: &str, nix_store: Option<&Path>) -> Result<Option<Vec<u8>>, Error> {
+pub(crate) fn read_file(root: &Path, name: &str, nix_store: Option<&Path>) -> Result<Option<Vec<u8>>, Error> {
     let unreadable =
         |error: io::Error| Error::new(format!("cannot be read: {error}"), "make it readable, and push again");
     // Use one message for broken and escaping links, so that the error does not reveal which files exist.

@@ -4,6 +4,7 @@
 
 mod contract;
 mod file;
+mod mistakes;
 mod tables;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use std::collections::BTreeMap;
 pub use self::{
     contract::contract_digest,
     file::{read, schema_of},
+    mistakes::likely_mistakes,
     tables::parse,
 };
 

@@ -12,6 +12,21 @@ const CORRECT_IT: &str = "correct it, and push again";
 /// # Errors
 /// The content is too large, is not TOML, or has an invalid `[schema]` or `[environment]`.
 pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
+    let document = document(bytes)?;
+    let mut manifest =
+        Manifest { schema: table(&document, "schema")?.map(schema).transpose()?, ..Manifest::default() };
+    for (name, value) in table(&document, "environment")?.into_iter().flatten() {
+        if let Value::Table(cluster) = value {
+            let variables = cluster.iter().map(|(name, value)| variable(name, value));
+            manifest.clusters.insert(name.clone(), variables.collect::<Result<_, _>>()?);
+        } else {
+            manifest.common.extend([variable(name, value)?]);
+        }
+    }
+    Ok(manifest)
+}
+
+pub(crate) fn document(bytes: &[u8]) -> Result<Table, Error> {
     if MAX_BYTES < bytes.len() {
         return Err(Error::new(
             format!("is larger than {MAX_BYTES} bytes"),
@@ -24,25 +39,14 @@ pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
     let text = text.replace("\r\n", "\n");
     tomldepth::check(&text)
         .map_err(|error| Error::new(format!("line {}: {error}", error.line), CORRECT_IT))?;
-    let document: Table = text.parse().map_err(|error: toml::de::Error| {
+    text.parse().map_err(|error: toml::de::Error| {
         let Some(span) = error.span() else {
             return Error::new(format!("is not valid TOML: {}", error.message()), CORRECT_IT);
         };
         let before = text.bytes().take(span.start);
         let line = 1 + before.filter(|byte| *byte == b'\n').count();
         Error::new(format!("line {line} is not valid TOML: {}", error.message()), CORRECT_IT)
-    })?;
-    let mut manifest =
-        Manifest { schema: table(&document, "schema")?.map(schema).transpose()?, ..Manifest::default() };
-    for (name, value) in table(&document, "environment")?.into_iter().flatten() {
-        if let Value::Table(cluster) = value {
-            let variables = cluster.iter().map(|(name, value)| variable(name, value));
-            manifest.clusters.insert(name.clone(), variables.collect::<Result<_, _>>()?);
-        } else {
-            manifest.common.extend([variable(name, value)?]);
-        }
-    }
-    Ok(manifest)
+    })
 }
 
 fn table<'a>(document: &'a Table, name: &str) -> Result<Option<&'a Table>, Error> {

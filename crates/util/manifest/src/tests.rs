@@ -82,3 +82,55 @@ fn a_link_may_leave_the_release_only_within_the_nix_store() {
     fs::create_dir(root.join(FILE)).unwrap();
     assert_eq!(read(&root, None).unwrap_err().problem, "is not a regular file");
 }
+
+fn mistakes_in(text: &str) -> Vec<String> {
+    mistakes::in_document(&tables::document(text.as_bytes()).unwrap(), Some("staging"))
+}
+
+#[test]
+fn ignored_settings_that_resemble_ours_are_named() {
+    for (text, expected) in [
+        ("[Schema]\ngeneration = 1", "[Schema] is ignored; did you mean [schema]?"),
+        ("[shcemas]", "[shcemas] is ignored"),
+        ("[[schemas]]", "[schemas] is ignored"),
+        ("schema = 3", "schema is ignored; did you mean the table [schema]?"),
+        ("generation = 1", "generation is ignored, because it is not under [schema]"),
+        ("[database]\ntolerate = 1", "database.tolerate is ignored"),
+        ("[deployinator.schema]", "[deployinator.schema] is ignored"),
+        ("[env]\nA = 'hunter2'", "[env] is ignored; did you mean [environment]?"),
+        ("[enviroment]", "did you mean [environment]?"),
+        ("[service.web.environment]", "[service.web.environment] is ignored"),
+        ("[environment.Staging]", "this cluster's name is \"staging\""),
+        ("[environment.stagng]", "[environment.stagng] is ignored"),
+    ] {
+        let found = mistakes_in(text);
+        assert!(
+            matches!(&found[..], [one] if one.contains(expected) && !one.contains("hunter2")),
+            "{found:?}"
+        );
+    }
+}
+
+#[test]
+fn correct_and_unrelated_settings_are_no_mistakes() {
+    for text in [
+        "[schema]\ngeneration = 1\ntolerates = 0\n[environment]\nGENERATION = '1'\nSCHEMA = 'public'",
+        "[environment.production]\n[environment.staging-2]",
+        "[environment.staging]\n[environment.Staging]",
+        "name = 'shop'\n[build]\nschema = 'db/schema.rb'",
+    ] {
+        assert_eq!(mistakes_in(text), [""; 0], "{text}");
+    }
+}
+
+#[test]
+fn a_misnamed_file_is_named() {
+    for name in ["Deployinator.toml", ".deployinator.toml", "deploynator.toml", "deployinator.yml"] {
+        let root = tempfile::tempdir().unwrap();
+        for name in [name, ".deployinatorignore", "pyproject.toml"] {
+            fs::write(root.path().join(name), "").unwrap();
+        }
+        let found = likely_mistakes(root.path(), None, None);
+        assert!(matches!(&found[..], [one] if one.starts_with(name)), "{found:?}");
+    }
+}

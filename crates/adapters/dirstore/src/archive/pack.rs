@@ -23,9 +23,8 @@ use crate::{
     capabilities,
     content::{self, Entry, Kind},
     error::StoreError,
-    limits::Limits,
     listing::{Listing, ListingEntry},
-    read,
+    read::{self, Filter},
 };
 
 /// zstd's default level, which is fast enough to keep up with a disk.
@@ -51,14 +50,15 @@ pub struct Packed {
 /// `root` is not a valid release, or I/O fails.
 pub fn pack(
     root: &Path,
+    include: Filter<'_>,
     to: impl Write,
     on_progress: impl FnMut(StageProgress),
 ) -> Result<Packed, NotARelease> {
-    write_archive(root, to, on_progress).map_err(|error| match error {
+    write_archive(root, include, to, on_progress).map_err(|error| match error {
         StoreError::InvalidRelease(problem) => NotARelease::Invalid {
             source_name: root.display().to_string(),
             problem,
-            next: "pack a directory with an executable bin/serve, or bin/apply for a system".to_owned(),
+            next: "correct the release, and pack it again".to_owned(),
         },
         error => Fault::new(error.kind(), format!("pack {}", root.display()), error).into(),
     })
@@ -66,13 +66,14 @@ pub fn pack(
 
 fn write_archive(
     root: &Path,
+    include: Filter<'_>,
     to: impl Write,
     mut on_progress: impl FnMut(StageProgress),
 ) -> Result<Packed, StoreError> {
     let write_error = |error| StoreError::io("write", "the archive")(error);
     let has = |target| root.join(content::entry_point(target)).symlink_metadata().is_ok();
     let target = if has(Target::System) && !has(Target::Service) { Target::System } else { Target::Service };
-    let entries = read::release_for_upload(root, &Limits::default(), target)?;
+    let entries = read::release_for_upload(root, include, target)?;
     let way_out = "which an archive does not keep; remove them (setcap -r), or push the directory itself";
     capabilities::reject_any(root, &entries, way_out)?;
     let mut encoder = Encoder::new(Hashing::new(to), COMPRESSION_LEVEL).map_err(write_error)?;

@@ -186,7 +186,7 @@ fn write(root: &Path, path: &str, text: &str, mode: u32) {
 
 fn packed(root: &Path) -> Vec<u8> {
     let mut archive = Vec::new();
-    pack(root, &mut archive, drop).expect("it is a release");
+    pack(root, &|_, _| true, &mut archive, drop).expect("it is a release");
     archive
 }
 

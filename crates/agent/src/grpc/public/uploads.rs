@@ -59,7 +59,7 @@ impl Dispatcher {
         };
         hosts.retain(|peer| peer.host != *me);
         if is_here && have_source(&distribution.survey(&hosts, &check, SOURCE_SURVEY_TIMEOUT).await) {
-            return in_place(true);
+            return Ok(distribution.plan_in_place(&push.service, &check.release).await);
         }
         if self.context().configuration.settings().release_rules(&push.service).is_some() {
             return distribution.plan_upload(incoming.message).await;

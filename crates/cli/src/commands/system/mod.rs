@@ -6,7 +6,7 @@ use model::ServiceName;
 
 use super::{
     Context, abort, approve, events, history, operator, pause, push, resume, rollback,
-    shared::{fleet_level, follow, witness},
+    shared::{fleet_level, follow, scratch, witness},
     sign, status, watch,
 };
 use crate::{
@@ -20,7 +20,7 @@ pub(super) async fn run(context: &mut Context, args: System) -> Result<u8, Failu
         System::Rollback(args) => rollback::run(context, args).await,
         System::Reboot(args) => reboot(context, args).await,
         System::Pack(args) => {
-            context.printer.index(&pack::pack(&args).await?);
+            context.printer.index(&scratch::with_cleanup(pack::pack(&args)).await?);
             Ok(0)
         }
         System::Sign(args) => sign::run(context, args).await,

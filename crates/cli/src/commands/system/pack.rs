@@ -9,9 +9,11 @@ use api::Exit;
 use model::HostId;
 use nixstore::{Index, Member, Options, Store};
 use ports::{ReleaseStore as _, fault::Chain, store::Target};
-use tempfile::TempDir;
 
-use crate::{commands::shared::source, failure::Failure};
+use crate::{
+    commands::shared::{scratch::Scratch, source},
+    failure::Failure,
+};
 
 const BUILD_ADVICE: &str = "build each NixOS system on this machine, and name its store path or result link";
 
@@ -34,7 +36,7 @@ pub(crate) async fn pack(args: &Args) -> Result<String, Failure> {
     let paths = store_paths(args)?;
     let store_dir =
         paths.values().find_map(|path| path.parent()).unwrap_or(Path::new(nixstore::DEFAULT_STORE_DIR));
-    let scratch = TempDir::with_prefix("deployinator-").map_err(|error| failed(&error))?;
+    let scratch = Scratch::new().map_err(|error| failed(&error))?;
     let options =
         Options { store_dir: store_dir.into(), target: Target::System, ..Options::of(scratch.path()) };
     let store = Store::open(options).map_err(|fault| failed(&fault))?;

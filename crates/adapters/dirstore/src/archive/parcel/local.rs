@@ -20,12 +20,11 @@ use super::{
     refusal,
 };
 use crate::{
-    Limits,
-    archive::{fetches::TempFolder, unpack::unpack},
+    archive::unpack::unpack,
     capabilities, content,
     error::StoreError,
     listing::Listing,
-    read,
+    read::{self, Filter},
 };
 
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -34,29 +33,46 @@ const CHUNK_BYTES: u64 = 256 << 10;
 pub struct LocalRelease {
     name: String,
     contents: Contents<'static>,
-    /// The temporary directory into which a single-file release was unpacked. Removed on drop.
-    _unpacked: Option<TempFolder>,
 }
 
 impl LocalRelease {
-    /// Checks and hashes the release at `path`. A file is unpacked below the directory `scratch`.
+    /// Checks and hashes the entries of the directory `root` that `include` accepts.
     ///
     /// # Errors
-    /// `path` is not a valid release, or cannot be read.
-    pub fn open(
-        path: &Path,
+    /// They are not a valid release, or cannot be read.
+    pub fn from_directory(
+        root: &Path,
+        include: Filter<'_>,
         target: Target,
-        scratch: &Path,
         mut progress: impl FnMut(StageProgress),
     ) -> Result<Self, NotARelease> {
-        let name = path.display().to_string();
-        let unpacked = path.is_file().then(|| TempFolder(scratch.join("release")));
-        let (root, listing) = match &unpacked {
-            Some(TempFolder(root)) => (root.clone(), unpack_file(path, target, root, &mut progress)),
-            None => (path.to_owned(), list_directory(path, target, &mut progress)),
-        };
+        Self::new(root, root, list_directory(root, include, target, &mut progress))
+    }
+
+    /// Unpacks an archive or an executable into the new directory `root`, which the caller must remove.
+    ///
+    /// # Errors
+    /// The file is not a valid release, or cannot be read.
+    pub fn from_file(
+        file: &Path,
+        root: &Path,
+        target: Target,
+        mut progress: impl FnMut(StageProgress),
+    ) -> Result<Self, NotARelease> {
+        Self::new(file, root, unpack_file(file, target, root, &mut progress))
+    }
+
+    fn new(source: &Path, root: &Path, listing: Result<Listing, StoreError>) -> Result<Self, NotARelease> {
+        let name = source.display().to_string();
         let listing = listing.map_err(|error| refusal("read", &name, error))?;
-        Ok(Self { name, contents: Contents { root, listing, originals: None }, _unpacked: unpacked })
+        Ok(Self { name, contents: Contents { root: root.to_owned(), listing, originals: None } })
+    }
+
+    /// The entries whose permissions differ from `modes`, which [`ports::Parcels::modes`] has returned for this release.
+    #[must_use]
+    pub fn with_other_modes(&self, modes: &[u8]) -> Vec<&Path> {
+        let pairs = self.contents.listing.0.iter().zip(modes);
+        pairs.filter(|(entry, mode)| entry.others != **mode).map(|(entry, _)| entry.path.as_path()).collect()
     }
 
     #[must_use]
@@ -86,10 +102,11 @@ impl LocalRelease {
 
 fn list_directory(
     root: &Path,
+    include: Filter<'_>,
     target: Target,
     progress: &mut dyn FnMut(StageProgress),
 ) -> Result<Listing, StoreError> {
-    let entries = read::release_for_upload(root, &Limits::default(), target)?;
+    let entries = read::release_for_upload(root, include, target)?;
     let mut so_far = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
     read::list_counting(root, &entries, |bytes| {
         so_far.bytes_done += bytes;

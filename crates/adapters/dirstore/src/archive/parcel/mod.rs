@@ -42,9 +42,7 @@ fn base_of(listing: &Listing) -> Base {
 /// Classifies an error as either an invalid release or a local fault.
 fn refusal(verb: &str, name: &str, error: StoreError) -> NotARelease {
     let next = match error {
-        StoreError::InvalidRelease(_) => {
-            "correct the release and push it again; it must have an executable bin/serve, or bin/apply for a system"
-        }
+        StoreError::InvalidRelease(_) => "correct the release, and push it again",
         StoreError::ChangedDuringRead(_) => "push again when nothing is writing to the release",
         _ => return error.into_fault(&format!("{verb} {name}")).into(),
     };

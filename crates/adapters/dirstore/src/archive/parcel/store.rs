@@ -51,6 +51,13 @@ impl Parcels for Archives {
         Ok(Some(Missing::Files(blocking("list the files of the last release", find).await?)))
     }
 
+    async fn modes(&self, release: &ReleaseId) -> Vec<u8> {
+        let (release_dir, id) = (self.directories().release_dir.clone(), release.clone());
+        let staged = blocking("list the files of a release", move || release_dir.listing(&id)).await.ok();
+        let uploaded = || Some(self.fetches.finished(&release.upload_source())?.listing.clone());
+        staged.or_else(uploaded).unwrap_or_default().0.iter().map(|entry| entry.others).collect()
+    }
+
     async fn import(
         &self,
         release: &ReleaseId,

@@ -35,7 +35,7 @@ async fn an_archive_says_what_is_in_it_and_how_far_it_is() {
     let fixture = TestStore::new();
     let [root, _] = twins(&fixture);
     let (mut archive, mut told) = (Vec::new(), StageProgress::default());
-    let said = pack(&root, &mut archive, |so_far| told = so_far).unwrap();
+    let said = pack(&root, &|_, _| true, &mut archive, |so_far| told = so_far).unwrap();
     assert_eq!((told.bytes_done, told.bytes), (34, 34));
     assert_eq!(said.bytes, archive.len() as u64);
     assert_eq!(said.sha256, hex(&Sha256::digest(&archive).into()));
@@ -50,12 +50,12 @@ fn what_is_no_release_is_not_packed() {
     let fixture = TestStore::new();
     let root = fixture.release();
     symlink("../../other", root.join("bin/other")).unwrap();
-    let Err(NotARelease::Invalid { problem, .. }) = pack(&root, Vec::new(), drop) else {
+    let Err(NotARelease::Invalid { problem, .. }) = pack(&root, &|_, _| true, Vec::new(), drop) else {
         panic!("it was packed")
     };
     assert!(problem.contains("points outside the release"), "{problem}");
     fs::remove_dir_all(root.join("bin")).unwrap();
-    let Err(NotARelease::Invalid { problem, .. }) = pack(&root, Vec::new(), drop) else {
+    let Err(NotARelease::Invalid { problem, .. }) = pack(&root, &|_, _| true, Vec::new(), drop) else {
         panic!("it was packed")
     };
     assert!(problem.starts_with("has no bin/serve"), "{problem}");

@@ -10,7 +10,11 @@ use ports::{
 use super::*;
 
 fn open(path: &Path) -> LocalRelease {
-    LocalRelease::open(path, ports::store::Target::Service, path.parent().unwrap(), drop).unwrap()
+    let target = ports::store::Target::Service;
+    match path.is_file() {
+        true => LocalRelease::from_file(path, &path.with_extension("unpacked"), target, drop).unwrap(),
+        false => LocalRelease::from_directory(path, &|_, _| true, target, drop).unwrap(),
+    }
 }
 
 /// Writes a parcel, and returns it with the number of files that it includes.
@@ -91,10 +95,10 @@ fn file_capabilities_fail_the_upload() {
         return eprintln!("skipped: setting file capabilities needs root");
     }
     let in_directory = open(&root).write_parcel(None, Vec::new(), drop).err();
-    let alone = LocalRelease::open(
+    let alone = LocalRelease::from_file(
         &root.join("bin/serve"),
+        &client.folder.path().join("unpacked"),
         ports::store::Target::Service,
-        client.folder.path(),
         drop,
     )
     .err();

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    fs::File,
+    fs::{File, Metadata},
     io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
@@ -17,16 +17,25 @@ use ports::{
     parcels::Base,
     store::{NotARelease, Progress, Target},
 };
-use tempfile::TempDir;
-use tokio::task::spawn_blocking;
 
-use crate::{commands::shared::source::is_store_path, failure::Failure, render::ProgressMeter};
+use crate::{
+    commands::shared::{
+        folder::{self, Folder, HOW_TO_EXCLUDE},
+        scratch::{Scratch, blocking},
+        source::is_store_path,
+    },
+    failure::Failure,
+    render::{self, ProgressMeter},
+};
+
+/// The name of an unpacked archive in the scratch directory.
+const UNPACKED: &str = "release";
 
 pub(super) struct Local {
     pub(super) id: ReleaseId,
     kind: Kind,
-    /// Dropped after `kind`, which may keep files in it.
-    scratch: TempDir,
+    /// Dropped after `kind`, which may keep files in it. A directory needs none.
+    scratch: Option<Scratch>,
 }
 
 enum Kind {
@@ -35,20 +44,57 @@ enum Kind {
 }
 
 impl Local {
+    pub(super) async fn from_folder(folder: Arc<Folder>, target: Target) -> Result<Self, Failure> {
+        let progress = meter("read");
+        let read = move || {
+            let include = |path: &Path, found: &Metadata| folder.includes(path, found);
+            LocalRelease::from_directory(folder.root(), &include, target, |so_far| progress.report(so_far))
+        };
+        let release = blocking(read).await.map_err(|mut error| {
+            if let NotARelease::Invalid { next, .. } = &mut error {
+                *next = format!("{next}; {HOW_TO_EXCLUDE}");
+            }
+            failure(error)
+        })?;
+        Ok(Self { id: release.id(), kind: Kind::Files(release.into()), scratch: None })
+    }
+
+    /// Opens a store path, an archive or an executable.
     pub(super) async fn open(source: &str, target: Target, nix_key: Option<&Path>) -> Result<Self, Failure> {
-        let scratch = TempDir::with_prefix("deployinator-").map_err(scratch_failure)?;
+        let scratch = Scratch::new().map_err(scratch_failure)?;
         if is_store_path(Path::new(source)) {
             let closure = LocalClosure::open(source, nix_key, scratch.path()).await.map_err(|fault| {
                 let next = "build the path on this machine, and pass a key from `nix-store --generate-binary-cache-key`";
                 Failure::new(Exit::Rejected, Chain(&fault).to_string(), Some(next))
             })?;
-            return Ok(Self { id: closure.id(), kind: Kind::Closure(closure.into()), scratch });
+            return Ok(Self {
+                id: closure.id(),
+                kind: Kind::Closure(closure.into()),
+                scratch: Some(scratch),
+            });
         }
-        let (path, dir, progress) = (PathBuf::from(source), scratch.path().to_owned(), meter("read"));
-        let release =
-            blocking(move || LocalRelease::open(&path, target, &dir, |so_far| progress.report(so_far)))
-                .await?;
-        Ok(Self { id: release.id(), kind: Kind::Files(release.into()), scratch })
+        let (file, root, progress) = (PathBuf::from(source), scratch.path().join(UNPACKED), meter("read"));
+        let read = move || LocalRelease::from_file(&file, &root, target, |so_far| progress.report(so_far));
+        let release = blocking(read).await.map_err(failure)?;
+        Ok(Self { id: release.id(), kind: Kind::Files(release.into()), scratch: Some(scratch) })
+    }
+
+    /// The directory into which an archive was unpacked.
+    pub(super) fn unpacked(&self) -> Option<PathBuf> {
+        let scratch = self.scratch.as_ref().filter(|_| matches!(self.kind, Kind::Files(_)))?;
+        Some(scratch.path().join(UNPACKED))
+    }
+
+    /// Warns if the hosts have this release with other permissions.
+    pub(super) fn warn_of_modes(&self, plan: &v1::PlanUploadResponse) {
+        if let Kind::Files(release) = &self.kind
+            && let Some(paths) = folder::listed(release.with_other_modes(&plan.modes))
+        {
+            render::warn(&format!(
+                "the hosts already have this release, and keep their permissions for {paths}. Permissions are not part \
+                 of the release id: to apply yours, also add or change a file, and push again"
+            ));
+        }
     }
 
     /// Maps the store path of each index member on this machine to its name. Other members may be in a cache.
@@ -79,7 +125,7 @@ impl Local {
 
     /// Packs the parts that the plan requests into a temporary file. Also returns a summary such as "14 of 3668 files".
     pub(super) async fn pack(&self, plan: &v1::PlanUploadResponse) -> Result<(File, String), Failure> {
-        let parcel = tempfile::tempfile_in(&self.scratch).map_err(scratch_failure)?;
+        let parcel = tempfile::tempfile().map_err(scratch_failure)?;
         let (to, progress) = (parcel.try_clone().map_err(scratch_failure)?, meter("packed"));
         let parts = match &self.kind {
             Kind::Closure(closure) => {
@@ -92,7 +138,7 @@ impl Local {
                     plan.base.parse().ok().map(|release| Base { release, hashes: plan.base_hashes.clone() });
                 let (files, release) = (release.files(), release.clone());
                 let write = move || release.write_parcel(base.as_ref(), to, |so_far| progress.report(so_far));
-                format!("{} of {files} files", blocking(write).await?)
+                format!("{} of {files} files", blocking(write).await.map_err(failure)?)
             }
         };
         Ok((parcel, parts))
@@ -102,16 +148,6 @@ impl Local {
 fn meter(verb: &'static str) -> Progress {
     let meter = Mutex::new(ProgressMeter::begin());
     Progress::new(move |so_far| meter.lock().unwrap_or_else(PoisonError::into_inner).show(verb, so_far))
-}
-
-/// Runs work on a blocking thread, so that the runtime's only thread can answer the agent's keepalives.
-async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, NotARelease> + Send + 'static,
-) -> Result<T, Failure> {
-    spawn_blocking(work)
-        .await
-        .unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
-        .map_err(failure)
 }
 
 fn failure(error: NotARelease) -> Failure {

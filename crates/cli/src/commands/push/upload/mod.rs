@@ -1,5 +1,6 @@
 //! Uploads the parts of a local release that the fleet lacks.
 
+mod checks;
 mod copies;
 mod local;
 mod send;
@@ -12,7 +13,12 @@ use model::{ReleaseId, ServiceName};
 use ports::store::Target;
 
 use self::{local::Local, send::SendError};
-use crate::{args::Push, commands::shared::source::is_store_path, failure::Failure, render};
+use crate::{
+    args::Push,
+    commands::shared::{folder::Folder, scratch::blocking, source::is_store_path},
+    failure::Failure,
+    render,
+};
 
 /// Maximum number of upload attempts. A retry uses another host if the first one is down.
 const MAX_ATTEMPTS: usize = 3;
@@ -53,12 +59,19 @@ pub(super) async fn deliver(
         let text = format!("push {source}: --nix-key is for a Nix store path");
         return Err(Failure::new(Exit::Usage, text, Some("omit it")));
     }
+    let folder = checks::before_upload(client, source, args).await?;
     if args.no_upload || Archive::is_named(source) {
         return Ok(Delivery::InPlace);
     }
-    let local = match Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await {
+    // The hosts' copy of the directory would have the files that the user has left out.
+    let is_partial = folder.as_ref().is_some_and(|folder| folder.is_partial());
+    let local = match &folder {
+        Some(folder) => Local::from_folder(folder.clone(), Target::of(&services[0])).await,
+        None => Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await,
+    };
+    let local = match local {
         Ok(local) => Arc::new(local),
-        Err(failure) if args.nix_key.is_some() => return Err(failure),
+        Err(failure) if args.nix_key.is_some() || is_partial => return Err(failure),
         // A store path need not exist on this machine.
         Err(failure) if is_closure => {
             let local = source.rsplit('/').next().and_then(|name| name.parse().ok());
@@ -77,6 +90,9 @@ pub(super) async fn deliver(
             };
         }
     };
+    if let Some(root) = local.unpacked() {
+        checks::warn(client, blocking(move || Folder::unpacked(&root)).await.into()).await;
+    }
     let mut uploads = Vec::new();
     for service in services {
         let mut upload = Upload::new(client, service, source.into(), local.clone());
@@ -88,16 +104,31 @@ pub(super) async fn deliver(
         }
         uploads.push(upload);
     }
-    run_all(uploads, local.id.clone()).await
+    let delivery = run_all(uploads, &local).await?;
+    if let Delivery::NotUploaded { why, .. } = &delivery
+        && is_partial
+    {
+        let text = format!("push {source}: leaving files out needs an upload, but {why}");
+        let next = "allow uploads, or push a directory that has only the release's files";
+        return Err(Failure::new(Exit::Rejected, text, Some(next)));
+    }
+    if let Some(changes) = blocking(move || folder?.changes()).await {
+        render::warn(&changes);
+    }
+    Ok(delivery)
 }
 
 /// Runs the uploads of all services. A push has a single source, so if one service needs an upload, all do.
-async fn run_all(mut uploads: Vec<Upload>, id: ReleaseId) -> Result<Delivery, Failure> {
+async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Failure> {
     let mut plans = Vec::new();
     for upload in &mut uploads {
         plans.push(upload.run().await?);
     }
+    if let Some(plan) = plans.iter().find(|plan| !plan.modes.is_empty()) {
+        local.warn_of_modes(plan);
+    }
     if plans.iter().all(|plan| plan.in_place) {
+        let id = local.id.clone();
         let why = plans.into_iter().map(|plan| plan.unsupported).find(|why| !why.is_empty());
         return Ok(why.map_or(Delivery::InPlace, |why| Delivery::NotUploaded { why, local: Some(id) }));
     }

@@ -4,12 +4,11 @@
 //! contains another build.
 
 use std::{
-    fs::{self, File},
-    io::Read as _,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
+use super::{Entries, head};
 use crate::render;
 
 /// Number of bytes to read from each executable.
@@ -17,19 +16,15 @@ const HEAD_BYTES: u64 = 1024;
 /// Maximum number of scripts to list in the warning.
 const MAX_LISTED_SCRIPTS: usize = 5;
 
-/// Warns about scripts that would run code from outside the release. This is not an error, because most are never run.
-pub(crate) fn warn(root: &Path) {
-    if let Some(text) = warning(root) {
-        render::warn(&text);
-    }
-}
-
-fn warning(root: &Path) -> Option<String> {
-    let mut found = Vec::new();
-    search(root, Path::new(""), &mut found);
+/// Describes the scripts that would run code from outside the release. This is not an error, because most are never run.
+pub(super) fn warning(root: &Path, entries: &Entries) -> Option<String> {
+    let programs =
+        entries.iter().filter(|(_, found)| found.is_file() && found.permissions().mode() & 0o111 != 0);
+    let mut found: Vec<_> =
+        programs.filter_map(|(path, _)| Some((path.clone(), interpreter(root, path)?))).collect();
     // List the scripts that the release's entry points use first.
-    let entry_points =
-        ["bin/serve", "bin/migrate", "bin/apply"].map(|name| head(&root.join(name)).unwrap_or_default());
+    let entry_points = ["bin/serve", "bin/migrate", "bin/apply"]
+        .map(|name| head(&root.join(name), HEAD_BYTES).unwrap_or_default());
     let is_used = |script: &Path| {
         script.starts_with("bin") || entry_points.iter().any(|text| text.contains(&*script.to_string_lossy()))
     };
@@ -45,28 +40,9 @@ fn warning(root: &Path) -> Option<String> {
     ))
 }
 
-/// Collects each script and its interpreter, relative to `root`. Skips unreadable files, which packing reports.
-fn search(root: &Path, folder: &Path, found: &mut Vec<(PathBuf, PathBuf)>) {
-    for entry in fs::read_dir(root.join(folder)).into_iter().flatten().flatten() {
-        let Ok(metadata) = entry.metadata() else { continue };
-        let path = folder.join(entry.file_name());
-        if metadata.is_dir() {
-            search(root, &path, found);
-        } else if metadata.is_file() && metadata.permissions().mode() & 0o111 != 0 {
-            found.extend(interpreter(root, &path).map(|interpreter| (path, interpreter)));
-        }
-    }
-}
-
-fn head(file: &Path) -> Option<String> {
-    let mut bytes = Vec::new();
-    File::open(file).ok()?.take(HEAD_BYTES).read_to_end(&mut bytes).ok()?;
-    Some(String::from_utf8_lossy(&bytes).into_owned())
-}
-
 /// The script's interpreter, if it is a file of the release that is named by an absolute path.
 fn interpreter(root: &Path, script: &Path) -> Option<PathBuf> {
-    let head = head(&root.join(script))?;
+    let head = head(&root.join(script), HEAD_BYTES)?;
     let mut lines = head.strip_prefix("#!")?.lines();
     let first = lines.next()?;
     // pip moves a long path, or one with spaces, to the second line.
@@ -93,7 +69,9 @@ fn moved(root: &Path, script: &Path, path: &Path) -> Option<PathBuf> {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs;
+
+    use super::{super::Folder, *};
 
     fn warning_for(first_lines: &str) -> Option<String> {
         let folder = tempfile::tempdir().unwrap();
@@ -103,7 +81,7 @@ mod tests {
         let script = root.join("venv/bin/shop");
         fs::write(&script, first_lines.replace("ROOT", root.to_str().unwrap())).unwrap();
         fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
-        warning(&root)
+        warning(&root, &Folder::unpacked(&root).entries)
     }
 
     #[test]

@@ -1,0 +1,72 @@
+//! Warns of likely mistakes in a local release, before anything is sent.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use api::{Client, Exit};
+use dirstore::Archive;
+
+use crate::{
+    args::Push,
+    commands::shared::{
+        folder::{Folder, IGNORE_FILE},
+        scratch::blocking,
+        source::is_store_path,
+    },
+    failure::Failure,
+    render,
+};
+
+/// Checks the source. Returns it as a [`Folder`] if it is a directory outside the Nix store.
+pub(super) async fn before_upload(
+    client: &Client,
+    source: &str,
+    args: &Push,
+) -> Result<Option<Arc<Folder>>, Failure> {
+    let root = PathBuf::from(source);
+    if Archive::is_named(source) || is_store_path(&root) || !root.is_dir() {
+        if !args.exclude.is_empty() {
+            let text = format!("push {}: --exclude is for a directory", args.source.display());
+            return Err(Failure::new(
+                Exit::Usage,
+                text,
+                Some("leave the files out when you build the release"),
+            ));
+        }
+        if is_store_path(&root) {
+            let cluster = cluster_name(client, &root).await;
+            let mistakes = manifest::likely_mistakes(&root, root.parent(), cluster.as_deref());
+            mistakes.iter().for_each(|mistake| render::warn(mistake));
+        }
+        return Ok(None);
+    }
+    let patterns = args.exclude.clone();
+    let folder = Arc::new(blocking(move || Folder::open(&root, &patterns)).await?);
+    if args.no_upload && folder.is_partial() {
+        let text = format!(
+            "push {source}: {IGNORE_FILE} leaves files out, but with --no-upload hosts copy them all"
+        );
+        let next = "omit --no-upload, or push a directory that has only the release's files";
+        return Err(Failure::new(Exit::Rejected, text, Some(next)));
+    }
+    warn(client, folder.clone()).await;
+    Ok(Some(folder))
+}
+
+pub(super) async fn warn(client: &Client, folder: Arc<Folder>) {
+    let cluster = cluster_name(client, folder.root()).await;
+    blocking(move || folder.warnings(cluster.as_deref()))
+        .await
+        .iter()
+        .for_each(|warning| render::warn(warning));
+}
+
+/// Asks only for a release with a manifest, because no other check needs the name.
+async fn cluster_name(client: &Client, root: &Path) -> Option<String> {
+    if !root.join(manifest::FILE).exists() {
+        return None;
+    }
+    Some(client.status(None).await.ok()?.cluster)
+}

@@ -1,0 +1,147 @@
+//! A local directory from which `push` or `pack` makes a release: which entries belong to it, and which look like mistakes.
+
+mod exclusions;
+mod secrets;
+mod shebangs;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File, Metadata},
+    io::Read as _,
+    path::{Path, PathBuf},
+};
+
+use self::exclusions::Exclusions;
+pub(crate) use self::exclusions::IGNORE_FILE;
+use crate::{failure::Failure, render};
+
+pub(crate) const HOW_TO_EXCLUDE: &str = "to leave files out, use --exclude or .deployinatorignore";
+/// Excluding one of these changes how the release is deployed, and a broad pattern can do so by accident.
+const ESSENTIAL: [&str; 5] = ["bin/serve", "bin/apply", "bin/migrate", "bin/contract", manifest::FILE];
+/// Maximum number of paths in a warning.
+const MAX_LISTED: usize = 8;
+
+/// A directory's entries, by their relative paths.
+type Entries = BTreeMap<PathBuf, Metadata>;
+
+pub(crate) struct Folder {
+    root: PathBuf,
+    exclusions: Exclusions,
+    /// The included entries, as they were before the release was read.
+    entries: Entries,
+    /// Whether the user's rules leave anything out.
+    is_partial: bool,
+    /// Whether the user can still leave files out, which is not so for an unpacked archive.
+    takes_rules: bool,
+}
+
+impl Folder {
+    /// Lists `root`, without the entries that its ignore file or `patterns` exclude.
+    pub(crate) fn open(root: &Path, patterns: &[String]) -> Result<Self, Failure> {
+        Ok(Self::list(root, Exclusions::read(root, patterns)?, true))
+    }
+
+    /// Lists an unpacked archive. Its id must not depend on how it is pushed, so nothing is excluded.
+    pub(crate) fn unpacked(root: &Path) -> Self {
+        Self::list(root, Exclusions::none(), false)
+    }
+
+    fn list(root: &Path, exclusions: Exclusions, takes_rules: bool) -> Self {
+        let (entries, is_partial) = walk(root, &exclusions);
+        Self { root: root.to_owned(), exclusions, entries, is_partial, takes_rules }
+    }
+
+    pub(crate) fn root(&self) -> &Path {
+        &self.root
+    }
+
+    pub(crate) fn is_partial(&self) -> bool {
+        self.is_partial
+    }
+
+    /// The [`dirstore::Filter`] of the release.
+    pub(crate) fn includes(&self, path: &Path, found: &Metadata) -> bool {
+        self.exclusions.includes(path, found.is_dir())
+    }
+
+    /// Describes the likely mistakes. `cluster` is the name of the cluster that gets the release, if known.
+    pub(crate) fn warnings(&self, cluster: Option<&str>) -> Vec<String> {
+        let files =
+            [self.excluded_essentials(), self.secrets(), shebangs::warning(&self.root, &self.entries)];
+        files.into_iter().flatten().chain(manifest::likely_mistakes(&self.root, None, cluster)).collect()
+    }
+
+    fn excluded_essentials(&self) -> Option<String> {
+        let is_excluded = |path: &&Path| !self.entries.contains_key(*path) && self.root.join(path).exists();
+        let paths = listed(ESSENTIAL.iter().map(Path::new).filter(is_excluded))?;
+        Some(format!("{IGNORE_FILE} or --exclude leaves out {paths}, which Deployinator itself uses"))
+    }
+
+    fn secrets(&self) -> Option<String> {
+        let secrets = self.entries.iter().filter(|(path, found)| {
+            secrets::is_secret(&self.root, path, found) && !self.exclusions.is_wanted(path, found.is_dir())
+        });
+        let paths = listed(secrets.map(|(path, _)| path.as_path()))?;
+        let advice = match self.takes_rules {
+            true => format!(
+                "To leave one out, add its path to {}, or pass --exclude PATH. To keep it without this warning, add !PATH",
+                self.root.join(IGNORE_FILE).display()
+            ),
+            false => "To leave them out, build the archive without them".to_owned(),
+        };
+        Some(format!(
+            "these may contain credentials, and every host of the service gets a copy: {paths}. {advice}"
+        ))
+    }
+
+    /// Describes the entries that were added or modified since the directory was opened.
+    pub(crate) fn changes(&self) -> Option<String> {
+        let version = |found: &Metadata| (!found.is_dir()).then(|| (found.len(), found.modified().ok()));
+        let (now, _) = walk(&self.root, &self.exclusions);
+        let changed =
+            now.iter().filter(|(path, found)| self.entries.get(*path).map(version) != Some(version(found)));
+        let paths = listed(changed.map(|(path, _)| path.as_path()))?;
+        Some(format!(
+            "files appeared or changed while the release was read, so it may lack them: {paths}. If a build is running, \
+             wait for it and try again; otherwise add them to {IGNORE_FILE}"
+        ))
+    }
+}
+
+/// Returns the included entries, and whether the user's rules have excluded any. Skips unreadable entries, which packing
+/// reports.
+fn walk(root: &Path, exclusions: &Exclusions) -> (Entries, bool) {
+    let (mut entries, mut is_partial, mut folders) = (Entries::new(), false, vec![PathBuf::new()]);
+    // Packing refuses a larger tree, and the user may have named `/` by mistake.
+    while let Some(folder) = folders.pop().filter(|_| entries.len() <= dirstore::Limits::default().entries) {
+        for entry in fs::read_dir(root.join(&folder)).into_iter().flatten().flatten() {
+            let (path, Ok(found)) = (folder.join(entry.file_name()), entry.metadata()) else { continue };
+            if !exclusions.includes(&path, found.is_dir()) {
+                is_partial |= !super::scratch::is_scratch(&path);
+                continue;
+            }
+            if found.is_dir() {
+                folders.push(path.clone());
+            }
+            entries.insert(path, found);
+        }
+    }
+    (entries, is_partial)
+}
+
+/// Joins the first few paths. `None` if there are none.
+pub(crate) fn listed<'p>(paths: impl IntoIterator<Item = &'p Path>) -> Option<String> {
+    // A file's name must not forge a line of output.
+    let name = |path: &Path| model::output::neutral(&path.to_string_lossy()).to_string();
+    let names: Vec<String> = paths.into_iter().map(name).collect();
+    (!names.is_empty()).then(|| render::some_of(&names, MAX_LISTED))
+}
+
+/// Reads the start of a file as text.
+fn head(file: &Path, limit: u64) -> Option<String> {
+    let mut bytes = Vec::new();
+    File::open(file).ok()?.take(limit).read_to_end(&mut bytes).ok()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
+}

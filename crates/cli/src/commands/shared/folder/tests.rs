@@ -1,0 +1,90 @@
+use tempfile::TempDir;
+
+use super::*;
+
+const PEM_KEY: &str = "-----BEGIN OPENSSH PRIVATE KEY-----\n";
+
+fn folder(files: &[(&str, &str)]) -> TempDir {
+    let root = tempfile::tempdir().unwrap();
+    for (path, content) in files {
+        let path = root.path().join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, content).unwrap();
+    }
+    root
+}
+
+fn open(root: &TempDir, patterns: &[&str]) -> Folder {
+    Folder::open(root.path(), &patterns.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap()
+}
+
+fn files(folder: &Folder) -> String {
+    let files = folder.entries.iter().filter(|(_, found)| found.is_file());
+    files.map(|(path, _)| path.to_str().unwrap()).collect::<Vec<_>>().join(" ")
+}
+
+#[test]
+fn only_our_rules_exclude_files() {
+    let names = [".env", "a.log", "keep.log", "log/x", "src/log", "src/tmp/x", "tmp/x"];
+    let mut all = names.map(|name| (name, "")).to_vec();
+    all.extend([(".gitignore", "*"), (".ignore", "*"), (".deployinator-scratch-a1/x", "")]);
+    let root = folder(&all);
+    let whole = open(&root, &[]);
+    assert_eq!(files(&whole), ".env .gitignore .ignore a.log keep.log log/x src/log src/tmp/x tmp/x");
+    assert!(!whole.is_partial());
+
+    fs::write(root.path().join(IGNORE_FILE), "\u{feff}.*\r\n# logs\r\n*.log\r\n!keep.log\r\nlog/\r\n")
+        .unwrap();
+    let partial = open(&root, &["./tmp", "!.env"]);
+    assert_eq!(files(&partial), ".env keep.log src/log src/tmp/x");
+    assert!(partial.is_partial());
+}
+
+#[test]
+fn an_unusable_ignore_file_is_an_error() {
+    let root = folder(&[(IGNORE_FILE, ".env\n[z-a]")]);
+    let error = || Folder::open(root.path(), &[]).err().unwrap().text;
+    assert!(error().contains("line 2"), "{}", error());
+    fs::remove_file(root.path().join(IGNORE_FILE)).unwrap();
+    std::os::unix::fs::symlink("missing", root.path().join(IGNORE_FILE)).unwrap();
+    assert!(error().contains("No such file"), "{}", error());
+}
+
+#[test]
+fn credentials_are_named_unless_they_are_excluded_or_wanted() {
+    let root = folder(&[
+        (".env", ""),
+        (".env.example", ""),
+        (".git/config", PEM_KEY),
+        ("api/.env.production", ""),
+        ("ca.pem", "-----BEGIN CERTIFICATE-----"),
+        ("config/master.key", "0123"),
+        ("deploy_key", PEM_KEY),
+        ("node_modules/tls/test.pem", PEM_KEY),
+    ]);
+    let warning = open(&root, &[]).secrets().unwrap();
+    assert!(
+        warning.contains(": .env, .git, api/.env.production, config/master.key, deploy_key. To"),
+        "{warning}"
+    );
+    assert_eq!(open(&root, &[".git", ".env*", "!config/master.key", "/deploy_key"]).secrets(), None);
+}
+
+#[test]
+fn excluding_a_migration_or_the_manifest_is_reported() {
+    let root = folder(&[("bin/migrate", ""), (manifest::FILE, "")]);
+    assert_eq!(open(&root, &[]).warnings(None), [""; 0]);
+    assert!(open(&root, &["*.toml", "bin"]).warnings(None)[0].contains("bin/migrate, deployinator.toml"));
+}
+
+#[test]
+fn files_that_appear_or_change_are_reported() {
+    let root = folder(&[("assets/a.js", ""), ("index.html", ""), ("log/x", "")]);
+    let folder = open(&root, &["log"]);
+    fs::write(root.path().join("log/y"), "").unwrap();
+    assert_eq!(folder.changes(), None);
+    for name in ["assets/b.js", "index.html"] {
+        fs::write(root.path().join(name), "new").unwrap();
+    }
+    assert!(folder.changes().unwrap().contains(": assets/b.js, index.html. If"));
+}

@@ -1,0 +1,83 @@
+//! Temporary directories that are removed even if a signal ends the command.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use tokio::signal::unix::{SignalKind, signal};
+
+/// A directory of this name is never part of a release, in case `TMPDIR` is inside the pushed folder.
+const PREFIX: &str = ".deployinator-scratch-";
+/// A thread may still be adding files, which fails a removal. It cannot add any once their directory is gone.
+const MAX_REMOVALS: usize = 100;
+
+/// A temporary directory that is removed on drop. Use it within [`with_cleanup`].
+pub(crate) struct Scratch(PathBuf);
+
+impl Scratch {
+    pub(crate) fn new() -> io::Result<Self> {
+        Self::inside(&std::env::temp_dir())
+    }
+
+    pub(crate) fn inside(parent: &Path) -> io::Result<Self> {
+        Ok(Self(tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)?.keep()))
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        (0..MAX_REMOVALS).find(|_| dirstore::remove_tree(&self.0).is_ok());
+    }
+}
+
+pub(crate) fn is_scratch(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(PREFIX.as_bytes()))
+}
+
+/// Runs `work`. On SIGINT, SIGTERM or SIGHUP, drops it, and then ends the process by that signal. `work` must not block
+/// its thread, and may handle a signal itself by returning at once.
+pub(crate) async fn with_cleanup<T>(work: impl Future<Output = T>) -> T {
+    let [interrupt, terminate, hangup] =
+        [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()].map(received);
+    let number = tokio::select! {
+        biased;
+        done = work => return done,
+        number = interrupt => number,
+        number = terminate => number,
+        number = hangup => number,
+    };
+    // Returning would wait for the blocking threads, which may be reading gigabytes.
+    let _ = signal_hook::low_level::emulate_default_handler(number);
+    std::process::exit(128 + number)
+}
+
+/// Handles the signal from now on, unless it is ignored, as under `nohup`. The future returns its number.
+pub(crate) fn received(kind: SignalKind) -> impl Future<Output = i32> {
+    let stream = if is_ignored(kind.as_raw_value()) { None } else { signal(kind).ok() };
+    async move {
+        match stream {
+            Some(mut stream) => stream.recv().await,
+            None => std::future::pending().await,
+        };
+        kind.as_raw_value()
+    }
+}
+
+/// Asks procfs, because `sigaction` needs unsafe code.
+fn is_ignored(number: i32) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask =
+        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    mask.is_some_and(|mask| mask >> (number - 1) & 1 == 1)
+}
+
+/// Runs work on a blocking thread, so that the runtime's only thread can handle signals and answer keepalives.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+    let ended = tokio::task::spawn_blocking(work).await;
+    ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+}

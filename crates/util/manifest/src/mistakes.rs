@@ -1,0 +1,101 @@
+//! Finds ignored settings that resemble ours. They cannot be refused, because the file may be meant for another tool.
+
+use std::{fs, path::Path};
+
+use toml::{Table, Value};
+
+use crate::{FILE, file::read_file, tables::document};
+
+/// Our tables, each with other names that people use for it.
+const TABLES: [(&str, &[&str]); 2] =
+    [("schema", &[]), ("environment", &["env", "envs", "vars", "variables"])];
+const SCHEMA_KEYS: [&str; 2] = ["generation", "tolerates"];
+const MAX_TYPOS: usize = 2;
+
+/// Describes each ignored file, table or key of the release in `root` that was probably meant to have an effect.
+/// `cluster` is the name of the cluster that gets the release, if known. An invalid manifest has no such mistakes.
+#[must_use]
+pub fn likely_mistakes(root: &Path, nix_store: Option<&Path>, cluster: Option<&str>) -> Vec<String> {
+    match read_file(root, FILE, nix_store) {
+        Ok(Some(bytes)) => {
+            document(&bytes).map(|document| in_document(&document, cluster)).unwrap_or_default()
+        }
+        Ok(None) => misnamed_files(root),
+        Err(_) => Vec::new(),
+    }
+}
+
+fn misnamed_files(root: &Path) -> Vec<String> {
+    let names = fs::read_dir(root).into_iter().flatten().flatten().map(|entry| entry.file_name());
+    let is_similar = |name: &String| {
+        resembles(name, FILE)
+            || ["deployinator.yaml", "deployinator.json"].iter().any(|it| resembles(name, it))
+    };
+    let names = names.filter_map(|name| name.into_string().ok()).filter(is_similar);
+    names.map(|name| format!("{name} is ignored; a release's settings go in {FILE}")).collect()
+}
+
+pub(crate) fn in_document(document: &Table, cluster: Option<&str>) -> Vec<String> {
+    let mut found = Vec::new();
+    search(document, "", &mut found);
+    if let Some((environment, cluster)) = document.get("environment").and_then(Value::as_table).zip(cluster)
+        && !environment.contains_key(cluster)
+    {
+        let similar =
+            environment.iter().filter(|(name, value)| value.is_table() && is_typo_of(name, cluster));
+        found.extend(similar.map(|(name, _)| {
+            format!("[environment.{name}] is ignored, because this cluster's name is \"{cluster}\"")
+        }));
+    }
+    found.into_iter().map(|mistake| format!("{FILE}: {mistake}")).collect()
+}
+
+/// The recursion is bounded, because `document` limits the nesting depth.
+fn search(table: &Table, prefix: &str, found: &mut Vec<String>) {
+    for (key, value) in table {
+        let path = format!("{prefix}{key}");
+        let meant = TABLES.iter().find(|(name, others)| {
+            resembles(key, name) || others.iter().any(|other| key.eq_ignore_ascii_case(other))
+        });
+        let inner = value.as_table().or_else(|| value.as_array()?.first()?.as_table());
+        match (meant, inner) {
+            (Some((name, _)), Some(_)) if path == *name => (),
+            (Some((name, _)), Some(_)) => {
+                found.push(format!("[{path}] is ignored; did you mean [{name}]?{}", consequence(name)));
+            }
+            (Some((name, _)), None) if prefix.is_empty() => {
+                found.push(format!(
+                    "{path} is ignored; did you mean the table [{name}]?{}",
+                    consequence(name)
+                ));
+            }
+            (_, Some(inner)) => search(inner, &format!("{path}."), found),
+            (_, None) if SCHEMA_KEYS.iter().any(|name| resembles(key, name)) => {
+                found.push(format!(
+                    "{path} is ignored, because it is not under [schema].{}",
+                    consequence("schema")
+                ));
+            }
+            (_, None) => (),
+        }
+    }
+}
+
+fn consequence(table: &str) -> &'static str {
+    if table == "schema" { " Without it, old code can start on a migrated database" } else { "" }
+}
+
+fn resembles(typed: &str, name: &str) -> bool {
+    strsim::osa_distance(&typed.to_lowercase(), name) <= MAX_TYPOS
+}
+
+/// Stricter than [`resembles`], because clusters such as `prod-1` and `prod-2` share a file.
+fn is_typo_of(typed: &str, cluster: &str) -> bool {
+    let simplified = |name: &str| name.to_lowercase().replace(['-', '_', '.'], "");
+    let (typed, cluster) = (simplified(typed), simplified(cluster));
+    let is_abbreviation = matches!((&*typed, &*cluster), ("prod", "production") | ("production", "prod"));
+    let is_slip = 6 <= cluster.len()
+        && !format!("{typed}{cluster}").contains(|letter: char| letter.is_ascii_digit())
+        && strsim::osa_distance(&typed, &cluster) == 1;
+    typed == cluster || is_abbreviation || is_slip
+}
