@@ -1,10 +1,13 @@
-//! The text of each event.
+//! The text of each event. It is written when the event is read and never stored, so its wording may change.
 
 use std::fmt;
 
 use crate::{
     HostId, ReleaseId,
-    fleet::{EventKind, Evidence, MigrationState, Operator, Outcome, RolloutKind, RolloutPhase, Settled},
+    fleet::{
+        Availability, EventKind, Evidence, MigrationState, Operator, Outcome, RolloutKind, RolloutPhase,
+        Settled,
+    },
 };
 
 /// A human-readable sentence, without the host and the service.
@@ -39,6 +42,7 @@ impl fmt::Display for EventKind {
                 let hosts = hosts.iter().map(HostId::as_str).collect::<Vec<_>>().join(", ");
                 if *wave == 0 { write!(f, "first wave: {hosts}") } else { write!(f, "wave {wave}: {hosts}") }
             }
+            Self::WaveSoaked { wave: 0 } => f.write_str("the first wave has soaked"),
             Self::WaveSoaked { wave } => write!(f, "wave {wave} has soaked"),
             Self::Staged { release } => write!(f, "staged {release}"),
             Self::NotStaged { release, reason } => write!(f, "could not stage {release}: {reason}"),
@@ -51,7 +55,7 @@ impl fmt::Display for EventKind {
                     write!(f, "{task} for {release} {state}: {reason}")
                 }
                 MigrationState::Running { started: false, .. } => {
-                    write!(f, "migration lock granted for {task}")
+                    write!(f, "{task} for {release} is about to start")
                 }
                 MigrationState::Never => write!(f, "{task} for {release} will be retried"),
                 _ => write!(f, "{task} for {release} {state}"),
@@ -61,14 +65,13 @@ impl fmt::Display for EventKind {
                     write!(f, "migration of {release} {state}: {reason}")
                 }
                 MigrationState::Running { started: false, .. } => {
-                    write!(f, "migration lock granted for {release}")
+                    write!(f, "migration of {release} is about to start")
                 }
                 _ => write!(f, "migration of {release} {state}"),
             },
-            Self::Granted { fence, to } => match to {
-                Some(to) => write!(f, "slot granted for {to} (fence {fence})"),
-                None => write!(f, "slot granted (fence {fence})"),
-            },
+            // The event does not say whether the change is an update, a restart or a drain.
+            Self::Granted { to: Some(to), .. } => write!(f, "cleared to proceed with {to}"),
+            Self::Granted { to: None, .. } => f.write_str("cleared to proceed"),
             Self::HostMoved { from, to, reason } => {
                 write!(f, "{} → {}", from.label(), to.label())?;
                 reason.iter().try_for_each(|reason| write!(f, ": {reason}"))
@@ -93,15 +96,22 @@ impl fmt::Display for EventKind {
                     Settled::Parked => f.write_str("drained for maintenance"),
                 }
             }
-            Self::Availability { availability, reason, .. } => {
-                write!(f, "availability {availability}: {reason}")
-            }
+            Self::Availability { availability, reason, .. } => match availability {
+                // The host's reason says "healthy", even of a process that is only between two crashes.
+                Availability::In => f.write_str("in service"),
+                Availability::Out => write!(f, "out of service: {reason}"),
+                Availability::Unknown => write!(f, "state unknown: {reason}"),
+            },
             Self::AlarmFired { alarm } => write!(f, "alarm {alarm} fired"),
             Self::Quarantined { release, reason } => write!(f, "{release} quarantined: {reason}"),
             Self::QuarantineReleased { release, by } => {
                 write!(f, "quarantine of {release} lifted").and_then(|()| write_by(f, by))
             }
-            Self::LockBroken { lock, by } => write!(f, "{lock} broken").and_then(|()| write_by(f, by)),
+            Self::LockBroken { lock, by } => {
+                // The stored name ends with the lock's fence.
+                let lock = lock.split_once(" (fence ").map_or(lock.as_str(), |(name, _)| name);
+                write!(f, "{lock} force-released").and_then(|()| write_by(f, by))
+            }
             Self::Asked { what, by } => f.write_str(what).and_then(|()| write_by(f, by)),
             Self::Enrolled => f.write_str("enrolled"),
             Self::Departed { evidence: Evidence::Terminated } => {
@@ -122,7 +132,7 @@ impl fmt::Display for EventKind {
                  credentials. If the host lost its state directory, let it rejoin: \
                  `deployinator hosts remove HOST --reason WHY`"
             ),
-            Self::LevelRaised { level } => write!(f, "fleet level {level}"),
+            Self::LevelRaised { level } => write!(f, "fleet level raised to {level}"),
         }
     }
 }

@@ -18,7 +18,6 @@ fn everything_that_happens_is_told_in_order() {
     let rollout = lab.staged("b");
     lab.wave(&[1]);
     lab.grant(1).unwrap();
-    let fence = lab.fence(1);
     lab.begins(1);
     lab.fails(1);
     lab.reverts(1);
@@ -29,7 +28,7 @@ fn everything_that_happens_is_told_in_order() {
         "h1 staged b".into(),
         "rolling".into(),
         "first wave: h1".into(),
-        format!("h1 slot granted for b (fence {fence})"),
+        "h1 cleared to proceed with b".into(),
         "h1 granted → draining".into(),
         "h1 b failed while probing: probe answered 503".into(),
         "b quarantined: failed on h1: probe answered 503".into(),
@@ -95,4 +94,15 @@ fn what_a_process_wrote_at_its_end_is_found_again_in_the_events() {
     let (availability, cause, reason) = (Availability::Out, Cause::Surroundings, "exit code 1".to_owned());
     lab.report(2, Report::Availability { availability, cause, reason, tail: "oops".into(), of: None });
     assert_eq!(lab.fleet.events.back().unwrap().kind.tail(), "oops");
+}
+
+#[test]
+fn texts_leave_out_stored_details_that_would_mislead() {
+    use crate::fleet::{Availability, EventKind, Operator};
+
+    let reason = "it is healthy and in service".into();
+    let back = EventKind::Availability { availability: Availability::In, reason, tail: "".into() };
+    assert_eq!(back.to_string(), "in service");
+    let broken = EventKind::LockBroken { lock: "slot of h1 (fence 1.44)".into(), by: Operator::default() };
+    assert_eq!(broken.to_string(), "slot of h1 force-released");
 }
