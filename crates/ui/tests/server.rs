@@ -318,6 +318,7 @@ async fn a_service_without_a_release_is_not_healthy() {
     with_site(async |site| {
         let page = site.wait_for("", "web is not deployed yet").await;
         assert!(page.contains("<title>Not deployed") && !page.contains("Healthy"), "{page}");
+        assert!(page.contains("No host is in service"), "{page}");
     })
     .await;
 }
@@ -339,6 +340,34 @@ async fn a_rollback_is_named_and_counts_only_the_hosts_that_go_back() {
             let page = site.wait_for(path, "1 of 1 host").await;
             assert!(page.contains("web is rolling back") && !page.contains("2 of 2"), "{page}");
         }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_advice_names_all_failing_hosts() {
+    let host = |(name, silent_ms): (&str, _)| v1::HostStatus {
+        host: name.into(),
+        current: Some(Default::default()),
+        silent_ms,
+        ..Default::default()
+    };
+    let hosts = [("h1", None), ("h2", None), ("h3", Some(9_000)), ("h4", Some(9_000))].map(host).into();
+    with_service(v1::ServiceStatus { hosts, ..Default::default() }, async |site| {
+        let page = site.wait_for("", "web is failing on h1, h2.").await;
+        assert!(page.contains("h3, h4 are unreachable"), "{page}");
+        assert_eq!(commands(&page)[1], "deployinator logs --service web --tls '/my keys'");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_reason_of_a_push_has_its_own_column() {
+    let by = Some(v1::Operator { name: "ann".into(), reason: "fix the cart".into(), ..Default::default() });
+    let active = Some(v1::Rollout { by, ..Default::default() });
+    with_service(v1::ServiceStatus { active, ..Default::default() }, async |site| {
+        let page = site.wait_for("services/web", "<th>Reason</th>").await;
+        assert!(page.contains(">fix the cart</td>") && page.contains(">ann</td>"), "{page}");
     })
     .await;
 }

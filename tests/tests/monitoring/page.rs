@@ -12,7 +12,7 @@ use demo::{
     releases::{Bad, Recipe},
 };
 use rustix::process::{Pid, Signal, kill_process};
-use tests::{Stage, policy, within};
+use tests::{OneDaemon, Stage, policy, within};
 
 use crate::browser::{Browser, ENTER, TAB};
 
@@ -63,6 +63,29 @@ async fn a_good_rollout_is_followed_by_keyboard() -> Result<()> {
     browser.shows("#history tbody tr:first-child", "Completed").await?;
     browser.until("$$('.bar.soaking').length == 5 && $$('.bar.migrating').length == 1").await?;
     browser.inspect("completed").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_first_push_shows_its_reason_its_backup_and_a_colour_for_each_step() -> Result<()> {
+    let mut stage = Stage::headless(1, "")?;
+    let service = "[service.web]\nbefore_migrate = ['/bin/sh', '-c', 'sleep 1; echo backup-1']";
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config).replace("[service.web]", service)?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    let (_page, browser) = open(&stage, "services/web").await?;
+    browser.shows("h1", "web is not deployed yet").await?;
+    browser.inspect("not-deployed").await?;
+
+    let release = stage.release(&Recipe { migrate_ms: 1_000, ..Recipe::good("first") })?;
+    fs::write(format!("{release}/deployinator.toml"), "[schema]\ngeneration = 2\ntolerates = 1\n")?;
+    let reason = "Add the orders table, for the new checkout";
+    assert!(stage.fleet.cli().args(["push", &release, "web", "--reason", reason]).output()?.status.success());
+    browser.shows("#history", "Completed").await?;
+    browser.shows("#history .wide", reason).await?;
+    browser.shows("#facts", "backup-1").await?;
+    let colours = "['staging', 'backup', 'migrating', 'preparing'].map(it => getComputedStyle($(`.bar.${it} rect`)).fill)";
+    browser.until(&format!("new Set({colours}).size == 4")).await?;
+    browser.inspect("schema").await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -123,7 +146,7 @@ async fn a_lost_majority_and_a_lost_command_line_are_shown_until_they_return() -
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_with_a_role_for_another_service_sees_a_crash_loop() -> Result<()> {
-    let mut stage = Stage::headless(1, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
+    let mut stage = Stage::headless(3, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
     let (broken, bob) = (stage.dir().join("broken"), stage.dir().join("bob"));
@@ -135,13 +158,14 @@ async fn a_caller_with_a_role_for_another_service_sees_a_crash_loop() -> Result<
     browser.shows("footer", "bob, deployer of api").await?;
 
     fs::write(broken, "")?;
-    kill_process(
-        Pid::from_raw(stage.pids().await?["h1"].cast_signed()).context("a process id")?,
-        Signal::KILL,
-    )?;
+    for pid in stage.pids().await?.into_values() {
+        kill_process(Pid::from_raw(pid.cast_signed()).context("a process id")?, Signal::KILL)?;
+    }
     browser.shows("h1", "web is down").await?;
     browser.shows("#attention-web", "You can only view web").await?;
+    browser.shows("#attention-web", "web is failing on h1, h2, h3.").await?;
     browser.shows("#crashes", "h1 left service").await?;
+    browser.shows("#activity", "out of service: ").await?;
     browser.inspect("down").await
 }
 

@@ -125,21 +125,32 @@ fn host_advice(service: &ServiceStatus) -> Vec<String> {
         |host: &HostStatus| service.holds.iter().any(|it| it.waits_for_person() && it.host() == host.host);
     let failing = service.hosts.iter().filter(|host| hosts::condition(host).0 == Tone::Bad && !is_held(host));
     let (silent, reachable): (Vec<_>, Vec<_>) = failing.partition(|host| host.silent_ms.is_some());
-    let silent = silent.first().map(|HostStatus { host, .. }| {
-        format!(
+    let names =
+        |hosts: &[&HostStatus]| some_of(&hosts.iter().map(|it| &it.host).collect::<Vec<_>>(), HOSTS_NAMED);
+    let mut advice = Vec::new();
+    match silent[..] {
+        [] => (),
+        [HostStatus { host, .. }] => advice.push(format!(
             "{host} is unreachable. Start the machine or its agent. If it is permanently gone, remove it: \
              `deployinator hosts remove {host} --reason WHY`"
-        )
-    });
-    let reachable = reachable.first().map(|HostStatus { host, .. }| match service.is_system() {
-        true => {
-            format!("{host} could not undo a failed release. Read its journal, and push a working system.")
-        }
-        false => format!(
-            "{name} is failing on {host}. Read its output: `deployinator logs --service {name} --host {host}`"
-        ),
-    });
-    silent.into_iter().chain(reachable).collect()
+        )),
+        _ => advice.push(format!(
+            "{} are unreachable. Start the machines or their agents. Remove each one that is permanently gone: \
+             `deployinator hosts remove HOST --reason WHY`",
+            names(&silent)
+        )),
+    }
+    let hosts = names(&reachable);
+    match reachable[..] {
+        [] => (),
+        _ if service.is_system() => advice
+            .push(format!("{hosts} could not undo a failed release. Read the journal there, and push a working system.")),
+        [_] => advice.push(format!(
+            "{name} is failing on {hosts}. Read its output: `deployinator logs --service {name} --host {hosts}`"
+        )),
+        _ => advice.push(format!("{name} is failing on {hosts}. Read its output: `deployinator logs --service {name}`")),
+    }
+    advice
 }
 
 fn is_only_viewer(page: &Page<'_>, service: &ServiceStatus) -> bool {

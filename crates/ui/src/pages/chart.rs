@@ -31,6 +31,7 @@ pub(super) fn render(page: &Page<'_>, timeline: &Timeline<'_>, is_system: bool) 
     lanes.truncate(page.limit(LANES_SHOWN));
     lanes.sort_by_key(|(host, lane)| (lane.change_started_ms().unwrap_or(u64::MAX), **host));
     let has_phases = !timeline.overall.spans.is_empty();
+    let waiting_ms = timeline.waiting_ms() + timeline.omitted_ms;
     html! {
         section.card #timeline {
             header {
@@ -57,7 +58,13 @@ pub(super) fn render(page: &Page<'_>, timeline: &Timeline<'_>, is_system: bool) 
                 div.more.inline {
                     span { "Sum over hosts:" }
                     @for (activity, total_ms) in timeline.totals() { (chart.key(activity, total_ms)) }
-                    @if 0 < timeline.omitted_ms { span { "Not drawn: " (seconds(timeline.omitted_ms)) " of waiting" } }
+                }
+            }
+            @if 0 < waiting_ms {
+                div.more.inline {
+                    span { "Whole rollout:" }
+                    (chart.key(Activity::Waiting, waiting_ms))
+                    @if 0 < timeline.omitted_ms { span { (seconds(timeline.omitted_ms)) " of it is not drawn" } }
                 }
             }
             (widgets::show_all("timeline", lanes.len(), timeline.hosts.len()))
@@ -117,6 +124,7 @@ impl Chart {
         match activity {
             Activity::Rollout(word) => capitalized(&word.to_string()),
             Activity::Paused => "Paused".into(),
+            Activity::Waiting => "Waiting".into(),
             Activity::Staging => "Staging".into(),
             Activity::Backup => "Backup".into(),
             Activity::Migrating => "Migrating".into(),
@@ -131,14 +139,17 @@ fn class(activity: Activity) -> &'static str {
         Activity::Rollout(RolloutWord::RollingBack)
         | Activity::Host(HostPhase::Reverting | HostPhase::Aborting | HostPhase::Stuck) => "reverting",
         Activity::Rollout(_) => "phase",
-        Activity::Backup | Activity::Migrating => "migrating",
+        Activity::Waiting => "waiting",
+        Activity::Staging => "staging",
+        Activity::Backup => "backup",
+        Activity::Migrating => "migrating",
         Activity::Host(HostPhase::Draining) => "draining",
         Activity::Host(HostPhase::Stopping) => "stopping",
         Activity::Host(HostPhase::Starting) => "starting",
         Activity::Host(HostPhase::Probing) => "probing",
         Activity::Host(HostPhase::Joining) => "joining",
         Activity::Host(HostPhase::Soaking) => "soaking",
-        Activity::Staging | Activity::Host(_) => "preparing",
+        Activity::Host(_) => "preparing",
     }
 }
 

@@ -52,6 +52,9 @@ pub(super) fn render(page: &Page<'_>, service: &ServiceStatus) -> Markup {
 pub(super) fn capacity(service: &ServiceStatus) -> String {
     let capacity = service.capacity();
     let verdict = if service.is_system() { "healthy" } else { "in service" };
+    if capacity.expected == 0 {
+        return format!("No host is {verdict}");
+    }
     format!(
         "{} of {} {verdict}{}",
         capacity.serving,

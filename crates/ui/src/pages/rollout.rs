@@ -1,14 +1,14 @@
 //! One rollout, on its service's page or on a page of its own.
 
 use api::{
-    format::seconds,
+    format::{seconds, shortened},
     v1::{Event, Outcome, Rollout, RolloutKind, RolloutWord, ServiceStatus},
 };
 use maud::{Markup, html};
 
 use super::{
     Page, activity, advice, chart, failures, gates, steps,
-    widgets::{self, Tone, badge, operator, release},
+    widgets::{self, Tone, badge, release},
 };
 use crate::{route::Route, timeline::Timeline};
 
@@ -35,7 +35,10 @@ pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) 
             div.more.inline {
                 span { "Started " (widgets::time(rollout.began_ms, page.snapshot.polled_at_ms)) }
                 span { @if rollout.ended_ms.is_some() { "Took " } @else { "Elapsed " } (duration(page, rollout)) }
-                @if let Some(by) = &rollout.by { span { "By " (operator(by)) } }
+                @if let Some(by) = &rollout.by {
+                    span { "By " (by.attribution()) }
+                    @if !by.reason.is_empty() { span { "Reason: " (shortened(&by.reason)) } }
+                }
                 @if let Some(provenance) = &rollout.provenance { span { (provenance) } }
                 @if rollout.downtime.is_some() { span { "With downtime: all hosts stop" } }
                 @if !rollout.joint.is_empty() {
@@ -55,10 +58,12 @@ pub(super) fn card(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) 
 /// The failures, gates and timeline of a rollout and its rollback.
 pub(super) fn details(page: &Page<'_>, service: &ServiceStatus, rollout: &Rollout) -> Markup {
     let events = events(page, service, rollout);
+    let is_held = gates::held(service, rollout).is_some();
+    let timeline = Timeline::new(rollout, &events, page.snapshot.status_at_ms, is_held);
     html! {
         (failures::of_rollout(page, service, rollout, rollback(page, service, rollout), &events))
         (gates::card(service, rollout))
-        (chart::render(page, &Timeline::new(rollout, &events, page.snapshot.status_at_ms), service.is_system()))
+        (chart::render(page, &timeline, service.is_system()))
     }
 }
 

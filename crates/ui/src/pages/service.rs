@@ -13,6 +13,7 @@ use super::{
 };
 use crate::route::Route;
 
+const HISTORY_COLUMNS: [&str; 7] = ["Rollout", "Result", "Change", "Reason", "Started", "Duration", "By"];
 const ROLLOUTS_SHOWN: usize = 6;
 const QUARANTINES_SHOWN: usize = 3;
 
@@ -65,16 +66,17 @@ fn history(page: &Page<'_>, service: &ServiceStatus) -> Markup {
             section.card #history {
                 header { h2 { "History" } }
                 table {
-                    thead { tr { @for title in ["Rollout", "Result", "Change", "Started", "Duration", "By"] { th { (title) } } } }
+                    thead { tr { @for title in HISTORY_COLUMNS { th { (title) } } } }
                     tbody {
                         @for it in rollouts.iter().take(limit) {
                             tr id={ "history-" (it.id) } {
                                 th scope="row" { a href=(page.link(Route::Rollout(name, it.id))) { "r" (it.id) } }
                                 td { (badge(rollout::live_state(service, it))) }
                                 td { (rollout::change(it)) }
+                                td.wide { @if let Some(by) = &it.by { (shortened(&by.reason)) } }
                                 td.number { (widgets::time(it.began_ms, page.snapshot.polled_at_ms)) }
                                 td.number { (rollout::duration(page, it)) }
-                                td.wide.muted { @if let Some(by) = &it.by { (operator(by)) } }
+                                td.by.muted { @if let Some(by) = &it.by { (by.attribution()) } }
                             }
                         }
                     }

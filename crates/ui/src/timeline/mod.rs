@@ -2,6 +2,7 @@
 
 #[cfg(test)]
 mod tests;
+mod waits;
 
 use std::collections::BTreeMap;
 
@@ -14,6 +15,8 @@ const MAX_IDLE_MS: u64 = 600_000;
 pub(crate) enum Activity {
     Rollout(RolloutWord),
     Paused,
+    /// The rollout is running, but no host has work to do.
+    Waiting,
     Staging,
     Backup,
     Migrating,
@@ -77,8 +80,9 @@ impl Lane {
 }
 
 impl<'a> Timeline<'a> {
-    /// `events` are those of the rollout and of its rollback, in order.
-    pub(crate) fn new(rollout: &Rollout, events: &[&'a Event], now_ms: u64) -> Self {
+    /// `events` are those of the rollout and of its rollback, in order. `is_held` is set while a gate, an alarm or the
+    /// freeze holds the rollout.
+    pub(crate) fn new(rollout: &Rollout, events: &[&'a Event], now_ms: u64, is_held: bool) -> Self {
         let mut timeline = Self::default();
         let Some(start_ms) = events.first().map(|event| event.at_ms) else { return timeline };
         for event in events {
@@ -101,7 +105,19 @@ impl<'a> Timeline<'a> {
         for lane in timeline.hosts.values_mut().chain([&mut timeline.overall]) {
             lane.extend_to(timeline.length_ms);
         }
+        // A host may look idle only because its step's first event is gone, or because its download has not ended.
+        let may_be_downloading = rollout.phase_word() == RolloutWord::Staging && !is_held;
+        if timeline.is_complete && !may_be_downloading {
+            let steps = timeline.hosts.values().flat_map(|lane| &lane.spans);
+            timeline.overall.spans = waits::mark(&timeline.overall.spans, steps);
+        }
         timeline
+    }
+
+    /// The total of the waits that are drawn.
+    pub(crate) fn waiting_ms(&self) -> u64 {
+        let waits = self.overall.spans.iter().filter(|span| span.activity == Activity::Waiting);
+        waits.map(|span| span.length_ms).sum()
     }
 
     /// The time of each activity, summed over all hosts.

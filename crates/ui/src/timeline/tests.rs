@@ -11,6 +11,9 @@ fn event(&(at_ms, what): &(u64, &str)) -> Event {
     let detail = match what {
         "began" => Detail::RolloutBegan(Default::default()),
         "staging" => Detail::RolloutMoved(phase(RolloutWord::Staging)),
+        "wave" => Detail::WaveStarted(Default::default()),
+        "paused" => Detail::Paused(Default::default()),
+        "resumed" => Detail::Resumed(Default::default()),
         "staged" => Detail::Staged(String::new()),
         "draining" => moved(HostPhase::Draining),
         "soaking" => moved(HostPhase::Soaking),
@@ -24,7 +27,7 @@ fn event(&(at_ms, what): &(u64, &str)) -> Event {
 fn check(word: RolloutWord, events: &[(u64, &str)], spans: &[(u64, u64)], length_ms: u64) {
     let events: Vec<_> = events.iter().map(event).collect();
     let rollout = Rollout { phase: Some(phase(word)), ..Default::default() };
-    let timeline = Timeline::new(&rollout, &events.iter().collect::<Vec<_>>(), 1000);
+    let timeline = Timeline::new(&rollout, &events.iter().collect::<Vec<_>>(), 1000, false);
     let found: Vec<_> = timeline.hosts["h1"].spans.iter().map(|it| (it.start_ms, it.length_ms)).collect();
     assert_eq!((&found[..], timeline.length_ms), (spans, length_ms));
 }
@@ -61,4 +64,41 @@ fn a_long_wait_is_left_out_but_a_long_step_is_not() {
     const HOUR: u64 = 3_600_000;
     let events = [(0, "began"), (HOUR, "staged"), (9 * HOUR, "draining"), (10 * HOUR, "settled")];
     check(RolloutWord::Halted, &events, &[(0, HOUR), (HOUR, HOUR)], 2 * HOUR);
+}
+
+/// The rollout's own spans after 60 s, with all times in seconds.
+fn phases(word: RolloutWord, is_held: bool, events: &[(u64, &str)]) -> Vec<(Activity, u64)> {
+    let events: Vec<_> = events.iter().map(|&(at, what)| event(&(at * 1000, what))).collect();
+    let rollout = Rollout { phase: Some(phase(word)), ..Default::default() };
+    let timeline = Timeline::new(&rollout, &events.iter().collect::<Vec<_>>(), 60_000, is_held);
+    timeline.overall.spans.iter().map(|it| (it.activity, it.length_ms / 1000)).collect()
+}
+
+#[test]
+fn the_time_in_which_no_host_has_a_step_is_a_wait() {
+    use Activity::{Paused, Waiting};
+
+    let [staging, rolling] = [RolloutWord::Staging, RolloutWord::Rolling].map(Activity::Rollout);
+    let events = [
+        (0, "began"),
+        (2, "staged"),
+        (10, "wave"),
+        (10, "draining"),
+        (15, "settled"),
+        (20, "paused"),
+        (30, "resumed"),
+        (30, "draining"),
+        (34, "settled"),
+    ];
+    assert_eq!(
+        phases(RolloutWord::Rolling, true, &events),
+        [(staging, 2), (Waiting, 8), (rolling, 5), (Waiting, 5), (Paused, 10), (rolling, 4), (Waiting, 26)]
+    );
+}
+
+#[test]
+fn a_download_that_has_not_ended_is_not_a_wait() {
+    let (events, staging) = ([(0, "began"), (2, "staged")], Activity::Rollout(RolloutWord::Staging));
+    assert_eq!(phases(RolloutWord::Staging, false, &events), [(staging, 60)]);
+    assert_eq!(phases(RolloutWord::Staging, true, &events), [(staging, 2), (Activity::Waiting, 58)]);
 }

@@ -58,6 +58,8 @@ async fn the_pages_commands_take_a_rollout_through_its_gates_until_an_alarm_fire
     browser.shows("[data-gate=holidays]", "Overridden").await?;
     browser.shows("[data-gate=errors]", "Quiet").await?;
     browser.shows(".step.warn", "Other hosts").await?;
+    browser.until("$('#phases .lane svg.bar:last-of-type').classList.contains('waiting')").await?;
+    browser.until("!/fence|wave 0|availability/.test($('main').textContent)").await?;
     browser.inspect("approval").await?;
     follow(&stage, &browser, "#attention-web", "").await?;
     browser.shows(".step.warn", "Finish").await?;
