@@ -1,6 +1,7 @@
 //! The agents' metrics, with the packaged alert rules and dashboard.
 
 mod alerts;
+mod dashboard;
 mod error_rate;
 mod queries;
 mod rules;

@@ -43,6 +43,8 @@ metrics! {
     SERVICE_RELEASE_INFO = "deployinator_service_release_info";
     /// Failed probes, including those of a process that is still starting.
     PROBE_FAILURES = "deployinator_probe_failures_total";
+    /// Failed probes, without those of a process that is starting in an update or after a reboot.
+    PROBE_FAILURES_AFTER_START = "deployinator_probe_failures_after_start_total";
     /// Failed calls to the load balancer or the release store.
     OUTSIDE_ERRORS = "deployinator_outside_errors_total";
     /// Time in the current phase of this host's update.

@@ -58,6 +58,7 @@ pub(super) fn services(out: &mut Scope<'_>, services: &RunningServices) {
     for (name, running) in services {
         let (mut out, failures) = (out.with("service", name), *running.failures.borrow());
         out.set(catalog::PROBE_FAILURES, failures.probe as f64);
+        out.set(catalog::PROBE_FAILURES_AFTER_START, failures.probe_after_start as f64);
         out.with("what", "balancer").set(catalog::OUTSIDE_ERRORS, failures.balancer as f64);
         out.with("what", "store").set(catalog::OUTSIDE_ERRORS, failures.store as f64);
 

@@ -130,7 +130,8 @@ pub async fn run(
         if is_granted && settings.ends_machine(machine.ledger(), Moment::Preparation) {
             break;
         }
-        failures.send_modify(|counts| counts.record(&next));
+        let is_returning = machine.ledger().returning;
+        failures.send_modify(|counts| counts.record(&next, sighting.borrow().as_ref(), is_returning));
         for effect in machine.handle(next, clock::now()) {
             if moment_of(&effect).is_some_and(|moment| settings.ends_machine(machine.ledger(), moment)) {
                 break 'events;

@@ -7,14 +7,13 @@ use std::{
     os::unix::fs::PermissionsExt as _,
 };
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use demo::releases::{Bad, Recipe};
 use model::fleet::SUPPORTED_LEVEL;
-use serde_json::Value;
 use tests::{OneDaemon, Stage, done, enable_metrics, policy, says, scrape};
 
 use super::{
-    DASHBOARD, GUIDE, RULES,
+    GUIDE, RULES, dashboard,
     server::{Prometheus, promtool},
 };
 
@@ -83,32 +82,11 @@ fn metric_names(text: &str) -> BTreeSet<&str> {
     words.filter(|word| word.starts_with("deployinator_") || word.starts_with("process_")).collect()
 }
 
-/// The queries of all panels and variables, as Grafana would expand them.
-fn dashboard_queries() -> Result<Vec<String>> {
-    let dashboard: Value =
-        serde_json::from_str(&DASHBOARD.replace("$cluster", "demo").replace("$service", ".+"))?;
-    let panels = dashboard["panels"].as_array().context("panels")?;
-    let targets = panels.iter().filter_map(|panel| panel["targets"].as_array()).flatten();
-    let variables =
-        dashboard["templating"]["list"].as_array().context("variables")?.iter().filter_map(|it| {
-            let arguments = it["query"].as_str()?.strip_prefix("label_values(")?.strip_suffix(')')?;
-            let (selector, label) = arguments.rsplit_once(", ")?;
-            Some(format!("{selector} unless on ({label}) vector(1)"))
-        });
-    let queries: Vec<_> =
-        targets.filter_map(|it| it["expr"].as_str().map(str::to_owned)).chain(variables).collect();
-    assert_eq!(
-        queries.len(),
-        DASHBOARD.matches("\"expr\"").count() + DASHBOARD.matches("label_values").count()
-    );
-    Ok(queries)
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fleet_exports_the_documented_metrics_and_fills_every_panel() -> Result<()> {
     let (mut stage, targets) = busy_fleet().await?;
     let prometheus = Prometheus::start(&stage, &targets).await?;
-    for query in FACTS.map(str::to_owned).into_iter().chain(dashboard_queries()?) {
+    for query in FACTS.map(str::to_owned).into_iter().chain(dashboard::queries()?) {
         prometheus.wait_for(&query).await?;
     }
 
