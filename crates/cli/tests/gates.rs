@@ -193,14 +193,3 @@ async fn a_rollback_whose_quarantine_is_refused_does_not_exit_with_zero() {
     let output = exits(&agent, "rollback --to dir-1111 --quarantine --reason x", 1).await;
     assert!(output.err.contains("deployinator quarantine add dir-2222"), "{}", output.err);
 }
-
-#[tokio::test]
-async fn a_rollback_that_has_yet_to_quarantine_outlives_its_reader() {
-    let agent = agent(status(&[]), Outcome::Completed).await;
-    agent.script().watches = [vec![StreamStep::KeepOpen]].into();
-    let typed = "rollback web --to dir-1111 --quarantine --reason x --wait --timeout 4s";
-    let mut child = crate::support::start(&[&agent], &typed.split(' ').collect::<Vec<_>>());
-    child.stdout = None;
-    let output = crate::support::ended(child).await;
-    assert!(output.err.contains("timed out"), "{}", output.err);
-}

@@ -34,12 +34,10 @@ async fn logs_and_events_end_with_zero() {
 }
 
 #[tokio::test]
-async fn a_wait_for_an_unfinished_rollout_does_not_end_with_zero() {
-    let dir = tempfile::tempdir().unwrap();
-    let push = ["push", dir.path().to_str().unwrap(), "--service", "web", "--wait"];
-    for (arguments, closes_errors) in [(&push[..], false), (&["watch", "r7", "web"], true)] {
+async fn a_watch_of_an_unfinished_rollout_does_not_end_with_zero() {
+    for closes_errors in [false, true] {
         let agent = agent(vec![wave(8), StreamStep::KeepOpen]).await;
-        let output = abandoned(&agent, arguments, closes_errors).await;
+        let output = abandoned(&agent, &["watch", "r7", "web"], closes_errors).await;
         assert_eq!(output.code, Some(130), "{}", output.err);
         assert!(
             closes_errors || output.err.contains("output was closed; the rollout continues"),
@@ -47,4 +45,12 @@ async fn a_wait_for_an_unfinished_rollout_does_not_end_with_zero() {
             output.err
         );
     }
+}
+
+#[tokio::test]
+async fn a_push_keeps_waiting_for_its_result() {
+    let (dir, agent) = (tempfile::tempdir().unwrap(), agent(vec![wave(8), StreamStep::KeepOpen]).await);
+    let push = ["push", dir.path().to_str().unwrap(), "web", "--wait", "--timeout", "4s"];
+    let output = abandoned(&agent, &push, false).await;
+    assert!(output.err.contains("timed out"), "{}", output.err);
 }

@@ -66,9 +66,6 @@ pub(crate) struct Wait {
     /// Stop waiting after this time, such as 10m, and exit with 75. The rollout continues.
     #[arg(long, value_parser = humantime::parse_duration, requires = "waits")]
     pub(crate) timeout: Option<Duration>,
-    /// The command has work left after the rollout, so it keeps waiting if its output is closed.
-    #[arg(skip)]
-    pub(crate) outlives_reader: bool,
 }
 
 impl Wait {

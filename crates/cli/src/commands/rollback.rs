@@ -110,7 +110,6 @@ async fn follow(
     // Scripts rely on these rollbacks having quarantined the release when the command ends.
     let awaits_quarantine = legacy::quarantines_afterwards(snapshot, plans);
     wait.wait |= awaits_quarantine;
-    wait.outlives_reader = awaits_quarantine;
     let ended = report_and_follow(context, &services, started, &wait, if_down).await;
     if awaits_quarantine && snapshot.is_legacy() {
         return legacy::finish_quarantine(context, request, plans, ended).await;

@@ -340,7 +340,8 @@ pub(crate) async fn report_and_follow(
         after: end_cursor.or(pushed.after),
         until,
         witness: wait.witness,
-        outlives_reader: wait.outlives_reader,
+        // Scripts rely on a deployment having ended when its command does, whatever they do with the output.
+        outlives_reader: true,
         release: None,
         has_ended: ended.is_some(),
         if_down,

@@ -1,8 +1,9 @@
 //! Temporary directories that are removed even if a signal ends the command.
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
+    process::{Command, Stdio},
 };
 
 use tokio::signal::unix::{SignalKind, signal};
@@ -68,12 +69,12 @@ pub(crate) fn received(kind: SignalKind) -> impl Future<Output = i32> {
     }
 }
 
-/// Asks procfs, because `sigaction` needs unsafe code.
+/// A child inherits ignored signals, so it survives one that it sends to itself. `sigaction` would need unsafe code, and
+/// macOS has no procfs.
 fn is_ignored(number: i32) -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask =
-        status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    mask.is_some_and(|mask| mask >> (number - 1) & 1 == 1)
+    let mut child = Command::new("/bin/sh");
+    child.args(["-c", &format!("kill -{number} $$")]).stdin(Stdio::null());
+    child.output().is_ok_and(|ended| ended.status.success())
 }
 
 /// Runs work on a blocking thread, so that the runtime's only thread can handle signals and answer keepalives.
