@@ -46,7 +46,8 @@ impl Exclusions {
 
     /// Whether the entry belongs to the release, provided that its directory does.
     pub(super) fn includes(&self, path: &Path, is_dir: bool) -> bool {
-        !(is_dir && scratch::is_scratch(path)) && !self.0.matched(path, is_dir).is_ignore()
+        let is_ours = is_dir && scratch::is_scratch(path);
+        !is_ours && !self.0.matched(path, is_dir).is_ignore()
     }
 
     /// Whether a `!PATTERN` names the entry, which shows that it is in the release on purpose.
