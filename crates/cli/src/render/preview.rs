@@ -59,7 +59,10 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     line("migration", &ahead.migration.as_ref().map(migration).unwrap_or_default());
     for wave in &ahead.waves {
         let canary = if wave.canary { " (canary)" } else { "" };
-        line(&format!("wave {}{canary}", wave.number), &first_batch(wave, ahead.max_unavailable));
+        line(
+            &format!("wave {}{canary}", wave.number.saturating_add(1)),
+            &first_batch(wave, ahead.max_unavailable),
+        );
         for turn in wave.turns.iter().skip(1).take(BATCHES_SHOWN - 1) {
             line("", &describe_batch(turn, ahead.max_unavailable));
         }
@@ -265,9 +268,9 @@ mod tests {
              \x20 out of service  h1 (silent)\n\
              \x20 will fetch      h1, h2\n\
              \x20 migration       bin/migrate would run once, on h1\n\
-             \x20 wave 0 (canary) h1 (already out)         1 of 1 out\n\
+             \x20 wave 1 (canary) h1 (already out)         1 of 1 out\n\
              \x20                 then soak for 90 s before the next wave\n\
-             \x20 wave 1          h2                       1 of 1 out\n\
+             \x20 wave 2          h2                       1 of 1 out\n\
              \x20                 h3                       1 of 1 out\n\
              \x20 skipped         h9 (excluded by ann)\n\
              \x20 blocked by: max_unavailable (1) is reached; out of service: h9: silent\n\

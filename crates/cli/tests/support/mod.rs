@@ -65,7 +65,7 @@ pub(crate) fn event(revision: u64, kind: EventKind) -> StreamStep<Item> {
 
 /// An event that is easy to find in the output.
 pub(crate) fn wave(revision: u64) -> StreamStep<Item> {
-    event(revision, EventKind::WaveSoaked { wave: u32::try_from(revision).unwrap() })
+    event(revision, EventKind::WaveSoaked { wave: u32::try_from(revision).unwrap() - 1 })
 }
 
 /// The numbers of the soaked waves in the output, in order.

@@ -300,8 +300,7 @@ impl fmt::Display for Why {
             Self::RetryLater { host, reason } => {
                 write!(f, "{host} abandoned its update, and will retry: {reason}")
             }
-            Self::WaveSoak { wave: 0 } => f.write_str("the first wave is soaking"),
-            Self::WaveSoak { wave } => write!(f, "wave {wave} is soaking"),
+            Self::WaveSoak { wave } => write!(f, "wave {} is soaking", wave.saturating_add(1)),
             Self::Paused { by } => write!(f, "paused by {by}"),
             Self::Blocked { obstacle } | Self::Misfit { obstacle, .. } => obstacle.fmt(f),
             Self::Stopped { by } => write!(f, "{by} has stopped the service"),

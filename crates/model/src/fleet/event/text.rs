@@ -40,10 +40,9 @@ impl fmt::Display for EventKind {
             Self::Resumed { by } => f.write_str("resumed").and_then(|()| write_by(f, by)),
             Self::WaveStarted { wave, hosts } => {
                 let hosts = hosts.iter().map(HostId::as_str).collect::<Vec<_>>().join(", ");
-                if *wave == 0 { write!(f, "first wave: {hosts}") } else { write!(f, "wave {wave}: {hosts}") }
+                write!(f, "wave {}: {hosts}", wave.saturating_add(1))
             }
-            Self::WaveSoaked { wave: 0 } => f.write_str("the first wave has soaked"),
-            Self::WaveSoaked { wave } => write!(f, "wave {wave} has soaked"),
+            Self::WaveSoaked { wave } => write!(f, "wave {} has soaked", wave.saturating_add(1)),
             Self::Staged { release } => write!(f, "staged {release}"),
             Self::NotStaged { release, reason } => write!(f, "could not stage {release}: {reason}"),
             Self::Dropped { reason } => write!(f, "dropped from the rollout: {reason}"),

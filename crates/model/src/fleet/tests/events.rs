@@ -27,7 +27,7 @@ fn everything_that_happens_is_told_in_order() {
         "push of b, by ann: because".to_owned(),
         "h1 staged b".into(),
         "rolling".into(),
-        "first wave: h1".into(),
+        "wave 1: h1".into(),
         "h1 cleared to proceed with b".into(),
         "h1 granted → draining".into(),
         "h1 b failed while probing: probe answered 503".into(),

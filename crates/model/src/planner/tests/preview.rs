@@ -52,7 +52,7 @@ pub(super) fn shown(preview: &Preview) -> String {
         let canary = if wave.canary { " (canary)" } else { "" };
         let turns: Vec<String> = wave.turns.iter().map(|each| turn(each, ahead.max_unavailable)).collect();
         let soak = if wave.soak.is_zero() { String::new() } else { format!("; soaks {:?}", wave.soak) };
-        let _ = writeln!(text, "wave {}{canary}: {}{soak}", wave.number, turns.join("; "));
+        let _ = writeln!(text, "wave {}{canary}: {}{soak}", wave.number + 1, turns.join("; "));
         if !wave.waiting.is_empty() {
             let _ = writeln!(text, "no turn: {}", hosts(&wave.waiting));
         }
