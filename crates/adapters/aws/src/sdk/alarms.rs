@@ -41,7 +41,7 @@ impl Session {
 impl Alarms {
     /// Reads the alarm's current state. Any failure is reported as an unknown state.
     pub async fn read(&self, alarm: &AlarmArn) -> AlarmReading {
-        match self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm)).await {
+        match self.find(alarm).await {
             Ok(response) => reading(alarm, &response),
             Err(error) => {
                 self.credential_cache.invalidate_if_rejected(&self.api, &error);
@@ -52,13 +52,23 @@ impl Alarms {
         }
     }
 
-    async fn describe(&self, alarm: &AlarmArn) -> Result<Value, CallError> {
+    /// Asks for log alarms separately, so that an endpoint without that type still serves the other alarms.
+    async fn find(&self, alarm: &AlarmArn) -> Result<Value, CallError> {
+        let (usual, log) = ALARM_TYPES.split_at(2);
+        let response = self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm, usual)).await?;
+        if entry(alarm, &response).is_some() {
+            return Ok(response);
+        }
+        self.api.rate_limited(Action::DescribeAlarms, self.describe(alarm, log)).await
+    }
+
+    async fn describe(&self, alarm: &AlarmArn, types: &[&str]) -> Result<Value, CallError> {
         let transport_error = |message| CallError::Transport { message };
         let url =
             endpoint(&self.config, Service::CloudWatch, &alarm.region).await.map_err(transport_error)?;
         let credentials = self.credential_cache.credentials().await?;
         // CloudWatch omits composite and log alarms unless `AlarmTypes` requests them.
-        let body = json!({ "AlarmNames": [alarm.name], "AlarmTypes": ALARM_TYPES });
+        let body = json!({ "AlarmNames": [alarm.name], "AlarmTypes": types });
         let mut request =
             post(&url, "application/x-amz-json-1.0", body.to_string()).map_err(transport_error)?;
         request.headers_mut().insert("x-amz-target", "GraniteServiceVersion20100801.DescribeAlarms");
@@ -72,10 +82,14 @@ impl Alarms {
     }
 }
 
-fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
+fn entry<'r>(alarm: &AlarmArn, response: &'r Value) -> Option<&'r Value> {
     let lists = ALARM_TYPES.into_iter().filter_map(|kind| response[format!("{kind}s")].as_array());
     // Compare ARNs: the request contains only the name, but the configured ARN may belong to another account.
-    let found = lists.flatten().find(|entry| entry["AlarmArn"] == alarm.arn);
+    lists.flatten().find(|entry| entry["AlarmArn"] == alarm.arn)
+}
+
+fn reading(alarm: &AlarmArn, response: &Value) -> AlarmReading {
+    let found = entry(alarm, response);
     let evaluation = found.and_then(|entry| entry["EvaluationState"].as_str());
     let reason = match found.map(|entry| entry["StateValue"].as_str()) {
         Some(Some("ALARM")) => return AlarmReading::Firing,

@@ -27,7 +27,8 @@ async fn metric_composite_and_log_alarms_have_three_states() {
         assert_eq!(read_in("ALARM").await, AlarmReading::Firing);
         assert_unknown(&read_in("INSUFFICIENT_DATA").await, "insufficient data");
     }
-    assert_eq!(stage.calls("cloudwatch:DescribeAlarms").await, 9);
+    // Only a log alarm needs a second call.
+    assert_eq!(stage.calls("cloudwatch:DescribeAlarms").await, 3 + 3 + 2 * 3);
 }
 
 #[tokio::test]
