@@ -179,16 +179,18 @@ async fn a_quiet_command_is_not_followed_after_its_reader_has_left() -> Result<(
     logs.args(["runs", "logs", &detach(&stage, script).await?, "--follow"])
         .stdout(Stdio::piped())
         .kill_on_drop(true);
-    for (mut command, is_attached) in [(logs, false), (shell(&stage, &[], script), true)] {
-        let mut child = command.spawn()?;
-        let pid = first_line(&mut child).await?;
-        child.stdout = None;
-        assert_eq!(timeout(PATIENCE, child.wait()).await??.code(), Some(1));
-        if !is_attached {
-            // It is still running, or this would fail.
-            signal(Pid::from_raw(pid.parse()?).context("a pid")?, Signal::TERM)?;
-        }
-        exits(&pid).await?;
-    }
+    let mut logs = logs.spawn()?;
+    let pid = first_line(&mut logs).await?;
+    logs.stdout = None;
+    assert_eq!(timeout(PATIENCE, logs.wait()).await??.code(), Some(1));
+    // It is still running, or this would fail.
+    signal(Pid::from_raw(pid.parse()?).context("a pid")?, Signal::TERM)?;
+    exits(&pid).await?;
+
+    // An attached command finishes, as with `ssh`. It outlasts the time after which `runs logs` gives up.
+    let mut attached = shell(&stage, &[], "echo $$; sleep 3").spawn()?;
+    first_line(&mut attached).await?;
+    attached.stdout = None;
+    assert_eq!(timeout(PATIENCE, attached.wait()).await??.code(), Some(0));
     Ok(())
 }

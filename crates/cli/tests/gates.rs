@@ -193,3 +193,13 @@ async fn a_rollback_whose_quarantine_is_refused_does_not_exit_with_zero() {
     let output = exits(&agent, "rollback --to dir-1111 --quarantine --reason x", 1).await;
     assert!(output.err.contains("deployinator quarantine add dir-2222"), "{}", output.err);
 }
+
+#[tokio::test]
+async fn a_lift_names_another_service_that_has_quarantined_the_release() {
+    let mut now = status(&[]);
+    let worker = api::v1::ServiceStatus { service: "worker".into(), ..now.services[0].clone() };
+    now.services.push(worker);
+    let agent = agent(now, Outcome::Completed).await;
+    let output = exits(&agent, "quarantine lift dir-0bad --service web --reason fixed --yes", 0).await;
+    assert!(output.out.contains("--service worker"), "{}", output.out);
+}

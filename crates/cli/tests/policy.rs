@@ -75,6 +75,14 @@ async fn a_push_asks_before_an_empty_policy_removes_gates() {
 }
 
 #[tokio::test]
+async fn an_empty_policy_on_standard_input_is_confirmed_on_the_terminal() {
+    let (agent, file) = gated_agent_and_file("").await;
+    let arguments = format!("policy set - < {}", file.path().display());
+    let Some(output) = on_terminal(&agent, &arguments, "no\n").await else { return };
+    assert_eq!((output.code, operations(&agent).len()), (Some(5), 0), "{}", output.out);
+}
+
+#[tokio::test]
 async fn on_a_terminal_only_an_empty_policy_needs_confirmation() {
     for (text, option, typed, code) in
         [("", "", "no\n", 5), ("", "", "yes\n", 0), ("", "--yes", "", 0), ("canary = 1", "", "", 0)]

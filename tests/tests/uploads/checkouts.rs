@@ -40,6 +40,9 @@ async fn exclusions_are_refused_where_the_hosts_accept_no_upload() -> Result<()>
     let stage = started(Stage::set_with(1, "sources = ['/']\n").await?).await?;
     let root = release(&stage, "release-1", 0)?;
     ends_with(&stage, &[], 0, &format!("push {root} --exclude data"), (5, "needs an upload")).await?;
+    // The hosts' copy may have a file that this one lacks.
+    fs::write(format!("{root}/.deployinatorignore"), "missing")?;
+    ends_with(&stage, &[], 0, &format!("push {root} --no-upload"), (5, "hosts copy them all")).await?;
     assert_eq!(stage.history_at(0).await?, []);
     Ok(())
 }

@@ -35,7 +35,7 @@ pub(crate) struct Logs {
     /// Make --grep ignore the case of ASCII letters.
     #[arg(short, long, requires = "grep")]
     pub(crate) ignore_case: bool,
-    /// Number of recent lines to show per host, or per instance if it runs several. 0 shows only new lines. Default: 100, or all with --since.
+    /// Number of recent lines to show per host, or per instance if it runs several. 0 shows only new lines. Default: 100; all with --since, or with --grep unless you follow.
     #[arg(short = 'n', long, value_name = "N")]
     pub(crate) tail: Option<u32>,
     /// Show only lines from this time on: a duration ago (10m), a time in UTC (14:03, "2026-11-21 14:03:59"), or RFC 3339.

@@ -65,6 +65,7 @@ pub(super) struct PolicyFile {
     pub(super) policy: Policy,
     /// The file has no keys, as after a failed `policy show > FILE`.
     is_empty: bool,
+    is_stdin: bool,
 }
 
 impl PolicyFile {
@@ -86,7 +87,7 @@ impl PolicyFile {
         for warning in config::window_warnings(&policy).into_iter().chain(config::lasting_warnings(&policy)) {
             render::warn(&format!("{named}: {warning}"));
         }
-        Ok(Self { policy, is_empty })
+        Ok(Self { policy, is_empty, is_stdin: input::is_stdin(path) })
     }
 
     /// Names the gates and alarms that an empty file removes. With `should_ask`, a user on a terminal must confirm that.
@@ -112,7 +113,8 @@ impl PolicyFile {
                 removes_any = true;
             }
         }
-        if removes_any && should_ask && confirm::can_prompt() {
+        if removes_any && should_ask && (confirm::can_prompt() || (self.is_stdin && confirm::has_terminal()))
+        {
             confirm::prompt("set an empty policy")?;
         }
         Ok(())

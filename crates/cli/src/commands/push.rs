@@ -3,7 +3,10 @@
 mod provenance;
 mod upload;
 
-use std::time::{Duration, Instant};
+use std::{
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use api::{
     Exit, provenance_to_wire,
@@ -47,7 +50,11 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
         wait_for_fetch(context, &services[0], &source).await?;
     }
     let policy = policy.map(Into::into);
-    scratch::with_cleanup(deliver_and_push(context, args, &services, source, policy)).await
+    // Handling signals delays them while the output is blocked, so do it only if there will be scratch files.
+    let needs_scratch = !(Archive::is_named(&source) || Path::new(&source).is_dir())
+        || source::is_store_path(Path::new(&source));
+    let pushing = deliver_and_push(context, args, &services, source, policy);
+    if needs_scratch { scratch::with_cleanup(pushing).await } else { pushing.await }
 }
 
 async fn deliver_and_push(

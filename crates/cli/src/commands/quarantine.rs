@@ -84,10 +84,10 @@ async fn lift(context: &mut Context, args: QuarantineLift) -> Result<u8, Failure
     let service = context.service(service).await?;
     let now = super::into_service(context.client.status(Some(&service)).await?, &service);
     let quarantined = || now.iter().flat_map(|now| &now.quarantine);
-    let hint = format!("list the quarantined releases: `deployinator quarantine list --service {service}`");
+    let hint = "list the quarantined releases of all services: `deployinator quarantine list`";
     let action = format!("lift a quarantine of {service}");
     let release =
-        lookup::release(quarantined().map(|quarantined| &quarantined.release), &release, &action, &hint)?;
+        lookup::release(quarantined().map(|quarantined| &quarantined.release), &release, &action, hint)?;
     let quarantined = quarantined().filter(|quarantined| quarantined.release == release);
     Override {
         action: format!("lift the quarantine of {release} of {service}"),
@@ -104,8 +104,19 @@ async fn lift(context: &mut Context, args: QuarantineLift) -> Result<u8, Failure
     };
     let revision = context.client.operate(Operation::ReleaseQuarantine(released)).await?;
     let text = format!("{release} of {service} can be deployed again; this does not deploy it");
-    let next =
-        format!("push it again, or resume a halted rollout: `deployinator resume --service {service}`");
+    // A failed joint migration quarantines the release for each service, and a push is refused for any of them.
+    let all = context.client.status(None).await.unwrap_or_default().services;
+    let remaining = all.iter().find(|other| {
+        other.service != service.as_str() && other.quarantine.iter().any(|it| it.release == release)
+    });
+    let next = match remaining.map(|other| &other.service) {
+        Some(other) => format!(
+            "it is still quarantined for {other}: `deployinator quarantine lift {release} --service {other} --reason WHY`"
+        ),
+        None => {
+            format!("push it again, or resume a halted rollout: `deployinator resume --service {service}`")
+        }
+    };
     let done = Done::of("quarantine release", service, revision).line(text).next(next);
     context.printer.done(&Done { release: Some(release), ..done });
     Ok(0)

@@ -70,7 +70,11 @@ fn search(table: &Table, prefix: &str, found: &mut Vec<String>) {
                 ));
             }
             (_, Some(inner)) => search(inner, &format!("{path}."), found),
-            (_, None) if SCHEMA_KEYS.iter().any(|name| resembles(key, name)) => {
+            (_, None)
+                if SCHEMA_KEYS
+                    .iter()
+                    .any(|name| key == name || (value.is_integer() && resembles(key, name))) =>
+            {
                 found.push(format!(
                     "{path} is ignored, because it is not under [schema].{}",
                     consequence("schema")

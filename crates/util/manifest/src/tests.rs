@@ -117,7 +117,7 @@ fn correct_and_unrelated_settings_are_no_mistakes() {
         "[schema]\ngeneration = 1\ntolerates = 0\n[environment]\nGENERATION = '1'\nSCHEMA = 'public'",
         "[environment.production]\n[environment.staging-2]",
         "[environment.staging]\n[environment.Staging]",
-        "name = 'shop'\n[build]\nschema = 'db/schema.rb'",
+        "name = 'shop'\n[build]\nschema = 'db/schema.rb'\ngenerator = 'x'",
     ] {
         assert_eq!(mistakes_in(text), [""; 0], "{text}");
     }

@@ -88,7 +88,7 @@ fn long_night(text: &str, period: &Period) -> Option<String> {
     let meant = if is_afternoon { start..end + HALF_DAY_MINUTES } else { end..start };
     Some(format!(
         "{text:?} is open for {}, until {} on the next day. Did you mean {}? To keep it, split it at midnight \
-         into two entries",
+         into two entries, the second for the following days",
         length_text(length),
         time_text(end),
         range_text(&meant)

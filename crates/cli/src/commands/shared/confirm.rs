@@ -1,10 +1,15 @@
 //! Confirmation of an override, at a prompt or with `--yes`.
 
-use std::io::{BufRead as _, IsTerminal as _, Write as _};
+use std::{
+    fs::File,
+    io::{BufRead as _, BufReader, IsTerminal as _, Write as _},
+};
 
 use api::Exit;
 
 use crate::{failure::Failure, render};
+
+const TERMINAL: &str = "/dev/tty";
 
 /// An action that overrides a safety check.
 pub(crate) struct Override {
@@ -44,13 +49,21 @@ pub(crate) fn can_prompt() -> bool {
     std::io::stdin().is_terminal() && std::io::stderr().is_terminal()
 }
 
+/// Whether a user is at the terminal, although standard input may be a pipe.
+pub(crate) fn has_terminal() -> bool {
+    std::io::stderr().is_terminal() && File::open(TERMINAL).is_ok()
+}
+
 /// Prompts, and fails unless the user types "yes".
 pub(crate) fn prompt(action: &str) -> Result<(), Failure> {
     let mut err = std::io::stderr().lock();
     let _ = write!(err, "type yes to continue: ");
     let _ = err.flush();
     let mut answer = String::new();
-    let read = std::io::stdin().lock().read_line(&mut answer);
+    let read = match std::io::stdin().is_terminal() {
+        true => std::io::stdin().lock().read_line(&mut answer),
+        false => File::open(TERMINAL).and_then(|terminal| BufReader::new(terminal).read_line(&mut answer)),
+    };
     if read.is_ok() && answer.trim().eq_ignore_ascii_case("yes") {
         return Ok(());
     }

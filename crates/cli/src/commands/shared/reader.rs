@@ -21,7 +21,7 @@ pub(crate) async fn left() {
 }
 
 /// Like [`left`], for a command whose exit code is a result. The delay lets a result that is about to arrive count, as in
-/// `run -- hostname | head -1`.
+/// `runs logs ID | head -1`.
 pub(crate) async fn left_before_result() {
     left().await;
     tokio::time::sleep(Duration::from_secs(2)).await;

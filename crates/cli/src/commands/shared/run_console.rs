@@ -16,13 +16,14 @@ use crate::{failure::Failure, render};
 
 const CHUNK_BYTES: usize = 32 << 10;
 
-/// Prints the command's output unchanged, up to the next status. Fails if the output's reader leaves.
-pub(crate) async fn print_until_status(
+/// Like [`print_until_status`], but also fails if the output's reader leaves while the command is quiet. This is not for
+/// an attached command, which would be stopped although it may never write again.
+pub(crate) async fn print_while_read(
     output: &mut RunOutput,
     service: &ServiceName,
 ) -> Result<RunStatus, Failure> {
     tokio::select! {
-        status = print(output, service) => status,
+        status = print_until_status(output, service) => status,
         () = reader::left_before_result() => Err(write_failed(&io::ErrorKind::BrokenPipe.into())),
     }
 }
@@ -32,7 +33,11 @@ fn write_failed(error: &io::Error) -> Failure {
     Failure::new(Exit::Failed, format!("write the command's output: {error}"), Some(next))
 }
 
-async fn print(output: &mut RunOutput, service: &ServiceName) -> Result<RunStatus, Failure> {
+/// Prints the command's output unchanged, up to the next status.
+pub(crate) async fn print_until_status(
+    output: &mut RunOutput,
+    service: &ServiceName,
+) -> Result<RunStatus, Failure> {
     let reason = loop {
         let written = match output.next().await {
             Ok(Some(Item::Status(status))) => return Ok(status),

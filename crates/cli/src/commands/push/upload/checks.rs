@@ -42,9 +42,13 @@ pub(super) async fn before_upload(
         }
         return Ok(None);
     }
+    // The hosts may be able to read a directory that this user cannot.
+    if args.exclude.is_empty() && root.read_dir().is_err() {
+        return Ok(None);
+    }
     let patterns = args.exclude.clone();
     let folder = Arc::new(blocking(move || Folder::open(&root, &patterns)).await?);
-    if args.no_upload && folder.is_partial() {
+    if args.no_upload && folder.has_rules() {
         let text = format!(
             "push {source}: {IGNORE_FILE} leaves files out, but with --no-upload hosts copy them all"
         );

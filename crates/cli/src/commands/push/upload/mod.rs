@@ -64,14 +64,14 @@ pub(super) async fn deliver(
         return Ok(Delivery::InPlace);
     }
     // The hosts' copy of the directory would have the files that the user has left out.
-    let is_partial = folder.as_ref().is_some_and(|folder| folder.is_partial());
+    let has_rules = folder.as_ref().is_some_and(|folder| folder.has_rules());
     let local = match &folder {
         Some(folder) => Local::from_folder(folder.clone(), Target::of(&services[0])).await,
         None => Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await,
     };
     let local = match local {
         Ok(local) => Arc::new(local),
-        Err(failure) if args.nix_key.is_some() || is_partial => return Err(failure),
+        Err(failure) if args.nix_key.is_some() || has_rules => return Err(failure),
         // A store path need not exist on this machine.
         Err(failure) if is_closure => {
             let local = source.rsplit('/').next().and_then(|name| name.parse().ok());
@@ -106,7 +106,7 @@ pub(super) async fn deliver(
     }
     let delivery = run_all(uploads, &local).await?;
     if let Delivery::NotUploaded { why, .. } = &delivery
-        && is_partial
+        && has_rules
     {
         let text = format!("push {source}: leaving files out needs an upload, but {why}");
         let next = "allow uploads, or push a directory that has only the release's files";

@@ -3,7 +3,10 @@
 use std::{fs, io::ErrorKind, path::Path};
 
 use api::Exit;
-use ignore::gitignore::{Gitignore, GitignoreBuilder};
+use ignore::{
+    Match,
+    gitignore::{Gitignore, GitignoreBuilder},
+};
 
 use crate::{commands::shared::scratch, failure::Failure};
 
@@ -31,13 +34,18 @@ impl Exclusions {
         let text = model::text::decode(&bytes).map_err(|error| invalid(error.to_string()))?;
         // Paths are matched relative to the release, so the matcher must strip no prefix from them.
         let mut rules = GitignoreBuilder::new(".");
-        for (number, line) in (1..).zip(text.lines()) {
+        for (number, line) in (1..).zip(text.replace("\r\n", "\n").split(['\n', '\r'])) {
+            if !line.starts_with('#') && line.contains(" #") {
+                return Err(invalid(format!(
+                    "line {number}: a comment needs its own line; in a name, write \\#"
+                )));
+            }
             rules
-                .add_line(None, &anchored(line))
+                .add_line(None, &normalized(line))
                 .map_err(|error| invalid(format!("line {number}: {error}")))?;
         }
         for pattern in patterns {
-            rules.add_line(None, &anchored(pattern)).map_err(|error| {
+            rules.add_line(None, &normalized(pattern)).map_err(|error| {
                 Failure::new(Exit::Usage, format!("--exclude: {error}"), Some("use the syntax of .gitignore"))
             })?;
         }
@@ -50,14 +58,23 @@ impl Exclusions {
         !is_ours && !self.0.matched(path, is_dir).is_ignore()
     }
 
-    /// Whether a `!PATTERN` names the entry, which shows that it is in the release on purpose.
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether a `!PATH` names the entry, which shows that it is in the release on purpose. A wildcard does not.
     pub(super) fn is_wanted(&self, path: &Path, is_dir: bool) -> bool {
-        self.0.matched(path, is_dir).is_whitelist()
+        matches!(self.0.matched(path, is_dir), Match::Whitelist(rule) if !rule.original().contains(['*', '?', '[']))
     }
 }
 
-/// Reads `./NAME` as `/NAME`. In git it matches nothing, but shells complete names that way.
-fn anchored(pattern: &str) -> String {
-    let (negation, rest) = pattern.strip_prefix('!').map_or(("", pattern), |rest| ("!", rest));
-    rest.strip_prefix("./").map_or_else(|| pattern.to_owned(), |rest| format!("{negation}/{rest}"))
+/// Reads `./NAME` as `/NAME`: in git it matches nothing, but shells complete names that way. Also escapes braces, which
+/// are ordinary characters in git, but not in the matcher.
+fn normalized(pattern: &str) -> String {
+    let escaped = |text: String, brace: &str| {
+        text.replace(&format!("\\{brace}"), brace).replace(brace, &format!("\\{brace}"))
+    };
+    let pattern = ["{", "}"].into_iter().fold(pattern.to_owned(), escaped);
+    let (negation, rest) = pattern.strip_prefix('!').map_or(("", &*pattern), |rest| ("!", rest));
+    rest.strip_prefix("./").map_or_else(|| pattern.clone(), |rest| format!("{negation}/{rest}"))
 }

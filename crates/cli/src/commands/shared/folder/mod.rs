@@ -13,6 +13,8 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use api::Exit;
+
 use self::exclusions::Exclusions;
 pub(crate) use self::exclusions::IGNORE_FILE;
 use crate::{failure::Failure, render};
@@ -31,8 +33,6 @@ pub(crate) struct Folder {
     exclusions: Exclusions,
     /// The included entries, as they were before the release was read.
     entries: Entries,
-    /// Whether the user's rules leave anything out.
-    is_partial: bool,
     /// Whether the user can still leave files out, which is not so for an unpacked archive.
     takes_rules: bool,
 }
@@ -40,7 +40,25 @@ pub(crate) struct Folder {
 impl Folder {
     /// Lists `root`, without the entries that its ignore file or `patterns` exclude.
     pub(crate) fn open(root: &Path, patterns: &[String]) -> Result<Self, Failure> {
-        Ok(Self::list(root, Exclusions::read(root, patterns)?, true))
+        let folder = Self::list(root, Exclusions::read(root, patterns)?, true);
+        patterns.iter().try_for_each(|pattern| folder.check_relative(pattern))?;
+        Ok(folder)
+    }
+
+    /// Refuses a path from the working directory, as a shell completes it, that fails to exclude the entry that it names.
+    fn check_relative(&self, pattern: &str) -> Result<(), Failure> {
+        let Ok(named) = fs::canonicalize(pattern) else { return Ok(()) };
+        let Some(path) = named.strip_prefix(&self.root).ok().filter(|path| self.entries.contains_key(*path))
+        else {
+            return Ok(());
+        };
+        // The pattern names a link to the entry, or a later rule includes the entry again.
+        if Path::new(pattern).is_symlink() || self.exclusions.is_wanted(path, named.is_dir()) {
+            return Ok(());
+        }
+        let text =
+            format!("--exclude {pattern} excludes nothing: patterns are relative to {}", self.root.display());
+        Err(Failure::new(Exit::Usage, text, Some(&format!("use --exclude /{}", path.display()))))
     }
 
     /// Lists an unpacked archive. Its id must not depend on how it is pushed, so nothing is excluded.
@@ -49,16 +67,16 @@ impl Folder {
     }
 
     fn list(root: &Path, exclusions: Exclusions, takes_rules: bool) -> Self {
-        let (entries, is_partial) = walk(root, &exclusions);
-        Self { root: root.to_owned(), exclusions, entries, is_partial, takes_rules }
+        Self { root: root.to_owned(), entries: walk(root, &exclusions), exclusions, takes_rules }
     }
 
     pub(crate) fn root(&self) -> &Path {
         &self.root
     }
 
-    pub(crate) fn is_partial(&self) -> bool {
-        self.is_partial
+    /// Whether there are exclusions. Even if they match nothing here, they may match in the hosts' copy of the directory.
+    pub(crate) fn has_rules(&self) -> bool {
+        !self.exclusions.is_empty()
     }
 
     /// The [`dirstore::Filter`] of the release.
@@ -68,8 +86,12 @@ impl Folder {
 
     /// Describes the likely mistakes. `cluster` is the name of the cluster that gets the release, if known.
     pub(crate) fn warnings(&self, cluster: Option<&str>) -> Vec<String> {
-        let files =
-            [self.excluded_essentials(), self.secrets(), shebangs::warning(&self.root, &self.entries)];
+        let files = [
+            self.excluded_essentials(),
+            self.unread_ignore_files(),
+            self.secrets(),
+            shebangs::warning(&self.root, &self.entries),
+        ];
         files.into_iter().flatten().chain(manifest::likely_mistakes(&self.root, None, cluster)).collect()
     }
 
@@ -79,6 +101,19 @@ impl Folder {
         Some(format!("{IGNORE_FILE} or --exclude leaves out {paths}, which Deployinator itself uses"))
     }
 
+    /// Finds ignore files that have no effect, because they are in a subdirectory or misnamed.
+    fn unread_ignore_files(&self) -> Option<String> {
+        let is_unread = |path: &&Path| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy().to_lowercase();
+            self.takes_rules
+                && name.contains("deployinator")
+                && name.contains("ignore")
+                && *path != IGNORE_FILE
+        };
+        let paths = listed(self.entries.keys().map(PathBuf::as_path).filter(is_unread))?;
+        Some(format!("only {IGNORE_FILE} in the release's root is read; move the rules of {paths} there"))
+    }
+
     fn secrets(&self) -> Option<String> {
         let secrets = self.entries.iter().filter(|(path, found)| {
             secrets::is_secret(&self.root, path, found) && !self.exclusions.is_wanted(path, found.is_dir())
@@ -86,7 +121,7 @@ impl Folder {
         let paths = listed(secrets.map(|(path, _)| path.as_path()))?;
         let advice = match self.takes_rules {
             true => format!(
-                "To leave one out, add its path to {}, or pass --exclude PATH. To keep it without this warning, add !PATH",
+                "To leave one out, add its path to {}, or pass --exclude with that path. To keep it without this warning, add !PATH",
                 self.root.join(IGNORE_FILE).display()
             ),
             false => "To leave them out, build the archive without them".to_owned(),
@@ -99,7 +134,7 @@ impl Folder {
     /// Describes the entries that were added or modified since the directory was opened.
     pub(crate) fn changes(&self) -> Option<String> {
         let version = |found: &Metadata| (!found.is_dir()).then(|| (found.len(), found.modified().ok()));
-        let (now, _) = walk(&self.root, &self.exclusions);
+        let now = walk(&self.root, &self.exclusions);
         let changed =
             now.iter().filter(|(path, found)| self.entries.get(*path).map(version) != Some(version(found)));
         let paths = listed(changed.map(|(path, _)| path.as_path()))?;
@@ -110,16 +145,14 @@ impl Folder {
     }
 }
 
-/// Returns the included entries, and whether the user's rules have excluded any. Skips unreadable entries, which packing
-/// reports.
-fn walk(root: &Path, exclusions: &Exclusions) -> (Entries, bool) {
-    let (mut entries, mut is_partial, mut folders) = (Entries::new(), false, vec![PathBuf::new()]);
+/// Returns the included entries. Skips unreadable ones, which packing reports.
+fn walk(root: &Path, exclusions: &Exclusions) -> Entries {
+    let (mut entries, mut folders) = (Entries::new(), vec![PathBuf::new()]);
     // Packing refuses a larger tree, and the user may have named `/` by mistake.
     while let Some(folder) = folders.pop().filter(|_| entries.len() <= dirstore::Limits::default().entries) {
         for entry in fs::read_dir(root.join(&folder)).into_iter().flatten().flatten() {
             let (path, Ok(found)) = (folder.join(entry.file_name()), entry.metadata()) else { continue };
             if !exclusions.includes(&path, found.is_dir()) {
-                is_partial |= !super::scratch::is_scratch(&path);
                 continue;
             }
             if found.is_dir() {
@@ -128,7 +161,7 @@ fn walk(root: &Path, exclusions: &Exclusions) -> (Entries, bool) {
             entries.insert(path, found);
         }
     }
-    (entries, is_partial)
+    entries
 }
 
 /// Joins the first few paths. `None` if there are none.

@@ -24,7 +24,7 @@ pub(super) fn is_secret(root: &Path, path: &Path, found: &Metadata) -> bool {
     if !found.is_file() {
         return found.is_dir() && name == ".git";
     }
-    if name.starts_with(".env") {
+    if name.starts_with(".env") || extension == "env" {
         return !TEMPLATE_EXTENSIONS.contains(&&*extension);
     }
     let has_key = |text: String| text.contains("-----BEGIN ") && text.contains("PRIVATE KEY-----");

@@ -31,13 +31,13 @@ fn only_our_rules_exclude_files() {
     let root = folder(&all);
     let whole = open(&root, &[]);
     assert_eq!(files(&whole), ".env .gitignore .ignore a.log keep.log log/x src/log src/tmp/x tmp/x");
-    assert!(!whole.is_partial());
+    assert!(!whole.has_rules());
 
     fs::write(root.path().join(IGNORE_FILE), "\u{feff}.*\r\n# logs\r\n*.log\r\n!keep.log\r\nlog/\r\n")
         .unwrap();
     let partial = open(&root, &["./tmp", "!.env"]);
     assert_eq!(files(&partial), ".env keep.log src/log src/tmp/x");
-    assert!(partial.is_partial());
+    assert!(partial.has_rules());
 }
 
 #[test]
@@ -45,6 +45,8 @@ fn an_unusable_ignore_file_is_an_error() {
     let root = folder(&[(IGNORE_FILE, ".env\n[z-a]")]);
     let error = || Folder::open(root.path(), &[]).err().unwrap().text;
     assert!(error().contains("line 2"), "{}", error());
+    fs::write(root.path().join(IGNORE_FILE), "# secrets\rconf/key # secret").unwrap();
+    assert!(error().contains("line 2: a comment"), "{}", error());
     fs::remove_file(root.path().join(IGNORE_FILE)).unwrap();
     std::os::unix::fs::symlink("missing", root.path().join(IGNORE_FILE)).unwrap();
     assert!(error().contains("No such file"), "{}", error());
@@ -87,4 +89,19 @@ fn files_that_appear_or_change_are_reported() {
         fs::write(root.path().join(name), "new").unwrap();
     }
     assert!(folder.changes().unwrap().contains(": assets/b.js, index.html. If"));
+}
+
+#[test]
+fn patterns_that_would_silently_miss_are_reported() {
+    let root = folder(&[("conf/.deployinatorignore", ".env"), ("conf/.env", ""), ("a", ""), ("{a,b}", "")]);
+    let path = root.path().canonicalize().unwrap();
+    let refusal = Folder::open(&path, &[format!("{}/conf/.env", path.display())]).err().unwrap();
+    assert_eq!(refusal.next.as_deref(), Some("use --exclude /conf/.env"));
+    let folder = open(&root, &["{a,b}", "!/conf/**"]);
+    assert_eq!(files(&folder), "a conf/.deployinatorignore conf/.env");
+    let warnings = folder.warnings(None);
+    assert!(
+        warnings[0].contains("conf/.deployinatorignore") && warnings[1].contains("conf/.env"),
+        "{warnings:?}"
+    );
 }
