@@ -1,4 +1,5 @@
 # Three hosts and a cache in virtual machines: `nix build .#checks.x86_64-linux.fleet`. Needs KVM.
+# It has never run on NixOS.
 { lib, pkgs, ... }:
 
 let
@@ -50,6 +51,8 @@ let
           }) hosts;
           store.kind = "nix";
           system.deadlines.confirm = "30s";
+          # Silences the warning that there is no boot loader. No release here needs a reboot.
+          system.unguarded_boot = true;
           service.web = {
             port = 8080;
             probe = {
@@ -104,8 +107,9 @@ in
 
       h1.wait_until_succeeds(f"{agents} deployinator status")
       h1.succeed(f"{agents} deployinator push ${release} --service web --wait")
+      # A host that enrols after the push gets the release later.
       for name in ["h1", "h2", "h3"]:
-          assert "serves 1" in cache.succeed(f"curl --fail http://{name}:8080/index.html")
+          assert "serves 1" in cache.wait_until_succeeds(f"curl --fail http://{name}:8080/index.html")
 
       def agent():
           return h2.succeed("systemctl show --property MainPID deployinatord")
@@ -124,10 +128,14 @@ in
       def specialisation(name):
           return h3.succeed(f"readlink -f /run/booted-system/specialisation/{name}").strip()
 
+      # Hosts accept only signed paths, and neither the index nor the systems are in the cache.
+      secret = cache.succeed("cat /root/secret").strip()
+      h3.succeed(f"echo -n '{secret}' > /root/secret")
+
       # The index names only h3, which has both systems in its store. The first is kept, and the second reverted.
       for name, expected in [("good", 0), ("unreachable", 1)]:
           index = h3.succeed(f"deployinator system pack h3={specialisation(name)}").strip()
-          code, output = h3.execute(f"{agents} deployinator system push {index} --wait 2>&1")
+          code, output = h3.execute(f"{agents} deployinator system push {index} --nix-key /root/secret --wait 2>&1")
           assert code == expected, f"{name}: exit code {code}: {output}"
           for link in ["/run/current-system", "/nix/var/nix/profiles/system"]:
               assert h3.succeed(f"readlink -f {link}").strip() == specialisation("good"), f"{name}: {link}"
