@@ -94,8 +94,16 @@ let
     assertion = !builtins.any builtins.isPath (lib.toList files);
     message =
       "services.deployinator.settings.${key} has a Nix path, which would copy its secrets to the world-readable Nix store. "
-      + "Write the file's location on the host in quotes, such as \"/run/keys/NAME\".";
+      + "Write the file's location on the host in quotes, such as \"/var/lib/secrets/NAME\".";
   };
+  # "${./file}" copies the file too, which only the string's context shows. The output of a derivation is in the store on purpose.
+  isCopied = file: builtins.isString file && builtins.any (origin: origin.path or false) (builtins.attrValues (builtins.getContext file));
+  warnIfCopied =
+    { key, files }:
+    lib.optional (builtins.any isCopied (lib.toList files)) (
+      "services.deployinator.settings.${key} names a file that Nix copies to its world-readable store. "
+      + "If it has secrets, replace them, and write the file's location on the host without \${...}, such as \"/var/lib/secrets/NAME\"."
+    );
 in
 {
   imports = [ ./system.nix ];
@@ -212,6 +220,7 @@ in
       }
     ]
     ++ map isQuoted secretFiles;
+    warnings = builtins.concatMap warnIfCopied secretFiles;
 
     environment.systemPackages = [ cfg.package ];
     environment.etc."deployinator/10-nixos.toml".source = source;

@@ -5,12 +5,33 @@ let
   cfg = config.services.deployinator;
   dir = "${cfg.settings.agent.state_dir or "/var/lib/deployinator"}/system";
   user = config.systemd.services.deployinatord.serviceConfig.User or "root";
+  obstacles = import ./trial-boot.nix { inherit config lib; };
+  defaults = import ./system-defaults.nix { inherit config lib; };
 
   manifest = builtins.toJSON {
     # With null, the host reads the name from the merged configuration.
     name = cfg.settings.system.name or (if cfg.requiredFiles == [ ] then cfg.settings.agent.host or null else null);
     agent = "${cfg.package}/bin/deployinatord";
+    trial_boot_obstacles = obstacles;
+    # Only switch-to-configuration runs these, and a trial boot starts the new system without it.
+    pre_switch_checks = config.system.preSwitchChecksScript or null;
   };
+
+  obstacleWarning =
+    obstacle:
+    "Deployinator will refuse a system release that needs a trial boot, because ${obstacle}. "
+    + "To boot such a release anyway, set services.deployinator.settings.system.unguarded_boot = true.";
+  # These are not obstacles: their fix changes the kernel parameters, and so needs a trial boot itself.
+  panicWarnings =
+    lib.optional (lib.elem "panic=0" config.boot.kernelParams || !builtins.any isPanicTimeout config.boot.kernelParams) (
+      "A kernel panic will not reboot this host, so a failed trial boot will not return to the old system. "
+      + "Keep panic=1 in boot.kernelParams, and remove panic=0."
+    )
+    ++ lib.optional (config.boot.crashDump.enable or false) (
+      "A kernel panic will start a rescue system on this host, so a failed trial boot may not return to the old system. "
+      + "Remove boot.crashDump.enable."
+    );
+  isPanicTimeout = parameter: builtins.match "panic=.+" parameter != null;
 in
 {
   config = lib.mkIf (cfg.enable && cfg.settings ? system) {
@@ -32,6 +53,23 @@ in
         message = "A NixOS host takes only NixOS systems. Remove services.deployinator.settings.system.kind.";
       }
     ];
+
+    # Not assertions, because such a host can still run services, and may never need a trial boot.
+    warnings =
+      lib.optionals (!(cfg.settings.system.unguarded_boot or false)) (map obstacleWarning obstacles ++ panicWarnings)
+      # Userdata that writes the required files is a script, and needs amazon-init to run.
+      ++ lib.optional (config.virtualisation.amazon-init.enable or false && cfg.requiredFiles == [ ]) (
+        "If this host's EC2 userdata is a Nix expression, amazon-init will switch to it at every boot and undo Deployinator's system releases. "
+        + "Set virtualisation.amazon-init.enable = false, unless the userdata is a script that must run."
+      )
+      ++ lib.optional (!(config.system.switch.enable or true)) (
+        "This system has no switch-to-configuration, so Deployinator cannot release it or roll back to it. "
+        + "Set system.switch.enable = true."
+      )
+      ++ lib.optional (!(cfg.settings.system ? ssh) && defaults.ssh == [ ]) (
+        "No user has an SSH key that Deployinator can check, so a system release that breaks SSH will be kept. "
+        + "List a login in services.deployinator.settings.system.ssh, or set it to [ ] to accept that."
+      );
 
     system.systemBuilderCommands = ''
       printf '%s\n' ${lib.escapeShellArg manifest} > $out/deployinator.json

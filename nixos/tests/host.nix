@@ -36,8 +36,7 @@ let
   });
   nixos.options = {
     assertions = list;
-    boot.kernelParams = list;
-    boot.loader.grub.enable = option types.bool false;
+    warnings = option (types.listOf types.str) [ ];
     environment.systemPackages = list;
     environment.etc = option (types.attrsOf (types.submodule { options.source = lib.mkOption { type = types.path; }; })) { };
     networking.firewall.allowedTCPPorts = list;
@@ -71,7 +70,7 @@ let
     virtualisation = section;
   };
 
-  inherit (lib.evalModules { modules = [ nixos ./runner.nix module ]; specialArgs = { inherit pkgs; }; }) config;
+  inherit (lib.evalModules { modules = [ nixos ./boot.nix ./runner.nix module ]; specialArgs = { inherit pkgs; }; }) config;
   failed = builtins.filter (one: ! one.assertion) config.assertions;
 in
 if failed == [ ] then config else throw "Failed assertions: ${lib.concatStringsSep "\n" (map (one: one.message) failed)}"

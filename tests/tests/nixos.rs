@@ -5,6 +5,7 @@ mod builder;
 mod settings;
 mod switch;
 mod system;
+mod warnings;
 
 use std::{env, fs, os::unix::fs::PermissionsExt as _, path::Path, process::Output};
 
@@ -269,6 +270,15 @@ fn the_hosts_of_the_test_in_virtual_machines_are_configured_rightly() -> Result<
     let [both, _] = checked(&bench, &module, "20-cache.toml", caches)?;
     assert_eq!(said(both)?, "ok: host h1 of cluster test, at 127.0.0.1:7100\n");
     assert_eq!(bench.evaluated(&module, "nix.enable")?, json!(true));
+    assert_eq!(bench.evaluated(&module, "warnings")?, json!([]));
+    Ok(())
+}
+
+#[test]
+fn the_test_in_virtual_machines_signs_the_systems_that_it_pushes() -> Result<()> {
+    let test = fs::read_to_string(Path::new(ROOT).join("nixos/test.nix"))?;
+    let push = test.lines().find(|line| line.contains("deployinator system push")).context("a push")?;
+    assert!(push.contains("--nix-key"), "{push}");
     Ok(())
 }
 

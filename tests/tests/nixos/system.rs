@@ -1,15 +1,20 @@
 //! The module with `settings.system`.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, process::Command};
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
-use super::{Bench, FILE, LISTEN, STORE, WEB, host};
+use super::{Bench, FILE, LISTEN, ROOT, STORE, WEB, host};
 
 /// A host without services.
-fn system_host(keys: &str, beside: &str) -> String {
+pub(super) fn system_host(keys: &str, beside: &str) -> String {
     host(&format!("{LISTEN} {STORE} system = {{ {keys} }};"), beside)
+}
+
+/// Builds the system, and reads its `deployinator.json`.
+pub(super) fn manifest(bench: &Bench, module: &str) -> Result<Value> {
+    Ok(serde_json::from_slice(&fs::read(format!("{}/deployinator.json", bench.system(module)?))?)?)
 }
 
 #[test]
@@ -20,9 +25,9 @@ fn a_system_has_its_manifest_and_resumes_the_guard() -> Result<()> {
     for (keys, beside, name) in
         [("", "", Some("h1")), ("name = \"web\";", userdata, Some("web")), ("", userdata, None)]
     {
-        let system = bench.system(&system_host(keys, beside))?;
-        let manifest: Value = serde_json::from_slice(&fs::read(format!("{system}/deployinator.json"))?)?;
-        assert_eq!(manifest, json!({ "name": name, "agent": agent }));
+        let expected =
+            json!({ "name": name, "agent": agent, "trial_boot_obstacles": [], "pre_switch_checks": null });
+        assert_eq!(manifest(&bench, &system_host(keys, beside))?, expected);
     }
 
     let settings = format!("{LISTEN} {STORE} system = {{ }}; agent.state_dir = \"/srv/state\";");
@@ -43,6 +48,19 @@ fn a_system_has_its_manifest_and_resumes_the_guard() -> Result<()> {
     let plain = host(&[LISTEN, STORE, WEB].concat(), "system.autoUpgrade.enable = true;");
     assert!(!Path::new(&bench.system(&plain)?).join("deployinator.json").exists());
     assert_eq!(bench.evaluated(&plain, "boot.kernelParams")?, json!([]));
+    Ok(())
+}
+
+#[test]
+fn the_manifest_names_the_program_with_the_pre_switch_checks() -> Result<()> {
+    let bench = Bench::new()?;
+    let host = system_host("", r#"system.preSwitchChecks.boot = ''test "$1 $2" = "/new boot"'';"#);
+    let module = format!("{{ imports = [ {ROOT}/nixos/tests/pre-switch-checks.nix {host} ]; }}");
+    let manifest = manifest(&bench, &module)?;
+    let program = manifest["pre_switch_checks"].as_str().context("a path")?;
+    for (action, passes) in [("boot", true), ("switch", false)] {
+        assert_eq!(Command::new(program).args(["/new", action]).status()?.success(), passes, "{action}");
+    }
     Ok(())
 }
 

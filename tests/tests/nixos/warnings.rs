@@ -1,0 +1,125 @@
+//! Configurations that the module accepts with a warning.
+
+use std::fs;
+
+use anyhow::Result;
+use serde_json::json;
+
+use super::{
+    Bench, LISTEN, STORE, WEB, host,
+    system::{manifest, system_host},
+};
+use crate::nixery::text;
+
+/// Options in `boot`, and words of the one obstacle that they cause.
+const OBSTACLES: &[(&str, &str)] = &[
+    (r#"loader.grub.default = "saved";"#, "would boot again; remove boot.loader.grub.default"),
+    ("loader.grub.default = 2;", "may not be the old system; remove boot.loader.grub.default"),
+    (r#"loader.grub.users.ann.password = "made-up";"#, "boot.loader.grub.users"),
+    ("loader.grub.configurationLimit = 0;", "configurationLimit to 1 or more, with lib.mkForce"),
+    (r#"loader.grub.mirroredBoots = [ { path = "/boot"; } { path = "/boot2"; } ];"#, "from /boot2,"),
+    (r#"loader.grub = { extraEntriesBeforeNixOS = true; extraEntries = "menuentry A {}"; };"#, "BeforeNixOS"),
+    (r#"loader.grub.extraConfig = "menuentry A {}";"#, "move the entries"),
+    (r#"loader.grub.extraConfig = "serial\n  set default=1";"#, "`set default`"),
+    (r#"loader.grub.extraConfig = "set superusers=ann";"#, "`set superusers`"),
+    (r#"loader.grub.extraConfig = "timeout=-1";"#, "`set timeout`"),
+    ("loader.timeout = null;", "boot.loader.timeout"),
+    ("loader.timeout = -1;", "boot.loader.timeout"),
+    ("loader = { systemd-boot.enable = true; timeout = null; };", "boot.loader.timeout"),
+    (r#"loader.systemd-boot = { enable = true; extraInstallCommands = "echo default @saved"; };"#, "@saved"),
+    ("lanzaboote.enable = true; loader.external.enable = true;", "boot.lanzaboote.enable"),
+    ("loader.limine.enable = true;", "boot.loader.limine.enable"),
+    ("loader.grub.enable = false;", "no boot loader"),
+];
+
+/// Checks that the module gives exactly one warning, with these words.
+fn warns(bench: &Bench, module: &str, expected: &str) -> Result<()> {
+    let warnings: Vec<String> = serde_json::from_value(bench.evaluated(module, "warnings")?)?;
+    assert!(matches!(&warnings[..], [warning] if warning.contains(expected)), "{module}: {warnings:?}");
+    Ok(())
+}
+
+fn is_silent(bench: &Bench, module: &str) -> Result<()> {
+    assert_eq!(bench.evaluated(module, "warnings")?, json!([]), "{module}");
+    Ok(())
+}
+
+#[test]
+fn each_obstacle_to_a_trial_boot_gets_a_warning() -> Result<()> {
+    let bench = Bench::new()?;
+    for (options, expected) in OBSTACLES {
+        warns(&bench, &system_host("", &format!("boot = {{ {options} }};")), expected)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn harmless_boot_options_get_no_warning() -> Result<()> {
+    let bench = Bench::new()?;
+    for options in [
+        "",
+        "loader = { timeout = 0; grub = { default = 0; configurationLimit = 1; }; };",
+        r#"loader.grub.extraEntries = "menuentry A {}";"#,
+        "loader.grub.extraEntriesBeforeNixOS = true;",
+        r#"loader.grub.extraConfig = "serial\n# set default=1\nset timeout=3\nset timeout_style=hidden";"#,
+        r#"loader = { systemd-boot.enable = true; grub.default = "saved"; };"#,
+        r#"kernelParams = [ "panic=30" ];"#,
+    ] {
+        is_silent(&bench, &system_host("", &format!("boot = {{ {options} }};")))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn the_manifest_lists_the_obstacles_even_if_their_warnings_are_off() -> Result<()> {
+    let bench = Bench::new()?;
+    let grub = r#"boot.loader = { grub.users.ann.password = "made-up"; timeout = null; };"#;
+    let expected = json!([
+        "GRUB has a password, which a trial's entry would ask for; remove boot.loader.grub.users",
+        "the boot menu waits for a key forever; set boot.loader.timeout to a number of seconds",
+    ]);
+    let unguarded = system_host("unguarded_boot = true;", grub);
+    for module in [&system_host("", grub), &unguarded] {
+        assert_eq!(manifest(&bench, module)?["trial_boot_obstacles"], expected);
+    }
+    is_silent(&bench, &unguarded)
+}
+
+#[test]
+fn other_mistakes_get_a_warning_only_with_system_releases() -> Result<()> {
+    let bench = Bench::new()?;
+    let (amazon, sshd) = ("virtualisation.amazon-init.enable = true;", "services.openssh.enable = true;");
+    for (beside, expected) in [
+        (amazon, "virtualisation.amazon-init.enable = false"),
+        (sshd, "settings.system.ssh"),
+        ("system.switch.enable = false;", "system.switch.enable = true"),
+        (r#"boot.kernelParams = [ "panic=0" ];"#, "Keep panic=1"),
+        ("boot.kernelParams = lib.mkForce [ ];", "Keep panic=1"),
+        ("boot.crashDump.enable = true;", "boot.crashDump.enable"),
+    ] {
+        warns(&bench, &format!("{{ lib, ... }}: {}", system_host("", beside)), expected)?;
+        is_silent(&bench, &format!("{{ lib, ... }}: {}", host(&[LISTEN, STORE, WEB].concat(), beside)))?;
+    }
+    for (keys, mistake, remedy) in [
+        ("", amazon, r#"services.deployinator.requiredFiles = [ "20-fleet.toml" ];"#),
+        ("", sshd, r#"users.users.root.openssh.authorizedKeys.keys = [ "ssh-rsa AAAAroot" ];"#),
+        ("ssh = [ ];", sshd, ""),
+    ] {
+        is_silent(&bench, &system_host(keys, &[mistake, remedy].concat()))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn an_interpolated_path_to_secrets_gets_a_warning() -> Result<()> {
+    let bench = Bench::new()?;
+    let secret = bench.nixery.path("private");
+    fs::write(&secret, "PASSWORD=made-up\n")?;
+    let module = |file: &str| {
+        let setting = format!("service.web.environment_files = [ \"{file}\" ];");
+        format!("{{ pkgs, ... }}: {}", host(&[LISTEN, STORE, WEB, &setting].concat(), ""))
+    };
+    warns(&bench, &module(&format!("${{{}}}", text(&secret))), "service.web.environment_files")?;
+    is_silent(&bench, &module(text(&secret)))?;
+    is_silent(&bench, &module("${pkgs.jq}/public.env"))
+}
