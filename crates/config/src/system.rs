@@ -21,6 +21,8 @@ pub struct System {
     pub always_drains: bool,
     /// Whether to boot a new kernel although the boot loader may not fall back.
     pub unguarded_boot: bool,
+    /// Patterns of systemd units whose failure does not fail a NixOS release.
+    pub ignore_units: Vec<String>,
     pub deadlines: SystemDeadlines,
     pub channel: Option<Channel>,
     pub signatures: Option<Signatures>,

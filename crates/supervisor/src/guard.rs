@@ -5,11 +5,14 @@
 
 mod actions;
 pub mod boot;
+pub mod debian;
+mod failed_units;
 mod files;
 mod job;
 pub mod nixos;
 mod process;
 mod profile;
+mod script;
 mod switch;
 mod tools;
 mod units;
@@ -35,12 +38,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// `/proc` cannot be read.
 pub fn boot_id() -> io::Result<String> {
     crate::processes::boot_id().map_err(cannot("read", "/proc/sys/kernel/random/boot_id"))
-}
-
-/// Whether a package or a `bin/apply` has asked for a reboot.
-#[must_use]
-pub fn needs_reboot() -> bool {
-    Path::new("/run/reboot-required").exists()
 }
 
 fn now() -> Timestamp {

@@ -82,6 +82,20 @@ impl Definition {
         self.set("system.name", name).file("deployinator.json", &manifest.to_string())
     }
 
+    /// Sets a field of the manifest that the NixOS module writes.
+    pub(crate) fn declaring(self, field: &str, value: impl Into<Value>) -> Self {
+        let mut manifest: Value =
+            serde_json::from_str(&self.files["deployinator.json"]).expect("the manifest is JSON");
+        manifest[field] = value.into();
+        self.file("deployinator.json", &manifest.to_string())
+    }
+
+    /// Adds shell commands as `system.preSwitchChecks`.
+    pub(crate) fn checking(self, commands: &str) -> Self {
+        self.file("pre-switch-checks", &format!("#!/bin/sh\n{commands}\n"))
+            .declaring("pre_switch_checks", "@out@/pre-switch-checks")
+    }
+
     /// Sets a static inventory of this many hosts.
     pub(crate) fn listing(self, hosts: u8) -> Self {
         let host =

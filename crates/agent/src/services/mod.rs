@@ -172,5 +172,13 @@ pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String
     notices.extend(missing.map(|name| format!("could not load service {name}; see its agent's log")));
     notices.extend(orphans::notices(&loaded));
     notices.extend(config::token_notices(&loaded.people));
+    // On NixOS the boot default differs during each trial, and `status` shows a lasting difference as drift.
+    let script =
+        loaded.system.as_ref().map(|system| system.kind).filter(|kind| *kind == model::system::Kind::Script);
+    notices.extend(
+        script
+            .and_then(host::system::pending_reboot)
+            .map(|why| format!("needs a reboot, because {why}: `deployinator system reboot --if-needed`")),
+    );
     notices
 }

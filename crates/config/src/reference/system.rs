@@ -29,6 +29,12 @@ pub(super) fn keys() -> Vec<Key> {
             code(false),
             "Boot a new kernel even if the boot loader cannot fall back to the old one.",
         ),
+        key(
+            "system.ignore_units",
+            "list of strings",
+            "none",
+            "NixOS only: systemd units whose failure does not fail a release. `*` matches any text. The lists of the old and the new system both apply.",
+        ),
     ];
     own.into_iter().chain(confirmation()).chain(releases()).collect()
 }

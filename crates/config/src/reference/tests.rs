@@ -43,6 +43,7 @@ kind = "nix"
     name = "web"
     drain = "always"
     unguarded_boot = false
+    ignore_units = ["*-wait-online.service"]
     witnesses = 1
     ssh = [{ user = "root", key = "ssh-ed25519 AAAAC3" }]
     ssh_port = 22

@@ -27,6 +27,7 @@ pub(super) fn system(
         needs_witness: fragment.witnesses.optional()? != Some(0),
         always_drains: fragment.always_drains.or(true)?,
         unguarded_boot: fragment.unguarded_boot.or(false)?,
+        ignore_units: fragment.ignore_units.or(Vec::new())?,
         deadlines: fragment.deadlines?,
         channel: channel?,
         signatures: signatures?,

@@ -6,8 +6,6 @@ use std::{
     net::SocketAddr,
     os::unix::fs::symlink,
     path::{Path, PathBuf},
-    process::Stdio,
-    time::Duration,
 };
 
 use config::Settings;
@@ -17,10 +15,9 @@ use model::{
     system::{Kind, trial},
 };
 use serde::{Deserialize, Serialize};
-use tokio::{process::Command, time::timeout};
 
-const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
-const MAX_PROBLEM_CHARS: usize = 1000;
+use super::program;
+
 /// A NixOS system's configuration files.
 const ETC: &str = "etc/deployinator";
 
@@ -37,6 +34,8 @@ pub struct Description {
     system: Option<(Kind, String)>,
     has_admin: bool,
     services: BTreeSet<ServiceName>,
+    #[serde(default)]
+    pub(super) ignore_units: Vec<String>,
 }
 
 impl Description {
@@ -54,29 +53,17 @@ impl Description {
             system: settings.system.as_ref().map(|system| (system.kind, system.name.clone())),
             has_admin: settings.transport.tls.is_none() || settings.people.values().any(is_admin),
             services: settings.services.keys().cloned().collect(),
+            ignore_units: settings.system.iter().flat_map(|system| system.ignore_units.clone()).collect(),
         }
     }
 
     /// Runs `agent` on the configuration in `dir`.
     pub(super) async fn ask(agent: &Path, dir: &Path) -> Result<Self, String> {
-        let mut command = Command::new(agent);
-        command.args(["check", "--describe", "--config"]).arg(dir).stdin(Stdio::null()).kill_on_drop(true);
-        let output = timeout(CHECK_TIMEOUT, command.output())
-            .await
-            .map_err(|_| "its `deployinatord check` timed out")?;
+        let arguments = ["check".as_ref(), "--describe".as_ref(), "--config".as_ref(), dir.as_os_str()];
+        let output = program::run("its `deployinatord check`", agent, &arguments).await;
         let output =
-            output.map_err(|error| format!("its agent {} cannot be run: {error}", agent.display()))?;
-        if !output.status.success() {
-            let problems =
-                String::from_utf8_lossy(&output.stderr).replace(&*dir.to_string_lossy(), &format!("/{ETC}"));
-            let problems: String = model::output::redact(problems.trim())
-                .replace('\n', "; ")
-                .chars()
-                .take(MAX_PROBLEM_CHARS)
-                .collect();
-            return Err(format!("its `deployinatord check` fails ({}): {problems}", output.status));
-        }
-        serde_json::from_slice(&output.stdout)
+            output.map_err(|problems| problems.replace(&*dir.to_string_lossy(), &format!("/{ETC}")))?;
+        serde_json::from_slice(&output)
             .map_err(|error| format!("its agent's description is unreadable: {error}"))
     }
 

@@ -4,6 +4,7 @@ mod description;
 mod driver;
 mod nixos;
 mod prepare;
+mod program;
 mod staging;
 mod suspensions;
 
@@ -18,7 +19,9 @@ use model::{ServiceName, fleet::Assignment, system::ledger::Ledger};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub use self::{description::Description, driver::run, nixos::precheck, suspensions::Suspensions};
+pub use self::{
+    description::Description, driver::run, nixos::precheck, prepare::pending_reboot, suspensions::Suspensions,
+};
 use crate::{
     driver::Reporter,
     state_file::{self, FileError},

@@ -10,9 +10,8 @@ use std::{
 use config::Settings;
 use model::{ReleaseId, system::Kind};
 use serde::Deserialize;
-use supervisor::guard;
+use supervisor::guard::{self, nixos::MANIFEST};
 
-const MANIFEST: &str = "deployinator.json";
 /// `switch-to-configuration test` skips these mounts, so a mistake in them would show only at the next boot.
 const BOOT_MOUNTS: [&str; 2] = ["/", "/nix"];
 
@@ -21,6 +20,8 @@ const BOOT_MOUNTS: [&str; 2] = ["/", "/nix"];
 pub(super) struct Manifest {
     name: Option<String>,
     pub(super) agent: PathBuf,
+    /// The script of `system.preSwitchChecks`.
+    pub(super) pre_switch_checks: Option<PathBuf>,
 }
 
 /// Why this host would refuse a system that is in its store, as far as the files show.
@@ -74,23 +75,34 @@ pub(super) fn check_boot_space(boot: &Path, old: &Path, new: &Path) -> Result<()
     if free < needed {
         let (needed, free, boot) = (needed.div_ceil(1 << 20), free >> 20, boot.display());
         return Err(format!(
-            "it needs {needed} MiB in {boot}, which has {free} MiB free; remove old generations"
+            "it needs {needed} MiB in {boot}, which has {free} MiB free; remove old generations, and then run \
+             `/run/current-system/bin/switch-to-configuration boot` to free their files. The boot loader's configurationLimit does that for you"
         ));
     }
     Ok(())
 }
 
-/// The part of `new` that needs a reboot to take effect, given that the host has booted `booted`.
-pub(super) fn reboot_reason(booted: &Path, new: &Path) -> Option<String> {
-    let files = ["kernel", "initrd", "kernel-modules", "kernel-params", "init-interface-version"];
+/// The part of `new` that needs a reboot to take effect, given that the host has booted `booted` and runs `current`.
+pub(super) fn reboot_reason(booted: &Path, current: &Path, new: &Path) -> Option<String> {
+    let files = [
+        "kernel",
+        "initrd",
+        "kernel-modules",
+        "kernel-params",
+        "init-interface-version",
+        "dtbs",
+        "append-initrd-secrets",
+    ];
     let inhibitors = |system| {
         serde_json::from_str::<BTreeMap<String, serde_json::Value>>(&read(system, "switch-inhibitors"))
             .unwrap_or_default()
     };
-    let before = inhibitors(booted);
+    // The switch compares with the current system, which may have gained an inhibitor since the boot.
+    let before = [booted, current].map(inhibitors);
     let file = files.into_iter().find(|file| differs(booted, new, file)).map(str::to_owned);
-    let inhibitor =
-        inhibitors(new).into_iter().find(|(key, value)| before.get(key).is_some_and(|old| old != value));
+    let inhibitor = inhibitors(new)
+        .into_iter()
+        .find(|(key, value)| before.iter().filter_map(|it| it.get(key)).any(|old| old != value));
     let mount = BOOT_MOUNTS.into_iter().find(|mount| device(booted, mount) != device(new, mount));
     file.or(inhibitor.map(|(key, _)| key)).or(mount.map(|mount| format!("the device of {mount}")))
 }
@@ -155,16 +167,19 @@ mod tests {
 
     #[test]
     fn only_boot_time_changes_need_a_reboot() {
-        let booted = system("motd", "");
+        let (booted, current) = (system("motd", ""), system("switch-inhibitors", r#"{"added": "1"}"#));
         for (file, text, expected) in [
             ("kernel-params", "quiet", Some("kernel-params")),
             ("switch-inhibitors", r#"{"dbus": "broker"}"#, Some("dbus")),
             ("switch-inhibitors", r#"{"other": "1"}"#, None),
+            ("switch-inhibitors", r#"{"added": "2"}"#, Some("added")),
+            ("dtbs", "another board", Some("dtbs")),
+            ("append-initrd-secrets", "another key", Some("append-initrd-secrets")),
             ("etc/fstab", "/dev/null / ext4", Some("the device of /")),
             ("etc/fstab", "LABEL=root-of-test / ext4\n/dev/null /data ext4", None),
         ] {
             assert_eq!(
-                reboot_reason(booted.path(), system(file, text).path()).as_deref(),
+                reboot_reason(booted.path(), current.path(), system(file, text).path()).as_deref(),
                 expected,
                 "{text}"
             );

@@ -1,6 +1,6 @@
 //! Checks a system before any drain, and plans its trial.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use model::{
     Release,
@@ -13,11 +13,15 @@ use model::{
 };
 use ports::{Fault, fault::Chain, store::Progress};
 use supervisor::guard;
+use tokio::time::{Instant, sleep};
 use tracing::{info, warn};
 use uuid::Uuid;
 
-use super::{CONFIRMATION_FILE, Confirmation, Description, SystemDeps, description, nixos};
+use super::{CONFIRMATION_FILE, Confirmation, Description, SystemDeps, description, nixos, program};
 use crate::state_file;
+
+/// How long to wait for dpkg's lock. After that the host gives up its slot, so that `status` shows the reason, and retries.
+const PACKAGE_MANAGER_WAIT: Duration = Duration::from_secs(10);
 
 fn running() -> Result<String, String> {
     guard::nixos::running().ok_or_else(|| {
@@ -26,23 +30,69 @@ fn running() -> Result<String, String> {
 }
 
 fn reboot_reason(system: &str) -> Option<String> {
-    nixos::reboot_reason(Path::new(&guard::nixos::booted()?), Path::new(system))
+    nixos::reboot_reason(Path::new(&guard::nixos::booted()?), Path::new(&running().ok()?), Path::new(system))
+}
+
+/// Why this host needs a reboot to finish an update, if it does.
+#[must_use]
+pub fn pending_reboot(kind: Kind) -> Option<String> {
+    let found = match kind {
+        Kind::Script => {
+            guard::debian::newer_kernel().map(|kernel| format!("the newer kernel {kernel} is installed"))
+        }
+        Kind::Nixos => guard::nixos::boot_default()
+            .and_then(|default| reboot_reason(&default))
+            .map(|changed| format!("the boot default differs in {changed}")),
+    };
+    found.or_else(|| guard::debian::is_reboot_requested().then(|| "/run/reboot-required exists".to_owned()))
+}
+
+/// Runs the checks that a switch would run, but that the trial's boot entry skips.
+async fn check_for_boot(new: &Path, manifest: &nixos::Manifest) -> Result<(), String> {
+    if let Some(checks) = &manifest.pre_switch_checks {
+        program::run("one of its system.preSwitchChecks", checks, &[new.as_os_str(), "boot".as_ref()])
+            .await?;
+    }
+    // The installers only warn if they cannot add the secrets to an entry other than the default.
+    let appender = new.join("append-initrd-secrets");
+    if appender.exists() {
+        program::run("adding its boot.initrd.secrets", &appender, &["/dev/null".as_ref()]).await?;
+    }
+    Ok(())
+}
+
+async fn await_package_manager() -> Result<(), String> {
+    let deadline = Instant::now() + PACKAGE_MANAGER_WAIT;
+    while let Some(holder) = guard::debian::package_manager() {
+        if deadline <= Instant::now() {
+            return Err(format!("the package manager is busy: {holder} holds dpkg's lock"));
+        }
+        sleep(Duration::from_millis(500)).await;
+    }
+    Ok(())
 }
 
 impl SystemDeps {
     /// Checks that this host can switch to `system`. This runs that system's agent, so verify its signatures first.
-    pub(super) async fn check(&self, system: &str) -> Result<(), String> {
+    /// Returns the system's own `system.ignore_units`.
+    pub(super) async fn check(&self, system: &str) -> Result<Vec<String>, String> {
         atomicfile::blocking(guard::check_host)?;
         if self.system.kind == Kind::Script {
-            return Ok(());
+            return Ok(Vec::new());
         }
         let running = running()?;
         let (old, new) = (Path::new(&running), Path::new(system));
         let manifest = nixos::check_files(&self.system.name, old, new)?;
-        if let Some(changed) = reboot_reason(system).filter(|_| !self.system.unguarded_boot) {
-            atomicfile::blocking(|| guard::boot::check_trial_boot(old)).map_err(|why| {
-                format!("it changes {changed} and needs a trial boot, but {why}; to boot it anyway, set system.unguarded_boot = true")
-            })?;
+        if let Some(changed) = reboot_reason(system) {
+            if !self.system.unguarded_boot {
+                atomicfile::blocking(|| guard::boot::check_trial_boot(old)).map_err(|why| {
+                    format!(
+                        "it changes {changed} and needs a trial boot, but {why}. Change the boot loader in a release of its own; \
+                         or, to boot without a way back, set system.unguarded_boot = true"
+                    )
+                })?;
+            }
+            check_for_boot(new, &manifest).await?;
         }
         let dir = self.dir().join(format!("check-{}", Uuid::new_v4().simple()));
         let described = match description::link_configuration(&dir, &self.config_path, old, new) {
@@ -50,12 +100,15 @@ impl SystemDeps {
             Err(error) => Err(format!("cannot collect its configuration in {}: {error}", dir.display())),
         };
         let _ = std::fs::remove_dir_all(dir);
-        Description::of(&self.settings).check_successor(&described?, &self.assignments.borrow())
+        let described = described?;
+        Description::of(&self.settings).check_successor(&described, &self.assignments.borrow())?;
+        Ok(described.ignore_units)
     }
 
     /// Runs the checks, and plans the trial. Returns `None` for a conditional reboot that is not needed.
     pub(super) async fn prepare(&self, goal: Goal, ledger: &Ledger) -> Result<Option<Plan>, String> {
         atomicfile::blocking(guard::check_host)?;
+        let mut ignored_units = self.system.ignore_units.clone();
         let (method, new, old) = match goal {
             Goal::Reboot(Reboot::IfNeeded) if !self.needs_reboot() => return Ok(None),
             Goal::Reboot(_) => (Method::Reboot, String::new(), None),
@@ -64,7 +117,7 @@ impl SystemDeps {
                     .await
                     .map_err(|fault| Chain(&fault).to_string())?;
                 if release.is_some() {
-                    self.check(&system).await?;
+                    ignored_units.extend(self.check(&system).await?);
                 }
                 match self.system.kind {
                     Kind::Script => (Method::Script, system, ledger.system.clone()),
@@ -77,9 +130,10 @@ impl SystemDeps {
             }
         };
         self.confirm_old_system().await?;
+        await_package_manager().await?;
         let config::SystemDeadlines { activate, confirm, boot } = self.system.deadlines;
         let limits = Limits::new(activate, confirm, boot, &self.assignments.borrow());
-        Ok(Some(Plan { method, new, old, drains: self.system.always_drains, limits }))
+        Ok(Some(Plan { method, new, old, drains: self.system.always_drains, limits, ignored_units }))
     }
 
     /// Verifies the new system, and makes sure that both systems stay on the disk.
@@ -106,9 +160,7 @@ impl SystemDeps {
     }
 
     fn needs_reboot(&self) -> bool {
-        guard::needs_reboot()
-            || self.system.kind == Kind::Nixos
-                && guard::nixos::boot_default().is_some_and(|it| reboot_reason(&it).is_some())
+        pending_reboot(self.system.kind).is_some()
     }
 
     /// Runs the confirmation checks on the current system, and saves them. A check that already fails would fail every

@@ -112,7 +112,7 @@ impl SystemDeps {
             Some(old) => nixos::check_boot_space(Path::new("/boot"), Path::new(&old), Path::new(&system)),
             None => Ok(()),
         };
-        let checked = self.check(&system).await.and_then(|()| has_room());
+        let checked = self.check(&system).await.and_then(|_| has_room());
         checked.map_or_else(Verdict::Refused, |()| Verdict::Ready { system })
     }
 

@@ -31,8 +31,14 @@ fn assert_golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T,
 fn the_trial_keeps_its_format() {
     let [activate, confirm, boot, drain, soak] = [1, 2, 3, 4, 5].map(Duration::from_secs);
     let limits = Limits { activate, confirm, boot, drain, soak };
-    let plan =
-        Plan { method: Method::TrialBoot, new: "new".into(), old: Some("old".into()), drains: true, limits };
+    let plan = Plan {
+        method: Method::TrialBoot,
+        new: "new".into(),
+        old: Some("old".into()),
+        drains: true,
+        limits,
+        ignored_units: Vec::new(),
+    };
     let trial = Trial {
         stage: Stage::Ended(Outcome::Back),
         fault: Some((Stage::Rebooting, Fault::new(Blame::Release, "it did not boot"))),

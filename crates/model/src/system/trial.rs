@@ -75,6 +75,9 @@ pub struct Plan {
     /// Whether the services are drained even if there is no reboot.
     pub drains: bool,
     pub limits: Limits,
+    /// Patterns of systemd units whose failure does not fail the trial.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ignored_units: Vec<String>,
 }
 
 /// The step of a trial. With a [`Fault`], the steps apply to the old system.

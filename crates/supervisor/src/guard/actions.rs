@@ -18,10 +18,7 @@ use rustix::{
 };
 
 use super::{
-    POLL_INTERVAL, boot,
-    job::{Exit, Job, is_alive},
-    log, log_failure, needs_reboot, nixos, switch,
-    tools::Tools,
+    POLL_INTERVAL, boot, failed_units, job::is_alive, log, log_failure, nixos, script, switch, tools::Tools,
     units::AGENT_UNIT,
 };
 
@@ -50,14 +47,17 @@ impl<'a> Actions<'a> {
     pub(super) fn perform(&mut self, action: &Action, trial: &Trial, is_saved: bool) -> Option<ActionResult> {
         self.wait_for_systemd(action, trial.plan.limits.boot);
         let result = match action {
-            Action::Activate(release) if trial.plan.method == Method::Script => self.apply(release, trial),
+            Action::Activate(release) if trial.plan.method == Method::Script => {
+                script::apply(&self.tools, self.dir, release, trial)
+            }
             Action::Activate(system) => {
                 // Retry a busy switch during a rollback or a resumed step, because the host may already have been modified.
                 let retries = trial.fault.is_some() || trial.step == self.first_step;
                 switch::test(&self.tools, trial, system, retries)
             }
-            Action::ArmBoot => boot::arm(&self.tools, trial),
-            Action::SetDefault(system) => boot::set_default(&self.tools, trial, system),
+            Action::ArmBoot => failed_units::save_for_boot(&self.tools, self.dir, trial)
+                .and_then(|()| boot::arm(&self.tools, trial)),
+            Action::SetDefault(system) => self.commit_or_restore(trial, system),
             Action::RestartAgent => self.restart_agent(),
             Action::Reboot { force } => {
                 self.reboot(trial, *force, is_saved);
@@ -90,22 +90,18 @@ impl<'a> Actions<'a> {
         }
     }
 
-    fn apply(&self, id: &str, trial: &Trial) -> io::Result<ActionResult> {
-        let release = self.dir.join("releases").join(id);
-        let options: [&str; 3] = [
-            &format!("--working-directory={}", release.display()),
-            &format!("--setenv=DEPLOYINATOR_RELEASE={id}"),
-            &format!("--setenv=DEPLOYINATOR_ROLLBACK={}", u8::from(trial.fault.is_some())),
-        ];
-        let (program, limit) = (release.join("bin/apply"), trial.plan.limits.activate);
-        let finished =
-            Job { program: &program, arguments: &[], options: &options, limit }.run(&self.tools)?;
-        if finished.exit != Exit::Code(0) {
-            return Ok(ActionResult::Failed(finished.failure("bin/apply")));
+    fn commit_or_restore(&self, trial: &Trial, system: &str) -> io::Result<ActionResult> {
+        // A switch reports failed units itself, but a boot does not.
+        if trial.plan.method == Method::TrialBoot && trial.fault.is_none() {
+            let state = || self.tools.systemctl(&["show", "--property=SystemState", "--value"]);
+            wait_until(trial.plan.limits.confirm, STATE_POLL_INTERVAL, || {
+                !state().is_ok_and(|it| it == "starting")
+            });
+            if let Some(fault) = failed_units::after_boot(&self.tools, self.dir, trial)? {
+                return Ok(ActionResult::Failed(fault));
+            }
         }
-        // Flush the script's files first, so that the record cannot claim changes that a power loss has undone.
-        boot::sync(&["/", "/boot", "/boot/efi", "/opt", "/usr", "/var"])?;
-        Ok(if needs_reboot() { ActionResult::NeedsReboot } else { ActionResult::Done })
+        boot::set_default(&self.tools, trial, system)
     }
 
     /// Restarts the agent without waiting, because its unit may block on a broken network. Confirmation has its own deadline.
@@ -204,7 +200,7 @@ fn force_reboot() -> io::Result<()> {
     reboot(RebootCommand::Restart).map_err(|error| io::Error::other(format!("cannot reboot: {error}")))
 }
 
-fn wait_until(limit: Duration, interval: Duration, condition: impl Fn() -> bool) -> bool {
+pub(super) fn wait_until(limit: Duration, interval: Duration, condition: impl Fn() -> bool) -> bool {
     let started = Instant::now();
     while !condition() {
         if limit <= started.elapsed() {

@@ -1,6 +1,7 @@
 //! Sets a NixOS host's default boot entry, and the one-time entry for a trial boot.
 
 mod grub;
+mod grub_menu;
 mod systemd_boot;
 
 use std::{fs::File, io, path::Path};
@@ -53,10 +54,22 @@ impl Loader {
 
     fn entry(&self, system: impl AsRef<Path>) -> io::Result<Option<Entry>> {
         let entries = match self {
-            Self::Grub => grub::entries()?,
+            Self::Grub => grub::menu()?.entries,
             Self::SystemdBoot(root) => systemd_boot::entries(Path::new(root))?,
         };
         Ok(entries.into_iter().find(|entry| entry.boots(system.as_ref())))
+    }
+
+    /// The option of the system `old` that keeps a trial from booting once, unattended, and then falling back.
+    fn obstacle(&self, old: &Path) -> io::Result<Option<String>> {
+        if let Some(declared) = nixos::trial_boot_obstacles(old).into_iter().next() {
+            return Ok(Some(declared));
+        }
+        Ok(match self {
+            Self::Grub => grub::menu()?.obstacle(),
+            Self::SystemdBoot(_) => systemd_boot::obstacle(),
+        }
+        .map(str::to_owned))
     }
 
     fn has_file(&self, file: &str) -> bool {
@@ -77,11 +90,14 @@ pub fn check_trial_boot(old: &Path) -> Result<(), String> {
 
 fn check(old: &Path) -> io::Result<()> {
     let loader = Loader::detect(&Tools::new(Some(old)))?;
+    if let Some(obstacle) = loader.obstacle(old)? {
+        return Err(io::Error::other(obstacle));
+    }
     // A system that was activated without updating the boot loader has no boot entry yet.
     let default = nixos::boot_default().map(|system| loader.entry(system)).transpose()?.flatten();
     if default.is_none() && loader.entry(old)?.is_none() {
         return Err(io::Error::other(
-            "a trial boot needs GRUB or systemd-boot, and neither has an entry for this host's system",
+            "neither GRUB nor systemd-boot has an entry for this host's system, and other boot loaders, such as lanzaboote and extlinux, are not supported",
         ));
     }
     match loader {
@@ -103,7 +119,7 @@ pub(super) fn arm(tools: &Tools, trial: &Trial) -> io::Result<ActionResult> {
     let loader = Loader::detect(tools)?;
     let lacks_variables = matches!(loader, Loader::SystemdBoot(_)) && systemd_boot::check_writable().is_err();
     // `check_trial_boot` rejects such a host, so `system.unguarded_boot` must be set.
-    if lacks_variables || loader.entry(old)?.is_none() {
+    if lacks_variables || loader.obstacle(old.as_ref())?.is_some() || loader.entry(old)?.is_none() {
         log("the boot loader has no one-time entry, so the new system becomes the default for its trial");
         return set_default(tools, trial, new);
     }

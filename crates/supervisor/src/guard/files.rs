@@ -9,6 +9,7 @@ use std::{
 
 use model::system::trial::{FORMAT, Signal, Trial};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
+use serde::{Serialize, de::DeserializeOwned};
 
 use super::cannot;
 
@@ -97,6 +98,29 @@ pub(super) fn open_lock(dir: &Path) -> io::Result<File> {
 pub fn is_running(dir: &Path) -> bool {
     File::open(dir.join(LOCK))
         .is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// Reads the value that was saved at `path` for `key`.
+pub(super) fn recall<K: DeserializeOwned + PartialEq, T: DeserializeOwned>(
+    path: &Path,
+    key: &K,
+) -> Option<T> {
+    let (saved_key, value): (K, T) = serde_json::from_slice(&fs::read(path).ok()?).ok()?;
+    (saved_key == *key).then_some(value)
+}
+
+/// Recalls a value, or observes and saves it. A restarted guard then still knows the state from before its action.
+pub(super) fn remember<K: Serialize + DeserializeOwned + PartialEq, T: Serialize + DeserializeOwned>(
+    path: &Path,
+    key: &K,
+    observe: impl FnOnce() -> io::Result<T>,
+) -> io::Result<T> {
+    if let Some(value) = recall(path, key) {
+        return Ok(value);
+    }
+    let value = observe()?;
+    super::log_failure(replace(path, &serde_json::to_vec(&(key, &value))?, atomicfile::PRIVATE));
+    Ok(value)
 }
 
 pub(super) fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {

@@ -2,6 +2,11 @@
 
 use std::{fs, path::Path};
 
+use serde::Deserialize;
+
+/// The file that the NixOS module adds to a system.
+pub const MANIFEST: &str = "deployinator.json";
+
 /// The active system.
 #[must_use]
 pub fn running() -> Option<String> {
@@ -22,4 +27,15 @@ pub fn boot_default() -> Option<String> {
 
 pub(super) fn resolve(link: impl AsRef<Path>) -> Option<String> {
     fs::canonicalize(link).ok()?.into_os_string().into_string().ok()
+}
+
+/// The boot loader options that the NixOS module has found in a system, and that rule out a trial boot.
+pub(super) fn trial_boot_obstacles(system: &Path) -> Vec<String> {
+    #[derive(Deserialize)]
+    struct Manifest {
+        trial_boot_obstacles: Vec<String>,
+    }
+    // The module of 0.3.0 does not write the field.
+    let manifest = serde_json::from_slice(&fs::read(system.join(MANIFEST)).unwrap_or_default());
+    manifest.map(|manifest: Manifest| manifest.trial_boot_obstacles).unwrap_or_default()
 }

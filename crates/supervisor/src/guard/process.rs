@@ -140,8 +140,14 @@ mod tests {
     fn trial(stage: Stage) -> Trial {
         let limit = Duration::from_secs(10);
         let limits = Limits { activate: limit, confirm: limit, boot: limit, drain: limit, soak: limit };
-        let plan =
-            Plan { method: Method::Script, new: "new".into(), old: Some("old".into()), drains: true, limits };
+        let plan = Plan {
+            method: Method::Script,
+            new: "new".into(),
+            old: Some("old".into()),
+            drains: true,
+            limits,
+            ignored_units: Vec::new(),
+        };
         let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
         Trial { stage, ..Trial::new(fence, plan, "boot".into(), Timestamp(0)) }
     }

@@ -2,21 +2,18 @@
 
 use std::{
     collections::BTreeSet,
-    fs, io,
+    io,
     path::Path,
     thread,
     time::{Duration, Instant},
 };
 
-use model::{
-    Fence,
-    system::{guard::ActionResult, trial::Trial},
-};
+use model::system::{guard::ActionResult, trial::Trial};
 
 use super::{
-    files,
-    job::{self, Exit, Finished, Job},
-    log, log_failure,
+    failed_units::{self, IGNORE_ADVICE},
+    job::{Exit, Finished, Job},
+    log,
     tools::Tools,
 };
 
@@ -31,9 +28,10 @@ const SCRIPT_FAILURE: &str = "the activation script failed";
 
 /// Activates a system without changing the boot loader.
 pub(super) fn test(tools: &Tools, trial: &Trial, system: &str, retries: bool) -> io::Result<ActionResult> {
-    let failed_before = failed_before(tools, trial)?;
+    let failed_before = failed_units::before_switch(tools, trial)?;
     let finished = run(tools, trial, system, "test", retries)?;
-    let is_unrelated = |unit: &str| failed_before.contains(unit) || is_transient(tools, unit);
+    let is_unrelated =
+        |unit: &str| failed_before.contains(unit) || failed_units::is_ignored(tools, trial, unit);
     Ok(judge(&finished, is_unrelated))
 }
 
@@ -49,7 +47,10 @@ pub(super) fn boot(tools: &Tools, trial: &Trial, system: &str) -> io::Result<Act
 
 fn run(tools: &Tools, trial: &Trial, system: &str, verb: &str, retries: bool) -> io::Result<Finished> {
     let program = Path::new(system).join("bin/switch-to-configuration");
-    let job = Job { program: &program, arguments: &[verb], options: &[], limit: trial.plan.limits.activate };
+    // The old system's pre-switch checks must block neither the way back nor its boot entry.
+    let is_old = trial.plan.old.as_deref() == Some(system);
+    let options: &[&str] = if is_old { &["--setenv=NIXOS_NO_CHECK=1"] } else { &[] };
+    let job = Job { program: &program, arguments: &[verb], options, limit: trial.plan.limits.activate };
     let started = Instant::now();
     loop {
         let finished = job.run(tools)?;
@@ -85,17 +86,17 @@ fn judge(finished: &Finished, is_unrelated: impl Fn(&str) -> bool) -> ActionResu
             failed(SCRIPT_FAILURE)
         }
         Exit::Code(UNITS_FAILED) => {
-            let named: BTreeSet<&str> = finished.output.lines().flat_map(failed_units).collect();
+            let named: BTreeSet<&str> = finished.output.lines().flat_map(reported_units).collect();
             let (ignored, units): (Vec<_>, Vec<_>) = named.into_iter().partition(|unit| is_unrelated(unit));
             if !units.is_empty() {
-                return failed(&format!("{} failed", units.join(", ")));
+                return failed(&format!("{} failed; {IGNORE_ADVICE}", units.join(", ")));
             }
             // A user's activation fails if that user logs out during the switch.
             if ignored.is_empty() && !has_line("warning: user activation for ") {
                 return failed("");
             }
             log(format_args!(
-                "ignoring user sessions, and units that are transient or had failed before: {ignored:?}"
+                "ignoring user sessions, and units that are transient, ignored or had failed before: {ignored:?}"
             ));
             ActionResult::Done
         }
@@ -104,7 +105,7 @@ fn judge(finished: &Finished, is_unrelated: impl Fn(&str) -> bool) -> ActionResu
 }
 
 /// The system units that a line of output reports as failed.
-fn failed_units(line: &str) -> Vec<&str> {
+fn reported_units(line: &str) -> Vec<&str> {
     if let Some(list) = line.strip_prefix("warning: the following units failed: ") {
         return list.split(',').map(str::trim).collect();
     }
@@ -116,34 +117,6 @@ fn failed_units(line: &str) -> Vec<&str> {
     }
 }
 
-/// A transient unit may have been unloaded since it failed.
-fn is_transient(tools: &Tools, unit: &str) -> bool {
-    tools
-        .show(unit, "Transient,LoadState")
-        .is_ok_and(|unit| unit.get("Transient") == "yes" || unit.get("LoadState") == "not-found")
-}
-
-/// The units that were already failing before the trial. The list is saved, so that a repeated activation does not
-/// ignore units that the first activation broke.
-fn failed_before(tools: &Tools, trial: &Trial) -> io::Result<BTreeSet<String>> {
-    let path = job::runtime_file("failed-units.json")?;
-    let saved: Option<(Fence, _)> =
-        fs::read(&path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());
-    if let Some((_, units)) = saved.filter(|(fence, _)| *fence == trial.fence) {
-        return Ok(units);
-    }
-    let list = tools.systemctl(&[
-        "list-units",
-        "--state=failed,auto-restart",
-        "--plain",
-        "--no-legend",
-        "--full",
-    ])?;
-    let units = list.lines().filter_map(|line| line.split_whitespace().next()).map(String::from).collect();
-    log_failure(files::replace(&path, &serde_json::to_vec(&(trial.fence, &units))?, atomicfile::PRIVATE));
-    Ok(units)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -151,9 +124,10 @@ mod tests {
     fn verdict(code: i32, output: &str) -> String {
         match judge(&Finished { exit: Exit::Code(code), output: output.into() }, |unit| unit == "old.service")
         {
-            ActionResult::Failed(fault) => {
-                fault.reason.replace("`switch-to-configuration test` failed with exit code ", "")
-            }
+            ActionResult::Failed(fault) => fault
+                .reason
+                .replace("`switch-to-configuration test` failed with exit code ", "")
+                .replace(&format!("; {IGNORE_ADVICE}"), ""),
             other => format!("{other:?}"),
         }
     }

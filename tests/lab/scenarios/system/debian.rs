@@ -70,3 +70,49 @@ async fn s31_debian_hosts_change_their_agent_and_go_back_with_the_previous_apply
     })
     .await
 }
+
+/// Holds dpkg's lock, as unattended-upgrades does, for as long as `/run/upgrading` exists.
+const UPGRADE: &str = "import fcntl, os, time
+lock = open('/var/lib/dpkg/lock-frontend', 'w')
+fcntl.lockf(lock, fcntl.LOCK_EX)
+open('/run/upgrading', 'w').close()
+while os.path.exists('/run/upgrading'): time.sleep(0.1)
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s36_debian_hosts_wait_for_the_package_manager_and_notice_new_kernels() -> Result<()> {
+    play(3, async |fleet| {
+        fleet.start_debian().await?;
+        let (traffic, host) = (fleet.traffic(), &fleet.hosts[0]);
+        host.shell(&format!("cat >/usr/local/upgrade.py <<'END'\n{UPGRADE}END"))?;
+        let upgrade = "systemd-run --quiet /usr/bin/python3 /usr/local/upgrade.py; until [ -e /run/upgrading ]; do sleep 0.1; done";
+        let kernel = |version| format!("touch /boot/vmlinuz-{version}.$(uname -r)");
+
+        // The host stays in service while the lock is held. It does not reboot for a kernel that it already had.
+        host.shell(&format!("{upgrade}; {}", kernel(98)))?;
+        let (pid, first) = (host.service_pid()?, write_release(fleet, "first", fleet.system(), "")?);
+        tokio::try_join!(fleet.push(&first, 0), async {
+            fleet.shows("system status", "holds dpkg's lock").await?;
+            ensure!(host.service_pid()? == pid, "the host has drained");
+            host.shell("rm /run/upgrading")
+        })?;
+        ensure!(fleet.boots() == [1, 1, 1]);
+        fleet.shows("system status", "the newer kernel 98.").await?;
+        fleet.user.cli("system reboot --if-needed --wait", 0).await?;
+        ensure!(fleet.boots() == [2, 1, 1]);
+
+        // An upgrade begins after the drain, and real apt fails on its lock.
+        let on_h1 = format!(
+            "[ $(cat /etc/hostname) = h1 ] || exit 0
+             [ -e /run/has-met ] || {{ touch /run/has-met; {upgrade}; systemd-run --quiet /bin/sh -c 'sleep 3; rm /run/upgrading'; }}
+             apt-get check
+             {}",
+            kernel(99)
+        );
+        fleet.push(&write_release(fleet, "second", fleet.system(), &on_h1)?, 0).await?;
+        ensure!(fleet.boots() == [3, 1, 1]);
+        has_applied(fleet, "second").await?;
+        traffic.none_failed().await
+    })
+    .await
+}

@@ -5,14 +5,13 @@ use std::fs;
 use anyhow::{Result, ensure};
 use model::system::trial::Stage;
 
-use super::{Failure, without_network};
+use super::{FAILING_UNIT, Failure, without_network};
 use crate::system::{AGENT_OVERRIDES, AUTHORIZED_KEYS, Fleet, SHARED, play};
 
 /// Drops only new inbound connections, so the host still reports to the leader.
 const FIREWALL: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=nft flush ruleset\n\
     ExecStart=nft 'add table ip lab; add chain ip lab input { type filter hook input priority 0; }; \
     add rule ip lab input iifname eth0 tcp flags == syn drop'\n";
-const FAILING_UNIT: &str = "[Service]\nType=oneshot\nExecStart=false\n";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn s23_an_unreachable_host_goes_back() -> Result<()> {

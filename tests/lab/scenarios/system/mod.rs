@@ -1,5 +1,6 @@
 //! System releases.
 
+mod boots;
 mod debian;
 mod examples;
 mod failures;
@@ -10,6 +11,8 @@ mod refusals;
 use anyhow::{Context, Result, ensure};
 
 use crate::system::{Definition, Fleet, contains, time_to_go_back};
+
+const FAILING_UNIT: &str = "[Service]\nType=oneshot\nExecStart=false\n";
 
 /// A system that fails its trial.
 struct Failure {

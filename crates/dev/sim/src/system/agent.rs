@@ -278,7 +278,14 @@ impl World {
         let node = &self.nodes[host];
         let old = if is_script { node.ledger.system.clone() } else { Some(running.to_string()) };
         let limits = node.agent.as_ref().map(|agent| Limits::new(ACTIVATE, CONFIRM, BOOT, &agent.assignment));
-        Ok(limits.map(|limits| Plan { method, new, old, drains: self.scenario.always_drains, limits }))
+        Ok(limits.map(|limits| Plan {
+            method,
+            new,
+            old,
+            drains: self.scenario.always_drains,
+            limits,
+            ignored_units: Vec::new(),
+        }))
     }
 
     /// A witness always exists: a peer, or the waiting command line.

@@ -16,8 +16,14 @@ use crate::{
 fn actions(answered: &[Stage]) -> Vec<Action> {
     let limit = Duration::from_secs(5);
     let limits = Limits::new(limit, limit, limit, &Assignment::default());
-    let plan =
-        Plan { method: Method::Switch, new: "new".into(), old: Some("old".into()), drains: true, limits };
+    let plan = Plan {
+        method: Method::Switch,
+        new: "new".into(),
+        old: Some("old".into()),
+        drains: true,
+        limits,
+        ignored_units: Vec::new(),
+    };
     let (mut boot, mut running, mut result, mut done) = (String::new(), "old".to_owned(), None, Vec::new());
     let mut guard = Guard::new(Trial::new(FENCE, plan, boot.clone(), Timestamp(0)));
     for now in (0..200).map(|second| Timestamp(second * 1000)) {

@@ -44,7 +44,14 @@ fn step(machine: &mut Machine, trial: Option<&Trial>, after: Duration) -> Vec<Ef
 #[test]
 fn the_soak_ends_without_a_leader() {
     let limits = Limits { activate: SOAK, confirm: SOAK, boot: SOAK, drain: SOAK, soak: SOAK * 2 };
-    let plan = Plan { method: Method::TrialBoot, new: "new".into(), old: None, drains: true, limits };
+    let plan = Plan {
+        method: Method::TrialBoot,
+        new: "new".into(),
+        old: None,
+        drains: true,
+        limits,
+        ignored_units: Vec::new(),
+    };
     let trial = Trial { stage: Stage::Soaking, ..Trial::new(FENCE, plan, "boot".into(), Timestamp(0)) };
     let mut machine = restarted(Some(Ok(())));
     assert_eq!(step(&mut machine, Some(&trial), Duration::ZERO), []);

@@ -1,11 +1,11 @@
-//! Reads GRUB's menu, and selects an entry for one boot.
+//! Finds GRUB's menu, and selects an entry for one boot.
 //!
 //! This module edits GRUB's environment block directly. NixOS does not install `grub-editenv` with `device = "nodev"`,
 //! the usual setting for EFI.
 
 use std::{fs, io, path::Path};
 
-use super::Entry;
+use super::grub_menu::Menu;
 use crate::guard::{cannot, files};
 
 const DIR: &str = "/boot/grub";
@@ -16,51 +16,11 @@ const BLOCK_BYTES: usize = 1024;
 const NEXT_ENTRY: &str = "next_entry";
 const MOUNTS: &str = "/proc/self/mountinfo";
 
-/// The entries that can be selected for one boot.
-pub(super) fn entries() -> io::Result<Vec<Entry>> {
+/// Reads the menu. It is empty if it cannot select an entry for one boot.
+pub(super) fn menu() -> io::Result<Menu> {
     let menu = files::optional(fs::read(MENU)).map_err(cannot("read", MENU))?.unwrap_or_default();
     let menu = String::from_utf8_lossy(&menu);
-    Ok(if menu.contains(NEXT_ENTRY) { parse_menu(&menu) } else { Vec::new() })
-}
-
-/// Parses the menu. Entries are identified by title, because a user's conditional entries shift the indexes.
-fn parse_menu(menu: &str) -> Vec<Entry> {
-    let (mut entries, mut entry) = (Vec::new(), Entry::default());
-    // The stack of open blocks; `None` for a function.
-    let mut titles: Vec<Option<String>> = Vec::new();
-    for line in menu.lines().map(str::trim).filter(|line| !line.starts_with('#')) {
-        let (command, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
-        let mut words = rest.split_whitespace();
-        match command {
-            "menuentry" | "submenu" if line.ends_with('{') => titles.push(title(rest.trim_start())),
-            _ if line.ends_with('{') => titles.push(None),
-            "linux" | "multiboot" | "module" => {
-                entry.files.extend(words.next().map(String::from));
-                entry.read_parameters(words);
-            }
-            "initrd" => entry.files.extend(words.map(String::from)),
-            "}" => {
-                entry.id = titles
-                    .iter()
-                    .flatten()
-                    .map(|title| title.replace('>', ">>"))
-                    .collect::<Vec<_>>()
-                    .join(">");
-                entries.extend(Some(std::mem::take(&mut entry)).filter(|entry| entry.init.is_some()));
-                titles.pop();
-            }
-            _ => (),
-        }
-    }
-    entries
-}
-
-fn title(arguments: &str) -> Option<String> {
-    match arguments.chars().next()? {
-        quote @ ('"' | '\'') => arguments.split(quote).nth(1),
-        _ => arguments.split_whitespace().next(),
-    }
-    .map(String::from)
+    Ok(if menu.contains(NEXT_ENTRY) { Menu::parse(&menu) } else { Menu::default() })
 }
 
 /// Whether a file from GRUB's menu exists. Its path is relative to a partition or subvolume, so each suffix of the path
@@ -134,30 +94,6 @@ fn obstacle<'a>(mounts: &'a str, dir: &Path, devices: &Path) -> Option<&'a str> 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn entries_are_named_by_their_path_of_titles() {
-        let entries = parse_menu(
-            r#"function savedefault {
-                 saved_entry="${chosen}"
-               }
-               menuentry 'a > b' --unrestricted {
-                 linux ($drive1)//kernels/old init=/nix/store/old/init
-               }
-               menuentry Reboot { reboot }
-               # submenu "Disabled" {
-               submenu "NixOS - Profile 'deployinator'" --class submenu {
-               menuentry "NixOS - Configuration 1 (26.05)" --class nixos {
-                 linux ($drive2)/store/new/bzImage rdinit=/x init=/nix/store/new/init panic=1
-                 initrd /initrd /secrets
-               }
-               }"#,
-        );
-        let ids: Vec<_> = entries.iter().map(|entry| &entry.id).collect();
-        assert_eq!(ids, ["a >> b", "NixOS - Profile 'deployinator'>NixOS - Configuration 1 (26.05)"]);
-        assert_eq!(entries[1].files, ["($drive2)/store/new/bzImage", "/initrd", "/secrets"]);
-        assert!(entries[1].boots("/nix/store/new".as_ref()));
-    }
 
     #[test]
     fn the_environment_block_keeps_its_size_and_other_variables() {

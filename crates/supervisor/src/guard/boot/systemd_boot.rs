@@ -30,6 +30,13 @@ fn names_systemd_boot(info: &[u8]) -> bool {
     info.get(4..).is_some_and(|text| text.starts_with(&name))
 }
 
+/// The EFI variable that overrides the default entry which NixOS has written.
+pub(super) fn obstacle() -> Option<&'static str> {
+    variable("LoaderEntryDefault").exists().then_some(
+        "an EFI variable pins systemd-boot's default entry; clear it with `bootctl set-default ''`",
+    )
+}
+
 pub(super) fn check_writable() -> io::Result<()> {
     access(VARIABLES, Access::WRITE_OK)
         .map_err(|error| cannot("store a one-time boot entry in", VARIABLES)(error.into()))

@@ -1,0 +1,58 @@
+//! Tells the systemd units that a new system has broken from those that had failed before, or are to be ignored.
+
+use std::{collections::BTreeSet, io, path::Path};
+
+use model::system::trial::{Blame, Fault, Trial};
+
+use super::{files, job, log, tools::Tools};
+
+const FILE: &str = "failed-units.json";
+/// With boot counting, this unit fails if it is restarted after the trial's boot entry is gone.
+const ALWAYS_IGNORED: &str = "systemd-bless-boot.service";
+
+type Units = BTreeSet<String>;
+
+/// The units that had failed before a switch. The list is saved, so that a repeated activation does not ignore units that
+/// the first one broke.
+pub(super) fn before_switch(tools: &Tools, trial: &Trial) -> io::Result<Units> {
+    files::remember(&job::runtime_file(FILE)?, &trial.fence, || failed(tools))
+}
+
+/// Saves the units that have failed before a trial boot, on the disk.
+pub(super) fn save_for_boot(tools: &Tools, dir: &Path, trial: &Trial) -> io::Result<()> {
+    files::remember(&dir.join(FILE), &trial.fence, || failed(tools)).map(drop)
+}
+
+/// The fault of a booted system that has broken units.
+pub(super) fn after_boot(tools: &Tools, dir: &Path, trial: &Trial) -> io::Result<Option<Fault>> {
+    let Some(before) = files::recall::<_, Units>(&dir.join(FILE), &trial.fence) else {
+        log("not checking for failed units, because the list from before the boot is missing");
+        return Ok(None);
+    };
+    let mut broken: Vec<String> = failed(tools)?.difference(&before).cloned().collect();
+    broken.retain(|unit| !is_ignored(tools, trial, unit));
+    let reason = || format!("{} failed after the boot; {IGNORE_ADVICE}", broken.join(", "));
+    Ok((!broken.is_empty()).then(|| Fault::new(Blame::Release, reason())))
+}
+
+pub(super) const IGNORE_ADVICE: &str = "if that does not matter, add it to system.ignore_units";
+
+/// Whether the unit is transient, or matches `system.ignore_units`. A transient unit may have been unloaded since it failed.
+pub(super) fn is_ignored(tools: &Tools, trial: &Trial, unit: &str) -> bool {
+    let mut selection = vec!["--all", "--", ALWAYS_IGNORED];
+    selection.extend(trial.plan.ignored_units.iter().map(String::as_str));
+    let is_transient = tools
+        .show(unit, "Transient,LoadState")
+        .is_ok_and(|unit| unit.get("Transient") == "yes" || unit.get("LoadState") == "not-found");
+    is_transient || list(tools, &selection).is_ok_and(|units| units.contains(unit))
+}
+
+fn failed(tools: &Tools) -> io::Result<Units> {
+    list(tools, &["--state=failed,auto-restart"])
+}
+
+fn list(tools: &Tools, selection: &[&str]) -> io::Result<Units> {
+    let lines =
+        tools.systemctl(&[&["list-units", "--plain", "--no-legend", "--full"], selection].concat())?;
+    Ok(lines.lines().filter_map(|line| line.split_whitespace().next()).map(String::from).collect())
+}

@@ -1,0 +1,73 @@
+//! The checks around a trial boot.
+
+use anyhow::{Result, ensure};
+use serde_json::json;
+
+use super::{FAILING_UNIT, Failure};
+use crate::system::{Definition, Fleet, contains, play};
+
+/// Pushes a system that must be refused for `reason` before any host drains.
+async fn is_refused(fleet: &Fleet, system: &Definition, reason: &str) -> Result<()> {
+    let (path, pids) = (fleet.user.publish("refused", system)?, fleet.service_pids()?);
+    contains(&fleet.push(&path, 3).await?, &[reason])?;
+    fleet.abort().await?;
+    ensure!(fleet.service_pids()? == pids, "a service was restarted");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s34_a_boot_loader_that_defeats_a_trial_is_refused_before_any_drain() -> Result<()> {
+    play(1, async |fleet| {
+        fleet.base = fleet.system().set("system.witnesses", 0).set("system.ssh", json!([]));
+        fleet.start().await?;
+        let grub = |options| fleet.system().file("grub-options", options);
+        let no_generations = || grub("limit=0");
+        for (system, option) in [
+            (grub("default='\"${saved_entry}\"'"), "boot.loader.grub.default"),
+            (grub("superusers=root"), "boot.loader.grub.users"),
+            (fleet.system().declaring("trial_boot_obstacles", ["remove mirroredBoots"]), "mirroredBoots"),
+            (no_generations(), "configurationLimit"),
+        ] {
+            fleet.push(&fleet.user.publish("options", &system)?, 0).await?;
+            is_refused(fleet, &system.kernel("2"), option).await?;
+        }
+        ensure!(fleet.boots() == [1]);
+
+        let unguarded = no_generations().set("system.unguarded_boot", true);
+        fleet.push(&fleet.user.publish("unguarded", &unguarded)?, 0).await?;
+        let path = fleet.user.publish("kernel", &unguarded.kernel("2"))?;
+        fleet.push(&path, 0).await?;
+        ensure!(fleet.boots() == [2]);
+        fleet.is_on(&path).await
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s35_a_trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
+    play(3, async |fleet| {
+        // The old system's checks refuse every switch, and must not block the way back.
+        fleet.base = fleet.system().checking("exit 1");
+        let image = fleet.start().await?;
+        let system = || fleet.system().checking("true");
+        let refusing = system().checking("echo \"no $2 into a new database version\"; exit 1");
+        is_refused(fleet, &refusing.kernel("2"), "no boot into a new database version").await?;
+        let keyless = system().file("append-initrd-secrets", "#!/bin/sh\necho no disk key; exit 1\n");
+        is_refused(fleet, &keyless, "no disk key").await?;
+
+        let broken = system().unit("backup", FAILING_UNIT);
+        Failure::new("after-switch", broken.clone(), "backup.service failed")
+            .goes_back_to(&image, fleet)
+            .await?;
+        let after_boot =
+            Failure::new("after-boot", broken.clone().kernel("2"), "backup.service failed after the boot");
+        Failure { boots: 2, ..after_boot }.goes_back_to(&image, fleet).await?;
+
+        let path = fleet
+            .user
+            .publish("ignored", &broken.kernel("2").set("system.ignore_units", ["back*.service"]))?;
+        fleet.push(&path, 0).await?;
+        fleet.is_on(&path).await
+    })
+    .await
+}
