@@ -132,13 +132,10 @@ in
       secret = cache.succeed("cat /root/secret").strip()
       h3.succeed(f"echo -n '{secret}' > /root/secret")
 
-      # The index names only h3, which has both systems in its store. The first is kept, and the second reverted.
-      for name, expected in [("good", 0), ("unreachable", 1)]:
-          index = h3.succeed(f"deployinator system pack h3={specialisation(name)}").strip()
-          code, output = h3.execute(f"{agents} deployinator system push {index} --nix-key /root/secret --wait 2>&1")
-          assert code == expected, f"{name}: exit code {code}: {output}"
-          for link in ["/run/current-system", "/nix/var/nix/profiles/system"]:
-              assert h3.succeed(f"readlink -f {link}").strip() == specialisation("good"), f"{name}: {link}"
-          assert "serves 1" in cache.succeed("curl --fail http://h3:8080/index.html")
+      good, unreachable = specialisation("good"), specialisation("unreachable")
+      h3.succeed(f"{agents} sh ${./test-releases.sh} h3 {good} {unreachable} /root/secret >&2")
+      for link in ["/run/current-system", "/nix/var/nix/profiles/system"]:
+          assert h3.succeed(f"readlink -f {link}").strip() == good, link
+      assert "serves 1" in cache.succeed("curl --fail http://h3:8080/index.html")
     '';
 }

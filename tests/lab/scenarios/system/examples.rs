@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 use tests::code_block;
 
-use super::{default_configuration, without_network};
+use super::{default_configuration, failures::FIREWALL, without_network};
 use crate::{
     net,
     system::{Definition, Fleet, SHARED, contains, play},
@@ -14,6 +14,7 @@ use crate::{
 
 const REMOTE_SERVER: &str = include_str!("../../../../docs/examples/remote-nixos-server.md");
 const CHANNEL: &str = include_str!("../../../../docs/examples/nixos-from-a-channel.md");
+const NIXOS_TEST_STEPS: &str = include_str!("../../../../nixos/test-releases.sh");
 const DROPLETS: &str = include_str!("../../../../packaging/inventory/droplets");
 
 /// Evaluates a NixOS module, and replaces the tables of the fleet's settings that it has. Only the deadlines stay short.
@@ -165,4 +166,20 @@ fn droplets_with_fake_doctl() -> String {
         })
     });
     format!("#!/bin/bash\ndoctl() {{ echo '{}'; }}\n{DROPLETS}", droplets.collect::<Value>())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s37_the_releases_of_the_nixos_test_are_kept_and_undone() -> Result<()> {
+    play(3, async |fleet| {
+        let own = fleet.system().named("own");
+        fleet.launch(&fleet.user.build("own-image", &own)?).await?;
+        fleet.start().await?;
+        let good = fleet.user.build("good", &own.clone().file("etc/released", "good"))?;
+        let unreachable = fleet.user.build("unreachable", &own.unit("firewall", FIREWALL))?;
+        fleet.user.write("test-releases.sh", NIXOS_TEST_STEPS)?;
+        fleet.user.shell(&format!("./test-releases.sh own {good} {unreachable} nix.secret"), 0).await?;
+        fleet.hosts[0].runs_and_boots(&good)?;
+        fleet.serves().await
+    })
+    .await
 }

@@ -9,7 +9,7 @@ use super::{FAILING_UNIT, Failure, without_network};
 use crate::system::{AGENT_OVERRIDES, AUTHORIZED_KEYS, Fleet, SHARED, play};
 
 /// Drops only new inbound connections, so the host still reports to the leader.
-const FIREWALL: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=nft flush ruleset\n\
+pub(super) const FIREWALL: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStop=nft flush ruleset\n\
     ExecStart=nft 'add table ip lab; add chain ip lab input { type filter hook input priority 0; }; \
     add rule ip lab input iifname eth0 tcp flags == syn drop'\n";
 
