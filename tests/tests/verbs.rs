@@ -127,7 +127,7 @@ async fn a_silent_holder_loses_its_slot_to_whoever_breaks_it_and_a_gone_host_is_
     let ended = stage.watch_without(&push, &[number]).ended().await?;
     assert_eq!((ended.outcome(), ended.exit_code), (Outcome::Completed, 0), "{ended:#?}");
     let events = done(&stage, "events --service web").await?;
-    assert!(events.contains("broken, by engineer (as ann): hangs"), "{events}");
+    assert!(events.contains("force-released, by engineer (as ann): hangs"), "{events}");
     Ok(())
 }
 
