@@ -42,7 +42,11 @@ async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &Stage) -> String) 
     says(stage, "status", &cause).await?;
     ensure!(pids() == before, "a host was stopped");
 
+    // Caddy drops connections that arrive during its own reload, so none is sent meanwhile.
+    traffic.none_failed(1).await?;
     site.proxy.reconfigure(&upstreams::from_snippets(setup.proxy, stage).await?).await?;
+    let traffic = site.traffic();
+    traffic.flows().await?;
     // Hosts repeat a failed staging only after a pause, which is longer than the short deadline.
     fs::write(&policy, SOAK)?;
     done(stage, &[0], &format!("policy set {} web", policy.display())).await?;
