@@ -1,4 +1,4 @@
-//! The step `boot`: the guard's trial boots with real GRUB, Linux and systemd, under qemu.
+//! The steps under qemu: `boot` for the guard's trial boots, and `guest` for the agent on Debian.
 
 use std::process::Command;
 
@@ -6,12 +6,12 @@ use anyhow::{Context, Result, ensure};
 
 use crate::{build, metadata::Metadata, setup, shell::Shell, verify::StepResult};
 
-pub(crate) fn prepare() -> Result<()> {
+pub(crate) fn prepare(step: &str) -> Result<()> {
     ensure!(
         cfg!(target_arch = "x86_64"),
         "the virtual machine runs this machine's programs, so it needs x86-64"
     );
-    setup::ensure("boot")
+    setup::ensure(step)
 }
 
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
@@ -19,5 +19,14 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let mut command = Command::new(shell.root().join("tests/boot/run"));
     command.arg(keeper.context("the workspace does not compile")?);
     command.arg(Metadata::of_workspace(shell)?.target_directory.join("boot"));
+    Ok(shell.run(command)?.into())
+}
+
+pub(crate) fn check_guest(shell: &Shell) -> Result<StepResult> {
+    let agent =
+        build::executable_of_workspace(shell, "deployinatord")?.context("the workspace does not compile")?;
+    let mut command = Command::new(shell.root().join("tests/guest/run"));
+    command.arg(agent.parent().context("the agent is in no directory")?);
+    command.arg(Metadata::of_workspace(shell)?.target_directory.join("guest"));
     Ok(shell.run(command)?.into())
 }

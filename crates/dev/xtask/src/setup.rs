@@ -45,7 +45,7 @@ struct Part {
     works: &'static [&'static str],
 }
 
-const PARTS: [Part; 11] = [
+const PARTS: [Part; 12] = [
     Part {
         name: "scripts",
         about: "ShellCheck, Flake8 and mypy, for the scripts",
@@ -180,6 +180,13 @@ const PARTS: [Part; 11] = [
             "nix-env",
             "strip",
         ],
+        works: &[],
+    },
+    Part {
+        name: "guest",
+        about: "qemu and mmdebstrap, for a virtual Debian host (`cargo verify --only guest`)",
+        packages: &["qemu-system-x86", "mmdebstrap", "e2fsprogs", "binutils", "curl"],
+        programs: &["qemu-system-x86_64", "mmdebstrap", "/usr/sbin/mkfs.ext4", "strip", "curl"],
         works: &[],
     },
 ];

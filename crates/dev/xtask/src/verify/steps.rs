@@ -30,7 +30,7 @@ pub(super) enum When {
 }
 
 /// All checks, in the order in which they are run.
-pub(super) const STEPS: [Step; 22] = [
+pub(super) const STEPS: [Step; 23] = [
     Step { name: "fmt", about: "the formatting is rustfmt's", when: When::Quick, run: fmt },
     Step {
         name: "layers",
@@ -153,6 +153,12 @@ pub(super) const STEPS: [Step; 22] = [
         when: When::OnRequest,
         run: |shell, _| boot::check(shell),
     },
+    Step {
+        name: "guest",
+        about: "the real agent across a real boot of Debian under qemu; needs root, installs tools",
+        when: When::OnRequest,
+        run: |shell, _| boot::check_guest(shell),
+    },
 ];
 
 impl When {
@@ -201,7 +207,7 @@ impl Step {
                 terraform::path(shell).map(drop)
             }
             "terraform" => terraform::prepare(shell),
-            "boot" => boot::prepare(),
+            "boot" | "guest" => boot::prepare(self.name),
             "package" => package::prepare(),
             "test" => {
                 if matches!(tier, Tier::Landing(_) | Tier::All) {
