@@ -149,7 +149,7 @@ pub(super) const STEPS: [Step; 23] = [
     },
     Step {
         name: "boot",
-        about: "trial boots with real GRUB and Linux under qemu; needs root, installs tools",
+        about: "trial boots with real boot loaders under qemu; needs root, installs tools",
         when: When::OnRequest,
         run: |shell, _| boot::check(shell),
     },

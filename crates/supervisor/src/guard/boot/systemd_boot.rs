@@ -55,12 +55,12 @@ pub(super) fn entries(root: &Path) -> io::Result<Vec<Entry>> {
 }
 
 fn parse_entry(stem: &str, text: &str) -> Entry {
-    // The boot counter `+LEFT-DONE` is not part of the id.
+    // Older versions of systemd-boot keep the boot counter `+LEFT-DONE` in the id. A pattern matches with and without it.
     let counted = stem
         .rsplit_once('+')
         .filter(|(_, counter)| counter.split('-').all(|count| count.parse::<u32>().is_ok()));
-    let mut entry =
-        Entry { id: format!("{}.conf", counted.map_or(stem, |(name, _)| name)), ..Entry::default() };
+    let id = counted.map_or_else(|| format!("{stem}.conf"), |(name, _)| format!("{name}[+.]*"));
+    let mut entry = Entry { id, ..Entry::default() };
     for mut words in text.lines().map(str::split_whitespace) {
         match words.next() {
             Some("linux" | "initrd" | "devicetree") => entry.files.extend(words.map(String::from)),
@@ -84,12 +84,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_is_named_without_its_boot_counter() {
+    fn an_entry_with_a_boot_counter_is_selected_by_a_pattern() {
         let text =
             "title NixOS\nlinux /EFI/k.efi\ninitrd  /EFI/i.efi\noptions init=/nix/store/a/init panic=1\n";
-        for stem in ["nixos-1f", "nixos-1f+3", "nixos-1f+2-1"] {
+        for (stem, id) in [
+            ("nixos-1f", "nixos-1f.conf"),
+            ("nixos-1f+3", "nixos-1f[+.]*"),
+            ("nixos-1f+2-1", "nixos-1f[+.]*"),
+        ] {
             let entry = parse_entry(stem, text);
-            assert_eq!(entry.id, "nixos-1f.conf");
+            assert_eq!(entry.id, id);
             assert_eq!(entry.files, ["/EFI/k.efi", "/EFI/i.efi"]);
             assert!(entry.boots("/nix/store/a".as_ref()) && !entry.boots("/nix/store/b".as_ref()));
         }
