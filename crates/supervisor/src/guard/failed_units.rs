@@ -30,7 +30,7 @@ pub(super) fn after_boot(tools: &Tools, dir: &Path, trial: &Trial) -> io::Result
         return Ok(None);
     };
     let mut broken: Vec<String> = failed(tools)?.difference(&before).cloned().collect();
-    broken.retain(|unit| !is_ignored(tools, trial, unit));
+    broken.retain(|unit| !is_ignored(tools, trial, unit) && !is_restarting_after_success(tools, unit));
     let reason = || format!("{} failed after the boot; {IGNORE_ADVICE}", broken.join(", "));
     Ok((!broken.is_empty()).then(|| Fault::new(Blame::Release, reason())))
 }
@@ -45,6 +45,13 @@ pub(super) fn is_ignored(tools: &Tools, trial: &Trial, unit: &str) -> bool {
         .show(unit, "Transient,LoadState")
         .is_ok_and(|unit| unit.get("Transient") == "yes" || unit.get("LoadState") == "not-found");
     is_transient || list(tools, &selection).is_ok_and(|units| units.contains(unit))
+}
+
+/// A unit with `Restart=always` also waits in `auto-restart` after a clean exit. NixOS does not count that as a failure.
+fn is_restarting_after_success(tools: &Tools, unit: &str) -> bool {
+    tools
+        .show(unit, "SubState,ExecMainStatus")
+        .is_ok_and(|unit| unit.get("SubState") == "auto-restart" && unit.get("ExecMainStatus") == "0")
 }
 
 fn failed(tools: &Tools) -> io::Result<Units> {

@@ -21,14 +21,15 @@ use super::{
 };
 
 const LOCK_POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The messages of apt and dpkg when another process has a lock. The script runs without a locale.
+/// The messages of apt and dpkg when another process has a lock. `LANGUAGE=C` keeps them untranslated.
 const LOCK_MESSAGES: [&str; 3] =
     ["Could not get lock /var/", "lock was locked by", "is locked by another process"];
 
 pub(super) fn apply(tools: &Tools, dir: &Path, id: &str, trial: &Trial) -> io::Result<ActionResult> {
     let (release, limit, is_back) =
         (dir.join("releases").join(id), trial.plan.limits.activate, trial.fault.is_some());
-    let options: [&str; 3] = [
+    let options: [&str; 4] = [
+        "--setenv=LANGUAGE=C",
         &format!("--working-directory={}", release.display()),
         &format!("--setenv=DEPLOYINATOR_RELEASE={id}"),
         &format!("--setenv=DEPLOYINATOR_ROLLBACK={}", u8::from(is_back)),

@@ -63,6 +63,8 @@ async fn s35_a_trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
             Failure::new("after-boot", broken.clone().kernel("2"), "backup.service failed after the boot");
         Failure { boots: 2, ..after_boot }.goes_back_to(&image, fleet).await?;
 
+        // A unit that waits for its restart after a clean exit has not failed.
+        let broken = broken.unit("poller", "[Service]\nExecStart=true\nRestart=always\nRestartSec=1h\n");
         let path = fleet
             .user
             .publish("ignored", &broken.kernel("2").set("system.ignore_units", ["back*.service"]))?;

@@ -101,7 +101,8 @@ async fn s36_debian_hosts_wait_for_the_package_manager_and_notice_new_kernels() 
         fleet.user.cli("system reboot --if-needed --wait", 0).await?;
         ensure!(fleet.boots() == [2, 1, 1]);
 
-        // An upgrade begins after the drain, and real apt fails on its lock.
+        // An upgrade begins after the drain, and real apt fails on its lock. The host's language is German.
+        host.shell("systemctl set-environment LANG=C.UTF-8 LANGUAGE=de")?;
         let on_h1 = format!(
             "[ $(cat /etc/hostname) = h1 ] || exit 0
              [ -e /run/has-met ] || {{ touch /run/has-met; {upgrade}; systemd-run --quiet /bin/sh -c 'sleep 3; rm /run/upgrading'; }}
