@@ -2,6 +2,8 @@
 
 pub(crate) mod assignments;
 pub(crate) mod connections;
+#[cfg(test)]
+pub(crate) mod fixtures;
 pub(crate) mod leadership;
 pub(crate) mod link;
 pub(crate) mod lost_answers;

@@ -117,34 +117,12 @@ fn groups(fleet: &Fleet, profiles: &HostProfiles) -> BTreeSet<(String, u16)> {
 
 #[cfg(test)]
 mod tests {
-    use model::{
-        Revision,
-        fleet::{Act, Command, Declaration, Enrolment, SUPPORTED_LEVEL},
-        time::WallTime,
-    };
-
     use super::*;
-    use crate::cluster::leadership::HostProfile;
+    use crate::cluster::{fixtures::fleet_behind, leadership::HostProfile};
 
     #[test]
     fn the_groups_in_use_are_swept_and_not_those_in_the_files() {
-        let balancer = Some("arn:aws:new at 80".to_owned());
-        let declaration =
-            Declaration { port: 80, probe: None, balancer, channel: None, notifies: false, backs_up: false };
-        let act = Act::Enrol(Enrolment {
-            host: "h1".parse().unwrap(),
-            state: "1".into(),
-            address: "10.0.0.1:7400".parse().unwrap(),
-            zone: None,
-            declares: BTreeMap::from([("web".parse().unwrap(), declaration)]),
-            level: SUPPORTED_LEVEL,
-            obeyed: None,
-            migrated: BTreeMap::new(),
-            migrated_before: BTreeMap::new(),
-            system: None,
-        });
-        let mut fleet = Fleet::default();
-        fleet.apply(Revision(1), &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), act });
+        let fleet = fleet_behind("arn:aws:new at 80");
         let swept = |applied: Option<&str>| -> Vec<String> {
             let applied = applied.map(|text| ("web".parse().unwrap(), text.to_owned()));
             let profile =

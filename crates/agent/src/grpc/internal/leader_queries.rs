@@ -69,33 +69,12 @@ fn uses(fleet: &Fleet, host: &HostId, profile: &HostProfile, group: &str) -> boo
 mod tests {
     use std::collections::BTreeMap;
 
-    use model::{
-        Revision,
-        fleet::{Act, Command, Declaration, Enrolment, SUPPORTED_LEVEL},
-        time::WallTime,
-    };
-
     use super::*;
+    use crate::cluster::fixtures::fleet_behind;
 
     #[test]
     fn only_target_groups_that_the_host_uses_are_queried() {
-        let balancer = Some("arn:aws:web at 80, arn:aws:tls at 443".to_owned());
-        let declaration =
-            Declaration { port: 80, probe: None, balancer, channel: None, notifies: false, backs_up: false };
-        let act = Act::Enrol(Enrolment {
-            host: "h1".parse().unwrap(),
-            state: "1".into(),
-            address: "10.0.0.1:7400".parse().unwrap(),
-            zone: None,
-            declares: BTreeMap::from([("web".parse().unwrap(), declaration)]),
-            level: SUPPORTED_LEVEL,
-            obeyed: None,
-            migrated: BTreeMap::new(),
-            migrated_before: BTreeMap::new(),
-            system: None,
-        });
-        let mut fleet = Fleet::default();
-        fleet.apply(Revision(1), &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), act });
+        let fleet = fleet_behind("arn:aws:web at 80, arn:aws:tls at 443");
         for (host, group, declared) in [
             ("h1", "arn:aws:web", true),
             ("h1", "arn:aws:tls", true),

@@ -1,0 +1,31 @@
+//! Fleet state for unit tests.
+
+use std::collections::BTreeMap;
+
+use model::{
+    Revision,
+    fleet::{Act, Command, Declaration, Enrolment, Fleet, SUPPORTED_LEVEL},
+    time::WallTime,
+};
+
+/// A fleet whose only host, `h1`, declares the service `web` behind `balancer`.
+pub(crate) fn fleet_behind(balancer: &str) -> Fleet {
+    let balancer = Some(balancer.to_owned());
+    let declaration =
+        Declaration { port: 80, probe: None, balancer, channel: None, notifies: false, backs_up: false };
+    let act = Act::Enrol(Enrolment {
+        host: "h1".parse().unwrap(),
+        state: "1".into(),
+        address: "10.0.0.1:7400".parse().unwrap(),
+        zone: None,
+        declares: BTreeMap::from([("web".parse().unwrap(), declaration)]),
+        level: SUPPORTED_LEVEL,
+        obeyed: None,
+        migrated: BTreeMap::new(),
+        migrated_before: BTreeMap::new(),
+        system: None,
+    });
+    let mut fleet = Fleet::default();
+    fleet.apply(Revision(1), &Command { proposer: "p".into(), sequence: 1, at: WallTime(0), act });
+    fleet
+}
