@@ -1,4 +1,4 @@
-//! What the dashboard's panels show. Grafana does not run: the tests apply the tiles' value mappings themselves.
+//! Tests of the dashboard's panels. Grafana does not run: the tests apply the tiles' value mappings themselves.
 
 use anyhow::{Context, Result};
 use demo::releases::{Bad, Recipe};
