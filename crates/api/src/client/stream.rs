@@ -134,8 +134,13 @@ struct Outage {
 impl Outage {
     fn reason(&self) -> String {
         match &self.no_quorum {
-            Some((_, reason, _)) => reason.clone(),
-            None => {
+            // The agent that reported the missing quorum may have gone down since.
+            Some((_, reason, _))
+                if self.attempts.is_empty() || self.attempts.iter().any(|it| it.reason == *reason) =>
+            {
+                reason.clone()
+            }
+            _ => {
                 let failures =
                     self.attempts.iter().map(|attempt| format!("{}: {}", attempt.address, attempt.reason));
                 format!("no agent answers: {}", failures.collect::<Vec<_>>().join("; "))

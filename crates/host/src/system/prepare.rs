@@ -48,8 +48,8 @@ pub fn pending_reboot(kind: Kind) -> Option<String> {
 }
 
 /// Runs the checks that a switch would run, but that the trial's boot entry skips.
-async fn check_for_boot(new: &Path, manifest: &nixos::Manifest) -> Result<(), String> {
-    if let Some(checks) = &manifest.pre_switch_checks {
+async fn check_for_boot(new: &Path, pre_switch_checks: Option<&Path>) -> Result<(), String> {
+    if let Some(checks) = pre_switch_checks {
         program::run("one of its system.preSwitchChecks", checks, &[new.as_os_str(), "boot".as_ref()])
             .await?;
     }
@@ -75,7 +75,7 @@ async fn await_package_manager() -> Result<(), String> {
 impl SystemDeps {
     /// Checks that this host can switch to `system`. This runs that system's agent, so verify its signatures first.
     /// Returns the system's own `system.ignore_units`.
-    pub(super) async fn check(&self, system: &str) -> Result<Vec<String>, String> {
+    pub(super) async fn check(&self, system: &str, ledger: &Ledger) -> Result<Vec<String>, String> {
         atomicfile::blocking(guard::check_host)?;
         if self.system.kind == Kind::Script {
             return Ok(Vec::new());
@@ -84,15 +84,10 @@ impl SystemDeps {
         let (old, new) = (Path::new(&running), Path::new(system));
         let manifest = nixos::check_files(&self.system.name, old, new)?;
         if let Some(changed) = reboot_reason(system) {
-            if !self.system.unguarded_boot {
-                atomicfile::blocking(|| guard::boot::check_trial_boot(old)).map_err(|why| {
-                    format!(
-                        "it changes {changed} and needs a trial boot, but {why}. Change the boot loader in a release of its own; \
-                         or, to boot without a way back, set system.unguarded_boot = true"
-                    )
-                })?;
-            }
-            check_for_boot(new, &manifest).await?;
+            self.check_boot_loader(old, &changed)?;
+            // An earlier system's checks must not block the way back to it.
+            check_for_boot(new, manifest.pre_switch_checks.as_deref().filter(|_| !ledger.has_run(system)))
+                .await?;
         }
         let dir = self.dir().join(format!("check-{}", Uuid::new_v4().simple()));
         let described = match description::link_configuration(&dir, &self.config_path, old, new) {
@@ -103,6 +98,18 @@ impl SystemDeps {
         let described = described?;
         Description::of(&self.settings).check_successor(&described, &self.assignments.borrow())?;
         Ok(described.ignore_units)
+    }
+
+    fn check_boot_loader(&self, old: &Path, changed: &str) -> Result<(), String> {
+        if self.system.unguarded_boot {
+            return Ok(());
+        }
+        atomicfile::blocking(|| guard::boot::check_trial_boot(old)).map_err(|why| {
+            format!(
+                "it changes {changed} and needs a trial boot, but {why}. Change the boot loader in a release of its own; \
+                 or, to boot without a way back, set system.unguarded_boot = true"
+            )
+        })
     }
 
     /// Runs the checks, and plans the trial. Returns `None` for a conditional reboot that is not needed.
@@ -117,13 +124,18 @@ impl SystemDeps {
                     .await
                     .map_err(|fault| Chain(&fault).to_string())?;
                 if release.is_some() {
-                    ignored_units.extend(self.check(&system).await?);
+                    ignored_units.extend(self.check(&system, ledger).await?);
                 }
                 match self.system.kind {
                     Kind::Script => (Method::Script, system, ledger.system.clone()),
                     Kind::Nixos if let Some(changed) = reboot_reason(&system) => {
+                        let old = running()?;
+                        // The host's original system has no release, so `check` has not seen it.
+                        if release.is_none() {
+                            self.check_boot_loader(Path::new(&old), &changed)?;
+                        }
                         info!(system, changed, "the new system needs a reboot");
-                        (Method::TrialBoot, system, Some(running()?))
+                        (Method::TrialBoot, system, Some(old))
                     }
                     Kind::Nixos => (Method::Switch, system, Some(running()?)),
                 }
@@ -133,7 +145,16 @@ impl SystemDeps {
         await_package_manager().await?;
         let config::SystemDeadlines { activate, confirm, boot } = self.system.deadlines;
         let limits = Limits::new(activate, confirm, boot, &self.assignments.borrow());
-        Ok(Some(Plan { method, new, old, drains: self.system.always_drains, limits, ignored_units }))
+        Ok(Some(Plan {
+            is_return: ledger.has_run(&new),
+            method,
+            new,
+            old,
+            drains: self.system.always_drains,
+            limits,
+            ignored_units,
+            allows_unguarded_boot: self.system.unguarded_boot,
+        }))
     }
 
     /// Verifies the new system, and makes sure that both systems stay on the disk.

@@ -107,12 +107,12 @@ impl SystemDeps {
             Err(_) => return Verdict::Unavailable("fetching it timed out".into()),
         };
         // The kernel of an earlier system is in /boot already, and a full /boot must not block a rollback.
-        let is_new = self.system.kind == Kind::Nixos && !ledger.systems().any(|known| *known == system);
+        let is_new = self.system.kind == Kind::Nixos && !ledger.has_run(&system);
         let has_room = || match guard::nixos::running().filter(|_| is_new) {
             Some(old) => nixos::check_boot_space(Path::new("/boot"), Path::new(&old), Path::new(&system)),
             None => Ok(()),
         };
-        let checked = self.check(&system).await.and_then(|_| has_room());
+        let checked = self.check(&system, ledger).await.and_then(|_| has_room());
         checked.map_or_else(Verdict::Refused, |()| Verdict::Ready { system })
     }
 

@@ -60,6 +60,11 @@ impl Ledger {
         self.history.iter().map(|(_, system)| system).chain(&self.system)
     }
 
+    #[must_use]
+    pub fn has_run(&self, system: &str) -> bool {
+        self.systems().any(|known| known == system)
+    }
+
     /// The system that the host had under `release`. A host that never had that release, because it joined later or was
     /// excluded, goes back to its last system before the `undone` releases.
     pub(super) fn system_under(

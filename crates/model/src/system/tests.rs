@@ -38,6 +38,8 @@ fn the_trial_keeps_its_format() {
         drains: true,
         limits,
         ignored_units: Vec::new(),
+        is_return: false,
+        allows_unguarded_boot: false,
     };
     let trial = Trial {
         stage: Stage::Ended(Outcome::Back),

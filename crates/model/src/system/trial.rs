@@ -78,6 +78,12 @@ pub struct Plan {
     /// Patterns of systemd units whose failure does not fail the trial.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ignored_units: Vec<String>,
+    /// The host has run the new system before, so that system's pre-switch checks are skipped.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_return: bool,
+    /// The new system becomes the default at once if the boot loader cannot boot it on trial.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allows_unguarded_boot: bool,
 }
 
 /// The step of a trial. With a [`Fault`], the steps apply to the old system.

@@ -139,6 +139,10 @@ impl<'a> Actions<'a> {
         if self.last_reboot_request.is_some_and(|last| last.elapsed() < REBOOT_RETRY_INTERVAL) {
             return;
         }
+        // A package manager may have started during the drain. The shutdown needs the other half of the limit.
+        if self.last_reboot_request.is_none() && !force {
+            script::await_package_manager(trial.plan.limits.boot / 2);
+        }
         self.last_reboot_request = Some(Instant::now());
         let returns_to_old = self.prepare_rollback_boot(trial);
         if !is_saved && !returns_to_old {

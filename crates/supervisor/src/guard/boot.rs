@@ -118,10 +118,16 @@ pub(super) fn arm(tools: &Tools, trial: &Trial) -> io::Result<ActionResult> {
     }
     let loader = Loader::detect(tools)?;
     let lacks_variables = matches!(loader, Loader::SystemdBoot(_)) && systemd_boot::check_writable().is_err();
-    // `check_trial_boot` rejects such a host, so `system.unguarded_boot` must be set.
-    if lacks_variables || loader.obstacle(old.as_ref())?.is_some() || loader.entry(old)?.is_none() {
-        log("the boot loader has no one-time entry, so the new system becomes the default for its trial");
-        return set_default(tools, trial, new);
+    let obstacle = match loader.obstacle(old.as_ref())? {
+        None if lacks_variables => Some("the EFI variables cannot be written".to_owned()),
+        None if loader.entry(old)?.is_none() => Some(format!("the boot menu has no entry for {old}")),
+        obstacle => obstacle,
+    };
+    match obstacle {
+        Some(why) if trial.plan.allows_unguarded_boot => return arm_unguarded(tools, trial, &loader, &why),
+        // The boot loader has changed since `check_trial_boot`.
+        Some(why) => return Err(io::Error::other(format!("a trial boot is not possible: {why}"))),
+        None => (),
     }
     let entry = loader
         .entry(new)?
@@ -133,6 +139,15 @@ pub(super) fn arm(tools: &Tools, trial: &Trial) -> io::Result<ActionResult> {
     log(format_args!("selecting \"{}\" for the next boot", entry.id));
     select_once(tools, Some(&entry.id))?;
     Ok(ActionResult::Done)
+}
+
+fn arm_unguarded(tools: &Tools, trial: &Trial, loader: &Loader, why: &str) -> io::Result<ActionResult> {
+    log(format_args!("the new system becomes the default for its trial: {why}"));
+    let result = set_default(tools, trial, &trial.plan.new)?;
+    if matches!(loader, Loader::Grub) && result == ActionResult::Done {
+        grub::clear_saved_entry()?;
+    }
+    Ok(result)
 }
 
 /// Makes a system the default, and removes the trial's entry.

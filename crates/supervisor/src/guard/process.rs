@@ -147,6 +147,8 @@ mod tests {
             drains: true,
             limits,
             ignored_units: Vec::new(),
+            is_return: false,
+            allows_unguarded_boot: false,
         };
         let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
         Trial { stage, ..Trial::new(fence, plan, "boot".into(), Timestamp(0)) }

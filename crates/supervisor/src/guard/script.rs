@@ -71,7 +71,7 @@ pub(super) fn apply(tools: &Tools, dir: &Path, id: &str, trial: &Trial) -> io::R
     })
 }
 
-fn await_package_manager(limit: Duration) {
+pub(super) fn await_package_manager(limit: Duration) {
     if let Some(holder) = debian::package_manager() {
         log(format_args!("waiting for dpkg's lock, which {holder} holds"));
         wait_until(limit, LOCK_POLL_INTERVAL, || debian::package_manager().is_none());

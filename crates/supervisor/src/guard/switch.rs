@@ -47,8 +47,8 @@ pub(super) fn boot(tools: &Tools, trial: &Trial, system: &str) -> io::Result<Act
 
 fn run(tools: &Tools, trial: &Trial, system: &str, verb: &str, retries: bool) -> io::Result<Finished> {
     let program = Path::new(system).join("bin/switch-to-configuration");
-    // The old system's pre-switch checks must block neither the way back nor its boot entry.
-    let is_old = trial.plan.old.as_deref() == Some(system);
+    // An earlier system's pre-switch checks must block neither the way back nor its boot entry.
+    let is_old = trial.plan.is_return || trial.plan.old.as_deref() == Some(system);
     let options: &[&str] = if is_old { &["--setenv=NIXOS_NO_CHECK=1"] } else { &[] };
     let job = Job { program: &program, arguments: &[verb], options, limit: trial.plan.limits.activate };
     let started = Instant::now();

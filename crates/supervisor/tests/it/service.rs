@@ -60,7 +60,8 @@ exec sleep 1000";
         (name == "sleep\n").then_some(())
     })
     .await;
-    assert_eq!(fds(), ["0", "1", "2"]);
+    // `sleep` opens libraries and locales for a moment. An inherited descriptor would stay open.
+    until("only the standard descriptors to be open", || (fds() == ["0", "1", "2"]).then_some(())).await;
 }
 
 #[tokio::test]

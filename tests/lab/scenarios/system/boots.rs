@@ -69,7 +69,11 @@ async fn s35_a_trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
             .user
             .publish("ignored", &broken.kernel("2").set("system.ignore_units", ["back*.service"]))?;
         fleet.push(&path, 0).await?;
-        fleet.is_on(&path).await
+        fleet.is_on(&path).await?;
+
+        // The hosts have kept the new system, and the image's checks still refuse every switch and boot.
+        fleet.push(&fleet.user.publish("image", &fleet.base)?, 0).await?;
+        fleet.is_on(&image).await
     })
     .await
 }

@@ -285,6 +285,8 @@ impl World {
             drains: self.scenario.always_drains,
             limits,
             ignored_units: Vec::new(),
+            is_return: false,
+            allows_unguarded_boot: false,
         }))
     }
 

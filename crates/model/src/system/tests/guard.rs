@@ -23,6 +23,8 @@ fn actions(answered: &[Stage]) -> Vec<Action> {
         drains: true,
         limits,
         ignored_units: Vec::new(),
+        is_return: false,
+        allows_unguarded_boot: false,
     };
     let (mut boot, mut running, mut result, mut done) = (String::new(), "old".to_owned(), None, Vec::new());
     let mut guard = Guard::new(Trial::new(FENCE, plan, boot.clone(), Timestamp(0)));

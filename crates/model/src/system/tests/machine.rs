@@ -51,6 +51,8 @@ fn the_soak_ends_without_a_leader() {
         drains: true,
         limits,
         ignored_units: Vec::new(),
+        is_return: false,
+        allows_unguarded_boot: false,
     };
     let trial = Trial { stage: Stage::Soaking, ..Trial::new(FENCE, plan, "boot".into(), Timestamp(0)) };
     let mut machine = restarted(Some(Ok(())));

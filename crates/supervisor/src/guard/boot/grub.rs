@@ -32,15 +32,20 @@ pub(super) fn has_file(file: &str) -> bool {
 
 /// Sets or clears the entry for the next boot.
 pub(super) fn select_once(id: Option<&str>) -> io::Result<()> {
-    write_next_entry(Path::new(ENVIRONMENT), id).map_err(cannot("write", ENVIRONMENT))
+    write_entry(Path::new(ENVIRONMENT), NEXT_ENTRY, id).map_err(cannot("write", ENVIRONMENT))
 }
 
-fn write_next_entry(path: &Path, id: Option<&str>) -> io::Result<()> {
+/// Makes a menu with a saved default boot its first entry, because the saved one may be an older generation.
+pub(super) fn clear_saved_entry() -> io::Result<()> {
+    write_entry(Path::new(ENVIRONMENT), "saved_entry", None).map_err(cannot("write", ENVIRONMENT))
+}
+
+fn write_entry(path: &Path, variable: &str, id: Option<&str>) -> io::Result<()> {
     let block = files::optional(fs::read(path))?.unwrap_or_default();
     let text = String::from_utf8_lossy(&block);
     // GRUB ignores a block without the signature.
     let variables = text.strip_prefix(SIGNATURE).unwrap_or_default().trim_end_matches('#');
-    let key = format!("{NEXT_ENTRY}=");
+    let key = format!("{variable}=");
     let (selected, others): (Vec<_>, Vec<_>) = variables.lines().partition(|line| line.starts_with(&key));
     if id.is_none() && selected.iter().all(|line| *line == key) {
         return Ok(());
@@ -100,13 +105,13 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("grubenv");
         let block = |variables: &str| format!("{:#<1024}", format!("{SIGNATURE}{variables}"));
-        let write = |id| write_next_entry(&path, id).and_then(|()| fs::read_to_string(&path));
-        write_next_entry(&path, None).unwrap();
+        let write = |id| write_entry(&path, NEXT_ENTRY, id).and_then(|()| fs::read_to_string(&path));
+        write_entry(&path, NEXT_ENTRY, None).unwrap();
         assert!(!path.exists());
         assert_eq!(write(Some("a")).unwrap(), block("next_entry=a\n"));
         fs::write(&path, block("next_entry=\nsaved_entry=x\n")).unwrap();
         assert_eq!(write(Some("a>b")).unwrap(), block("saved_entry=x\nnext_entry=a>b\n"));
-        write_next_entry(&path, Some(&"a".repeat(BLOCK_BYTES))).unwrap_err();
+        write_entry(&path, NEXT_ENTRY, Some(&"a".repeat(BLOCK_BYTES))).unwrap_err();
         assert_eq!(write(None).unwrap(), block("saved_entry=x\n"));
     }
 
