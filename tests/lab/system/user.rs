@@ -79,9 +79,13 @@ impl User {
     /// Builds and signs a system, and copies it to the cache.
     pub(crate) fn publish(&self, label: &str, system: &Definition) -> Result<String> {
         let path = self.build(label, system)?;
-        self.builder.sign(&path)?;
-        self.builder.publish(&path, &self.cache.folder)?;
-        Ok(path)
+        self.publish_path(&path).map(|()| path)
+    }
+
+    pub(crate) fn publish_path(&self, path: &str) -> Result<()> {
+        self.builder.sign(path)?;
+        self.builder.publish(path, &self.cache.folder)?;
+        Ok(())
     }
 
     /// Runs the CLI, checks its exit code, and returns all of its output.

@@ -72,7 +72,8 @@ async fn s35_a_trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
         fleet.is_on(&path).await?;
 
         // The hosts have kept the new system, and the image's checks still refuse every switch and boot.
-        fleet.push(&fleet.user.publish("image", &fleet.base)?, 0).await?;
+        fleet.user.publish_path(&image)?;
+        ensure!(!fleet.push(&image, 0).await?.contains("is ignored"), "its manifest was taken for a typo");
         fleet.is_on(&image).await
     })
     .await

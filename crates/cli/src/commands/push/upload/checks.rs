@@ -7,6 +7,7 @@ use std::{
 
 use api::{Client, Exit};
 use dirstore::Archive;
+use model::ServiceName;
 
 use crate::{
     args::Push,
@@ -35,7 +36,7 @@ pub(super) async fn before_upload(
                 Some("leave the files out when you build the release"),
             ));
         }
-        if is_store_path(&root) {
+        if is_store_path(&root) && !args.services.names().iter().any(ServiceName::is_system) {
             let cluster = cluster_name(client, &root).await;
             let mistakes = manifest::likely_mistakes(&root, root.parent(), cluster.as_deref());
             mistakes.iter().for_each(|mistake| render::warn(mistake));
