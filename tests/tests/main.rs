@@ -2,6 +2,7 @@
 
 mod action;
 mod advice;
+mod application;
 mod archives;
 mod beside;
 mod channel;

@@ -83,6 +83,7 @@ table! {
     PlanUpload             Deployer  Receiver       Idempotent  false   120
     Upload                 Deployer  Receiver       Idempotent  false   30
     CountCopies            Viewer    Receiver       ReadOnly    false   15
+    Download               Deployer  Receiver       ReadOnly    false   15
     PreviewPush            Deployer  Leader         ReadOnly    false   120
     Revert                 Deployer  Leader         Never       false   10
     PreviewRevert          Viewer    Leader         ReadOnly    false   10

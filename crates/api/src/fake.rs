@@ -222,6 +222,12 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         Err(unscripted())
     }
 
+    type DownloadStream = tokio_stream::Empty<Result<v1::DownloadResponse, Status>>;
+
+    async fn download(&self, _: Request<v1::DownloadRequest>) -> RpcResult<Self::DownloadStream> {
+        Err(unscripted())
+    }
+
     async fn preview_push(&self, _: Request<v1::PreviewPushRequest>) -> RpcResult<v1::PreviewPushResponse> {
         let response = self.script().preview.clone().unwrap_or_else(|| Err(unscripted()));
         response.map(Response::new)

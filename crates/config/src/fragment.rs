@@ -252,10 +252,10 @@ fn service((key, section): (String, Section<'_>)) -> Option<(ServiceName, Servic
 }
 
 /// Whether the key belongs to a policy file.
-fn is_policy(key: &str) -> bool {
+pub(crate) fn is_policy(key: &str) -> bool {
     POLICY_KEYS.contains(&key)
 }
 
-fn policy_key_hint() -> String {
+pub(crate) fn policy_key_hint() -> String {
     "is a policy key; move it to a policy file, and pass that with --policy when you push".into()
 }

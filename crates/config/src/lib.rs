@@ -1,4 +1,4 @@
-//! Reads a host's configuration and a service's policy file.
+//! Reads a host's configuration, a service's policy file, and the services that a release defines.
 //!
 //! Parsing has three stages. `tree` merges the files, and records the origin of each key. `fragment` validates each key
 //! on its own. `resolve` applies defaults, and checks keys against each other. The result is either valid [`Settings`]
@@ -18,6 +18,8 @@
 
 mod access;
 mod alarms;
+mod application;
+mod definition;
 mod files;
 mod fragment;
 mod instance;
@@ -38,6 +40,8 @@ mod values;
 
 pub use access::{Access, HeaderFile};
 pub use alarms::{Alarms, AllowedSource, lasting_warnings};
+pub use application::{Application, Tasks};
+pub use definition::{Definition, PLACEMENT_KEYS};
 pub use files::{Files, load};
 pub use instance::{Instance, Loaded, Partial};
 pub use log_filter::unknown_levels;

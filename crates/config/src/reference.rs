@@ -198,7 +198,7 @@ fn services() -> Vec<Key> {
             "service.NAME.port",
             "1 to 65535",
             "none",
-            "Port of the service, or of its first instance. Passed as `PORT`. Optional for a worker.",
+            "Port of the service, or of its first instance. Passed as `PORT`. Omit it for a worker, or if [the release](guide/application.md) sets it.",
         ),
         key(
             "service.NAME.beside",

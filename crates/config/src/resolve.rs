@@ -20,7 +20,7 @@ use crate::{
 
 mod inventory;
 mod order;
-mod service;
+pub(crate) mod service;
 mod store;
 mod system;
 

@@ -1,6 +1,9 @@
 //! Reads a TOML table key by key, and reports the remaining keys as unknown.
 
-use std::{collections::BTreeMap, rc::Rc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    rc::Rc,
+};
 
 use toml::Value;
 
@@ -107,11 +110,17 @@ impl<'a> Section<'a> {
         self.sink
     }
 
+    /// The keys that have not been read. Those of the subtable `nested` are listed one by one.
+    pub(crate) fn keys(&self, nested: &str) -> BTreeSet<String> {
+        let names = |(key, node): (&String, &Node)| match &node.content {
+            Content::Table(inner) if key == nested => inner.keys().map(|name| key_name(key, name)).collect(),
+            _ => vec![key.clone()],
+        };
+        self.entries.iter().flat_map(names).collect()
+    }
+
     fn location_of(&self, key: &str, node: Option<&Node>) -> Location {
-        let bare = !key.is_empty()
-            && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
-        let key = if bare { key.to_owned() } else { format!("{key:?}") };
-        let key = if self.location.key.is_empty() { key } else { format!("{}.{key}", self.location.key) };
+        let key = key_name(&self.location.key, key);
         Location { file: Rc::clone(node.map_or(&self.location.file, |node| &node.file)), key }
     }
 
@@ -272,6 +281,14 @@ impl<'a> Section<'a> {
             self.sink.at(&location, text);
         }
     }
+}
+
+/// The dotted name of `key` in the table `parent`.
+pub(crate) fn key_name(parent: &str, key: &str) -> String {
+    let bare = !key.is_empty()
+        && key.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+    let key = if bare { key.to_owned() } else { format!("{key:?}") };
+    if parent.is_empty() { key } else { format!("{parent}.{key}") }
 }
 
 /// Returns the closest known key within an edit distance of 1, or of 2 if the first letter matches.

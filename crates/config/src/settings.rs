@@ -219,6 +219,8 @@ pub struct Service {
     pub secrets: BTreeMap<String, Secret>,
     /// Amount of output to keep per attempt.
     pub log_limit_bytes: u64,
+    /// The keys that the host's files set, and that a release therefore cannot. Each limit is a key of its own.
+    pub host_keys: BTreeSet<String>,
 }
 
 impl Service {
@@ -228,7 +230,7 @@ impl Service {
         self.programs.run.unwrap_or(self.signatures.is_none())
     }
 
-    /// The first instance's port, or `None` for a worker, whose `address` has port 0.
+    /// The first instance's port, or `None` if `address` has port 0: for a worker, or until a release sets it.
     #[must_use]
     pub fn port(&self) -> Option<u16> {
         Some(self.address.port()).filter(|port| *port != 0)

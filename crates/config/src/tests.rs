@@ -41,6 +41,7 @@ fn the_example_means_what_it_says() {
         state: ListedState::Present,
     };
     let service = Service {
+        host_keys: ["balancer", "port", "probe", "user"].map(String::from).into(),
         beside: None,
         sources: Vec::new(),
         signatures: None,
@@ -173,7 +174,6 @@ fn all_that_is_missing_is_named_at_once() {
         "/etc/d: inventory.hosts: is required",
         "/etc/d: cluster.name: is required",
         "/etc/d: store.kind: is required",
-        "10.toml: service.web.port: is required by service.web.balancer",
         "10.toml: service.web.probe.kind: is required",
         "10.toml: service.web.balancer.kind: is required",
     ];

@@ -11,15 +11,15 @@ use std::{
 
 use model::{ServiceName, host::Ledger};
 
-use crate::driver::Site;
+use crate::driver::World;
 
 /// Makes the link match the ledger and the schema floor. A failure must not stop the service, and is retried at the next ledger write.
-pub(crate) fn update(site: &Site, service: &ServiceName, ledger: &Ledger) {
-    let (directories, assigned) = (&site.directories, site.assignments.borrow().clone());
+pub(crate) fn update(world: &World, service: &ServiceName, ledger: &Ledger) {
+    let (directories, assigned) = (&world.site.directories, world.site.assignments.borrow().clone());
     let meets_floor = |release| assigned.meets_floor(service, release, ledger.is_idle());
     let Some(is_linked) = ledger.serving.as_ref().map_or(Some(false), meets_floor) else { return };
     let release = ledger.serving.as_ref().filter(|_| is_linked);
-    let target = release.map(|release| directories.releases.join(release.id.as_str()));
+    let target = release.map(|release| world.root_of(release));
     if let Err(error) = set(&directories.state.join("current"), service, target.as_deref()) {
         tracing::warn!(%service, %error, "cannot update the link to the current release");
     }

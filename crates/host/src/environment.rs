@@ -30,23 +30,35 @@ pub(crate) fn of(
     environment
 }
 
+/// A checksum by which the leader notices hosts whose variables differ. It is too short to recover a value from. `None`
+/// if an environment file is unusable.
+#[must_use]
+pub fn variables_digest(configured: &config::Service) -> Option<u32> {
+    let mut variables = configured.environment.clone();
+    variables.extend(supervisor::environment::read(&configured.programs.environment_files).ok()?);
+    let digest = dirstore::digest(&serde_json::to_vec(&variables).ok()?);
+    u32::from_str_radix(digest.get(digest.len().checked_sub(6)?..)?, 16).ok()
+}
+
 /// Adds a release's `[environment]` to a service's variables.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReleaseVariables {
     cluster: String,
+    service: Option<ServiceName>,
     nix_store: Option<PathBuf>,
     /// The names in the host's `environment`, which take precedence.
     configured: BTreeSet<String>,
 }
 
 impl ReleaseVariables {
-    pub(crate) fn new(settings: &config::Settings, service: &config::Service) -> Self {
+    pub(crate) fn new(settings: &config::Settings, name: &ServiceName, service: &config::Service) -> Self {
         let nix_store = match &settings.store {
             config::Store::Nix(nix) => Some(nix.store_dir.clone()),
             config::Store::Directory { .. } => None,
         };
         Self {
             cluster: settings.cluster.name.to_string(),
+            service: Some(name.clone()),
             nix_store,
             configured: service.environment.keys().cloned().collect(),
         }
@@ -70,13 +82,36 @@ impl ReleaseVariables {
         }
     }
 
+    /// Like [`Self::check_schema`], for the definition. Signatures cover only the files, so they cover it through this check.
+    pub(crate) fn check_definition(&self, release: &Release, root: &Path) -> Result<(), String> {
+        let manifest = manifest::read(root, self.nix_store.as_deref());
+        let found = manifest.as_ref().map_err(Clone::clone).and_then(manifest::Manifest::application);
+        match (found, &release.definition) {
+            (Ok(Some(found)), Some(pushed))
+                if found.matches(pushed) && (release.migrates || !pushed.migrates()) =>
+            {
+                Ok(())
+            }
+            (Ok(None) | Err(_), None) => Ok(()),
+            (Ok(Some(_)), None) => Err(format!(
+                "the services in its {} were ignored by the agent that took the push; abort its rollout, upgrade all agents, and push it again",
+                manifest::FILE
+            )),
+            (Err(error), Some(_)) => Err(error.to_string()),
+            (Ok(_), Some(_)) => {
+                Err(format!("its {} differs from what was pushed; push it again", manifest::FILE))
+            }
+        }
+    }
+
     /// Returns the result of [`of`] with the variables of the release in `root`.
     pub(crate) fn add_to(
         &self,
         common: &BTreeMap<String, String>,
         root: &Path,
     ) -> Result<BTreeMap<String, String>, manifest::Error> {
-        let mut added = manifest::read(root, self.nix_store.as_deref())?.environment(&self.cluster);
+        let mut added = manifest::read(root, self.nix_store.as_deref())?
+            .environment(&self.cluster, self.service.as_ref());
         added.retain(|name, _| !self.configured.contains(name));
         Ok(common.clone().into_iter().chain(added).collect())
     }

@@ -26,3 +26,6 @@ pub mod state_file;
 pub mod store;
 pub mod system;
 pub mod wiring;
+mod writable;
+
+pub use environment::variables_digest;

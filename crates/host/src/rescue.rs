@@ -5,6 +5,7 @@
 use std::{fs, path::Path};
 
 use crate::ledger;
+use config::Definition;
 use model::{
     Fence, Incarnation, Revision, ServiceName,
     host::{Denied, Side},
@@ -13,7 +14,6 @@ use ports::fault::Chain;
 use tokio::sync::watch;
 use tracing::{error, warn};
 
-use crate::checks::service as checks;
 use crate::wiring::{self, HostContext, Wiring};
 
 /// Starts each service that has served and is not running.
@@ -37,16 +37,21 @@ async fn rescue_one(
     let dir = ledger::service_dir(&host_context.settings.agent.state_dir, service);
     let ledger = ledger::load(&dir).map_err(|error| message(&error))?;
     let Some(release) = ledger.last_served() else { return Ok(()) };
-    if let Some(responder) = crate::responder::open(configured, &dir, &ledger)
-        && let Err(fault) = responder.start().await
-    {
-        error!(%service, error = %Chain(&fault), "the balancer's health checks are not answered");
+    let definition = Definition::of(release, service, &configured.host_keys)?;
+    let configured = &configured.placed(&definition);
+    if let Some(responder) = crate::responder::open(configured, &dir, &ledger) {
+        responder.set_default_probe(definition.probe);
+        if let Err(fault) = responder.start().await {
+            error!(%service, error = %Chain(&fault), "the balancer's health checks are not answered");
+        }
     }
     let wiring = Wiring {
         balancer: None,
         responder: None,
         peers: None,
         assignments: watch::channel(Default::default()).1,
+        checks: Default::default(),
+        read_settings: None,
     };
     // Skip the signature guard: a host needs no signatures for the release that it already serves.
     let (worlds, _) = wiring::build(host_context, (service, configured), (&dir, &ledger), None, &wiring)
@@ -54,9 +59,7 @@ async fn rescue_one(
     let world = worlds.second.as_ref().filter(|_| ledger.front() == Side::B).unwrap_or(&worlds.first);
     let observed = world.supervisor.observe().await.map_err(|error| message(&error))?;
     let observed = observed.of(ledger.front());
-    let releases = checks::directories(host_context.settings).releases;
-    let folder =
-        configured.programs.working_directory.clone().unwrap_or_else(|| releases.join(release.id.as_str()));
+    let folder = configured.programs.working_directory.clone().unwrap_or_else(|| world.root_of(release));
     if !observed.nothing_runs() || runs_unrecorded(service, &folder) {
         return Ok(());
     }

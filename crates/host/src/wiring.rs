@@ -12,7 +12,7 @@ use model::{
     fleet::Assignment,
     host::{Ledger, Setup, Side},
 };
-use ports::{Balancer, ProbeSpec, Prober, SecretSource, Target, parcels::PeerSource, supervisor::Readiness};
+use ports::{Balancer, ProbeSpec, Prober, SecretSource, Target, parcels::PeerSource};
 use supervisor::{
     KeeperClient,
     cgroup::{CgroupError, Delegation},
@@ -22,7 +22,10 @@ use tokio::sync::watch;
 
 use crate::{
     checks::service as checks,
-    driver::{self, Select, Site, StagingProgress, World, Worlds},
+    driver::{
+        self, DefinedChecks, Definitions, MakeProber, ReadSettings, Select, Site, StagingProgress, World,
+        Worlds,
+    },
     environment,
     instances::{self, Balancers, Count, OnSide, Probers, Selection, Supervisors},
     masking::ServiceMasks,
@@ -62,6 +65,10 @@ pub struct Wiring<'a> {
     pub peers: Option<Arc<dyn PeerSource>>,
     /// This host's assignment.
     pub assignments: watch::Receiver<Arc<Assignment>>,
+    /// The checks that the service's releases define.
+    pub checks: DefinedChecks,
+    /// Used to check a release's definition before a change.
+    pub read_settings: Option<ReadSettings>,
 }
 
 /// Why a service's adapters cannot be assembled.
@@ -100,10 +107,11 @@ pub fn build(
     let second =
         port.map(|port| SideSettings::open(Side::B, at_port(configured, port), instances::beside_dir(dir)));
     let worlds = worlds(host_context, service, &first, second.transpose()?.as_ref(), (guard, ledger), wiring);
+    worlds.first.follow(ledger);
     let setup = Setup {
         headful: worlds.first.balancer.is_some(),
         probe: worlds.first.is_probed(),
-        notifies_ready: worlds.first.readiness == Readiness::Notify,
+        notifies_ready: worlds.first.notifies(),
         instances: u32::from(configured.instances),
         instances_at_once: configured.instances_at_once.map(u32::from),
         beside: configured.beside.and(port),
@@ -182,6 +190,13 @@ fn worlds(
     };
     let first_keepers = keepers(first);
     let supervisor = OnSide::new(first_keepers.select(Selection::default()), second.map(keepers));
+    let definitions = Definitions {
+        service: Some(service.clone()),
+        host_keys: configured.host_keys.clone(),
+        checks: wiring.checks,
+        read_settings: wiring.read_settings.clone(),
+        ..Definitions::default()
+    };
     let world = |settings @ SideSettings { side, configured, dir, .. }: &SideSettings| {
         let mut environment = environment::of(host, service, configured);
         if second.is_some() {
@@ -190,7 +205,8 @@ fn worlds(
         let instances = InstanceAdapters::new(settings, host, (&environment, &programs), wiring);
         let directories = checks::directories(host_context.settings);
         let mut site = Site::new(directories.releases, directories.state, checks::addresses(configured));
-        site.release_variables = environment::ReleaseVariables::new(host_context.settings, configured);
+        site.release_variables =
+            environment::ReleaseVariables::new(host_context.settings, service, configured);
         site.assignments = wiring.assignments.clone();
         (site.side, site.keepers) = (*side, configured.programs.holds_socket.then(|| dir.clone()));
         let world = Arc::new(World {
@@ -207,6 +223,10 @@ fn worlds(
             masks: masks.clone(),
             metadata: metadata.clone(),
             programs: programs.clone(),
+            definitions: Definitions {
+                make_prober: Some(make_prober(settings, wiring)),
+                ..definitions.clone()
+            },
             staging: StagingProgress::default(),
             preverification: Arc::default(),
             site: Arc::new(site),
@@ -236,18 +256,14 @@ impl InstanceAdapters {
         (environment, programs): (&BTreeMap<String, String>, &config::Programs),
         wiring: &Wiring,
     ) -> Self {
-        let balancer = configured.balancer.as_ref().zip(wiring.balancer);
+        // Until a release sets the port, there is no target to ask about.
+        let balancer =
+            configured.balancer.as_ref().zip(wiring.balancer).filter(|_| configured.port().is_some());
         let balancer = balancer.map(|(settings, make)| make(settings, configured.address.port(), dir));
         Self {
             balancers: balancer.map(|balancer| Balancers::new(balancer, count.clone())),
             target: Target { host: host.clone(), address: configured.address },
-            probers: Probers::new(
-                |instance| Reporting {
-                    prober: prober(configured, instance, environment, programs),
-                    responder: wiring.responder.clone(),
-                },
-                count.clone(),
-            ),
+            probers: probers(configured, count, wiring.responder.as_ref(), environment, programs),
             probe: configured.probe.clone(),
         }
     }
@@ -286,6 +302,27 @@ fn secrets_of(
             service,
         ))
     })
+}
+
+fn make_prober(SideSettings { configured, count, .. }: &SideSettings, wiring: &Wiring) -> MakeProber {
+    let (configured, count, responder) = (configured.clone(), count.clone(), wiring.responder.clone());
+    Arc::new(move |selected, environment, programs| {
+        Arc::new(probers(&configured, &count, responder.as_ref(), environment, programs).select(selected))
+    })
+}
+
+fn probers(
+    configured: &config::Service,
+    count: &Arc<Count>,
+    responder: Option<&Arc<ResponderClient>>,
+    environment: &BTreeMap<String, String>,
+    programs: &config::Programs,
+) -> Probers<Reporting<probe::ServiceProber>> {
+    let reporting = |instance| Reporting {
+        prober: prober(configured, instance, environment, programs),
+        responder: responder.cloned(),
+    };
+    Probers::new(reporting, count.clone())
 }
 
 /// The prober of one instance.

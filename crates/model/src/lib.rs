@@ -8,6 +8,7 @@
 
 pub mod advice;
 mod backoff;
+pub mod definition;
 pub mod distribution_tree;
 pub mod fleet;
 pub mod forming;

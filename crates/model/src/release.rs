@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::ids::InvalidId;
+use crate::{definition::Definition, ids::InvalidId};
 
 const UPLOAD_SCHEME: &str = "upload://";
 
@@ -95,12 +95,15 @@ pub struct Release {
     /// The location to fetch from: a directory, a store path, an archive URL or `upload://ID`. Only the store
     /// interprets it.
     pub source: String,
-    /// Whether the release has `bin/migrate`.
+    /// Whether the release has a migration: `bin/migrate`, or `migrate` in its `deployinator.toml`.
     pub migrates: bool,
     /// Present if the release's `deployinator.toml` has any Deployinator table, which older agents would ignore. All
     /// fields are zero without `[schema]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<Schema>,
+    /// Present if its `deployinator.toml` defines services. Needs fleet level 4.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub definition: Option<Arc<Definition>>,
 }
 
 /// The schema versions that a release uses and is compatible with.

@@ -8,5 +8,6 @@ mod downtime;
 mod notes;
 mod page;
 mod postgres;
+mod rails;
 mod rename;
 mod site;

@@ -74,14 +74,16 @@ impl Site {
 
     /// Replaces the stage's service with those of a page. `user` replaces each of its `user` lines.
     pub(crate) fn use_services(&self, page: Page, user: &str) -> Result<()> {
-        let services =
-            page.file("/etc/deployinator/services.toml")?.replace("127.0.0.1", &self.ip().to_string());
+        let services = page.file("/etc/deployinator/services.toml")?;
         let services = services.replace("user = \"app\"", &format!("{user}\nsources = ['upload']"));
-        let file = &self.stage.fleet.agents[0].config;
-        let mut config = fs::read_to_string(file)?;
-        let (start, end) = config.find("[service.web]").zip(config.find("[timers]")).context("a service")?;
-        config.replace_range(start..end, &services);
-        Ok(fs::write(file, config)?)
+        for agent in &self.stage.fleet.agents {
+            let mut config = fs::read_to_string(&agent.config)?;
+            let (start, end) =
+                config.find("[service.web]").zip(config.find("[timers]")).context("a service")?;
+            config.replace_range(start..end, &services.replace("127.0.0.1", &agent.address.ip().to_string()));
+            fs::write(&agent.config, config)?;
+        }
+        Ok(())
     }
 
     /// Starts the agents, whose configuration may contain the paths of the pages.

@@ -52,17 +52,28 @@ pub(crate) fn bytes(entries: &[Entry]) -> u64 {
     })
 }
 
-/// Validates the entry points, and returns whether the release has a migration.
-pub(crate) fn migrates(entries: &[Entry], target: Target) -> Result<bool, String> {
-    if program(entries, entry_point(target))? {
+/// Validates the entry points, and returns whether the release has `bin/migrate`. `defines_services` reads its manifest.
+pub(crate) fn migrates(
+    entries: &[Entry],
+    target: Target,
+    defines_services: impl FnOnce() -> Result<bool, String>,
+) -> Result<bool, String> {
+    let has = |path: &str| entries.iter().any(|entry| entry.path == Path::new(path));
+    if program(entries, entry_point(target))?
+        || (target == Target::Service && has(manifest::FILE) && defines_services()?)
+    {
         return Ok(target == Target::Service && program(entries, "bin/migrate")?);
     }
-    let has = |path: &str| entries.iter().any(|entry| entry.path == Path::new(path));
     let problem = match target {
         Target::Service if has("bin/apply") => {
             "has no bin/serve, but bin/apply: it is a system release, for `deployinator system push PATH`"
         }
-        Target::Service => "has no bin/serve; a release is a directory with an executable file bin/serve",
+        Target::Service if has(manifest::FILE) => {
+            "has no bin/serve, and its deployinator.toml defines no services: that needs version = 1 before the first table, and a [service.NAME] table"
+        }
+        Target::Service => {
+            "has no bin/serve; a release is a directory with an executable file bin/serve, or with a deployinator.toml from `deployinator init`"
+        }
         Target::System if has("bin/serve") => {
             "has no bin/apply, but bin/serve: it is a service's release, for `deployinator push`"
         }
@@ -73,7 +84,7 @@ pub(crate) fn migrates(entries: &[Entry], target: Target) -> Result<bool, String
     Err(problem.into())
 }
 
-/// The program that every release must have.
+/// The program that a release must have, unless it defines its services.
 pub(crate) fn entry_point(target: Target) -> &'static str {
     match target {
         Target::Service => "bin/serve",
@@ -109,7 +120,7 @@ mod tests {
     }
 
     fn with(more: Entry) -> Result<bool, String> {
-        migrates(&[file("bin/serve", true), more], Target::Service)
+        migrates(&[file("bin/serve", true), more], Target::Service, || Ok(false))
     }
 
     #[test]
@@ -122,7 +133,7 @@ mod tests {
             (vec![link("bin/serve", "run")], "bin/serve is a symbolic link"),
             (vec![link("bin", "sbin"), file("sbin/serve", true)], "has no bin/serve"),
         ] {
-            let found = migrates(&entries, Target::Service).expect_err(problem);
+            let found = migrates(&entries, Target::Service, || Ok(false)).expect_err(problem);
             assert!(found.starts_with(problem), "{found}, and not {problem}");
         }
     }

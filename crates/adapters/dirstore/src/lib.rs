@@ -1,6 +1,6 @@
 //! A release store for directories and archives.
 //!
-//! A release is a directory with `bin/serve`. Its id is a hash of its content, independent of its location and packaging
+//! A release is a directory with `bin/serve`, or with a manifest that defines services. Its id is a hash of its content, independent of its location and packaging
 //! (see `archive`). Staging makes a read-only copy in a temporary directory, flushes and hashes it, and renames it to
 //! `ID`, so a staged release is always complete. The release is hashed again before every use, at a cost proportional
 //! to its size.

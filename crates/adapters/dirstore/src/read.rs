@@ -36,8 +36,17 @@ pub(crate) fn release(
     }
     let entries = scan(root, limits)?;
     links::check(root, &entries).map_err(StoreError::InvalidRelease)?;
-    let migrates = content::migrates(&entries, target).map_err(StoreError::InvalidRelease)?;
+    let migrates = migrates(root, &entries, target)?;
     Ok((entries, migrates))
+}
+
+/// Validates the entry points of the release in `root`, and returns whether it has `bin/migrate`.
+pub(crate) fn migrates(root: &Path, entries: &[Entry], target: Target) -> Result<bool, StoreError> {
+    let defines_services = || match manifest::definition_of(root, None) {
+        Ok(definition) => Ok(definition.is_some()),
+        Err(error) => Err(format!("{}: {}", manifest::FILE, error.problem)),
+    };
+    content::migrates(entries, target, defines_services).map_err(StoreError::InvalidRelease)
 }
 
 /// Decides whether an entry belongs to a release, by its path below the root. A rejected directory is not entered.
@@ -51,7 +60,7 @@ pub(crate) fn release_for_upload(
 ) -> Result<Vec<Entry>, StoreError> {
     let entries = scan_filtered(root, &Limits::default(), include)?;
     links::check_for_upload(root, &entries).map_err(StoreError::InvalidRelease)?;
-    content::migrates(&entries, target).map_err(StoreError::InvalidRelease)?;
+    migrates(root, &entries, target)?;
     Ok(entries)
 }
 

@@ -1,27 +1,32 @@
 //! The properties of a release's files that a push records.
 
-use std::path::Path;
+use std::{path::Path, sync::Arc};
 
-use model::{Release, ReleaseId, Schema};
+use model::{Release, ReleaseId, Schema, definition::Definition};
 use ports::store::{NotARelease, Target};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Summary {
-    migrates: bool,
+    has_migrate_script: bool,
     /// An invalid manifest fails a push. It does not fail staging, because an older agent may have accepted the release.
-    schema: Result<Option<Schema>, manifest::Error>,
+    manifest: Result<(Option<Schema>, Option<Arc<Definition>>), manifest::Error>,
 }
 
 impl Summary {
-    pub(crate) fn read(root: &Path, migrates: bool, target: Target) -> Self {
-        let schema = if target == Target::System { Ok(None) } else { manifest::schema_of(root, None) };
-        Self { migrates, schema }
+    pub(crate) fn read(root: &Path, has_migrate_script: bool, target: Target) -> Self {
+        let read = || Ok((manifest::schema_of(root, None)?, manifest::definition_of(root, None)?));
+        Self {
+            has_migrate_script,
+            manifest: if target == Target::System { Ok((None, None)) } else { read() },
+        }
     }
 
     pub(crate) fn release(&self, id: ReleaseId, source: &str) -> Result<Release, NotARelease> {
-        match &self.schema {
-            Ok(schema) => {
-                Ok(Release { id, source: source.to_owned(), migrates: self.migrates, schema: *schema })
+        match self.manifest.clone() {
+            Ok((schema, definition)) => {
+                let migrates =
+                    self.has_migrate_script || definition.as_deref().is_some_and(Definition::migrates);
+                Ok(Release { id, source: source.to_owned(), migrates, schema, definition })
             }
             Err(error) => Err(NotARelease::Invalid {
                 source_name: source.to_owned(),

@@ -1,6 +1,12 @@
 //! Inspects a release in a cache without adding it to the store. The results are unverified, so staging checks them again.
 
-use std::{fs, io::Read as _, path::Path, sync::atomic::Ordering, time::Duration};
+use std::{
+    fs,
+    io::Read as _,
+    path::Path,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use manifest::Manifest;
 use model::{ContractDigest, Release};
@@ -105,31 +111,36 @@ impl Inner {
         }
         let listing = self.listing(cache, &Location::new(path, "bin")).await?;
         let cached = Cached { store: self, cache, path, listing };
-        let problem = match cached.find("bin").await? {
-            (place, Node::Directory { serve, migrate, contract, switch }) => {
-                let problem = |program: &str| format!("there is no executable {place}/{program}");
-                content::check_target(path, target, serve, switch, problem)?;
-                if target == Target::System {
-                    return Ok(content::system(path));
-                }
-                let manifest = cached.manifest().await?;
-                let contract = if contract && manifest.schema.is_some() {
-                    Some(cached.contract_digest(&place).await)
-                } else {
-                    None
-                };
-                let schema = manifest.release_schema(contract);
-                return Ok(Release {
-                    id: path.release(),
-                    source: path.to_string(),
-                    migrates: migrate,
-                    schema,
-                });
-            }
-            (place, Node::Missing) => format!("there is no {place}"),
-            (place, _) => format!("{place} is not a directory"),
+        let (bin, node) = cached.find("bin").await?;
+        let (serve, migrate, contract, switch) = match node {
+            Node::Directory { serve, migrate, contract, switch } => (serve, migrate, contract, switch),
+            _ => Default::default(),
         };
-        Err(cached.invalid(problem))
+        let is_service = target == Target::Service && (serve || !switch);
+        let manifest = if is_service { cached.manifest().await? } else { Manifest::default() };
+        let definition =
+            manifest.application().map_err(StoreError::Manifest)?.map(|it| Arc::new(it.record.clone()));
+        let problem = |program: &str| match node {
+            Node::Directory { .. } => format!("there is no executable {bin}/{program}"),
+            Node::Missing => format!("there is no {bin}"),
+            _ => format!("{bin} is not a directory"),
+        };
+        content::check_target(path, target, serve || definition.is_some(), switch, problem)?;
+        if target == Target::System {
+            return Ok(content::system(path));
+        }
+        let contract = if contract && manifest.schema.is_some() {
+            Some(cached.contract_digest(&bin).await)
+        } else {
+            None
+        };
+        Ok(Release {
+            id: path.release(),
+            source: path.to_string(),
+            migrates: migrate || definition.as_ref().is_some_and(|it| it.migrates()),
+            schema: manifest.release_schema(contract),
+            definition,
+        })
     }
 
     /// The listing of the store path that contains `place`.

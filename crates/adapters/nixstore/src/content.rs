@@ -17,14 +17,15 @@ pub(crate) fn release(path: &StorePath, target: Target) -> Result<Release, Store
         return Ok(system(path));
     }
     let schema = manifest::schema_of(&root, root.parent()).map_err(StoreError::Manifest)?;
-    Ok(Release { id: path.release(), source: path.to_string(), migrates, schema })
+    let definition = manifest::definition_of(&root, root.parent()).map_err(StoreError::Manifest)?;
+    Ok(Release { id: path.release(), source: path.to_string(), migrates, schema, definition })
 }
 
 pub(crate) fn system(path: &StorePath) -> Release {
-    Release { id: path.release(), source: path.to_string(), migrates: false, schema: None }
+    Release { id: path.release(), source: path.to_string(), migrates: false, schema: None, definition: None }
 }
 
-/// Whether the path is a service release with `bin/migrate`.
+/// Whether the path is a service release with a migration.
 ///
 /// # Errors
 /// The path is not a release for `target`, or cannot be read.
@@ -32,8 +33,14 @@ pub(crate) fn migrates(path: &StorePath, target: Target) -> Result<bool, StoreEr
     let has = |program: &str| is_executable(&path.to_path().join("bin").join(program));
     let is_system = Index::read(path)?.is_some() || has(SWITCH)?;
     let problem = |program: &str| format!("it has no executable bin/{program}");
-    check_target(path, target, has("serve")?, is_system, problem)?;
-    Ok(target == Target::Service && has("migrate")?)
+    let root = path.to_path();
+    let definition = match manifest::definition_of(&root, root.parent()) {
+        Err(error) if !has("serve")? && !is_system => return Err(StoreError::Manifest(error)),
+        // An older agent may have accepted the release despite its manifest.
+        definition => definition.unwrap_or_default(),
+    };
+    check_target(path, target, has("serve")? || definition.is_some(), is_system, problem)?;
+    Ok(target == Target::Service && (has("migrate")? || definition.is_some_and(|it| it.migrates())))
 }
 
 /// Fails unless the release suits `target`. `problem` formats the message for a missing program.

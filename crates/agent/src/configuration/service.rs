@@ -1,6 +1,7 @@
 //! When each setting of a service may change.
 
-use config::Balancer;
+use config::{Balancer, Definition, PLACEMENT_KEYS};
+use host::driver::DefinedChecks;
 use model::{ServiceName, host::Ledger};
 
 use super::{Keys, Version, changed};
@@ -78,6 +79,7 @@ pub(crate) struct Table {
     pub(crate) settings: config::Service,
     /// The values as written, by key name below `service.NAME`.
     pub(crate) keys: Keys,
+    pub(crate) checks: DefinedChecks,
 }
 
 impl Table {
@@ -87,7 +89,28 @@ impl Table {
             .keys
             .iter()
             .filter_map(|(key, value)| Some((key.strip_prefix(&start)?.into(), value.clone())));
-        Some(Self { settings: version.settings.services.get(name)?.clone(), keys: keys.collect() })
+        Some(Self {
+            settings: version.settings.services.get(name)?.clone(),
+            keys: keys.collect(),
+            checks: DefinedChecks::default(),
+        })
+    }
+
+    /// Adds the placement in `defined`, which are the keys of a release, where the host sets none. Each process gets the
+    /// other keys from its own release.
+    pub(crate) fn placed(mut self, defined: &Keys) -> Self {
+        let mut defined = defined.clone();
+        defined.retain(|key, _| {
+            PLACEMENT_KEYS.contains(&key.as_str()) && !self.settings.host_keys.contains(key)
+        });
+        // The prestart check reports an invalid definition.
+        if !defined.is_empty()
+            && let Ok(definition) = Definition::from_keys(&defined, &self.settings.host_keys)
+        {
+            self.settings = self.settings.placed(&definition);
+            self.keys.extend(defined);
+        }
+        self
     }
 
     /// Returns this table, updated with those settings of `wanted` that may change in this situation.
@@ -102,6 +125,8 @@ impl Table {
             // This setting's default follows `agent.listen`, which changes only with a restart.
             new.address.set_ip(old.address.ip());
         }
+        new.host_keys.retain(|key| needed(key) <= scope);
+        new.host_keys.extend(old.host_keys.iter().filter(|key| scope < needed(key)).cloned());
         if scope < Scope::Checks {
             (new.probe, new.readiness) = (old.probe, old.readiness);
         }
@@ -129,7 +154,7 @@ impl Table {
             // This setting's default follows the address in use, not a pending one.
             check.listen.set_ip(new.address.ip());
         }
-        Self { settings: new, keys }
+        Self { settings: new, keys, checks: wanted.checks }
     }
 
     /// The keys of `on_disk` that are not yet in effect, given this table and a process that was started with `started`.
@@ -137,6 +162,9 @@ impl Table {
         let of_process = changed(started, &on_disk.keys).filter(|key| Scope::of(key) == Scope::Launch);
         let mut keys: Vec<String> =
             changed(&self.keys, &on_disk.keys).chain(of_process).map(str::to_owned).collect();
+        let is_own =
+            |key: &String| [self, on_disk].iter().any(|table| table.settings.host_keys.contains(key));
+        keys.retain(|key| is_own(key) || !PLACEMENT_KEYS.contains(&key.as_str()));
         keys.sort();
         keys.dedup();
         keys

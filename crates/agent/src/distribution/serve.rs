@@ -9,6 +9,7 @@ use std::{
 
 use api::v1::{Chunk, PiecesRequest};
 use futures_util::stream::{self, BoxStream, StreamExt as _};
+use host::store::HostStore;
 use model::{HostId, ReleaseId, ServiceName};
 use ports::{ReleaseStore as _, fault::Chain, parcels::Extent};
 use tokio::{
@@ -96,10 +97,7 @@ impl Distribution {
         release: ReleaseId,
         receiver: &HostId,
     ) -> Result<Chunks, Status> {
-        let store = self.store(service)?.clone();
-        if !store.staged().await.is_ok_and(|staged| staged.contains(&release)) {
-            return Err(Status::not_found("it does not have the release"));
-        }
+        let store = self.store_with(service, &release).await?;
         let info = self.describe(service, LEADER_TIMEOUT).await?;
         let is_pushed =
             info.pushed.keys().any(|pushed| *pushed == release || store.is_member(pushed, &release));
@@ -107,6 +105,22 @@ impl Distribution {
             let text = format!("{receiver} does not run {service}, or {release} is not a release of it");
             return Err(Status::permission_denied(text));
         }
+        self.pack_whole(service, release).await
+    }
+
+    async fn store_with(&self, service: &ServiceName, release: &ReleaseId) -> Result<HostStore, Status> {
+        let store = self.store(service)?.clone();
+        let has_release = store.staged().await.is_ok_and(|staged| staged.contains(release));
+        has_release.then_some(store).ok_or_else(|| Status::not_found("it does not have the release"))
+    }
+
+    /// Like [`Self::export`], for a caller that is known to be entitled to the release.
+    pub(crate) async fn pack_whole(
+        &self,
+        service: &ServiceName,
+        release: ReleaseId,
+    ) -> Result<Chunks, Status> {
+        let store = self.store_with(service, &release).await?;
         let permit = self.exports.0.clone().try_acquire_owned();
         let permit = permit.map_err(|_| Status::resource_exhausted("it is busy sending to other hosts"))?;
         let (sender, chunks) = mpsc::channel(4);

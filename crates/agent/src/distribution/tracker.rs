@@ -251,7 +251,13 @@ mod tests {
             |number: usize| -> Key { ("web".parse().unwrap(), format!("dir-{number}").parse().unwrap()) };
         for number in 0..=MAX_OFFERS_PER_HOST {
             let seed = Peer { host: "h1".parse().unwrap(), address: ([127, 0, 0, 1], 1).into() };
-            let release = Release { id: key(number).1, source: String::new(), migrates: false, schema: None };
+            let release = Release {
+                id: key(number).1,
+                source: String::new(),
+                migrates: false,
+                schema: None,
+                definition: None,
+            };
             let renewed = began + Duration::from_millis(number as u64);
             tracker.offer(key(number), Offer { seed, release, parcel: None, renewed, receivers: None });
         }

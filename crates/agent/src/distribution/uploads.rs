@@ -37,6 +37,8 @@ const MAX_UPLOADS_PER_SERVICE: usize = 4;
 const EVICTION_AGE: Duration = Duration::from_secs(30);
 /// How long one call waits for the import.
 const IMPORT_WAIT: Duration = Duration::from_secs(1);
+/// How long the last call waits until further services have the upload. It is below the call's timeout.
+const SHARE_WAIT: Duration = Duration::from_secs(20);
 
 pub(super) type Uploads = Mutex<HashMap<(Key, Digest), Arc<Upload>>>;
 
@@ -84,6 +86,10 @@ impl Distribution {
         let key = parse_key(&request.service, &request.release)?;
         if let Some(why) = self.upload_obstacle(&key) {
             return Ok(unsupported(why));
+        }
+        if request.whole {
+            self.outdate_seed(&key);
+            return Ok(PlanUploadResponse { host: self.link.host().to_string(), ..Default::default() });
         }
         let (service, release) = key;
         let info = self.describe(&service, LEADER_TIMEOUT).await?;
@@ -139,8 +145,7 @@ impl Distribution {
             return Err(refusal::rejected(why, None));
         }
         if self.keep_seeding(&key) {
-            self.request_repairs(key);
-            return Ok(UploadResponse { offset: request.bytes, complete: true });
+            return Ok(self.complete(key, &request.also, request.bytes).await);
         }
         let digest =
             request.sha256.try_into().map_err(|_| refusal::rejected("sha256 must have 32 bytes", None))?;
@@ -151,11 +156,35 @@ impl Distribution {
             drop(timeout(IMPORT_WAIT, upload.result.subscribe().wait_for(Option::is_some)).await);
         }
         let result = upload.result.borrow().clone();
-        let Some(result) = result else { return Ok(UploadResponse { offset, complete: false }) };
+        let Some(result) = result else { return Ok(UploadResponse { offset, ..Default::default() }) };
         lock(&self.uploads).remove(&id);
         result?;
-        self.request_repairs(id.0);
-        Ok(UploadResponse { offset, complete: true })
+        Ok(self.complete(id.0, &request.also, offset).await)
+    }
+
+    async fn complete(self: &Arc<Self>, key: Key, also: &[String], offset: u64) -> UploadResponse {
+        let shared = !also.is_empty() && timeout(SHARE_WAIT, self.share(&key, also)).await == Ok(Some(()));
+        self.request_repairs(key);
+        UploadResponse { offset, complete: true, shared }
+    }
+
+    /// Offers an uploaded release to further services. Returns once it is packed, because staging moves its files.
+    async fn share(self: &Arc<Self>, (service, id): &Key, also: &[String]) -> Option<()> {
+        let own = self.describe(service, LEADER_TIMEOUT).await.ok()?;
+        let (release, parcel) = (own.offered.get(id)?, self.own_parcel(service, id).await?);
+        for other in also {
+            let key: Key = (other.parse().ok()?, id.clone());
+            let base = self.describe(&key.0, LEADER_TIMEOUT).await.ok()?.last_completed;
+            let content = match base == own.last_completed {
+                true => Content::Uploaded(parcel.spool.clone()),
+                false => Content::Export(base.filter(|base| base != id)),
+            };
+            self.outdate_seed(&key);
+            self.seed(key.0.clone(), release.clone(), content).await;
+            self.own_parcel(&key.0, id).await?;
+            self.request_repairs(key);
+        }
+        Some(())
     }
 
     fn open_upload(self: &Arc<Self>, id: &(Key, Digest), bytes: u64) -> Result<Arc<Upload>, Status> {

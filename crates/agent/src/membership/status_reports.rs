@@ -52,6 +52,8 @@ fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
     let notices = services::notices(context, roster).into_iter().chain(context.inventory.notice());
     let balancer =
         |it: &Running| it.table.settings.balancer.as_ref().map(adapters::declared).unwrap_or_default();
+    let (on_disk, _) = context.configuration.on_disk();
+    let digest = |(name, service): (&ServiceName, _)| Some((name.clone(), host::variables_digest(service)?));
     HostProfile {
         roles: credentials.map(|_| roles::digest(&settings)).unwrap_or_default(),
         notices: notices.chain(task_notices(&context.tasks)).collect(),
@@ -61,6 +63,7 @@ fn own_profile(context: &Context, roster: &RunningServices) -> HostProfile {
         signed_services: signed.map(|name| name.to_string()).collect(),
         notify_targets: settings.notify.keys().cloned().collect(),
         applied_balancers: roster.iter().map(|(name, it)| (name.clone(), balancer(it))).collect(),
+        variables: on_disk.settings.services.iter().filter_map(digest).collect(),
     }
 }
 

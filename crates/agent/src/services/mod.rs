@@ -1,5 +1,6 @@
 //! This host's services. Each has a runner, which reloads of the configuration start and stop.
 
+mod definitions;
 pub(crate) mod host_termination;
 pub(crate) mod logs;
 mod runner;
@@ -150,6 +151,7 @@ pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String
     let loaded = context.configuration.settings();
     for (name, running) in roster {
         let Some(on_disk) = Table::of(&disk, name) else { continue };
+        notices.extend(definitions::override_notice(name, running, &on_disk.settings));
         let has_process = running.exit.seen.borrow().as_ref().is_some_and(|seen| seen.pid.is_some());
         let started = if has_process { &running.started } else { &on_disk.keys };
         let pending = running.table.pending(started, &on_disk);

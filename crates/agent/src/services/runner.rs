@@ -18,7 +18,10 @@ use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
 use tracing::{info, warn};
 
-use super::{Running, ServiceError, Services};
+use super::{
+    Running, ServiceError, Services,
+    definitions::{as_started, defined, with_last_port},
+};
 use crate::{
     configuration::{
         Keys, Version,
@@ -62,7 +65,7 @@ struct ServiceSettings {
     failures: watch::Sender<FailureCounts>,
     reloads: watch::Receiver<Arc<Version>>,
     applied: Table,
-    /// None once a reload has removed the service.
+    /// The host's own settings. None once a reload has removed the service.
     wanted: Option<Table>,
     /// The settings for the next machine.
     next: Option<Table>,
@@ -82,11 +85,12 @@ impl Runner {
         let applied = Table::of(version, &name).expect("the name comes from this version");
         let order = Order::new(&name, &applied.settings, all_reports);
         let dir = services.context.state.service(&name)?;
-        let started =
-            state_file::read(&dir.join(STARTED_FILE)).ok().flatten().unwrap_or_else(|| applied.keys.clone());
+        let started: Option<Keys> = state_file::read(&dir.join(STARTED_FILE)).ok().flatten();
+        let (wanted, next, refused) = (Some(applied.clone()), None, None);
+        let applied = as_started(applied, &name, &ledger::load(&dir)?, started.as_ref());
+        let started = started.unwrap_or_else(|| applied.keys.clone());
         let mut reloads = services.context.configuration.reloads();
         reloads.mark_changed();
-        let (wanted, next, refused) = (Some(applied.clone()), None, None);
         let situation = Situation { scope: Scope::Launch, started: &started, is_balancer_reloaded: true };
         let applied = applied.towards(&applied, situation);
         let settings = ServiceSettings {
@@ -162,11 +166,14 @@ impl ServiceSettings {
             let leader = Arc::new(link.clone());
             context.adapters.balancer(&self.name, settings, port, dir, (leader, responder.as_ref()))
         };
+        let configuration = context.configuration.clone();
         let wiring = Wiring {
             balancer: Some(&balancer),
             responder: responder.clone(),
             peers: Some(self.services.distribution.clone()),
             assignments: assignments.clone(),
+            checks: table.checks,
+            read_settings: Some(Arc::new(move || configuration.on_disk().0.settings.clone())),
         };
         let (worlds, setup) = wiring::build(
             &host_context,
@@ -259,13 +266,20 @@ impl Reconfigure for ServiceSettings {
             self.wanted = Table::of(&disk, &self.name).or(self.wanted.take());
         }
         let scope = Scope::at(ledger, moment == Moment::Start);
-        let ends = match (&self.wanted, scope) {
+        let assigned = self.services.assignments.borrow().clone();
+        let wanted = self
+            .wanted
+            .clone()
+            .map(|table| defined(table, &self.name, ledger, assigned.services.get(&self.name)));
+        let wanted = wanted.map(|table| with_last_port(table, ledger, &self.started));
+        let ends = match (&wanted, scope) {
             (_, None) => false,
             (Some(wanted), Some(_)) if *wanted == self.applied => false,
             (Some(wanted), Some(scope)) => {
                 let reloaded =
                     self.reloads.borrow().settings.services.get(&self.name).map(|it| it.balancer.clone());
-                let is_balancer_reloaded = reloaded.as_ref() == Some(&wanted.settings.balancer);
+                let is_balancer_reloaded =
+                    reloaded.as_ref() == self.wanted.as_ref().map(|it| &it.settings.balancer);
                 let situation = Situation { scope, started: &self.started, is_balancer_reloaded };
                 let next = Some(self.applied.towards(wanted, situation));
                 self.next = next.filter(|next| *next != self.applied && self.refused.as_ref() != Some(next));

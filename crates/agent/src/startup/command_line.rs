@@ -28,6 +28,8 @@ use crate::{
     },
 };
 
+/// The port that `deployinator init` suggests.
+const EXAMPLE_PORT: u16 = 8080;
 /// For upgrade tests: makes a debug build support one more fleet level, like the next release. Release builds ignore it.
 const NEXT_LEVEL_VARIABLE: &str = "DEPLOYINATOR_NEXT_LEVEL";
 
@@ -196,7 +198,14 @@ fn check(settings: &Settings, describe: bool, metadata_runtime: Option<Runtime>)
     println!("ok: host {} of cluster {}, at {}{zone}", agent.host, settings.cluster.name, agent.advertise);
     for (name, service) in &settings.services {
         if let Some(config::Balancer::Check(check)) = &service.balancer {
-            print!("{}", super::balancer_snippets::snippets(&agent.host, name, service, check));
+            let mut service = host::checks::definition::as_serving(settings, name, service);
+            if service.port().is_none() {
+                println!(
+                    "\n# No release of {name} has set its port yet. Replace {EXAMPLE_PORT} below with the port in your deployinator.toml"
+                );
+                service.address.set_port(EXAMPLE_PORT);
+            }
+            print!("{}", super::balancer_snippets::snippets(&agent.host, name, &service, check));
         }
     }
     ExitCode::SUCCESS

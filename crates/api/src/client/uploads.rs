@@ -1,7 +1,7 @@
-//! Calls for uploading a release.
+//! Calls for uploading and downloading a release.
 
 use model::{ReleaseId, ServiceName};
-use tonic::{Code, Response};
+use tonic::{Code, Response, Streaming};
 
 use super::{
     Client, ClientError,
@@ -9,8 +9,27 @@ use super::{
 };
 use crate::{
     Call, Signing,
+    texts::{Edit, Texts},
     v1::{self, deployinator_client::DeployinatorClient as Stub},
 };
+
+/// A packed release that is being received.
+pub struct Download(Box<Streaming<v1::DownloadResponse>>);
+
+impl Download {
+    /// The next bytes, or `None` at the end.
+    ///
+    /// # Errors
+    /// The reason why the transfer has broken off.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, String> {
+        let chunk = self.0.message().await.map_err(|status| status.message().to_owned())?;
+        Ok(chunk.map(|chunk| chunk.data))
+    }
+}
+
+impl Texts for Download {
+    fn edit_texts(&mut self, _: &str, _: Edit) {}
+}
 
 impl Client {
     /// Asks whether a release must be uploaded, and which parts of it.
@@ -42,6 +61,23 @@ impl Client {
     pub async fn upload(&self, request: &v1::UploadRequest) -> Result<v1::UploadResponse, ClientError> {
         let call = async |mut stub: Stub<Signing>| stub.upload(request.clone()).await;
         self.call(CallInfo::query(Call::Upload, format!("upload to {}", request.host)), call).await
+    }
+
+    /// Starts to download a packed release, from the first agent that has it.
+    ///
+    /// # Errors
+    /// Fails if the request is refused, or no such agent is reachable.
+    pub async fn download(
+        &self,
+        service: &ServiceName,
+        release: &ReleaseId,
+    ) -> Result<Download, ClientError> {
+        let request = v1::DownloadRequest { service: service.to_string(), release: release.to_string() };
+        let call = async |mut stub: Stub<Signing>| {
+            let response = stub.download(request.clone()).await?;
+            Ok(response.map(|chunks| Download(Box::new(chunks))))
+        };
+        self.call(CallInfo::query(Call::Download, format!("download {release}")), call).await
     }
 
     /// Asks which hosts have a release on disk.

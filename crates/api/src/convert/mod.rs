@@ -2,6 +2,7 @@
 //!
 //! Out of scope: parsing responses. Clients use the generated types directly.
 
+mod definitions;
 mod enums;
 mod events;
 mod gates;

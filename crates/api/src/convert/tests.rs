@@ -117,7 +117,13 @@ fn a_release_keeps_its_schema_on_the_wire() {
         Some(Schema::default()),
         Some(Schema { generation: 7, tolerates: 6, contracts: true, ..Default::default() }),
     ] {
-        let release = Release { id: "r1".parse().unwrap(), source: "/r".into(), migrates: true, schema };
+        let release = Release {
+            id: "r1".parse().unwrap(),
+            source: "/r".into(),
+            migrates: true,
+            schema,
+            definition: None,
+        };
         let bytes = prost::Message::encode_to_vec(&v1::Release::from(release.clone()));
         let wire: v1::Release = prost::Message::decode(&*bytes).unwrap();
         assert_eq!(Release::try_from(wire), Ok(release));

@@ -24,16 +24,18 @@ impl From<Operator> for v1::Operator {
 
 impl From<Release> for v1::Release {
     fn from(release: Release) -> Self {
-        let Release { id, source, migrates, schema } = release;
-        Self { id: id.into(), source, migrates, schema: schema.map(Into::into) }
+        let Release { id, source, migrates, schema, definition } = release;
+        let definition = definition.as_deref().map(Into::into);
+        Self { id: id.into(), source, migrates, schema: schema.map(Into::into), definition }
     }
 }
 
 impl TryFrom<v1::Release> for Release {
     type Error = Invalid;
     fn try_from(release: v1::Release) -> Result<Self, Invalid> {
-        let v1::Release { id, source, migrates, schema } = release;
-        Ok(Self { id: parse_id("id", &id)?, source, migrates, schema: schema.map(Into::into) })
+        let v1::Release { id, source, migrates, schema, definition } = release;
+        let definition = definition.map(model::definition::Definition::try_from).transpose()?.map(Into::into);
+        Ok(Self { id: parse_id("id", &id)?, source, migrates, schema: schema.map(Into::into), definition })
     }
 }
 

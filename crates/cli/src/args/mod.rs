@@ -19,6 +19,7 @@ mod freeze;
 mod gate;
 mod history;
 mod hosts;
+mod init;
 mod locks;
 mod logs;
 mod man;
@@ -47,10 +48,10 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 
 pub(crate) use self::{
     abort::*, agents::*, approve::*, ban::*, ca::*, cluster::*, completions::*, contract::*, events::*,
-    explain::*, fleets::*, freeze::*, gate::*, history::*, hosts::*, locks::*, logs::*, man::*, migration::*,
-    pack::*, policy::*, push::*, quarantine::*, restart::*, rollback::*, run::*, runs::*, schema::*,
-    setup::*, shared::*, sign::*, start::*, status::*, stop::*, suggestions::add_suggestions, system::*,
-    ui::*, watch::*,
+    explain::*, fleets::*, freeze::*, gate::*, history::*, hosts::*, init::*, locks::*, logs::*, man::*,
+    migration::*, pack::*, policy::*, push::*, quarantine::*, restart::*, rollback::*, run::*, runs::*,
+    schema::*, setup::*, shared::*, sign::*, start::*, status::*, stop::*, suggestions::add_suggestions,
+    system::*, ui::*, watch::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -148,6 +149,8 @@ pub(crate) enum Color {
 pub(crate) enum Command {
     /// Install a fleet over SSH, or add hosts to it.
     Setup(Setup),
+    /// Write a deployinator.toml for the project in the current folder.
+    Init(Init),
     /// Deploy a release to one or more services.
     #[command(alias = "deploy")]
     Push(Push),
@@ -163,7 +166,7 @@ pub(crate) enum Command {
     Ui(Ui),
     /// List the recent rollouts of a service.
     History(History),
-    /// Roll a service back to its previous release.
+    /// Roll services back to their previous release.
     Rollback(Rollback),
     /// Do a rolling restart of a service.
     Restart(Restart),

@@ -8,10 +8,14 @@ use super::{OperatorArgs, ServiceList, Wait};
 
 #[derive(Debug, Args)]
 pub(crate) struct Push {
-    /// The release: a directory with bin/serve and optionally bin/migrate, a .tar.zst, .tar.gz or single executable (local, or at
+    /// The release: a directory with a deployinator.toml or bin/serve, a .tar.zst, .tar.gz or single executable (local, or at
     /// s3://BUCKET/KEY or https://HOST/PATH), or a Nix store path or a link to one, such as ./result. Local files that the hosts lack are uploaded. Use - to read a path or the output of
     /// `nix build --json` from standard input.
-    pub(crate) source: PathBuf,
+    #[arg(required_unless_present = "from_fleet")]
+    pub(crate) source: Option<PathBuf>,
+    /// Deploy the release that is serving in this saved fleet, with the same id. Needs the role deployer there.
+    #[arg(long, value_name = "FLEET", conflicts_with_all = ["source", "sha256", "no_upload", "exclude", "nix_key"])]
+    pub(crate) from_fleet: Option<String>,
     /// SHA-256 of the archive, if its file name does not contain it.
     #[arg(long, value_name = "HEX")]
     pub(crate) sha256: Option<String>,

@@ -13,10 +13,14 @@ pub(crate) struct Setup {
     /// passwordless sudo.
     #[arg(value_name = "HOST", required = true)]
     pub(crate) hosts: Vec<Destination>,
-    /// Service to configure on these hosts. Required for a new fleet.
+    /// Service to add to these hosts, with the settings that other hosts have for it. Can be repeated. Required for a
+    /// new fleet.
     #[arg(long, value_name = "SERVICE")]
-    pub(crate) service: Option<ServiceName>,
-    /// Port that the service listens on. Omit it for a worker.
+    pub(crate) service: Vec<ServiceName>,
+    /// Give new hosts only the services named with --service. By default they also get those of the oldest host.
+    #[arg(long, requires = "service")]
+    pub(crate) only: bool,
+    /// Port that the service listens on. Omit it for a worker, or if deployinator.toml sets it.
     #[arg(long, requires = "service", value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: Option<u16>,
     /// Path of the service's HTTP health check. Default: check that the port accepts connections.
@@ -48,8 +52,9 @@ pub(crate) struct Setup {
 }
 
 const AFTER_HELP: &str = "\
-Example:
+Examples:
   deployinator setup root@h1 root@h2 root@h3 --service web --port 8080 --probe /healthz
+  deployinator setup root@h4 --only --service worker
 
 The hosts join the fleet named by --fleet, or the default fleet, or a new fleet named prod.
 Run it again to add hosts or to resume. Files that you have edited are kept.";

@@ -25,7 +25,7 @@ impl ServiceArg {
 /// One service as the last argument, or several as `--service`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct ServiceList {
-    /// Service name. Optional if the fleet has only one service.
+    /// Service name. Default: the services that deployinator.toml defines, or the fleet's only service.
     #[arg(value_name = "SERVICE", conflicts_with = "service")]
     named: Option<ServiceName>,
     /// Same as the SERVICE argument. Repeat it for services that share a release and a database: they change in this order.

@@ -14,6 +14,7 @@ mod freeze;
 mod gate;
 mod history;
 mod hosts;
+mod init;
 mod locks;
 mod logs;
 mod man;
@@ -53,7 +54,7 @@ use model::{
 use self::shared::connection;
 pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
-    args::{Arguments, Command, Gate, OperatorArgs, OverrideArgs, Policy, System},
+    args::{Arguments, Command, Gate, GlobalOptions, OperatorArgs, OverrideArgs, Policy, System},
     failure::Failure,
     render::Printer,
 };
@@ -63,6 +64,7 @@ pub(crate) struct Context {
     pub(crate) client: Client,
     pub(crate) printer: Printer,
     pub(crate) json: bool,
+    pub(crate) options: GlobalOptions,
 }
 
 /// Runs the command, and returns its exit code.
@@ -74,6 +76,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Pack(_)
             | Command::System(System::Pack(_))
             | Command::Setup(_)
+            | Command::Init(_)
             | Command::Fleets(_)
             | Command::Ca(_)
             | Command::Explain(_)
@@ -84,10 +87,12 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     // JSON and `policy show` must round-trip, so they escape control characters instead of replacing them.
     let is_exact = json || matches!(command, Command::Policy(Policy::Show(_)));
     let client = if is_exact { client } else { client.for_printing() };
-    let mut context = Context { client, printer: Printer::new(common.output, common.color), json };
+    let mut context =
+        Context { client, printer: Printer::new(common.output, common.color), json, options: common.clone() };
     let context = &mut context;
     match command {
         Command::Setup(args) => setup::run(&mut context.printer, &args, &common).await,
+        Command::Init(args) => init::run(&mut context.printer, &args),
         Command::Push(args) => push::run(context, args).await,
         Command::Pack(args) => pack::run(context, &args).await,
         Command::Sign(args) => sign::run(context, args).await,

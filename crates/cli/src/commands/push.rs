@@ -1,6 +1,8 @@
 //! `push`: deploys a release to one or more services.
 
+mod promotion;
 mod provenance;
+mod services;
 mod upload;
 
 use std::{
@@ -15,7 +17,10 @@ use api::{
 use dirstore::Archive;
 use model::{RolloutId, ServiceName, StageProgress};
 
-use self::upload::Upload;
+use self::{
+    promotion::Promotion,
+    upload::{Local, Upload},
+};
 use super::{
     Context, operator,
     policy::PolicyFile,
@@ -35,37 +40,77 @@ use crate::{
 const FETCH_STALL_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure> {
-    let source = checked_source(&args)?;
+    let source = match (&args.from_fleet, &args.source) {
+        (Some(fleet), _) => {
+            Source::Fleet(Promotion::find(context, fleet, &args.services.names()).await?.into())
+        }
+        (None, typed) => {
+            Source::Typed { path: checked_source(&args, &typed.clone().unwrap_or_default())?, opened: None }
+        }
+    };
+    // Handling signals delays them while the output is blocked, so do it only if there will be scratch files.
+    let needs_scratch = source.path().is_some_and(|path| {
+        !(Archive::is_named(path) || Path::new(path).is_dir()) || source::is_store_path(Path::new(path))
+    });
+    let pushing = check_and_push(context, args, source);
+    if needs_scratch { scratch::with_cleanup(pushing).await } else { pushing.await }
+}
+
+/// Where the release comes from.
+enum Source {
+    /// A path or an address. `opened` is its release, if that had to be read to choose the services.
+    Typed {
+        path: String,
+        opened: Option<Local>,
+    },
+    Fleet(Box<Promotion>),
+}
+
+impl Source {
+    fn path(&self) -> Option<&str> {
+        if let Self::Typed { path, .. } = self { Some(path) } else { None }
+    }
+}
+
+async fn check_and_push(context: &mut Context, args: Push, mut source: Source) -> Result<u8, Failure> {
     let file = args.policy.as_deref().map(PolicyFile::read).transpose()?;
-    let services = context.services(args.services.names()).await?;
+    let services = services::choose(context, &args, &mut source).await?;
     if let Some(file) = &file {
         file.confirm_removals(context, &services, !args.dry_run).await?;
     }
     let policy = file.map(|file| file.policy);
-    fleet_level::require(context, fleet_level::push_feature(&args, &source, policy.as_ref())).await?;
+    let feature = fleet_level::push_feature(&args, &services, source.path(), policy.as_ref());
+    fleet_level::require(context, feature).await?;
     if !args.dry_run {
         witness::check(context, &services[0], args.wait.witness).await?;
     }
-    if Archive::is_named(&source) {
-        wait_for_fetch(context, &services[0], &source).await?;
+    if let Some(path) = source.path().filter(|path| Archive::is_named(path)) {
+        wait_for_fetch(context, &services[0], path).await?;
     }
-    let policy = policy.map(Into::into);
-    // Handling signals delays them while the output is blocked, so do it only if there will be scratch files.
-    let needs_scratch = !(Archive::is_named(&source) || Path::new(&source).is_dir())
-        || source::is_store_path(Path::new(&source));
-    let pushing = deliver_and_push(context, args, &services, source, policy);
-    if needs_scratch { scratch::with_cleanup(pushing).await } else { pushing.await }
+    deliver_and_push(context, args, &services, source, policy.map(Into::into)).await
 }
 
 async fn deliver_and_push(
     context: &mut Context,
     args: Push,
     services: &[ServiceName],
-    source: String,
+    source: Source,
     policy: Option<Policy>,
 ) -> Result<u8, Failure> {
-    let mut delivery = upload::deliver(&context.client, services, &source, &args).await?;
-    delivery.uploads().iter().for_each(|upload| context.printer.progress(&upload.summary));
+    let (source, mut delivery, from) = match source {
+        Source::Typed { path, opened } => {
+            let delivery = upload::deliver(&context.client, services, &path, opened, &args).await?;
+            (path, delivery, args.from)
+        }
+        Source::Fleet(promotion) => {
+            let local = promotion.download(context).await?;
+            let delivery = upload::deliver_packed(&context.client, services, local).await?;
+            (String::new(), delivery, promotion.inherit_provenance(args.from))
+        }
+    };
+    for upload in delivery.uploads().iter().filter(|upload| !upload.summary.is_empty()) {
+        context.printer.progress(&upload.summary);
+    }
     let push = PushRequest {
         service: services[0].to_string(),
         also: services[1..].iter().map(ToString::to_string).collect(),
@@ -73,7 +118,7 @@ async fn deliver_and_push(
         policy,
         downtime: args.downtime,
         by: Some(operator(args.by).into()),
-        provenance: provenance_to_wire(provenance::resolve(args.from, |name| std::env::var(name).ok())),
+        provenance: provenance_to_wire(provenance::resolve(from, |name| std::env::var(name).ok())),
         basis: None,
     };
     if args.dry_run {
@@ -116,12 +161,12 @@ async fn deliver_and_push(
 }
 
 /// Resolves the source argument, and warns about likely mistakes.
-fn checked_source(args: &Push) -> Result<String, Failure> {
-    if input::is_stdin(&args.source) && args.policy.as_deref().is_some_and(input::is_stdin) {
+fn checked_source(args: &Push, typed: &Path) -> Result<String, Failure> {
+    if input::is_stdin(typed) && args.policy.as_deref().is_some_and(input::is_stdin) {
         let text = "push: release and policy cannot both be on standard input";
         return Err(Failure::new(Exit::Usage, text, Some("pass one of them as a file")));
     }
-    let source = source::resolve(&args.source, args.sha256.as_deref())?;
+    let source = source::resolve(typed, args.sha256.as_deref())?;
     if model::output::has_token(&source) {
         crate::render::warn(
             "the address has a token in its query. The token is hidden in output, but every voter stores \

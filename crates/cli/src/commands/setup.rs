@@ -51,10 +51,16 @@ pub(super) async fn run(printer: &mut Printer, args: &Setup, common: &GlobalOpti
     if !args.addresses.is_empty() && args.addresses.len() != args.hosts.len() {
         return usage("--address needs one address for each host", "list them in the order of the hosts");
     }
+    if args.port.is_some() && 1 < args.service.len() {
+        return usage(
+            "--port is for one service",
+            "set the ports in deployinator.toml, or run setup once for each service",
+        );
+    }
     let extra_agents = args::agents_from_option(&common.agents).map_err(connection::invalid_agents)?;
     let extra_agents: Vec<String> = extra_agents.iter().map(ToString::to_string).collect();
     let mut local = LocalState::open(connection::saved_fleets()?, common.fleet.as_deref(), args.dry_run)?;
-    if args.service.is_none() && local.record.hosts.is_empty() {
+    if args.service.is_empty() && local.record.hosts.is_empty() {
         return usage("a new fleet needs a service", "add `--service web --port 8080 --probe /healthz`");
     }
     if !local.is_default()? {
@@ -73,7 +79,7 @@ pub(super) async fn run(printer: &mut Printer, args: &Setup, common: &GlobalOpti
     } else {
         let certificates = run.prepare(&plans, &programs).map_err(unchanged)?;
         run.apply(&plans, &certificates).await?;
-        summary::ready(&run.local, &plans, args.service.as_ref())
+        summary::ready(&run.local, &plans, args.service.first())
     };
     printer.done(&done);
     Ok(Exit::Done.code())

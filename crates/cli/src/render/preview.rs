@@ -55,6 +55,9 @@ fn plan(ahead: &PreviewPushResponse, paint: Paint) -> String {
     if ahead.downtime {
         line("downtime", &paint.busy("all hosts would stop first"));
     }
+    for (position, change) in ahead.definition_changes.iter().enumerate() {
+        line(if position == 0 { "definition" } else { "" }, change);
+    }
     line("schema", &ahead.release.as_ref().and_then(super::schema_line).unwrap_or_default());
     line("migration", &ahead.migration.as_ref().map(migration).unwrap_or_default());
     for wave in &ahead.waves {

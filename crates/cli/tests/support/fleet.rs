@@ -22,7 +22,13 @@ use model::{
 pub(crate) const AT_MS: u64 = 1_795_230_245_000;
 
 pub(crate) fn release(name: &str) -> Release {
-    Release { id: name.into(), source: format!("/srv/releases/{name}"), migrates: true, schema: None }
+    Release {
+        id: name.into(),
+        source: format!("/srv/releases/{name}"),
+        migrates: true,
+        schema: None,
+        definition: None,
+    }
 }
 
 fn fence(revision: u64) -> Option<Fence> {

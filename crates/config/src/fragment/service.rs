@@ -1,6 +1,10 @@
 //! Parses a `[service.NAME]` table.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::IpAddr,
+    time::Duration,
+};
 
 use model::ServiceName;
 use ports::{Secret, secret::InvalidSecret, supervisor::Readiness};
@@ -15,7 +19,7 @@ use crate::{
 
 mod balancer;
 pub(super) mod channel;
-mod programs;
+pub(crate) mod programs;
 pub(crate) mod signatures;
 
 pub(crate) use balancer::{BalancerFragment, BalancerKind, CheckFragment, GroupFragment};
@@ -23,6 +27,7 @@ pub(crate) use channel::ChannelFragment;
 pub(crate) use programs::{LimitsFragment, ProgramsFragment};
 
 pub(crate) struct ServiceFragment {
+    pub(crate) keys: BTreeSet<String>,
     pub(crate) port: Field<u16>,
     pub(crate) beside: Field<u16>,
     pub(crate) instances: Field<u16>,
@@ -63,17 +68,20 @@ pub(crate) enum ProbeKind {
 /// The allowed number of instances per host. Each instance costs a keeper and a process.
 pub(crate) const INSTANCES: std::ops::RangeInclusive<u16> = 1..=64;
 
+pub(crate) const READINESS: [(&str, Readiness); 2] = [("up", Readiness::Up), ("notify", Readiness::Notify)];
+
 /// The minimum fits the output tail that `status` shows. The maximum bounds disk usage.
 const LOG_LIMIT_BYTES: std::ops::RangeInclusive<u64> = 64 * 1024..=16 * 1024 * 1024 * 1024;
 
 pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
     let fragment = ServiceFragment {
+        keys: section.keys("limits"),
         port: section.read("port", number(1..=u16::MAX)),
         beside: section.read("beside", number(1..=u16::MAX)),
         instances: section.read("instances", number(INSTANCES)),
         instances_at_once: section.read("instances_at_once", number(INSTANCES)),
         address: section.read("address", ip),
-        readiness: section.read("ready", one_of([("up", Readiness::Up), ("notify", Readiness::Notify)])),
+        readiness: section.read("ready", one_of(READINESS)),
         after: section.read("after", names),
         after_limit: section.read("after_limit", duration(Duration::ZERO..=Duration::from_secs(3600))),
         probe: section.optional_section("probe").map(probe),
@@ -96,7 +104,7 @@ pub(crate) fn names(value: &Value) -> Result<Vec<ServiceName>, String> {
     let Value::Array(names) = value else { return Err(format!("{expected}, not {}", kind(value))) };
     let named = |value: &Value| name::<ServiceName>(value).map_err(|problem| format!("{value}: {problem}"));
     let names: Vec<ServiceName> = names.iter().map(named).collect::<Result<_, _>>()?;
-    let mut once = std::collections::BTreeSet::new();
+    let mut once = BTreeSet::new();
     match names.iter().find(|name| !once.insert(*name)) {
         Some(twice) => Err(format!("lists {twice} twice")),
         None => Ok(names),
@@ -154,7 +162,7 @@ fn variables<T>(
     variables
 }
 
-fn probe(mut section: Section<'_>) -> ProbeFragment {
+pub(crate) fn probe(mut section: Section<'_>) -> ProbeFragment {
     let kinds = [
         ("http", ProbeKind::Http),
         ("tcp", ProbeKind::Tcp),

@@ -121,7 +121,8 @@ fn service(
     is_plaintext_refused: bool,
     sink: &Sink,
 ) -> Option<Service> {
-    let port = port(&fragment, sink);
+    // Without a port the service is a worker, or its release sets one.
+    let port = fragment.port.or(0);
     let ip = fragment.address.optional().and_then(|ip| ip.or(agent.map(default_ip)));
     let readiness = fragment.readiness.or(DEFAULTS.readiness);
     let probe = optional(fragment.probe, |probe| self::probe(probe, sink));
@@ -160,6 +161,7 @@ fn service(
         environment: fragment.environment,
         secrets: fragment.secrets,
         log_limit_bytes: log_limit_bytes?,
+        host_keys: fragment.keys,
     };
     if let Some((location, why)) = beside.zip(beside_conflict(&service)) {
         sink.at(&location, why);
@@ -167,28 +169,8 @@ fn service(
     Some(service)
 }
 
-/// The service's port, or 0 for a worker without one.
-fn port(fragment: &ServiceFragment, sink: &Sink) -> Option<u16> {
-    let probe = fragment.probe.present().and_then(|(probe, _)| probe.kind.present());
-    let users = [
-        probe.filter(|(kind, _)| !matches!(kind, ProbeKind::Command)).map(|(_, location)| location),
-        fragment.balancer.present().map(|(_, location)| location),
-        fragment.beside.present().map(|(_, location)| location),
-        fragment.programs.holds_socket.present().filter(|(holds, _)| **holds).map(|(_, location)| location),
-    ];
-    match (&fragment.port, users.into_iter().flatten().next()) {
-        (Field::Present(port, _), _) => Some(*port),
-        (Field::Absent(_), None) => Some(0),
-        (Field::Absent(location), Some(user)) => {
-            sink.at(location, format!("is required by {}", user.key));
-            None
-        }
-        _ => None,
-    }
-}
-
 /// Returns the reason why the service cannot use `beside`, if any.
-fn beside_conflict(service: &Service) -> Option<&'static str> {
+pub(crate) fn beside_conflict(service: &Service) -> Option<&'static str> {
     match &service.balancer {
         None => Some("needs a balancer to switch between the two ports; without one use socket = \"held\""),
         Some(_) if service.instances_at_once.is_some() => {
@@ -232,7 +214,7 @@ fn programs(fragment: ProgramsFragment, sink: &Sink) -> Option<Programs> {
     })
 }
 
-fn limits(fragment: LimitsFragment) -> Option<Limits> {
+pub(crate) fn limits(fragment: LimitsFragment) -> Option<Limits> {
     let (open_files, core_bytes) = (fragment.open_files.optional(), fragment.core_bytes.optional());
     let processes = fragment.processes.optional();
     let (memory_bytes, cpu_weight) = (fragment.memory_bytes.optional(), fragment.cpu_weight.optional());
@@ -250,14 +232,14 @@ pub(super) fn signatures(fragment: SignaturesFragment, sink: &Sink) -> Option<Si
     Some(Signatures { people: people?, signers: signers? })
 }
 
-pub(super) fn optional<T, U>(field: Field<T>, make: impl FnOnce(T) -> Option<U>) -> Option<Option<U>> {
+pub(crate) fn optional<T, U>(field: Field<T>, make: impl FnOnce(T) -> Option<U>) -> Option<Option<U>> {
     match field.optional()? {
         Some(fragment) => make(fragment).map(Some),
         None => Some(None),
     }
 }
 
-fn probe(fragment: ProbeFragment, sink: &Sink) -> Option<ProbeSpec> {
+pub(crate) fn probe(fragment: ProbeFragment, sink: &Sink) -> Option<ProbeSpec> {
     let timeout = fragment.timeout.or(DEFAULTS.probe_timeout);
     let path = fragment.path.or(DEFAULTS.probe_path.to_owned());
     let status = fragment.status.or(DEFAULTS.probe_status);

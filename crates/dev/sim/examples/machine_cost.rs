@@ -111,6 +111,7 @@ impl Stand {
             source: format!("/store/{name}"),
             migrates: false,
             schema: None,
+            definition: None,
         };
         let request = Request::Push {
             release: release.clone(),

@@ -1,4 +1,4 @@
-//! The step `databases`: migrations, backups and the examples with Django and Caddy, on a real PostgreSQL.
+//! The step `databases`: migrations, backups and the examples with Django, Rails and proxies, on a real PostgreSQL.
 
 use std::ffi::OsString;
 

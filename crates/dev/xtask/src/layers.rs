@@ -21,7 +21,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("atomicfile", &[]),
     ("tomldepth", &[]),
     ("ttymodes", &[]),
-    ("manifest", &["model", "tomldepth"]),
+    ("manifest", &["config", "model", "tomldepth"]),
     ("schedule", &["model"]),
     ("httpclient", &[]),
     ("tls", &["atomicfile", "model"]),

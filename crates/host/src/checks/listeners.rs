@@ -70,6 +70,15 @@ pub(crate) fn listeners_at(addresses: &[SocketAddr]) -> Vec<Listener> {
     all.filter(conflicts).collect()
 }
 
+/// Reads a variable from a process's initial environment.
+pub(crate) fn variable(pid: u32, name: &str) -> Option<String> {
+    let all = fs::read(format!("/proc/{pid}/environ")).ok()?;
+    let all = all.split(|byte| *byte == 0).filter_map(|one| std::str::from_utf8(one).ok());
+    all.filter_map(|one| one.split_once('='))
+        .find(|(found, _)| *found == name)
+        .map(|(_, value)| value.to_owned())
+}
+
 /// Whether binding the address fails because it is in use. The test socket never listens.
 pub(super) fn is_taken(address: SocketAddr) -> bool {
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };

@@ -5,6 +5,7 @@
 //! the host machine decides what to do with the result.
 
 mod capacity;
+pub mod definition;
 mod disk;
 mod executable;
 mod listeners;
@@ -17,7 +18,9 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use config::Programs;
+use config::{Definition, Programs, Tasks};
+use manifest::is_executable;
+use model::Release;
 use ports::{fault::Chain, supervisor::Account};
 use rustix::fs::StatVfsMountFlags;
 use supervisor::{
@@ -29,7 +32,7 @@ use crate::environment::ReleaseVariables;
 
 pub(crate) use self::{
     capacity::{outgoing_ports, second_copy_obstacle},
-    listeners::{Listener, listeners_at, with_owner},
+    listeners::{Listener, listeners_at, variable, with_owner},
 };
 pub use self::{
     disk::full,
@@ -115,13 +118,42 @@ pub(crate) fn taken(by: &Listener) -> String {
     )
 }
 
+/// The programs of a release that a service needs.
+#[derive(Debug, Default)]
+pub(crate) struct EntryPoints {
+    /// The program that the release defines in place of `bin/serve`.
+    serve: Option<String>,
+    migrate: Option<String>,
+    pub(crate) migrates: bool,
+    /// The release defines services, so it may lack `bin/serve`.
+    is_defined: bool,
+}
+
+impl EntryPoints {
+    pub(crate) fn of(release: &Release, definition: &Definition) -> Self {
+        let program = |words: Option<Vec<String>>| words?.into_iter().next();
+        Self {
+            serve: program(definition.command.clone()),
+            migrate: program(Tasks::of(release).unwrap_or_default().migrate),
+            migrates: release.migrates,
+            is_defined: release.definition.is_some(),
+        }
+    }
+}
+
+/// Resolves a program that a release names. A bare name that is not in the release's root is left for a search of `PATH`.
+pub(crate) fn defined_program(root: &Path, program: &str) -> PathBuf {
+    let own = root.join(program);
+    if program.contains('/') || is_executable(&own) { own } else { program.into() }
+}
+
 /// Checks the programs of the release in `root`. Ignores which users may run them: the store sets that before a start.
 pub(crate) fn check_release(
     programs: &Programs,
     variables: &BTreeMap<String, String>,
     release_variables: &ReleaseVariables,
     root: &Path,
-    migrates: bool,
+    entry_points: &EntryPoints,
 ) -> Findings {
     if !root.is_dir() {
         return Findings::default();
@@ -134,20 +166,44 @@ pub(crate) fn check_release(
         directory: programs.working_directory.as_deref().unwrap_or(root),
         path: path.map_or("", String::as_str),
     };
-    let command = programs.command.as_ref().and_then(|words| words.first());
-    // The store guarantees only bin/serve.
-    let is_executable =
-        |name| fs::metadata(root.join(name)).is_ok_and(|it| it.is_file() && it.mode() & 0o111 != 0);
-    if let Some(name) = command.filter(|name| !is_executable(*name)) {
-        return Findings::obstacle(format!(
+    let check = |name: &str| executable::check(&root.join(name), name, &context);
+    let serve = match (programs.command.as_ref().and_then(|words| words.first()), &entry_points.serve) {
+        // The store guarantees only bin/serve.
+        (Some(name), _) if !is_executable(&root.join(name)) => Findings::obstacle(format!(
             "the release has no executable {name}; service.NAME.command must name a program that both the current and the next release have"
-        ));
+        )),
+        (Some(name), _) => check(name),
+        (None, Some(name)) => check_defined(root, name, &context),
+        (None, None) if entry_points.is_defined && !root.join("bin/serve").exists() => {
+            Findings::obstacle(format!(
+                "the release's {} does not define this service, and it has no bin/serve; add a [service.NAME] table, or push the other services by name",
+                manifest::FILE
+            ))
+        }
+        (None, None) => check("bin/serve"),
+    };
+    match &entry_points.migrate {
+        _ if !entry_points.migrates => serve,
+        Some(name) => serve.and(check_defined(root, name, &context)),
+        None => serve.and(check("bin/migrate")),
     }
-    let names =
-        [command.map_or("bin/serve", String::as_str)].into_iter().chain(migrates.then_some("bin/migrate"));
-    names.fold(Findings::default(), |found, name| {
-        found.and(executable::check(&root.join(name), name, &context))
-    })
+}
+
+fn check_defined(root: &Path, name: &str, context: &executable::ExecContext<'_>) -> Findings {
+    let program = defined_program(root, name);
+    let mut searched = context.path.split(':').map(|folder| context.directory.join(folder).join(&program));
+    match searched.find(|candidate| is_executable(candidate)) {
+        Some(file) => executable::check(&file, name, context),
+        None => Findings::obstacle(format!(
+            "{} names the program {name}, which is not {}; install it, or correct the command",
+            manifest::FILE,
+            if name.contains('/') {
+                "an executable file here".to_owned()
+            } else {
+                format!("in the release or in PATH ({})", context.path)
+            }
+        )),
+    }
 }
 
 /// Checks that the account can reach a path. A group or an ACL may grant access that the mode bits for others deny.

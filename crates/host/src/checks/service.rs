@@ -2,15 +2,15 @@
 
 use std::{net::SocketAddr, ops::RangeInclusive, path::Path};
 
-use config::{Programs, Service, Settings, Store};
-use model::ServiceName;
+use config::{Definition, Programs, Service, Settings, Store};
+use model::{Release, ServiceName};
 use ports::ProbeSpec;
 use supervisor::{
     account,
     cgroup::{self, CgroupError, Delegation},
 };
 
-use super::{Directories, Findings};
+use super::{Directories, EntryPoints, Findings};
 use crate::{environment, instances, ledger, signatures};
 
 /// Warnings about the directories that all services use.
@@ -39,9 +39,9 @@ pub fn warnings(settings: &Settings, cgroups: Result<&Delegation, &CgroupError>)
 
 /// The first problem that is certain to keep this host from starting the release in `root`.
 #[must_use]
-pub fn obstacle(settings: &Settings, name: &ServiceName, root: &Path, migrates: bool) -> Option<String> {
+pub fn obstacle(settings: &Settings, name: &ServiceName, root: &Path, release: &Release) -> Option<String> {
     let service = settings.services.get(name)?;
-    let release = check_release(settings, name, service, root, migrates);
+    let release = check_release(settings, name, service, (release, root), release.migrates);
     let found = super::check_directories(&directories(settings))
         .and(check_service(settings, name, service))
         .and(release);
@@ -68,12 +68,20 @@ fn check_release(
     settings: &Settings,
     name: &ServiceName,
     service: &Service,
-    root: &Path,
+    (release, root): (&Release, &Path),
     migrates: bool,
 ) -> Findings {
     let variables = environment::of(&settings.agent.host, name, service);
-    let of_release = environment::ReleaseVariables::new(settings, service);
-    super::check_release(&service.programs, &variables, &of_release, root, migrates)
+    let of_release = environment::ReleaseVariables::new(settings, name, service);
+    let mut entry_points =
+        EntryPoints::of(release, &Definition::of(release, name, &service.host_keys).unwrap_or_default());
+    entry_points.migrates = migrates;
+    let found = super::check_release(&service.programs, &variables, &of_release, root, &entry_points);
+    found.and(
+        super::definition::obstacle(settings, name, release, None)
+            .map(Findings::obstacle)
+            .unwrap_or_default(),
+    )
 }
 
 fn check_service(settings: &Settings, name: &ServiceName, service: &Service) -> Findings {
@@ -85,7 +93,7 @@ fn check_service(settings: &Settings, name: &ServiceName, service: &Service) -> 
     match &known.serving {
         Some(release) => {
             let root = directories.releases.join(release.id.as_str());
-            found.and(check_release(settings, name, service, &root, false))
+            found.and(check_release(settings, name, service, (release, &root), false))
         }
         None if known.change.is_none() => {
             let taken = super::listeners_at(&addresses(service)).into_iter().map(super::with_owner).next();

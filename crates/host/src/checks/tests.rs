@@ -35,7 +35,7 @@ impl Release {
 
     fn found_with(&self, programs: &Programs) -> Findings {
         let variables = BTreeMap::from([("PATH".to_owned(), "/usr/local/bin:/usr/bin:/bin".to_owned())]);
-        check_release(programs, &variables, &Default::default(), self.0.path(), false)
+        check_release(programs, &variables, &Default::default(), self.0.path(), &EntryPoints::default())
     }
 
     /// Starts the program as a keeper would. Returns whether it exited with 0.
@@ -152,7 +152,13 @@ fn a_migration_is_checked_if_there_is_one() {
     let release = Release::new(b"#!/bin/sh\n");
     release.write("migrate", b"#!/opt/none/psql\n");
     let migrates = |migrates| {
-        check_release(&Programs::default(), &BTreeMap::new(), &Default::default(), release.0.path(), migrates)
+        check_release(
+            &Programs::default(),
+            &BTreeMap::new(),
+            &Default::default(),
+            release.0.path(),
+            &EntryPoints { migrates, ..EntryPoints::default() },
+        )
     };
     assert_eq!(migrates(false), Findings::default());
     assert!(migrates(true).obstacles[0].contains("the first line of bin/migrate"));

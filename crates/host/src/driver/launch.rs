@@ -2,11 +2,12 @@
 
 use std::{
     collections::BTreeMap,
+    io,
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use config::Programs;
+use config::{Definition, Programs, Tasks};
 use model::{
     Fence, Release,
     fleet::{Task, TaskStep},
@@ -23,11 +24,12 @@ use supervisor::{
 };
 
 use super::world::World;
+use crate::{checks, writable::Folders};
 
 /// The program that a launch starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose<'a> {
-    /// `bin/serve`, or the configured command.
+    /// `bin/serve`, or the command of the host or the release.
     Serve,
     /// A program that runs while this host holds the migration lock.
     Task(TaskStep),
@@ -45,8 +47,20 @@ impl World {
         root: PathBuf,
         purpose: Purpose<'_>,
     ) -> Result<Launch, Fault> {
-        let (program, arguments) = self.command(purpose, &root)?;
-        let login = self.login().await?;
+        // A release must not be able to redirect or disable its own backup, by variables or by files in the working directory.
+        let root = Some(root).filter(|_| !matches!(purpose, Purpose::Task(step) if step.task.is_backup()));
+        let (definition, tasks) =
+            root.as_deref().map(|root| self.definition(release, root)).transpose()?.unwrap_or_default();
+        let mut login = self.login().await?;
+        let staged = root.clone();
+        let root = match root {
+            Some(root) if release.definition.is_some() => {
+                Some(self.prepare_folders(release, root, &definition, &mut login).await?)
+            }
+            root => root,
+        };
+        let root = root.unwrap_or_else(|| "/".into());
+        let (program, arguments) = self.command(purpose, &root, &definition, &tasks)?;
         if let Some(secrets) = &self.secrets {
             secrets.before_start().await?;
         }
@@ -55,38 +69,89 @@ impl World {
         }
         // Record the values to mask now: the files may change before the program's output is read.
         self.mask();
-        // A release must not be able to redirect or disable its own backup, by variables or by files in the working directory.
-        let root = Some(root).filter(|_| !matches!(purpose, Purpose::Task(step) if step.task.is_backup()));
-        let mut environment = self.environment(release, root.as_deref(), login.as_ref())?;
+        let mut environment = self.environment(release, staged.as_deref(), login.as_ref())?;
         if let Purpose::Task(step) = purpose {
-            add_task_variables(fence, step, &mut environment);
+            add_task_variables(fence, step, release, &mut environment);
         }
-        let serves = purpose == Purpose::Serve;
+        let (serves, programs) = (purpose == Purpose::Serve, definition.programs(&self.programs));
         Ok(Launch {
             fence,
             release: release.id.clone(),
             program,
             environment,
-            working_directory: self.programs.working_directory.clone().or(root).unwrap_or_else(|| "/".into()),
+            working_directory: programs.working_directory.unwrap_or(root),
             manner: ExecOptions {
                 arguments,
-                readiness: if serves { self.readiness } else { Readiness::Up },
+                readiness: if serves {
+                    definition.readiness.unwrap_or(self.readiness)
+                } else {
+                    Readiness::Up
+                },
                 account: login.map(|login| login.account),
-                environment_files: self.programs.environment_files.clone(),
-                limits: cgroup::enforceable(&self.programs.limits, self.cgroups.as_ref()).0,
+                environment_files: programs.environment_files,
+                limits: cgroup::enforceable(&programs.limits, self.cgroups.as_ref()).0,
                 cgroup: self.cgroups.as_ref().ok().map(|found| found.base().to_owned()),
-                stop_signal: if serves { self.programs.stop_signal } else { StopSignal::Term },
-                kill_mode: if serves { self.programs.kill_mode } else { KillMode::default() },
-                socket: (self.programs.holds_socket && serves).then_some(self.address),
+                stop_signal: if serves { programs.stop_signal } else { StopSignal::Term },
+                kill_mode: if serves { programs.kill_mode } else { KillMode::default() },
+                socket: (programs.holds_socket && serves).then_some(self.address),
             },
         })
     }
 
-    fn command(&self, purpose: Purpose<'_>, root: &Path) -> Result<(PathBuf, Vec<String>), Fault> {
+    /// The fleet's record of the release's definition, once it is known to match the files in `root`.
+    fn definition(&self, release: &Release, root: &Path) -> Result<(Definition, Tasks), Fault> {
+        let read = || {
+            if release.definition.is_some() {
+                self.site.release_variables.check_definition(release, root)?;
+            }
+            Ok::<_, String>((self.definitions.of(release)?, Tasks::of(release)?))
+        };
+        read().map_err(|why| Fault::new(FaultKind::Permanent, "check the release", why))
+    }
+
+    /// Creates the writable folders, and a home directory if the account has none. Returns the root to run in.
+    async fn prepare_folders(
+        &self,
+        release: &Release,
+        root: PathBuf,
+        definition: &Definition,
+        login: &mut Option<Login>,
+    ) -> Result<PathBuf, Fault> {
+        let Some(service) = self.definitions.service.clone() else { return Ok(root) };
+        let (state, release, definition) =
+            (self.site.directories.state.clone(), release.clone(), definition.clone());
+        let mut own = login.clone();
+        let prepare = move || {
+            let account = own.as_ref().map(|login| login.account.clone());
+            let folders = Folders { state: &state, service: &service, account: account.as_ref() };
+            if let Some(login) = own.as_mut().filter(|login| !login.home.as_deref().is_some_and(Path::is_dir))
+            {
+                login.home = Some(folders.home()?);
+            }
+            let root =
+                if definition.has_folders() { folders.mirror(&release, &root, &definition)? } else { root };
+            Ok::<_, io::Error>((root, own))
+        };
+        let attempted = "create the service's writable folders";
+        let prepared = tokio::task::spawn_blocking(prepare).await;
+        let prepared = prepared.map_err(|ended| Fault::new(FaultKind::Transient, attempted, ended))?;
+        let (root, with_home) =
+            prepared.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error))?;
+        *login = with_home;
+        Ok(root)
+    }
+
+    fn command(
+        &self,
+        purpose: Purpose<'_>,
+        root: &Path,
+        definition: &Definition,
+        tasks: &Tasks,
+    ) -> Result<(PathBuf, Vec<String>), Fault> {
         Ok(match (purpose, self.programs.command.as_deref()) {
             (Purpose::Serve, Some([program, arguments @ ..])) => (root.join(program), arguments.to_vec()),
-            (Purpose::Serve, _) => (root.join("bin/serve"), Vec::new()),
-            (Purpose::Task(step), _) => self.task_command(step, root)?,
+            (Purpose::Serve, _) => defined_or(root, definition.command.as_deref(), "bin/serve"),
+            (Purpose::Task(step), _) => self.task_command(step, root, tasks)?,
             (Purpose::Command(path, arguments), _) if path.contains('/') => {
                 (root.join(path), arguments.to_vec())
             }
@@ -95,7 +160,12 @@ impl World {
         })
     }
 
-    fn task_command(&self, step: TaskStep, root: &Path) -> Result<(PathBuf, Vec<String>), Fault> {
+    fn task_command(
+        &self,
+        step: TaskStep,
+        root: &Path,
+        tasks: &Tasks,
+    ) -> Result<(PathBuf, Vec<String>), Fault> {
         let refuse = |why| Err(Fault::new(FaultKind::Permanent, format!("run {}", step.task), why));
         match (self.programs.before_migrate.as_deref(), step.task) {
             (Some([program, arguments @ ..]), task) if task.is_backup() => {
@@ -107,8 +177,8 @@ impl World {
             (Some(_), _) if !step.backed_up => refuse(
                 "this host's before_migrate has not run: it was only just configured, or the fleet has agents older than 0.3.0",
             ),
-            (_, Task::Migrate) => Ok((root.join("bin/migrate"), Vec::new())),
-            (_, Task::Contract) => Ok((root.join("bin/contract"), Vec::new())),
+            (_, Task::Migrate) => Ok(defined_or(root, tasks.migrate.as_deref(), "bin/migrate")),
+            (_, Task::Contract) => Ok(defined_or(root, tasks.contract.as_deref(), "bin/contract")),
         }
     }
 
@@ -144,8 +214,26 @@ impl World {
     }
 }
 
-fn add_task_variables(fence: Fence, step: TaskStep, environment: &mut BTreeMap<String, String>) {
+/// The command that the release defines, or else its script.
+fn defined_or(root: &Path, command: Option<&[String]>, script: &str) -> (PathBuf, Vec<String>) {
+    match command {
+        Some([program, arguments @ ..]) => (checks::defined_program(root, program), arguments.to_vec()),
+        _ => (root.join(script), Vec::new()),
+    }
+}
+
+fn add_task_variables(
+    fence: Fence,
+    step: TaskStep,
+    release: &Release,
+    environment: &mut BTreeMap<String, String>,
+) {
     environment.insert("DEPLOYINATOR_FENCE".into(), fence.to_string());
+    // The keeper cannot tell these tasks by their program.
+    if release.definition.is_some() && !step.task.is_backup() {
+        let task = if step.task == Task::Migrate { "migrate" } else { "contract" };
+        environment.insert("DEPLOYINATOR_TASK".into(), task.into());
+    }
     let next = match step.task {
         Task::BackupForMigrate => "migrate",
         Task::BackupForContract => "contract",

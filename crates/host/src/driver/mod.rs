@@ -3,6 +3,7 @@
 //! Each effect runs in its own task, except for a ledger write, which completes before any later effect begins.
 
 mod convert;
+mod definitions;
 mod effects;
 mod failure_counts;
 mod launch;
@@ -29,6 +30,7 @@ use tracing::{debug, info, warn};
 
 pub(crate) use self::launch::{Purpose, probe_context};
 pub use self::{
+    definitions::{DefinedChecks, Definitions, MakeProber, ReadSettings},
     failure_counts::FailureCounts,
     preverify::PreVerification,
     sides::{Select, Worlds},
@@ -117,7 +119,7 @@ pub async fn run(
     if let Some(rule) = &world.metadata {
         running.spawn(rule.clone().keep_installed());
     }
-    current_link::update(&world.site, &service, machine.ledger());
+    current_link::update(&world, &service, machine.ledger());
     let mut staging = world.staging.subscribe();
     assignments.mark_changed();
     let mut requests = suspensions.requests.subscribe();
@@ -139,7 +141,8 @@ pub async fn run(
             match effect {
                 Effect::Persist(new_ledger) => {
                     ledger::save(&dir, (*new_ledger).clone())?;
-                    current_link::update(&world.site, &service, &new_ledger);
+                    world.follow(&new_ledger);
+                    current_link::update(&world, &service, &new_ledger);
                 }
                 Effect::Log(text) => info!(%service, "{text}"),
                 Effect::Propose { id, report } => {
@@ -196,7 +199,7 @@ pub async fn run(
             Some(event) = events.recv() => event,
             Ok(()) = assignments.changed() => {
                 let assigned = assignments.borrow_and_update().clone();
-                current_link::update(&world.site, &service, machine.ledger());
+                current_link::update(&world, &service, machine.ledger());
                 match assigned.services.get(&service) {
                     Some(own) => {
                         if let Some(change) = &own.change {

@@ -93,7 +93,13 @@ mod tests {
         let store = FakeStore::new(3);
         let ids: [ReleaseId; 2] = ["a".parse().unwrap(), "b".parse().unwrap()];
         for id in &ids {
-            let release = Release { id: id.clone(), source: id.to_string(), migrates: false, schema: None };
+            let release = Release {
+                id: id.clone(),
+                source: id.to_string(),
+                migrates: false,
+                schema: None,
+                definition: None,
+            };
             store.offer(&release);
             store.stage(&release, &Progress::new(|_| ())).await.unwrap();
         }

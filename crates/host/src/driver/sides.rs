@@ -59,10 +59,10 @@ impl Worlds {
 
     /// The number of instances that serve.
     pub(super) fn serving(&self, machine: &Host) -> u32 {
-        let World { last_checks, prober, balancer, .. } = self.of(machine.ledger().front());
+        let World { last_checks, prober, balancer, definitions, .. } = self.of(machine.ledger().front());
         last_checks.count_serving(
             &machine.stable_instances(clock::now()),
-            prober.is_some(),
+            prober.is_some() || definitions.front_is_probed(),
             balancer.is_some(),
         )
     }

@@ -14,7 +14,7 @@ use supervisor::cgroup::{CgroupError, Delegation};
 use supervisor::responder::ResponderClient;
 use tokio::sync::watch;
 
-use super::{preverify::PreVerification, staging_progress::StagingProgress};
+use super::{definitions::Definitions, preverify::PreVerification, staging_progress::StagingProgress};
 use crate::{
     checks::{Directories, Listener},
     environment::ReleaseVariables,
@@ -33,7 +33,7 @@ pub struct World {
     pub balancer: Option<(Arc<dyn Balancer>, Target)>,
     pub store: Arc<dyn ReleaseStore>,
     pub supervisor: Arc<dyn Supervisor>,
-    /// The prober and its probe. `None` if a running process counts as healthy.
+    /// The prober and the host's own probe. Without one, a release may define a probe.
     pub prober: Option<(Arc<dyn Prober>, ProbeSpec)>,
     /// The last results of the prober and the balancer for each instance.
     pub last_checks: Arc<LastChecks>,
@@ -45,6 +45,8 @@ pub struct World {
     pub readiness: Readiness,
     /// The settings for running the service's programs.
     pub programs: Programs,
+    /// The settings that releases add to the host's.
+    pub definitions: Definitions,
     /// The environment variables that are read from AWS. `None` if the service has no secrets.
     pub secrets: Option<Arc<Secrets>>,
     /// The values to mask in the service's output.
@@ -72,7 +74,11 @@ impl World {
     /// Whether health requires more than a running process.
     #[must_use]
     pub fn is_probed(&self) -> bool {
-        self.prober.is_some() || self.readiness == Readiness::Notify
+        self.prober.is_some() || self.definitions.checks.probes || self.notifies()
+    }
+
+    pub(crate) fn notifies(&self) -> bool {
+        self.readiness == Readiness::Notify || self.definitions.checks.notifies
     }
 }
 

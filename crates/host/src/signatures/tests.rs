@@ -21,7 +21,7 @@ struct Site {
 }
 
 fn release() -> Release {
-    Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None }
+    Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None, definition: None }
 }
 
 impl Site {

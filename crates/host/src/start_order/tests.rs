@@ -47,7 +47,13 @@ fn fence(revision: u64) -> Fence {
 
 /// The ledger of a host that had a release in service.
 fn serving() -> Ledger {
-    let release = Release { id: "a".parse().unwrap(), source: "/a".into(), migrates: false, schema: None };
+    let release = Release {
+        id: "a".parse().unwrap(),
+        source: "/a".into(),
+        migrates: false,
+        schema: None,
+        definition: None,
+    };
     Ledger { serving: Some(release), ..Ledger::default() }
 }
 

@@ -8,6 +8,7 @@ use crate::{HostId, ServiceName};
 pub(super) type Named<'a> = (&'a ServiceName, &'a Service);
 
 /// A read-only view of the fleet from one service.
+#[derive(Clone)]
 pub(crate) struct View<'a> {
     pub(crate) name: &'a ServiceName,
     pub(crate) service: &'a Service,

@@ -67,6 +67,25 @@ impl Ledger {
         self.other().is_none() && self.change.as_ref().map_or(self.serving.is_none(), is_down)
     }
 
+    /// The release that serves, or that the change in progress is putting in service.
+    #[must_use]
+    pub fn front_release(&self) -> Option<&Release> {
+        match &self.change {
+            None => self.serving.as_ref(),
+            Some(Change { phase: Phase::Going { .. } | Phase::Parked, goal, from, .. }) => {
+                goal.as_ref().or(from.as_ref())
+            }
+            Some(change) => change.from.as_ref().or(change.goal.as_ref()),
+        }
+    }
+
+    /// The releases that this host serves, or is changing between.
+    pub fn releases(&self) -> impl Iterator<Item = &Release> {
+        self.serving
+            .iter()
+            .chain(self.change.iter().flat_map(|change| [&change.from, &change.goal]).flatten())
+    }
+
     /// Replaces the release in service, and remembers the old one.
     pub(super) fn serve(&mut self, release: Option<Release>) {
         let Some(before) = std::mem::replace(&mut self.serving, release) else { return };
@@ -79,8 +98,7 @@ impl Ledger {
 
     /// The releases that this host has served, serves, or is changing to.
     pub fn ran(&self) -> impl Iterator<Item = &ReleaseId> {
-        let changing = self.change.iter().flat_map(|change| [&change.from, &change.goal]).flatten();
-        self.served_before.iter().chain(self.serving.iter().chain(changing).map(|release| &release.id))
+        self.served_before.iter().chain(self.releases().map(|release| &release.id))
     }
 
     /// Records a new migration, and moves the previous one to `migrated_before`.

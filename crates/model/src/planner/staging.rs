@@ -68,7 +68,10 @@ impl ServicePlanner<'_> {
             let is_silence_committed = dropped
                 .iter()
                 .all(|host| self.here(host).is_some_and(|here| here.availability == Availability::Unknown));
-            if is_silence_committed {
+            let is_queued = self.service.next == Some(rollout.id);
+            if is_queued && let Err(obstacle) = self.view.check_joint_takeover(rollout) {
+                self.hold(Some(rollout), Why::Blocked { obstacle });
+            } else if is_silence_committed {
                 let dropped = dropped.into_iter().cloned().collect();
                 self.steps.push(Step::EndStaging { rollout: rollout.id, dropped });
             }

@@ -48,8 +48,12 @@ impl Keeper {
             writer == Writer::Service && self.record.service.as_ref().is_some_and(|service| service.keep);
         self.save()
             .or_else(|e| if may_go_unrecorded { Ok(()) } else { Err(Reply::fault(&attempted, &e)) })?;
-        let task = (writer == Writer::Migration && !launch.program.ends_with("bin/migrate"))
-            .then(|| if launch.program.ends_with("bin/contract") { "contract" } else { "backup" });
+        let is_task = |name: &str| match launch.environment.get("DEPLOYINATOR_TASK") {
+            Some(task) => task == name,
+            None => launch.program.ends_with(format!("bin/{name}")),
+        };
+        let task = (writer == Writer::Migration && !is_task("migrate"))
+            .then(|| if is_task("contract") { "contract" } else { "backup" });
         let log = match self.logs.create(writer, launch.fence, self.record.attempts, &launch.release, task) {
             Err(error) if may_go_unrecorded => {
                 tracing::error!(%error, "failed to create a log; the output of this run is discarded");

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use ports::{Fault, FaultKind, fault::Chain};
+use ports::{Fault, FaultKind, ProbeSpec, fault::Chain};
 use tokio::{
     io::AsyncReadExt,
     net::{TcpListener, UnixStream},
@@ -62,6 +62,7 @@ pub struct ResponderClient {
     notices: Mutex<Vec<String>>,
     /// The current value of `Settings::serving`.
     serving: Mutex<BTreeSet<u16>>,
+    default_probe: Mutex<Option<ProbeSpec>>,
 }
 
 /// Stops the responder in `dir`, if any, and deletes its stored targets.
@@ -82,6 +83,7 @@ impl ResponderClient {
             options,
             starting: tokio::sync::Mutex::default(),
             notices: Mutex::default(),
+            default_probe: Mutex::default(),
         }
     }
 
@@ -160,6 +162,11 @@ impl ResponderClient {
         self.notices.lock().expect("no panic under this lock").clone()
     }
 
+    /// Sets the probe for targets that are admitted from now on, unless the settings have one.
+    pub fn set_default_probe(&self, probe: Option<ProbeSpec>) {
+        *self.default_probe.lock().expect("no panic under this lock") = probe;
+    }
+
     /// Sends the result of a probe that the responder cannot run itself. Delivery failures appear in the notices.
     pub async fn probed(&self, port: u16, failure: Option<String>) {
         let _ = timeout(PROBE_DELAY, self.call("pass on a probe", Action::Probed { port, failure })).await;
@@ -190,7 +197,12 @@ impl ResponderClient {
             }
             serving.clone()
         };
-        let request = Request { settings: Settings { serving, ..self.options.settings.clone() }, action };
+        let settings = self.options.settings.clone();
+        let probe = settings
+            .probe
+            .clone()
+            .or_else(|| self.default_probe.lock().expect("no panic under this lock").clone());
+        let request = Request { settings: Settings { serving, probe, ..settings }, action };
         let no_answer = || io::Error::new(io::ErrorKind::TimedOut, "the check responder does not answer");
         let kind = |permanent| if permanent { FaultKind::Permanent } else { FaultKind::Transient };
         match timeout(CALL_TIMEOUT, self.exchange(&request)).await.unwrap_or_else(|_| Err(no_answer())) {

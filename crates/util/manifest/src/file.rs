@@ -61,7 +61,7 @@ pub fn schema_of(root: &Path, nix_store: Option<&Path>) -> Result<Option<model::
     // Like `bin/migrate`, `bin/contract` may be a symlink only in a Nix release.
     let contract = if nix_store.is_some() { fs::metadata(path) } else { fs::symlink_metadata(path) }.ok();
     let is_broken = contract.as_ref().is_some_and(|it| !it.is_file() || it.mode() & 0o111 == 0);
-    if manifest.schema.is_some() && is_broken {
+    if manifest.schema.is_some() && is_broken && manifest.contract_command().is_none() {
         let problem = "has [schema], but bin/contract is not an executable file";
         return Err(Error::new(problem, "chmod +x it or remove it, and push again"));
     }

@@ -3,6 +3,7 @@
 //! The file is written by a deployer but read as root, so symlinks must not leave the release and errors never quote values.
 
 mod contract;
+mod definition;
 mod file;
 mod mistakes;
 mod tables;
@@ -11,8 +12,12 @@ mod tests;
 
 use std::collections::BTreeMap;
 
+use config::Application;
+use model::ServiceName;
+
 pub use self::{
     contract::contract_digest,
+    definition::{definition_of, is_executable},
     file::{read, schema_of},
     mistakes::likely_mistakes,
     tables::parse,
@@ -32,6 +37,9 @@ pub struct Manifest {
     pub schema: Option<Schema>,
     common: Variables,
     clusters: BTreeMap<String, Variables>,
+    services: BTreeMap<String, Variables>,
+    /// An error is kept for later, because a release that 0.3.0 has accepted must still get its variables.
+    application: Option<Result<Application, Error>>,
 }
 
 /// The database schema that a release needs.
@@ -44,9 +52,25 @@ pub struct Schema {
 }
 
 impl Manifest {
-    /// The value of [`model::Release::schema`]. `bin/contract` is ignored unless the manifest has `[schema]`.
+    /// The services and tasks, if the file opts in to defining them.
+    ///
+    /// # Errors
+    /// It opts in, and has an unknown or invalid key.
+    pub fn application(&self) -> Result<Option<&Application>, Error> {
+        self.application.as_ref().map(|it| it.as_ref().map_err(Clone::clone)).transpose()
+    }
+
+    fn contract_command(&self) -> Option<&[String]> {
+        self.application().ok()??.tasks.contract.as_deref()
+    }
+
+    /// The value of [`model::Release::schema`]. `contract` describes `bin/contract`, which is ignored unless the manifest
+    /// has `[schema]`.
     #[must_use]
     pub fn release_schema(&self, contract: Option<model::ContractDigest>) -> Option<model::Schema> {
+        let of_command =
+            self.contract_command().map(|words| contract_digest(&format!("#!{}", words.join("\n"))));
+        let contract = of_command.or(contract);
         match self.schema {
             Some(Schema { generation, tolerates }) => Some(model::Schema {
                 generation,
@@ -58,10 +82,12 @@ impl Manifest {
         }
     }
 
-    /// The variables of `[environment]`, overridden by those of `[environment.CLUSTER]`.
+    /// The variables of `[environment]`, overridden by those of the service, and then by `[environment.CLUSTER]`.
     #[must_use]
-    pub fn environment(&self, cluster: &str) -> BTreeMap<String, String> {
+    pub fn environment(&self, cluster: &str, service: Option<&ServiceName>) -> BTreeMap<String, String> {
         let mut variables = self.common.clone();
+        variables
+            .extend(service.and_then(|name| self.services.get(name.as_str())).cloned().unwrap_or_default());
         variables.extend(self.clusters.get(cluster).cloned().unwrap_or_default());
         variables
     }

@@ -2,6 +2,7 @@
 
 use std::{fs, path::Path};
 
+use config::Application;
 use toml::{Table, Value};
 
 use crate::{FILE, file::read_file, tables::document};
@@ -18,7 +19,8 @@ const MAX_TYPOS: usize = 2;
 pub fn likely_mistakes(root: &Path, nix_store: Option<&Path>, cluster: Option<&str>) -> Vec<String> {
     match read_file(root, FILE, nix_store) {
         Ok(Some(bytes)) => {
-            document(&bytes).map(|document| in_document(&document, cluster)).unwrap_or_default()
+            let found = document(&bytes).map(|(document, _)| in_document(&document, cluster));
+            found.unwrap_or_default().into_iter().chain(unexpanded_ports(&bytes)).collect()
         }
         Ok(None) => misnamed_files(root),
         Err(_) => Vec::new(),
@@ -37,7 +39,20 @@ fn misnamed_files(root: &Path) -> Vec<String> {
 
 pub(crate) fn in_document(document: &Table, cluster: Option<&str>) -> Vec<String> {
     let mut found = Vec::new();
-    search(document, "", &mut found);
+    // A file that defines services is refused for any unknown key.
+    if Application::is_defined_in(document) {
+        let is_service = |name: &&String| {
+            document["service"].get(name.as_str()).is_some() && Some(name.as_str()) != cluster
+        };
+        let tables = document.get("environment").and_then(Value::as_table).into_iter().flatten();
+        let names = tables.filter(|(_, value)| value.is_table()).map(|(name, _)| name).filter(is_service);
+        found.extend(names.map(|name| {
+            format!("[environment.{name}] is for a cluster of that name; for the service, use [service.{name}.environment]")
+        }));
+    } else {
+        found.extend(ignored_services(document));
+        search(document, "", &mut found);
+    }
     if let Some((environment, cluster)) = document.get("environment").and_then(Value::as_table).zip(cluster)
         && !environment.contains_key(cluster)
     {
@@ -48,6 +63,34 @@ pub(crate) fn in_document(document: &Table, cluster: Option<&str>) -> Vec<String
         }));
     }
     found.into_iter().map(|mistake| format!("{FILE}: {mistake}")).collect()
+}
+
+fn ignored_services(document: &Table) -> Vec<String> {
+    let has_tables = |value: &Value| {
+        let inner = value.as_table().map(|table| table.values().any(Value::is_table));
+        inner.or(value.as_array().map(|items| items.iter().any(Value::is_table))).unwrap_or(false)
+    };
+    let is_ignored = |(key, value): &(&String, &Value)| {
+        (resembles(key, "service") && has_tables(value))
+            || (["migrate", "contract"].contains(&key.as_str()) && value.is_array())
+    };
+    let advice = "to define services, begin the file with version = 1, and name each table [service.NAME]";
+    document.iter().filter(is_ignored).map(|(key, _)| format!("{key} is ignored; {advice}")).collect()
+}
+
+fn unexpanded_ports(bytes: &[u8]) -> Vec<String> {
+    let manifest = crate::parse(bytes).unwrap_or_default();
+    let Ok(Some(application)) = manifest.application() else { return Vec::new() };
+    let mut found = Vec::new();
+    for (service, definition) in application.record.services.iter().zip(&application.services) {
+        let (name, words) = (&service.name, definition.command.as_deref().unwrap_or_default());
+        if !words.iter().any(|word| word == "-c")
+            && words.iter().any(|word| word.replace('{', "").contains("$PORT"))
+        {
+            found.push(format!("{FILE}: no shell expands $PORT in service.{name}.command; use [\"sh\", \"-c\", \"exec PROGRAM $PORT\"]"));
+        }
+    }
+    found
 }
 
 /// The recursion is bounded, because `document` limits the nesting depth.

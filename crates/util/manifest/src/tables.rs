@@ -1,18 +1,21 @@
 //! Parses and validates the file's content.
 
+use std::collections::BTreeMap;
+
+use config::{Application, Problem};
 use toml::{Table, Value};
 
-use crate::{Error, MAX_BYTES, Manifest, Schema};
+use crate::{Error, MAX_BYTES, Manifest, Schema, Variables};
 
 const RESERVED: [&str; 4] = ["PORT", "NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID"];
-const CORRECT_IT: &str = "correct it, and push again";
+pub(crate) const CORRECT_IT: &str = "correct it, and push again";
 
 /// Parses a manifest. Unknown tables are ignored, because a release may contain an unrelated file with the same name.
 ///
 /// # Errors
 /// The content is too large, is not TOML, or has an invalid `[schema]` or `[environment]`.
 pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
-    let document = document(bytes)?;
+    let (document, text) = document(bytes)?;
     let mut manifest =
         Manifest { schema: table(&document, "schema")?.map(schema).transpose()?, ..Manifest::default() };
     for (name, value) in table(&document, "environment")?.into_iter().flatten() {
@@ -23,10 +26,36 @@ pub fn parse(bytes: &[u8]) -> Result<Manifest, Error> {
             manifest.common.extend([variable(name, value)?]);
         }
     }
+    if Application::is_defined_in(&document) {
+        let application = Application::read(&document, &text).map_err(|problems| invalid_keys(&problems));
+        manifest.application = Some(application.and_then(|application| {
+            manifest.services = service_variables(&document)?;
+            Ok(application)
+        }));
+    }
     Ok(manifest)
 }
 
-pub(crate) fn document(bytes: &[u8]) -> Result<Table, Error> {
+fn invalid_keys(problems: &[Problem]) -> Error {
+    let describe = |Problem { line, key, text, .. }: &Problem| {
+        format!("{}{key}: {text}", line.map(|line| format!("line {line}: ")).unwrap_or_default())
+    };
+    Error::new(problems.iter().map(describe).collect::<Vec<_>>().join("; "), CORRECT_IT)
+}
+
+fn service_variables(document: &Table) -> Result<BTreeMap<String, Variables>, Error> {
+    let of_service = |(name, service): (&String, &Value)| {
+        let variables = service.get("environment").and_then(Value::as_table).into_iter().flatten();
+        Ok((
+            name.clone(),
+            variables.map(|(name, value)| variable(name, value)).collect::<Result<_, Error>>()?,
+        ))
+    };
+    table(document, "service")?.into_iter().flatten().map(of_service).collect()
+}
+
+/// Returns the parsed file, and its text.
+pub(crate) fn document(bytes: &[u8]) -> Result<(Table, String), Error> {
     if MAX_BYTES < bytes.len() {
         return Err(Error::new(
             format!("is larger than {MAX_BYTES} bytes"),
@@ -39,14 +68,15 @@ pub(crate) fn document(bytes: &[u8]) -> Result<Table, Error> {
     let text = text.replace("\r\n", "\n");
     tomldepth::check(&text)
         .map_err(|error| Error::new(format!("line {}: {error}", error.line), CORRECT_IT))?;
-    text.parse().map_err(|error: toml::de::Error| {
+    let document = text.parse().map_err(|error: toml::de::Error| {
         let Some(span) = error.span() else {
             return Error::new(format!("is not valid TOML: {}", error.message()), CORRECT_IT);
         };
         let before = text.bytes().take(span.start);
         let line = 1 + before.filter(|byte| *byte == b'\n').count();
         Error::new(format!("line {line} is not valid TOML: {}", error.message()), CORRECT_IT)
-    })
+    })?;
+    Ok((document, text))
 }
 
 fn table<'a>(document: &'a Table, name: &str) -> Result<Option<&'a Table>, Error> {

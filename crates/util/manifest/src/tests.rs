@@ -7,7 +7,7 @@ fn all_tables_are_read_with_a_bom_and_crlf() {
     let text = "\u{feff}[schema]\ngeneration = 1\ntolerates = 0\n[environment]\nA = 'a'\nB = \"\"\"1\n2\"\"\"\n[environment.prod]\nA = 'p'\n";
     let manifest = parse(text.replace('\n', "\r\n").as_bytes()).unwrap();
     assert_eq!(manifest.schema, Some(Schema { generation: 1, tolerates: 0 }));
-    let values = |cluster| manifest.environment(cluster).into_values().collect::<Vec<_>>();
+    let values = |cluster| manifest.environment(cluster, None).into_values().collect::<Vec<_>>();
     assert_eq!([values("prod"), values("test")], [["p", "1\n2"], ["a", "1\n2"]]);
 }
 
@@ -77,14 +77,14 @@ fn a_link_may_leave_the_release_only_within_the_nix_store() {
     let broken = read(&root, None).unwrap_err();
     fs::write(store.path().join("other"), "[environment]\nA = 'a'").unwrap();
     assert_eq!(read(&root, None), Err(broken));
-    assert_eq!(read(&root, Some(store.path())).unwrap().environment("")["A"], "a");
+    assert_eq!(read(&root, Some(store.path())).unwrap().environment("", None)["A"], "a");
     fs::remove_file(root.join(FILE)).unwrap();
     fs::create_dir(root.join(FILE)).unwrap();
     assert_eq!(read(&root, None).unwrap_err().problem, "is not a regular file");
 }
 
 fn mistakes_in(text: &str) -> Vec<String> {
-    mistakes::in_document(&tables::document(text.as_bytes()).unwrap(), Some("staging"))
+    mistakes::in_document(&tables::document(text.as_bytes()).unwrap().0, Some("staging"))
 }
 
 #[test]

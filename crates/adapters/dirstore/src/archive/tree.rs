@@ -220,8 +220,7 @@ impl<'a> Tree<'a> {
         let check_links =
             if self.bounds.release_dir().is_some() { links::check } else { links::check_for_upload };
         check_links(self.root, &entries).map_err(StoreError::InvalidRelease)?;
-        let migrates =
-            content::migrates(&entries, self.bounds.target()).map_err(StoreError::InvalidRelease)?;
+        let migrates = crate::read::migrates(self.root, &entries, self.bounds.target())?;
         for listed in listing.0.iter().rev().filter(|listed| listed.mark == EntryTag::Directory) {
             write::make_read_only(&self.root.join(&listed.path), listed.mode())?;
         }

@@ -1,4 +1,4 @@
-//! Detects differences between hosts in TLS, roles, signature requirements, notification targets and clocks, and
+//! Detects differences between hosts in TLS, roles, signature requirements, notification targets, variables and clocks, and
 //! certificates that expire soon.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +20,7 @@ const MAX_CLOCK_SKEW_MS: u64 = 120_000;
 const MAX_NOTICES: usize = 16;
 const MAX_NOTICE_CHARS: usize = 400;
 const MAX_TARGETS: usize = 64;
-const MAX_BALANCERS: usize = 256;
+const MAX_SERVICES: usize = 256;
 /// Enough for the 16 target groups that a service may have.
 const MAX_BALANCER_BYTES: usize = 4096;
 
@@ -42,6 +42,8 @@ pub(crate) struct HostProfile {
     pub(crate) notify_targets: Vec<String>,
     /// The balancer in use, by service, in the form of a declaration; empty for a headless service.
     pub(crate) applied_balancers: BTreeMap<ServiceName, String>,
+    /// A checksum of the variables that the host gives to each service.
+    pub(crate) variables: BTreeMap<ServiceName, u32>,
 }
 
 impl HostProfile {
@@ -65,9 +67,16 @@ impl HostProfile {
 
     /// A remote host's balancers, limited like its notices.
     pub(crate) fn bounded_balancers(reported: &[api::v1::AppliedBalancer]) -> BTreeMap<ServiceName, String> {
-        let bounded =
-            reported.iter().filter(|it| it.balancer.len() <= MAX_BALANCER_BYTES).take(MAX_BALANCERS);
+        let bounded = reported.iter().filter(|it| it.balancer.len() <= MAX_BALANCER_BYTES).take(MAX_SERVICES);
         bounded.filter_map(|it| Some((it.service.parse().ok()?, it.balancer.clone()))).collect()
+    }
+
+    pub(crate) fn bounded_variables(reported: &[api::v1::VariablesDigest]) -> BTreeMap<ServiceName, u32> {
+        reported
+            .iter()
+            .take(MAX_SERVICES)
+            .filter_map(|it| Some((it.service.parse().ok()?, it.digest)))
+            .collect()
     }
 
     /// The balancer that a service uses on this host. Its declaration follows the configuration files, which may not be
@@ -149,7 +158,27 @@ impl HostProfiles {
                 all.entry(text).or_default().push(host.to_string());
             }
         }
+        all.extend(fleet.services.keys().filter_map(|service| self.other_variables(fleet, service)));
         all.into_iter().map(|(text, hosts)| api::v1::Notice { text, hosts }).collect()
+    }
+
+    /// The notice for hosts whose variables differ from those of most others. If no two of three or more hosts agree, a
+    /// variable is meant to differ.
+    fn other_variables(&self, fleet: &Fleet, service: &ServiceName) -> Option<(String, Vec<String>)> {
+        let mut groups: BTreeMap<u32, Vec<String>> = BTreeMap::new();
+        for (host, _) in fleet.declaring(service) {
+            if let Some(digest) = self.0.get(host).and_then(|profile| profile.variables.get(service)) {
+                groups.entry(*digest).or_default().push(host.to_string());
+            }
+        }
+        let mut groups: Vec<Vec<String>> = groups.into_values().collect();
+        groups.sort_by_key(|hosts| (std::cmp::Reverse(hosts.len()), hosts[0].clone()));
+        let (usual, others) = groups.split_first()?;
+        let text = format!(
+            "gives {service} other variables than {} does: compare their environment and environment_files",
+            usual[0]
+        );
+        (others.len() == 1 || (!others.is_empty() && 1 < usual.len())).then(|| (text, others.concat()))
     }
 
     /// The hosts whose clocks are far from most others.

@@ -83,6 +83,14 @@ impl Link {
                     balancer: text.clone(),
                 })
                 .collect(),
+            variables: profile
+                .variables
+                .iter()
+                .map(|(service, digest)| api::v1::VariablesDigest {
+                    service: service.to_string(),
+                    digest: *digest,
+                })
+                .collect(),
         };
         let answer = within(limit, self.client(address).sight(request)).await;
         let answer = answer.inspect_err(|status| {

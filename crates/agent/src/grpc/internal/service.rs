@@ -117,6 +117,7 @@ impl InternalService {
             signed_services: sighting.signed_services.iter().take(MAX_SIGNED_SERVICES).cloned().collect(),
             notify_targets: HostProfile::bounded_targets(&sighting.notify_targets),
             applied_balancers: HostProfile::bounded_balancers(&sighting.applied_balancers),
+            variables: HostProfile::bounded_variables(&sighting.variables),
             ..HostProfile::new(sighting.roles.clone(), &sighting.notices, ahead_ms)
         };
         Ok(self.backend.handle.context().leadership.record_report(&host, seen, profile))

@@ -46,6 +46,9 @@ pub(crate) async fn push(
         Some(resolved) => Release::try_from(resolved)?,
         None => dispatcher.resolve_release(&incoming, &push).await?,
     };
+    if is_direct {
+        dispatcher.check_definition(&push, &release).await?;
+    }
     let is_system = push.service.is_system();
     let finding =
         if is_direct && is_system { system::check(dispatcher.context(), &release.id).await } else { None };
@@ -150,7 +153,9 @@ fn describe(
     beside: bool,
 ) -> v1::PreviewPushResponse {
     let service = simulated.ahead.service.clone();
+    let completed = fleet.services.get(&service).and_then(|known| known.last_completed());
     let preview = v1::PreviewPushResponse {
+        definition_changes: simulated.ahead.release.definition_changes(&service, completed),
         answered_by: leader.to_string(),
         revision: fleet.revision.0,
         holds: simulated.holds.into_iter().map(hold).collect(),
@@ -180,9 +185,9 @@ async fn local_obstacle(
     release: &Release,
 ) -> Option<(HostId, String)> {
     let settings = dispatcher.context().settings.clone();
-    let (service, root, migrates) = (service.clone(), PathBuf::from(&release.source), release.migrates);
+    let (service, root, release) = (service.clone(), PathBuf::from(&release.source), release.clone());
     let host = settings.agent.host.clone();
-    let check = move || host::checks::service::obstacle(&settings, &service, &root, migrates);
+    let check = move || host::checks::service::obstacle(&settings, &service, &root, &release);
     Some((host, tokio::task::spawn_blocking(check).await.ok()??))
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod forming_status;
 pub(crate) mod forwarded;
 pub(crate) mod logs;
 mod policies;
+mod push;
 pub(crate) mod queries;
 pub(crate) mod recover;
 pub(crate) mod refusals;

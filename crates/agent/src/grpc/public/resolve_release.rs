@@ -67,6 +67,35 @@ impl Dispatcher {
         self.store_for(&push.service)?.resolve(&push.source).await.map_err(|error| not_a_release(&error))
     }
 
+    /// Refuses a definition that this host cannot run. Other hosts report their obstacles during staging.
+    pub(super) async fn check_definition(&self, push: &Push, release: &Release) -> Result<(), Status> {
+        if release.definition.is_none() {
+            return Ok(());
+        }
+        let membership = self.membership()?;
+        let fleet = membership.link.node().state().borrow().clone();
+        let takes_part = |service: &&ServiceName| {
+            let here = fleet.hosts.get(membership.link.host()).and_then(|host| host.services.get(*service));
+            here.is_some_and(|here| here.excluded.is_none() && here.parked.is_none())
+        };
+        let services: Vec<ServiceName> = push.services().filter(takes_part).cloned().collect();
+        let (settings, release) =
+            (self.context().configuration.on_disk().0.settings.clone(), release.clone());
+        let beside = push.policy.as_ref().map(|policy| policy.beside);
+        let check = move || {
+            services
+                .iter()
+                .find_map(|name| host::checks::definition::obstacle(&settings, name, &release, beside))
+        };
+        match tokio::task::spawn_blocking(check).await {
+            Ok(Some(why)) => Err(refusal::rejected(
+                format!("{} cannot run this release: {why}", membership.link.host()),
+                None,
+            )),
+            _ => Ok(()),
+        }
+    }
+
     /// Fetches an archive, and reports the progress.
     pub(crate) async fn prefetch(
         &self,

@@ -1,9 +1,9 @@
 //! The handlers of the public API. Any agent accepts any call; [`super::dispatch`] authorises it, and
 //! [`super::routing`] decides which agent answers.
 
-use api::{Call, Operation, Push, Texts, refusal, serve_operations, v1};
+use api::{Call, Operation, Texts, refusal, serve_operations, v1};
 use model::{
-    HostId, Release, RolloutId,
+    HostId,
     fleet::{Act, Request::SetPolicy},
 };
 use tokio::sync::oneshot;
@@ -14,11 +14,8 @@ use v1::deployinator_server::Deployinator;
 use super::{
     dispatch::{Dispatcher, Incoming},
     dry_run, logs, recover,
-    resolve_release::check_joined,
     routing::Streamed,
-    runs,
-    started::started,
-    streams,
+    runs, streams,
 };
 use crate::{
     grpc::auth::{principal::Principal, scope},
@@ -105,42 +102,6 @@ impl Dispatcher {
         let checked =
             if link.is_member() { link.node().state().borrow().check_supports_keyring() } else { Ok(()) };
         checked.map_err(|refused| refusal::refused(&refused))
-    }
-
-    /// Starts a rollout, or joins an existing one.
-    async fn start_rollout(
-        &self,
-        incoming: Incoming<Act>,
-        release: Option<Release>,
-    ) -> Result<v1::PushResponse, Status> {
-        self.check_readable(&incoming.message).await?;
-        let (_, reply) = self.execute(incoming).await?;
-        started(&reply, release)
-    }
-
-    async fn start_push(&self, incoming: Incoming<v1::PushRequest>) -> Result<v1::PushResponse, Status> {
-        let incoming = incoming.try_map(Push::try_from)?;
-        let push = incoming.message.clone();
-        incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
-        self.check_pushed_policy(&push).await?;
-        let release = self.resolve_release(&incoming, &push).await?;
-        let (membership, mut unshared) = (self.membership()?, Vec::new());
-        for service in push.services() {
-            // A push by release id has fetched no archive to share.
-            if push.source != release.source
-                || !membership.distribution.share_archive(service, &release).await
-            {
-                unshared.push(service.clone());
-            }
-        }
-        let services: Vec<String> = push.services().map(ToString::to_string).collect();
-        let act = push.into_act(release.clone());
-        let mut response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
-        for service in unshared.iter().filter(|_| response.joined) {
-            check_joined(&membership, service, RolloutId(response.rollout), &release)?;
-        }
-        self.add_warnings(&mut response, &services).await;
-        Ok(response)
     }
 
     async fn bootstrap(
@@ -236,6 +197,12 @@ impl Deployinator for Dispatcher {
     ) -> RpcResult<v1::CountCopiesResponse> {
         let handler = |incoming| redacted(incoming, |incoming| self.copies(incoming.message));
         self.handle(Call::CountCopies, request, handler).await
+    }
+
+    type DownloadStream = Streamed<v1::DownloadResponse>;
+
+    async fn download(&self, request: Request<v1::DownloadRequest>) -> RpcResult<Self::DownloadStream> {
+        self.handle_for(Call::Download, request, |it| Some(&it.service), |it| self.send_release(it)).await
     }
 
     async fn preview_push(

@@ -1,4 +1,4 @@
-//! The public calls of an upload. An agent that does not run the service forwards them to a host that does.
+//! The public calls of uploads and downloads. An agent that does not run the service forwards an upload to a host that does.
 
 use std::{
     path::Path,
@@ -8,12 +8,14 @@ use std::{
 use api::{Push, refusal, v1};
 use model::{Release, ReleaseId, ServiceName};
 use tokio::time::sleep;
+use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
 use super::{
     dispatch::{Dispatcher, Incoming},
     refusals,
     resolve_release::check_declared,
+    routing::Streamed,
     staleness::stale,
 };
 use crate::distribution::{
@@ -82,6 +84,7 @@ impl Dispatcher {
         &self,
         incoming: Incoming<v1::UploadRequest>,
     ) -> Result<v1::UploadResponse, Status> {
+        incoming.check_scope(&incoming.message.also.iter().map(String::as_str).collect::<Vec<_>>())?;
         let Incoming { audit, message: request, .. } = incoming;
         let (service, release) = parse_key(&request.service, &request.release)?;
         audit.set_source(&release.upload_source());
@@ -98,6 +101,27 @@ impl Dispatcher {
             Status::unavailable(format!("{} is silent, or does not run {service}", request.host))
         })?;
         Ok(membership.distribution.connect(seed).upload(request).await?.into_inner())
+    }
+
+    /// Does not forward the call, because a host gets no releases of services that it does not run.
+    pub(super) async fn send_release(
+        &self,
+        incoming: Incoming<v1::DownloadRequest>,
+    ) -> Result<Streamed<v1::DownloadResponse>, Status> {
+        let (service, release) = parse_key(&incoming.message.service, &incoming.message.release)?;
+        incoming.audit.set_source(&release.upload_source());
+        incoming.audit.announce();
+        let info = self.service_info(&service).await?;
+        if !info.pushed.contains_key(&release) {
+            return Err(refusal::rejected(format!("{release} is not a release of {service}"), None));
+        }
+        let chunks =
+            self.membership()?.distribution.pack_whole(&service, release).await.map_err(|status| {
+                let hosts: Vec<&str> =
+                    info.hosts.iter().take(MAX_SEED_ATTEMPTS).map(|peer| peer.host.as_str()).collect();
+                Status::unavailable(format!("{}; {service} runs on {}", status.message(), hosts.join(", ")))
+            })?;
+        Ok(Box::pin(chunks.map(|chunk| chunk.map(|v1::Chunk { data }| v1::DownloadResponse { data }))))
     }
 
     pub(super) async fn copies(

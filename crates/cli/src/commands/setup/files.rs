@@ -1,6 +1,9 @@
 //! The configuration files and units that `setup` writes.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
 
 use config::Settings;
 use model::{HostId, ServiceName};
@@ -10,6 +13,8 @@ pub(super) const CONFIG_DIR: &str = "/etc/deployinator";
 pub(super) const HOST_FILE: &str = "10-host.toml";
 pub(super) const FLEET_FILE: &str = "20-fleet.toml";
 pub(super) const INVENTORY_FILE: &str = "30-inventory.toml";
+
+const EDIT_ADVICE: &str = "# After an edit, run: deployinatord check && systemctl reload deployinatord";
 
 pub(super) const UNIT_DIR: &str = "/etc/systemd/system";
 pub(super) const UNITS: [(&str, &str); 2] = [
@@ -28,8 +33,7 @@ impl ConfigFiles {
     /// The value of a key in the last file that sets it. Works on an incomplete configuration too.
     pub(super) fn value(&self, path: &[&str]) -> Option<Value> {
         self.0.values().rev().find_map(|text| {
-            tomldepth::check(text).ok()?;
-            let root = Value::Table(text.parse::<Table>().ok()?);
+            let root = Value::Table(parse(text)?);
             path.iter().try_fold(&root, |value, key| value.get(key)).cloned()
         })
     }
@@ -47,8 +51,54 @@ impl ConfigFiles {
     }
 
     /// The files that are not specific to one host.
-    pub(super) fn shared(&self) -> impl Iterator<Item = (&String, &String)> {
-        self.0.iter().filter(|(name, _)| ![HOST_FILE, INVENTORY_FILE].contains(&name.as_str()))
+    pub(super) fn shared(&self) -> Self {
+        let mut shared = self.clone();
+        shared.0.retain(|name, _| ![HOST_FILE, INVENTORY_FILE].contains(&name.as_str()));
+        shared
+    }
+
+    pub(super) fn services(&self) -> BTreeSet<String> {
+        self.0
+            .values()
+            .filter_map(|text| services_in(&parse(text)?).cloned())
+            .flat_map(|it| it.into_iter().map(|(name, _)| name))
+            .collect()
+    }
+
+    /// These files without the tables of other services. A file that loses a part also loses its comments.
+    pub(super) fn with_only(self, services: &[ServiceName]) -> Self {
+        let is_kept = |name: &str| services.iter().any(|service| service.as_str() == name);
+        let filter = |(name, text): (String, String)| {
+            let Some(mut table) = parse(&text)
+                .filter(|it| services_in(it).is_some_and(|all| !all.keys().all(|it| is_kept(it))))
+            else {
+                return Some((name, text));
+            };
+            if let Some(Value::Table(mut kept)) = table.remove("service") {
+                kept.retain(|name, _| is_kept(name));
+                table.extend((!kept.is_empty()).then(|| ("service".to_owned(), kept.into())));
+            }
+            (!table.is_empty()).then(|| (name, table.to_string()))
+        };
+        Self(self.0.into_iter().filter_map(filter).collect())
+    }
+
+    /// The settings of one service, as one file. If they have a file of their own, its comments are kept.
+    pub(super) fn service_text(&self, name: &ServiceName) -> String {
+        let part = |text| {
+            let table = parse(text)?;
+            let own = services_in(&table)?.get(name.as_str())?.clone();
+            Some((text, table, own))
+        };
+        let parts: Vec<(&str, Table, Value)> =
+            self.0.values().filter_map(|text: &String| part(text)).collect();
+        if let [(text, table, own)] = &parts[..]
+            && *table == service_table(name, own.clone())
+        {
+            return (*text).to_owned();
+        }
+        let merged = parts.into_iter().map(|(.., own)| own).reduce(merge).unwrap_or(Table::new().into());
+        format!("{EDIT_ADVICE}\n{}", service_table(name, merged))
     }
 
     pub(super) fn settings(&self) -> Result<Settings, String> {
@@ -56,6 +106,52 @@ impl ConfigFiles {
         config::parse(CONFIG_DIR, &sources)
             .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
     }
+}
+
+fn parse(text: &str) -> Option<Table> {
+    tomldepth::check(text).ok()?;
+    text.parse().ok()
+}
+
+fn services_in(file: &Table) -> Option<&Table> {
+    file.get("service")?.as_table()
+}
+
+fn service_table(name: &ServiceName, settings: Value) -> Table {
+    Table::from_iter([("service".to_owned(), Table::from_iter([(name.to_string(), settings)]).into())])
+}
+
+/// Merges as the agent does: tables key by key, while other values are replaced.
+fn merge(earlier: Value, later: Value) -> Value {
+    match (earlier, later) {
+        (Value::Table(mut merged), Value::Table(later)) => {
+            for (key, value) in later {
+                let value =
+                    merged.remove(&key).into_iter().fold(value, |later, earlier| merge(earlier, later));
+                merged.insert(key, value);
+            }
+            merged.into()
+        }
+        (_, later) => later,
+    }
+}
+
+/// A file with only the given values for a service.
+pub(super) fn options(
+    name: &ServiceName,
+    user: Option<&str>,
+    port: Option<u16>,
+    probe: Option<&str>,
+) -> String {
+    let http =
+        |path: &str| Table::from_iter([("kind".into(), "http".into()), ("path".into(), path.into())]).into();
+    let values = [
+        ("user", user.map(Value::from)),
+        ("port", port.map(|port| i64::from(port).into())),
+        ("probe", probe.map(http)),
+    ];
+    let table: Table = values.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
+    service_table(name, table.into()).to_string()
 }
 
 pub(super) fn host(name: &HostId, address: SocketAddr) -> String {
@@ -96,7 +192,7 @@ pub(super) fn service_file(name: &ServiceName) -> String {
 pub(super) fn service(name: &ServiceName, user: &str, port: Option<u16>, probe: Option<&str>) -> String {
     let key = if name.as_str().contains('.') { format!("\"{name}\"") } else { name.to_string() };
     let mut text = format!(
-        r#"# After an edit, run: deployinatord check && systemctl reload deployinatord
+        r#"{EDIT_ADVICE}
 [service.{key}]
 user = {}
 # Allowed sources of releases. Add a URL, or a directory on the hosts, to push from there.

@@ -88,8 +88,11 @@ install_programs() {
 }
 
 add_account() {
-    getent passwd "$1" > /dev/null ||
-        useradd --system --user-group --no-create-home --home-dir /nonexistent --shell /usr/sbin/nologin -- "$1"
+    getent passwd "$1" > /dev/null && return
+    mkdir -p /var/lib/deployinator-homes
+    chmod 755 /var/lib/deployinator-homes
+    useradd --system --user-group --create-home --home-dir "/var/lib/deployinator-homes/$1" --shell /usr/sbin/nologin -- "$1"
+    chmod 750 "/var/lib/deployinator-homes/$1"
 }
 
 check() {

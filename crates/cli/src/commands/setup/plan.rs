@@ -4,6 +4,7 @@
 //! second cluster: it would need every existing host, and those direct it to the existing cluster.
 
 mod checks;
+mod services;
 #[cfg(test)]
 mod tests;
 
@@ -13,8 +14,7 @@ use std::{
 };
 
 use config::Settings;
-use model::HostId;
-use toml::Value;
+use model::{HostId, ServiceName};
 
 use super::{
     collect_all,
@@ -121,7 +121,7 @@ impl Planner<'_> {
             after.0.insert(HOST_FILE.to_owned(), files::host(&host.name(), address));
         }
         if host.is_new() || self.args.hosts.contains(&host.ssh) {
-            self.add_service(host, &mut after, &mut warnings)?;
+            self.add_services(host, &mut after, &mut warnings)?;
         }
         if before.0.get(INVENTORY_FILE).map_or(host.is_new(), |text| files::is_unedited(text)) {
             let expect = self.bootstrap_expect(host, inventory.len());
@@ -153,11 +153,15 @@ impl Planner<'_> {
                 .or_insert_with(|| files::fleet(self.fleet, &self.record.admin));
             return None;
         };
-        for (name, text) in oldest.facts.files.shared() {
-            files.0.entry(name.clone()).or_insert_with(|| text.clone());
+        // With `--only`, hosts are meant to differ in their services.
+        let copied = |host: &Host, services: &[ServiceName]| {
+            let all = host.facts.files.shared();
+            if self.args.only { all.with_only(services) } else { all }
+        };
+        for (name, text) in copied(oldest, &self.args.service).0 {
+            files.0.entry(name).or_insert(text);
         }
-        if let Some(other) = existing.find(|other| other.facts.files.shared().ne(oldest.facts.files.shared()))
-        {
+        if let Some(other) = existing.find(|other| copied(other, &[]).0 != copied(oldest, &[]).0) {
             warnings.push(format!(
                 "it gets the configuration of {}, which differs from that of {}",
                 oldest.name(),
@@ -165,44 +169,6 @@ impl Planner<'_> {
             ));
         }
         Some(oldest.name())
-    }
-
-    fn add_service(
-        &self,
-        host: &Host,
-        files: &mut ConfigFiles,
-        warnings: &mut Vec<String>,
-    ) -> Result<(), Failure> {
-        let Setup { service: Some(name), port, probe, user, .. } = self.args else { return Ok(()) };
-        let value = |keys: &[&str]| files.value(&[&["service", name.as_str()], keys].concat());
-        // On a new host, a user-provided file that sets no account supplements the generated service file.
-        let is_partial = host.is_new()
-            && host.facts.files.value(&["service", name.as_str()]).is_some()
-            && value(&["user"]).is_none();
-        if value(&[]).is_none() || is_partial {
-            let text =
-                files::service(name, user.as_deref().unwrap_or(name.as_str()), *port, probe.as_deref());
-            files.0.entry(files::service_file(name)).or_insert(text);
-        }
-        if files.value(&["service", name.as_str()]).is_none() {
-            let text = format!("{CONFIG_DIR}/{} does not define {name}", files::service_file(name));
-            return Err(checks::refusal(host, &text, "correct or delete that file"));
-        }
-        let options: [(&str, &[&str], Option<Value>); 3] = [
-            ("--port", &["port"], port.map(|port| i64::from(port).into())),
-            ("--probe", &["probe", "path"], probe.as_deref().map(Value::from)),
-            ("--user", &["user"], user.as_deref().map(Value::from)),
-        ];
-        for (option, keys, requested) in options {
-            let path = [&["service", name.as_str()], keys].concat();
-            if requested.is_some() && requested != files.value(&path) {
-                warnings.push(format!(
-                    "{option} is ignored, because {name} is already configured; edit {} in {CONFIG_DIR}",
-                    path.join(".")
-                ));
-            }
-        }
-        Ok(())
     }
 
     /// The host's `bootstrap_expect`. A member keeps its current value while that is a majority of `hosts`, because

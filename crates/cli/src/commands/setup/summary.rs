@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use model::ServiceName;
 
 use super::{
-    files::{CONFIG_DIR, UNIT_DIR, service_file},
+    files::{CONFIG_DIR, HOST_FILE, INVENTORY_FILE, UNIT_DIR, service_file},
     local::{CERTIFICATE_DAYS, LocalState},
     plan::{HostPlan, Refresh},
 };
@@ -43,6 +43,9 @@ fn steps(plan: &HostPlan) -> Vec<String> {
         steps.push(format!("install its key and certificate in {CONFIG_DIR}/tls"));
     }
     steps.extend(plan.copied_from.iter().map(|host| format!("use the configuration of {host}")));
+    if plan.host.is_new() {
+        steps.push(format!("run {}", service_names(plan)));
+    }
     steps.extend(plan.files.iter().map(|(name, _)| format!("write {CONFIG_DIR}/{name}")));
     let last = match plan.refresh {
         Some(Refresh::Reload) => "reload the agent",
@@ -54,10 +57,23 @@ fn steps(plan: &HostPlan) -> Vec<String> {
     steps
 }
 
+fn service_names(plan: &HostPlan) -> String {
+    let names: Vec<&str> = plan.settings.services.keys().map(ServiceName::as_str).collect();
+    if names.is_empty() { "no service".to_owned() } else { names.join(", ") }
+}
+
 pub(super) fn installing(plan: &HostPlan) -> String {
     let files: Vec<&str> = plan.files.iter().map(|(name, _)| name.as_str()).collect();
     let action = match &plan.copied_from {
-        Some(host) => format!("installing, with the configuration of {host}"),
+        Some(host) => {
+            let copied: Vec<&str> =
+                files.into_iter().filter(|name| ![HOST_FILE, INVENTORY_FILE].contains(name)).collect();
+            format!(
+                "installing, with the configuration of {host} ({}); it will run {}",
+                copied.join(", "),
+                service_names(plan)
+            )
+        }
         None if plan.host.is_new() => "installing".to_owned(),
         None if files.is_empty() => "keeping its configuration".to_owned(),
         None => format!("writing {}", files.join(", ")),
@@ -101,7 +117,11 @@ pub(super) fn ready(local: &LocalState, plans: &[HostPlan], service: Option<&Ser
                 .line("  without one, if the service supports socket activation: socket = \"held\"");
         }
     }
+    let is_bare = |it: &config::Service| it.port().is_none() && it.programs.command.is_none();
     let next = match service.or(services.first()).filter(|_| 1 < services.len()) {
+        _ if plans.iter().flat_map(|plan| plan.settings.services.values()).all(is_bare) => {
+            "in your project, run `deployinator init` unless it has a deployinator.toml or bin/serve, then `deployinator push . --wait`".to_owned()
+        }
         Some(name) => {
             format!("deploy a folder with bin/serve: `deployinator push ./dist --service {name} --wait`")
         }

@@ -15,7 +15,17 @@ use crate::{
 
 /// Builds the API client from the global options, the environment and the saved fleets.
 pub(crate) async fn client(common: &GlobalOptions) -> Result<Client, Failure> {
-    let SavedFleet { agents, tls } = select_agents(common)?;
+    connect(select_agents(common)?, common).await
+}
+
+/// A client for a second fleet. It uses that fleet's saved credentials, if there are any.
+pub(crate) async fn client_of(fleet: &str, common: &GlobalOptions) -> Result<Client, Failure> {
+    let saved = saved_fleets()?.get(fleet)?;
+    let tls = common.tls.clone().filter(|_| saved.tls.is_none());
+    connect(saved, &GlobalOptions { fleet: Some(fleet.to_owned()), tls, ..common.clone() }).await
+}
+
+async fn connect(SavedFleet { agents, tls }: SavedFleet, common: &GlobalOptions) -> Result<Client, Failure> {
     let agents =
         args::parse_agents("the agents", agents.iter().map(String::as_str)).map_err(invalid_agents)?;
     let of_fleet = tls.as_deref().map(TlsSource::read);

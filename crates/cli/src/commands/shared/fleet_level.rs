@@ -14,13 +14,18 @@ use crate::{
 };
 
 /// The part of a push that needs fleet level 3, if any.
-pub(crate) fn push_feature(args: &Push, source: &str, policy: Option<&Policy>) -> Option<&'static str> {
+pub(crate) fn push_feature(
+    args: &Push,
+    services: &[ServiceName],
+    source: Option<&str>,
+    policy: Option<&Policy>,
+) -> Option<&'static str> {
     first_used([
         (args.downtime, "--downtime"),
-        (1 < args.services.names().len(), "a push to several services"),
-        (has_manifest(Path::new(source)), "a release with a deployinator.toml"),
+        (1 < services.len(), "a push to several services"),
+        (source.map(Path::new).is_some_and(has_manifest), "a release with a deployinator.toml"),
     ])
-    .or_else(|| args.services.names().iter().any(ServiceName::is_system).then_some("a system release"))
+    .or_else(|| services.iter().any(ServiceName::is_system).then_some("a system release"))
     .or_else(|| policy_feature(policy?))
 }
 

@@ -2,7 +2,7 @@
 
 use api::{
     Exit,
-    v1::{HistoryResponse, Release, Rollout, ServiceStatus},
+    v1::{HistoryResponse, Release, Rollout, ServiceStatus, StatusResponse},
 };
 use model::{ServiceName, ids::InvalidId};
 
@@ -29,20 +29,35 @@ impl Context {
         if let Some(named) = named {
             return Ok(named);
         }
-        let status = self.client.status(None).await?;
-        let names: Vec<&str> = status.services.iter().map(|service| &*service.service).collect();
-        let next = match names[..] {
-            [only] => return only.parse().map_err(|error| invalid_id(&error)),
-            [] if status.system.is_some() => "for the hosts' system, see `deployinator system --help`",
-            [] => "declare a service in the configuration of the hosts",
-            _ => "name one, as the last argument or with --service",
-        };
-        let text = match names.is_empty() {
-            true => "the fleet has no services yet".to_owned(),
-            false => format!("a service is required; the fleet has {}", names.join(", ")),
-        };
-        Err(Failure::new(Exit::Usage, text, Some(next)))
+        only_service(&self.client.status(None).await?)
     }
+
+    /// Like [`Self::services`], but prefers the services that were deployed from one definition to the fleet's only one.
+    pub(crate) async fn deployed_services(
+        &self,
+        named: Vec<ServiceName>,
+    ) -> Result<Vec<ServiceName>, Failure> {
+        if !named.is_empty() {
+            return self.services(named).await;
+        }
+        let status = self.client.status(None).await?;
+        super::application::deployed(&status).map_or_else(|| Ok(vec![only_service(&status)?]), Ok)
+    }
+}
+
+pub(crate) fn only_service(status: &StatusResponse) -> Result<ServiceName, Failure> {
+    let names: Vec<&str> = status.services.iter().map(|service| &*service.service).collect();
+    let next = match names[..] {
+        [only] => return only.parse().map_err(|error| invalid_id(&error)),
+        [] if status.system.is_some() => "for the hosts' system, see `deployinator system --help`",
+        [] => "declare a service in the configuration of the hosts",
+        _ => "name one, as the last argument or with --service",
+    };
+    let text = match names.is_empty() {
+        true => "the fleet has no services yet".to_owned(),
+        false => format!("a service is required; the fleet has {}", names.join(", ")),
+    };
+    Err(Failure::new(Exit::Usage, text, Some(next)))
 }
 
 /// The error for an id from an agent that this version cannot parse.

@@ -1,5 +1,6 @@
 //! Code that several commands use.
 
+pub(super) mod application;
 pub(super) mod confirm;
 pub(super) mod connection;
 pub(super) mod fleet_level;

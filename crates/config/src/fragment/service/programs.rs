@@ -34,6 +34,9 @@ pub(crate) struct LimitsFragment {
     pub(crate) cpu_weight: Field<u64>,
 }
 
+/// Whether the keeper holds the socket, by the value of `socket`.
+pub(crate) const SOCKETS: [(&str, bool); 2] = [("own", false), ("held", true)];
+
 /// The keeper must be able to start a program under this limit.
 const MIN_OPEN_FILES: u64 = 256;
 /// No program can run in less memory.
@@ -52,13 +55,13 @@ pub(super) fn read(section: &mut Section<'_>) -> ProgramsFragment {
         environment_files: section.read("environment_files", environment_files),
         stop_signal: section.read("stop_signal", one_of(StopSignal::ALL)),
         kill_mode: section.read("kill_mode", one_of(KillMode::ALL)),
-        holds_socket: section.read("socket", one_of([("own", false), ("held", true)])),
+        holds_socket: section.read("socket", one_of(SOCKETS)),
         metadata: section.read("metadata", boolean),
         limits: limits(section.section("limits")),
     }
 }
 
-fn limits(mut section: Section<'_>) -> LimitsFragment {
+pub(crate) fn limits(mut section: Section<'_>) -> LimitsFragment {
     let fragment = LimitsFragment {
         open_files: section.read("open_files", number(MIN_OPEN_FILES..=1 << 30)),
         core_bytes: section.read("core_bytes", number(0..=MAX_BYTES)),

@@ -60,7 +60,8 @@ pub(crate) fn ends(world: &World, spot: Spot, fence: Fence) -> Verdict {
         return Ok(());
     }
     // Clocks run a little fast or slow, and policies change.
-    let soak = spec.policies.iter().map(|policy| ms(policy.soak)).min().unwrap_or_default() * 9 / 10;
+    let shortest = spec.policies.iter().map(|policy| policy.soak).min().unwrap_or_default();
+    let soak = ms(shortest.max(serving.soak(&world.services[spot.service]))) * 9 / 10;
     let balancer = &world.balancers[spot.service];
     let target = world.target(spot);
     // Asked at the end of the soak, the balancer still told of the time before the host had left: nobody could know better.

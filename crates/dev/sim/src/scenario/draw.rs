@@ -48,6 +48,7 @@ impl Scenario {
         let incidents = incidents(&mut Chance::new(seed, 8), &scenario);
         scenario.items.extend(incidents);
         super::database::add(&mut Chance::new(seed, 523), &mut scenario);
+        super::definitions::add(&mut Chance::new(seed, 541), &mut scenario);
         scenario.items.sort_by_key(|(at, _)| *at);
         scenario
     }
@@ -63,6 +64,7 @@ impl Scenario {
             ill: None,
             deaf: false,
             schema: None,
+            definition: None,
         };
         let service = Service {
             name: NAMES[0],
@@ -205,6 +207,7 @@ fn traits(chance: &mut Chance, id: &'static str, hosts: usize) -> Traits {
         ill: ill.map(|ill| (ill, only)),
         deaf: chance.one_in(6),
         schema: None,
+        definition: None,
     }
 }
 

@@ -5,6 +5,7 @@
 
 mod advice;
 mod database;
+mod definitions;
 mod draw;
 mod gates;
 mod item;
@@ -81,6 +82,8 @@ pub(crate) struct Traits {
     pub(crate) deaf: bool,
     /// Its `[schema]`.
     pub(crate) schema: Option<Schema>,
+    /// The services that it defines.
+    pub(crate) definition: Option<std::sync::Arc<model::definition::Definition>>,
 }
 
 /// What can be wrong with a release.
@@ -146,6 +149,7 @@ impl Traits {
             source: format!("/store/{}", self.id),
             migrates: self.migration.is_some(),
             schema: self.schema,
+            definition: self.definition.clone(),
         }
     }
 

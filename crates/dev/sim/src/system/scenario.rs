@@ -91,7 +91,13 @@ pub(super) struct Scenario {
 }
 
 pub(super) fn release(name: &str, migrates: bool) -> Release {
-    Release { id: name.parse().expect("a valid id"), source: String::new(), migrates, schema: None }
+    Release {
+        id: name.parse().expect("a valid id"),
+        source: String::new(),
+        migrates,
+        schema: None,
+        definition: None,
+    }
 }
 
 pub(super) fn number(system: &str) -> SystemNo {

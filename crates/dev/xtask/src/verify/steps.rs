@@ -101,7 +101,7 @@ pub(super) const STEPS: [Step; 23] = [
     },
     Step {
         name: "databases",
-        about: "migrations and backups on PostgreSQL, with Django and Caddy; installs them",
+        about: "migrations and backups on PostgreSQL, with Django, Rails, Caddy and HAProxy; installs them",
         when: When::Shares(&[3]),
         run: databases::check,
     },

@@ -8,7 +8,7 @@ use model::{
     host::{Denied, Effect, Event, ObservedFault, ProbeError, TAIL_LIMIT_BYTES, Ticket},
 };
 use ports::{
-    Fault,
+    Fault, ProbeSpec,
     fault::Chain,
     supervisor::{Observation, Readiness, SupervisorError},
 };
@@ -53,6 +53,7 @@ impl World {
                 Event::StageEnded { ticket, result: result.map_err(|error| convert::fault(&error)) }
             }
             Effect::Collect { ticket, keep } => {
+                self.collect_mirrors(&keep).await;
                 let result =
                     with_timeout(STAGE_TIMEOUT, "collect old releases", self.store.collect(&keep)).await;
                 Event::Collected { ticket, result: result.map_err(|error| convert::fault(&error)) }
@@ -151,11 +152,20 @@ impl World {
 
     /// Health requires readiness: a service that notifies is not probed until it has reported ready.
     async fn probe(&self) -> Result<(), ProbeError> {
-        if self.readiness == Readiness::Notify {
-            let seen = self.keeper(Duration::ZERO, self.supervisor.observe()).await;
-            let seen = seen.map_err(|error| ProbeError::NotRun(Chain(&error).to_string()))?;
-            let seen = seen.of(self.site.side);
-            self.report_readiness(seen).await;
+        let seen = match self.notifies() || self.definitions.checks_differ() {
+            true => Some(self.keeper(Duration::ZERO, self.supervisor.observe()).await),
+            false => None,
+        };
+        let seen = seen.transpose().map_err(|error| ProbeError::NotRun(Chain(&error).to_string()))?;
+        let seen = seen.as_ref().map(|seen| seen.of(self.site.side));
+        let running = seen
+            .and_then(|seen| self.definitions.running(seen, &self.selected))
+            .or_else(|| self.definitions.front());
+        let readiness =
+            running.as_ref().and_then(|(_, definition)| definition.readiness).unwrap_or(self.readiness);
+        let prober = self.prober_of(running.as_ref()).map_err(ProbeError::NotRun)?;
+        if let Some(seen) = seen.filter(|_| readiness == Readiness::Notify) {
+            self.report_readiness(seen, prober.as_ref().map(|(_, spec)| spec)).await;
             let masked = |status: &str| self.mask().excerpt(status);
             if self.selected.is_all() {
                 convert::readiness(&seen.process, masked)?;
@@ -165,15 +175,15 @@ impl World {
                     .try_for_each(|(_, one)| convert::readiness(one, masked))?;
             }
         }
-        let Some((prober, spec)) = &self.prober else { return Ok(()) };
+        let Some((prober, spec)) = &prober else { return Ok(()) };
         self.check_responder()?;
         prober.probe(spec, self.address).await.map_err(|failure| convert::miss(failure, &self.mask()))
     }
 
     /// Sends each instance's readiness to the check responder, which cannot see `READY=1` notifications itself.
-    async fn report_readiness(&self, seen: &Observation) {
+    async fn report_readiness(&self, seen: &Observation, probe: Option<&ProbeSpec>) {
         let Some(responder) = &self.responder else { return };
-        let probe_reports = self.prober.as_ref().is_some_and(|(_, spec)| crate::responder::is_reported(spec));
+        let probe_reports = probe.is_some_and(crate::responder::is_reported);
         for (number, process) in self.selected.of(seen.processes()) {
             let port = crate::instances::address_of(self.address, number).port();
             match convert::readiness(process, str::to_owned) {

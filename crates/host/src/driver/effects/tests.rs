@@ -31,6 +31,7 @@ fn world(
         environment: BTreeMap::new(),
         readiness,
         programs: Programs::default(),
+        definitions: Default::default(),
         secrets: None,
         responder: None,
         masks: crate::masking::Masks::default(),
@@ -47,7 +48,13 @@ fn world(
 
 async fn start(world: &World) {
     let fence = Fence { incarnation: Incarnation(1), revision: Revision(1) };
-    let release = Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None };
+    let release = Release {
+        id: "a".parse().unwrap(),
+        source: "a".into(),
+        migrates: false,
+        schema: None,
+        definition: None,
+    };
     let launch = world.describe(fence, &release, "/a".into(), crate::driver::Purpose::Serve).await.unwrap();
     world.supervisor.start(&launch).await.unwrap();
 }
@@ -115,7 +122,13 @@ async fn a_release_is_not_fetched_while_the_balancer_cannot_be_used() {
     let balancer = FakeBalancer::new();
     let (world, store, _) = world(Readiness::Up, None);
     let world = World { balancer: Some((Arc::new(balancer.clone()), target)), ..world };
-    let release = Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None };
+    let release = Release {
+        id: "a".parse().unwrap(),
+        source: "a".into(),
+        migrates: false,
+        schema: None,
+        definition: None,
+    };
     store.offer(&release);
     let stage =
         |preflight| world.perform(Effect::Stage { ticket: Ticket(1), release: release.clone(), preflight });
@@ -141,7 +154,13 @@ async fn a_release_is_verified_while_its_host_leaves_and_again_only_if_that_foun
     let target = Target { host: "h1".parse().unwrap(), address: ([127, 0, 0, 1], 8080).into() };
     let (world, store, _) = world(Readiness::Up, None);
     let world = World { balancer: Some((Arc::new(FakeBalancer::new()), target)), ..world };
-    let release = Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None };
+    let release = Release {
+        id: "a".parse().unwrap(),
+        source: "a".into(),
+        migrates: false,
+        schema: None,
+        definition: None,
+    };
     store.offer(&release);
     store.stage(&release, &Progress::new(|_| ())).await.unwrap();
     let verified = || {

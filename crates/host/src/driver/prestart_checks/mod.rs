@@ -4,7 +4,7 @@
 //! on this host, or the running process was started for another port. A listener that appears with a start (`docker run
 //! -p`, a systemd socket) belongs to the service.
 
-use std::{collections::BTreeSet, fs, net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use model::{
     Release,
@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use super::world::World;
 use crate::{
-    checks::{self, Listener},
+    checks::{self, EntryPoints, Listener, variable},
     metadata_firewall,
 };
 
@@ -51,6 +51,7 @@ impl World {
         let (directories, listens) = (self.site.directories.clone(), self.listens());
         let (keepers, masks) = (self.site.keepers.clone(), self.masks.clone());
         let release_variables = self.site.release_variables.clone();
+        let definitions = self.definitions.clone();
         let assigned = self.site.assignments.borrow().clone();
         let check = move || {
             let _guard = guard;
@@ -63,13 +64,21 @@ impl World {
                 checks::check_host(&programs, &directories).and(checks::check_directories(&directories));
             let of_release = |release: Release| {
                 let root = directories.releases.join(release.id.as_str());
+                let entry_points = EntryPoints::of(&release, &definitions.of(&release).unwrap_or_default());
                 let found =
-                    checks::check_release(&programs, &variables, &release_variables, &root, release.migrates);
+                    checks::check_release(&programs, &variables, &release_variables, &root, &entry_points);
                 // A release that completed under older agents stays usable.
                 let is_new = root.is_dir() && !assigned.completed.contains(&release.id);
-                let mismatch =
-                    is_new.then(|| release_variables.check_schema(&release, &root).err()).flatten();
-                Some((release.id, mismatch.or(found.obstacles.into_iter().next())?))
+                let matches = || {
+                    release_variables
+                        .check_schema(&release, &root)
+                        .and_then(|()| release_variables.check_definition(&release, &root))
+                };
+                let mismatch = is_new.then(|| matches().err()).flatten();
+                let obstacle = mismatch
+                    .or(found.obstacles.into_iter().next())
+                    .or_else(|| definitions.obstacle(&release))?;
+                Some((release.id, obstacle))
             };
             PrestartResult {
                 host: host.obstacles.into_iter().next().or(taken),
@@ -88,8 +97,9 @@ impl World {
 
     /// Whether a balancer, held socket or probe is known to use the service's port. Otherwise the service may not need it.
     fn listens(&self) -> bool {
-        let uses_port = |(_, spec): &(_, ProbeSpec)| !matches!(spec, ProbeSpec::Command { .. });
-        self.balancer.is_some() || self.programs.holds_socket || self.prober.as_ref().is_some_and(uses_port)
+        let probe = self.prober.clone().map(|(_, spec)| spec).or_else(|| self.definitions.front()?.1.probe);
+        let uses_port = |spec| !matches!(spec, ProbeSpec::Command { .. });
+        self.balancer.is_some() || self.programs.holds_socket || probe.is_some_and(uses_port)
     }
 
     /// The addresses that the running processes were not started for, because the port changed or instances were added.
@@ -150,15 +160,6 @@ fn ports_of(seen: &Observation) -> Option<BTreeSet<u16>> {
         Process::Stopped | Process::Exited { .. } => None,
     };
     seen.processes().iter().map(of_process).collect()
-}
-
-/// Reads a variable from a process's initial environment.
-fn variable(pid: u32, name: &str) -> Option<String> {
-    let all = fs::read(format!("/proc/{pid}/environ")).ok()?;
-    let all = all.split(|byte| *byte == 0).filter_map(|one| std::str::from_utf8(one).ok());
-    all.filter_map(|one| one.split_once('='))
-        .find(|(found, _)| *found == name)
-        .map(|(_, value)| value.to_owned())
 }
 
 /// The listeners at these addresses that cannot belong to the service.

@@ -18,7 +18,7 @@ use crate::driver::Site;
 use crate::driver::StagingProgress;
 
 fn release() -> Release {
-    Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None }
+    Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None, definition: None }
 }
 
 /// A service that is probed at this address, and has its release staged.
@@ -41,6 +41,7 @@ async fn world(address: SocketAddr) -> World {
         masks: crate::masking::Masks::default(),
         metadata: None,
         programs: Programs::default(),
+        definitions: Default::default(),
         staging: StagingProgress::default(),
         last_checks: Arc::default(),
         preverification: Arc::default(),

@@ -170,6 +170,9 @@ impl Fleet {
             let kept = service.signatures.get(&release.id)?;
             Some((release.id.clone(), kept.iter().map(|one| one.signature.clone()).collect()))
         });
+        let mut policy = service.policy.for_hosts();
+        let next = here.change.as_ref().and_then(|change| change.to.as_ref()).or(here.current.as_ref());
+        policy.soak = policy.soak.max(next.map(|release| release.soak(name)).unwrap_or_default());
         Some(ServiceAssignment {
             signatures: signatures.collect(),
             overlap: (OVERLAP_LEVEL <= self.level).then(|| here.overlap.clone()),
@@ -184,7 +187,7 @@ impl Fleet {
             excluded_by: here.excluded.clone(),
             availability: here.availability,
             staged: here.staged.clone(),
-            policy: service.policy.for_hosts(),
+            policy,
         })
     }
 }

@@ -79,7 +79,7 @@ pub struct ServiceAssignment {
     pub availability: Availability,
     /// The host's staged releases, as recorded by the fleet.
     pub staged: BTreeSet<ReleaseId>,
-    /// The policy settings that apply to hosts, such as timeouts.
+    /// The policy settings that apply to hosts, such as timeouts. The release may have lengthened the soak.
     pub policy: Policy,
     /// Signatures of the releases that are still to be staged here.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

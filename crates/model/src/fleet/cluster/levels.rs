@@ -20,7 +20,7 @@ pub const SUPPORTED_LEVEL: u32 = 4;
 pub const LEVEL_3: u32 = 3;
 
 /// The level of release 0.4.0. Its rules: the request `Revert`, intents and retreats, gates that apply until a host
-/// begins, refusal codes, the database's history, and the changes that name this constant.
+/// begins, refusal codes, the database's history, queued joint pushes, and the changes that name this constant.
 pub const LEVEL_4: u32 = 4;
 
 /// The fleet level is higher than this build supports.
@@ -76,6 +76,12 @@ impl Act {
             Self::Ask { request: Request::RetryMigration { .. }, .. } => {
                 Some(("retries of a deployment's migration", LEVEL_4))
             }
+            Self::Ask {
+                request:
+                    Request::Push { release, .. }
+                    | Request::Follow(ChannelReading { found: Found::Release { release, .. }, .. }),
+                ..
+            } if release.definition.is_some() => Some(("releases that define their services", LEVEL_4)),
             Self::Ask { service, .. } | Self::Report { service, .. } if service.is_system() => {
                 Some(("system releases", LEVEL_3))
             }

@@ -180,7 +180,8 @@ impl<'a> View<'a> {
             let both_stop = rollout.downtime.requested && other.downtime.requested;
             is_same_push || (both_stop && partners.contains(&other.service) && id_of(other) == id_of(rollout))
         };
-        self.all.iter().filter_map(|(_, service)| service.active()).filter(goes_together).collect()
+        let active = self.all.iter().filter_map(|(_, service)| service.active());
+        active.filter(goes_together).chain(self.queued_members(rollout)).collect()
     }
 
     /// Fails if any companion rollout has not staged the release, or is paused or halted.

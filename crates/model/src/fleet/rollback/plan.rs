@@ -100,8 +100,15 @@ impl Revert {
         // After a failed joint push, some services are rolling back, and the unchanged ones already run the target.
         let undo = inputs.iter().filter_map(|input| input.service.active()).find(|active| active.is_undo());
         let destination = undo.filter(|_| self.is_plain()).and_then(|undo| undo.target.as_ref());
+        // A later joint push may be active in those already, and wait for the others.
+        let awaits_undo = |active: &Rollout| {
+            let mut others = inputs.iter().filter_map(|input| input.service.next);
+            active.has_changed_no_host() && others.any(|queued| queued == active.id)
+        };
         let has_arrived = |service: &Service| {
-            destination.is_some() && service.active.is_none() && service.last_completed() == destination
+            destination.is_some()
+                && service.active().is_none_or(awaits_undo)
+                && service.last_completed() == destination
         };
         let moving = inputs.iter().filter(|input| !has_arrived(input.service));
         let mut plans = moving.map(|input| input.plan(self)).collect::<Result<Vec<_>, _>>()?;

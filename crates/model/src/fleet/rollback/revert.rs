@@ -174,7 +174,7 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let displaced = match self.service.active() {
             Some(active) if self.view().admit(active, Claim::Revert) == Admission::Now => Some(active.id),
-            // A joint rollout cannot queue, because its parts would become active at different times.
+            // A joint rollback does not queue, because it would hold up the services that are free to go back.
             _ if !joint.is_empty() => self.check_idle().map(|()| None)?,
             _ => None,
         };

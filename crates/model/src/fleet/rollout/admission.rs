@@ -63,16 +63,14 @@ impl View<'_> {
             && self
                 .whole_push(active)
                 .all(|member| self.progress(member).is_preparing && member.paused.is_none());
-        let is_interruptible = (matches!(active.kind, RolloutKind::Push | RolloutKind::Restart)
-            || is_stalled)
-            && matches!(progress.migration, MigrationStage::Idle | MigrationStage::AwaitsContract)
-            && !matches!(active.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. });
+        let is_interruptible = self.is_interruptible(active);
         // A rollout cannot take over its own stuck host, so it may never end.
         let is_stuck = LEVEL_4 <= self.level
             && !active.is_protected()
             && self.whole_push(active).any(|member| self.has_stuck_host(member));
-        // Replacing one rollout of a joint push rolls the others back.
-        let yields = is_interruptible && (!is_joint || active.is_halted() || is_stalled || is_stuck);
+        // Replacing only one rollout of a joint push rolls the others back.
+        let is_whole = !is_joint || (claim != Push && self.is_replaced_whole(active));
+        let yields = is_interruptible && (is_whole || active.is_halted() || is_stalled || is_stuck);
         let has_gated_companion = || self.companions(active).into_iter().any(|other| self.is_gated(other));
         let is_migration_frozen = || {
             progress.migration == MigrationStage::Due
@@ -109,7 +107,6 @@ impl View<'_> {
             Staged if is_paused => busy("paused"),
             Staged => Now,
 
-            // A joint push cannot queue, because its rollouts would become active at different times.
             JointPush if is_before_gates => Now,
             JointPush
                 if is_interruptible
@@ -128,6 +125,8 @@ impl View<'_> {
             {
                 Now
             }
+            JointPush if !is_paused && self.queued_members(active).next().is_some() => Now,
+            JointPush if LEVEL_4 <= self.level => Queue,
             JointPush => busy(&format!("{} in {}", active.phase, active.service)),
 
             Abort if active.is_undo() => busy("a roll back, which cannot be aborted"),
@@ -141,6 +140,24 @@ impl View<'_> {
             Stop if is_before_gates && (progress.impact == Impact::None || active.gating.awaits_start) => Now,
             Stop => busy(active.phase.word()),
         }
+    }
+
+    fn is_interruptible(&self, rollout: &Rollout) -> bool {
+        (matches!(rollout.kind, RolloutKind::Push | RolloutKind::Restart)
+            || self.is_stalled_rollback(rollout))
+            && matches!(
+                self.progress(rollout).migration,
+                MigrationStage::Idle | MigrationStage::AwaitsContract
+            )
+            && !matches!(rollout.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. })
+    }
+
+    /// Whether the push in the queue can replace all rollouts of the joint push `active`.
+    fn is_replaced_whole(&self, active: &Rollout) -> bool {
+        let is_replaced = |member: &Rollout| {
+            self.service_of(member).next == self.service.next && self.is_interruptible(member)
+        };
+        self.service.next.is_some() && self.whole_push(active).all(is_replaced)
     }
 
     /// Whether a joint push is starting the hosts that it stopped. Ending it now could leave the other services down.

@@ -7,7 +7,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Release, ReleaseId, Revision,
+    Release, ReleaseId, Revision, ServiceName,
     fleet::{
         EventKind, LEVEL_3, Obstacle, Operator, Provenance, PushOptions, Refusal, Rejection, Reply, Rollout,
         RolloutKind, context::ServiceContext, rollout::push::Push,
@@ -95,45 +95,69 @@ impl ServiceContext<'_> {
                 self.touch();
                 Ok(Reply::Done)
             }
-            Found::Release { release, provenance } => match self.push(&Push {
-                release,
-                policy: None,
-                provenance,
-                options: &PushOptions::default(),
-                by,
-            }) {
-                Ok(reply) => {
-                    self.record_reading(reading, None, false);
-                    Ok(reply)
-                }
-                // These conflicts may end soon, so keep retrying.
-                Err(
-                    refusal @ (Refusal::NotTolerated { .. }
-                    | Refusal::Rejected(
-                        Rejection::RollingBack { .. }
-                        | Rejection::Blocked(Obstacle::ContractDue { .. } | Obstacle::Restored { .. }),
-                    )),
-                ) => {
-                    if refused_before != Some(refusal.to_string()) {
-                        self.refuse(reading, refusal.to_string(), true);
+            Found::Release { release, provenance } => {
+                match self.push_reading(reading, release, provenance, by) {
+                    Ok(reply) => Ok(reply),
+                    // These conflicts may end soon, so keep retrying.
+                    Err(
+                        refusal @ (Refusal::NotTolerated { .. }
+                        | Refusal::Rejected(
+                            Rejection::RollingBack { .. }
+                            | Rejection::Blocked(Obstacle::ContractDue { .. } | Obstacle::Restored { .. }),
+                        )),
+                    ) => {
+                        if refused_before != Some(refusal.to_string()) {
+                            self.refuse(reading, refusal.to_string(), true);
+                        }
+                        Ok(Reply::Done)
                     }
-                    Ok(Reply::Done)
+                    Err(
+                        refusal @ (Refusal::Quarantined { .. }
+                        | Refusal::BelowFloor { .. }
+                        | Refusal::Rejected(_)),
+                    ) => {
+                        self.refuse(reading, refusal.to_string(), false);
+                        Ok(Reply::Done)
+                    }
+                    Err(refusal) => Err(refusal),
                 }
-                Err(
-                    refusal @ (Refusal::Quarantined { .. }
-                    | Refusal::BelowFloor { .. }
-                    | Refusal::Rejected(_)),
-                ) => {
-                    self.refuse(reading, refusal.to_string(), false);
-                    Ok(Reply::Done)
-                }
-                Err(refusal) => Err(refusal),
-            },
+            }
             Found::Unfit { reason } => {
                 self.refuse(reading, reason.clone(), true);
                 Ok(Reply::Done)
             }
         }
+    }
+
+    /// Pushes a channel's release. The services that it defines, and that follow the same channel, get one joint push.
+    fn push_reading(
+        &mut self,
+        reading: &ChannelReading,
+        release: &Release,
+        provenance: &Provenance,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        let view = self.view();
+        let follows = |name: &ServiceName| {
+            view.members(name).any(|(_, here)| here.declaration.channel.as_ref() == Some(&reading.channel))
+        };
+        let mut names: Vec<ServiceName> =
+            release.services().map(|it| it.name.clone()).filter(follows).collect();
+        if !names.contains(self.name) {
+            names = vec![self.name.clone()];
+        }
+        let options = PushOptions { also: names[1..].to_vec(), downtime: false };
+        let push = Push { release, policy: None, provenance, options: &options, by };
+        let reply = self.switch_to(&names[0], |context| context.push(&push))??;
+        for name in &names {
+            self.switch_to(name, |context| {
+                context.record_reading(reading, None, false);
+                if 1 < names.len() {
+                    context.touch();
+                }
+            })?;
+        }
+        Ok(reply)
     }
 
     /// Whether a rollout was requested after revision `at`. Automatic rollbacks do not count.

@@ -1,11 +1,14 @@
 //! One push to several services. Each service gets a rollout with the same id. The rollouts run in order and complete
 //! in the same log entry, so that all can still be rolled back if one fails.
+//!
+//! From fleet level 4 each rollout can wait in its service's queue. One that becomes active early waits for the others.
 
+use super::admission::{Admission, Claim};
 use crate::{
     RolloutId, ServiceName,
     fleet::{
-        Fleet, Halt, Halting, LEVEL_4, Obstacle, Operator, Outcome, PartState, Refusal, Rollout,
-        RolloutPhase, Service, View,
+        Availability, Fleet, Halt, Halting, LEVEL_4, Obstacle, Operator, Outcome, PartState, Refusal,
+        Rollout, RolloutPhase, Service, View,
         context::{EventWriter, ServiceContext},
     },
 };
@@ -27,6 +30,36 @@ impl<'a> View<'a> {
     /// The rollout itself, and the other rollouts of its joint push.
     pub(in crate::fleet) fn whole_push(&self, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
         self.joint_members(rollout).filter(|other| other.service != rollout.service).chain([rollout])
+    }
+
+    /// The rollouts of the joint push that wait in the queues of other services.
+    pub(in crate::fleet) fn queued_members(&self, rollout: &Rollout) -> impl Iterator<Item = &'a Rollout> {
+        self.joint_members(rollout).filter(|member| {
+            member.service != rollout.service && self.service_of(member).next == Some(member.id)
+        })
+    }
+
+    /// Checks that the other services of a queued joint push have staged it, and that their active rollouts yield.
+    pub(crate) fn check_joint_takeover(&self, rollout: &Rollout) -> Result<(), Obstacle> {
+        let is_ready = |member: &Rollout| {
+            let (Some((name, service)), Some(target)) = (self.named(&member.service), &member.target) else {
+                return false;
+            };
+            let is_staged = self.members(name).all(|(host, here)| {
+                !member.has_host(host)
+                    || here.staged.contains(&target.id)
+                    || here.availability == Availability::Unknown
+            });
+            let may_replace = |active| {
+                member.phase == RolloutPhase::Staging
+                    && View { name, service, ..self.clone() }.admit(active, Claim::Staged) == Admission::Now
+            };
+            is_staged
+                && !member.is_halted()
+                && service.active().filter(|it| it.id != member.id).is_none_or(may_replace)
+        };
+        let waiting = self.joint_members(rollout).find(|it| it.service != rollout.service && !is_ready(it));
+        waiting.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
     }
 
     /// A rollout of the joint push that has ended or is being undone.
@@ -58,6 +91,7 @@ impl Fleet {
     /// Rolls back the rest of a joint push when one of its rollouts fails. Runs after every command, because many kinds
     /// of command can fail a rollout.
     pub(in crate::fleet) fn propagate_joint_failures(&mut self, writer: &mut EventWriter) {
+        self.end_incomplete_queued_pushes(writer);
         let failed = |(name, service): (&ServiceName, &Service)| {
             let active = service.active().filter(|active| !active.joint.is_empty())?;
             let cause = self.view(name, service).ended_member(active)?;
@@ -72,6 +106,23 @@ impl Fleet {
         for (name, id, is_replaced, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {
             if let Ok(mut context) = self.context(&name, writer) {
                 context.fail_joint_member(id, is_replaced, cause);
+            }
+        }
+    }
+
+    /// Ends each queued rollout whose joint push has ended in another service, with the same outcome.
+    fn end_incomplete_queued_pushes(&mut self, writer: &mut EventWriter) {
+        let incomplete = |(name, service): (&ServiceName, &Service)| {
+            let next = service.next().filter(|next| !next.joint.is_empty())?;
+            let outcome = match self.view(name, service).ended_member(next)?.outcome() {
+                Some(outcome @ (Outcome::Superseded { .. } | Outcome::Aborted)) => outcome.clone(),
+                _ => Outcome::Failed,
+            };
+            Some((name.clone(), next.id, outcome))
+        };
+        for (name, id, outcome) in self.services.iter().filter_map(incomplete).collect::<Vec<_>>() {
+            if let Ok(mut context) = self.context(&name, writer) {
+                context.finish(id, &outcome);
             }
         }
     }

@@ -127,7 +127,11 @@ impl ServiceContext<'_> {
             return Ok(None);
         };
         let target = self.service.rollouts.get(&id).and_then(|it| it.target.as_ref());
-        if push.release.schema.is_some() && target.is_some_and(|it| it.schema != push.release.schema) {
+        let is_ignored = |target: &Release| {
+            target.schema != push.release.schema
+                || target.definition.is_some() != push.release.definition.is_some()
+        };
+        if push.release.schema.is_some() && target.is_some_and(is_ignored) {
             return Err(Rejection::ManifestIgnored { rollout: id }.into());
         }
         if push.options.downtime && self.rollout(id).is_ok_and(|open| !open.downtime.requested) {

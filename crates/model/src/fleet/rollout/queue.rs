@@ -110,6 +110,7 @@ impl ServiceContext<'_> {
     }
 
     /// Replaces the active rollout with a newer, fully staged push. Changes in progress finish, and no others start.
+    /// A joint push does so in all its services at once.
     pub(super) fn take_over(&mut self, id: RolloutId) -> Result<(), Refusal> {
         let active = self.service.active.ok_or(Refusal::NoRollout)?;
         let current = self.rollout(active)?;
@@ -117,6 +118,12 @@ impl ServiceContext<'_> {
             return Err(Refusal::Busy { rollout: active, phase: current.phase.to_string() });
         }
         self.check_claim(current, Claim::Staged)?;
+        self.view().check_joint_takeover(self.rollout(id)?)?;
+        self.for_joint(id, |context| context.replace_active(id))
+    }
+
+    fn replace_active(&mut self, id: RolloutId) -> Result<(), Refusal> {
+        let Some(active) = self.service.active.filter(|active| *active != id) else { return Ok(()) };
         // Add no hosts, because staging was checked only for the current ones. Recompute their states, since the old
         // rollout may have changed them after the push.
         self.service.next = None;

@@ -45,8 +45,12 @@ pub enum Warning {
     #[error("{other} uses the same releases, but is not part of this migration{} push them together: `deployinator push RELEASE{}`",
         if *is_partner { ". They share a database, so" } else { ", which runs once for each separate push. If they share a database," }, service_flags(services))]
     NotJoint { other: ServiceName, is_partner: bool, services: Vec<ServiceName> },
-    #[error("{service} has no probe, so only a soak of {} checks it, and a release that fails later counts as deployed. Set probe or ready = \"notify\" on its hosts, or a soak of at least {} in its policy", format_duration(*soak), format_duration(SHORT_SOAK))]
+    #[error("{service} has no probe, so only a soak of {} checks it, and a release that fails later counts as deployed. Set probe or ready = \"notify\" on its hosts or in deployinator.toml, or a soak of at least {} in its policy", format_duration(*soak), format_duration(SHORT_SOAK))]
     ShortSoak { service: ServiceName, soak: Duration },
+    #[error(
+        "deployinator.toml defines {service}, but no host runs it. Add it to a host: `deployinator setup HOST --service {service}`; for a new host that runs nothing else, add --only"
+    )]
+    NoHosts { service: ServiceName },
 }
 
 fn service_flags(services: &[ServiceName]) -> String {
@@ -126,14 +130,20 @@ impl View<'_> {
         })
     }
 
-    fn short_soak(&self) -> Option<Warning> {
+    fn short_soak(&self, release: &Release) -> Option<Warning> {
         let policy = &self.service.policy;
+        let soak = policy.soak.max(release.soak(self.name));
+        let defines_check = release.service(self.name).is_some_and(|service| {
+            service.keys.contains_key("probe")
+                || service.keys.get("ready").is_some_and(|it| it.contains("notify"))
+        });
         let is_checked = |it: &Declaration| it.probe.is_some() || it.balancer.is_some() || it.notifies;
         let is_short = !self.name.is_system()
-            && policy.soak < SHORT_SOAK
+            && !defines_check
+            && soak < SHORT_SOAK
             && policy.alarms.is_empty()
             && !self.members(self.name).any(|(_, here)| is_checked(&here.declaration));
-        is_short.then(|| Warning::ShortSoak { service: self.name.clone(), soak: policy.soak })
+        is_short.then(|| Warning::ShortSoak { service: self.name.clone(), soak })
     }
 }
 
@@ -165,9 +175,12 @@ impl ServiceContext<'_> {
             view.not_joint(release, pushed)
                 .filter(|_| migrates && service.migrates_per(release) == MigratePer::Fleet),
             service.contract_warning(self.name, release, true),
-            view.short_soak(),
+            view.short_soak(release),
         ];
-
-        warnings.into_iter().flatten().collect()
+        let without_hosts = release
+            .services()
+            .filter(|it| pushed.first() == Some(self.name) && view.members(&it.name).next().is_none())
+            .map(|it| Warning::NoHosts { service: it.name.clone() });
+        warnings.into_iter().flatten().chain(without_hosts).collect()
     }
 }

@@ -57,7 +57,13 @@ pub(super) fn id(name: &str) -> ReleaseId {
 
 /// A release, which has a migration if its name starts with `m`.
 pub(super) fn release(name: &str) -> Release {
-    Release { id: id(name), source: format!("/store/{name}"), migrates: name.starts_with('m'), schema: None }
+    Release {
+        id: id(name),
+        source: format!("/store/{name}"),
+        migrates: name.starts_with('m'),
+        schema: None,
+        definition: None,
+    }
 }
 
 pub(super) fn by(reason: &str) -> Operator {

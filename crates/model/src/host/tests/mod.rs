@@ -63,7 +63,13 @@ fn fence(revision: u64) -> Fence {
 }
 
 fn release(id: &str) -> Release {
-    Release { id: id.parse().unwrap(), source: format!("/releases/{id}"), migrates: true, schema: None }
+    Release {
+        id: id.parse().unwrap(),
+        source: format!("/releases/{id}"),
+        migrates: true,
+        schema: None,
+        definition: None,
+    }
 }
 
 /// An assignment without grants or releases to stage.

@@ -89,6 +89,7 @@ pub(super) fn release(name: &str) -> Release {
         source: format!("/store/{name}"),
         migrates: name.starts_with('m'),
         schema: None,
+        definition: None,
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) async fn before_upload(
     let root = PathBuf::from(source);
     if Archive::is_named(source) || is_store_path(&root) || !root.is_dir() {
         if !args.exclude.is_empty() {
-            let text = format!("push {}: --exclude is for a directory", args.source.display());
+            let text = format!("push {source}: --exclude is for a directory");
             return Err(Failure::new(
                 Exit::Usage,
                 text,

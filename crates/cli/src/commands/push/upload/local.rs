@@ -31,7 +31,7 @@ use crate::{
 /// The name of an unpacked archive in the scratch directory.
 const UNPACKED: &str = "release";
 
-pub(super) struct Local {
+pub(in crate::commands::push) struct Local {
     pub(super) id: ReleaseId,
     kind: Kind,
     /// Dropped after `kind`, which may keep files in it. A directory needs none.
@@ -41,6 +41,8 @@ pub(super) struct Local {
 enum Kind {
     Files(Arc<LocalRelease>),
     Closure(Box<LocalClosure>),
+    /// A whole release, as another fleet has packed it.
+    Packed(File),
 }
 
 impl Local {
@@ -60,7 +62,11 @@ impl Local {
     }
 
     /// Opens a store path, an archive or an executable.
-    pub(super) async fn open(source: &str, target: Target, nix_key: Option<&Path>) -> Result<Self, Failure> {
+    pub(in crate::commands::push) async fn open(
+        source: &str,
+        target: Target,
+        nix_key: Option<&Path>,
+    ) -> Result<Self, Failure> {
         let scratch = Scratch::new().map_err(scratch_failure)?;
         if is_store_path(Path::new(source)) {
             let closure = LocalClosure::open(source, nix_key, scratch.path()).await.map_err(|fault| {
@@ -79,8 +85,16 @@ impl Local {
         Ok(Self { id: release.id(), kind: Kind::Files(release.into()), scratch: Some(scratch) })
     }
 
+    pub(in crate::commands::push) fn packed(id: ReleaseId, parcel: File) -> Self {
+        Self { id, kind: Kind::Packed(parcel), scratch: None }
+    }
+
+    pub(super) fn is_packed(&self) -> bool {
+        matches!(self.kind, Kind::Packed(_))
+    }
+
     /// The directory into which an archive was unpacked.
-    pub(super) fn unpacked(&self) -> Option<PathBuf> {
+    pub(in crate::commands::push) fn unpacked(&self) -> Option<PathBuf> {
         let scratch = self.scratch.as_ref().filter(|_| matches!(self.kind, Kind::Files(_)))?;
         Some(scratch.path().join(UNPACKED))
     }
@@ -128,6 +142,9 @@ impl Local {
         let parcel = tempfile::tempfile().map_err(scratch_failure)?;
         let (to, progress) = (parcel.try_clone().map_err(scratch_failure)?, meter("packed"));
         let parts = match &self.kind {
+            Kind::Packed(whole) => {
+                return Ok((whole.try_clone().map_err(scratch_failure)?, "the release".into()));
+            }
             Kind::Closure(closure) => {
                 let written = closure.write_parcel(&plan.store_paths, Box::new(to), progress).await;
                 written.map_err(|fault| failure(fault.into()))?;
@@ -164,7 +181,7 @@ fn failure(error: NotARelease) -> Failure {
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-pub(super) fn scratch_failure(error: io::Error) -> Failure {
+pub(in crate::commands::push) fn scratch_failure(error: io::Error) -> Failure {
     Failure::new(
         Exit::Rejected,
         format!("push: cannot use a temporary file: {error}"),

@@ -12,7 +12,8 @@ use dirstore::Archive;
 use model::{ReleaseId, ServiceName};
 use ports::store::Target;
 
-use self::{local::Local, send::SendError};
+pub(super) use self::local::{Local, scratch_failure};
+use self::send::SendError;
 use crate::{
     args::Push,
     commands::shared::{folder::Folder, scratch::blocking, source::is_store_path},
@@ -29,7 +30,7 @@ pub(super) enum Delivery {
     InPlace,
     /// Like `InPlace`, but because an upload is not possible. `local` is the id of the local copy, if it is valid.
     NotUploaded { why: String, local: Option<ReleaseId> },
-    /// One upload per service, because uploads are accepted per service.
+    /// One entry per service, because each has its own hosts and rules.
     Uploaded(Vec<Upload>),
 }
 
@@ -43,7 +44,11 @@ pub(super) struct Upload {
     members: Vec<(String, Self)>,
     /// Upload even if the hosts have the source.
     force: bool,
-    /// One line for the user about the last upload.
+    /// The other services of the push, which share this upload if the agent supports that.
+    also: Vec<ServiceName>,
+    /// One upload has served all services, so the others only need their plan.
+    is_shared: bool,
+    /// One line for the user about the last upload. Empty if another service's upload was shared.
     pub(super) summary: String,
 }
 
@@ -52,6 +57,7 @@ pub(super) async fn deliver(
     client: &Client,
     services: &[ServiceName],
     source: &str,
+    opened: Option<Local>,
     args: &Push,
 ) -> Result<Delivery, Failure> {
     let is_closure = is_store_path(Path::new(source));
@@ -65,9 +71,10 @@ pub(super) async fn deliver(
     }
     // The hosts' copy of the directory would have the files that the user has left out.
     let has_rules = folder.as_ref().is_some_and(|folder| folder.has_rules());
-    let local = match &folder {
-        Some(folder) => Local::from_folder(folder.clone(), Target::of(&services[0])).await,
-        None => Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await,
+    let local = match (opened, &folder) {
+        (Some(local), _) => Ok(local),
+        (None, Some(folder)) => Local::from_folder(folder.clone(), Target::of(&services[0])).await,
+        (None, None) => Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await,
     };
     let local = match local {
         Ok(local) => Arc::new(local),
@@ -118,11 +125,33 @@ pub(super) async fn deliver(
     Ok(delivery)
 }
 
+/// Uploads a release that was downloaded from another fleet.
+pub(super) async fn deliver_packed(
+    client: &Client,
+    services: &[ServiceName],
+    local: Local,
+) -> Result<Delivery, Failure> {
+    let (source, local) = (local.id.upload_source(), Arc::new(local));
+    let upload =
+        |service| Upload { force: true, ..Upload::new(client, service, source.clone(), local.clone()) };
+    match run_all(services.iter().map(upload).collect(), &local).await? {
+        Delivery::NotUploaded { why, .. } => {
+            let text = format!("push {}: a promotion needs an upload, but {why}", local.id);
+            Err(Failure::new(Exit::Rejected, text, Some("allow uploads, or push the release's own source")))
+        }
+        delivery => Ok(delivery),
+    }
+}
+
 /// Runs the uploads of all services. A push has a single source, so if one service needs an upload, all do.
 async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Failure> {
-    let mut plans = Vec::new();
+    uploads[0].also = uploads[1..].iter().map(|upload| upload.service.clone()).collect();
+    let (mut plans, mut is_shared) = (Vec::new(), false);
     for upload in &mut uploads {
+        (upload.is_shared, upload.force) = (is_shared, upload.force || is_shared);
         plans.push(upload.run().await?);
+        is_shared = upload.is_shared;
+        upload.also.clear();
     }
     if let Some(plan) = plans.iter().find(|plan| !plan.modes.is_empty()) {
         local.warn_of_modes(plan);
@@ -142,7 +171,9 @@ async fn run_all(mut uploads: Vec<Upload>, local: &Local) -> Result<Delivery, Fa
                 "allow uploads for all of these services, or push a source that all their hosts can read";
             return Err(Failure::new(Exit::Rejected, text, Some(next)));
         }
-        if 1 < plans.len() {
+        // A service whose copy is lost later uploads for itself.
+        upload.is_shared = false;
+        if 1 < plans.len() && !is_shared {
             upload.summary = format!("{}: {}", upload.service, upload.summary);
         }
     }
@@ -182,7 +213,17 @@ impl Delivery {
 impl Upload {
     fn new(client: &Client, service: &ServiceName, source: String, local: Arc<Local>) -> Self {
         let (client, service) = (client.clone(), service.clone());
-        Self { client, service, source, local, members: Vec::new(), force: false, summary: String::new() }
+        Self {
+            client,
+            service,
+            source,
+            local,
+            members: Vec::new(),
+            force: false,
+            also: Vec::new(),
+            is_shared: false,
+            summary: String::new(),
+        }
     }
 
     pub(super) fn pushed_source(&self) -> String {
@@ -215,26 +256,29 @@ impl Upload {
             source: self.source.clone(),
             closure: self.local.closure(),
             force: self.force,
+            whole: self.local.is_packed(),
         };
         let mut attempts = 0;
         loop {
             let plan = self.client.plan_upload(&request).await?;
-            if plan.in_place {
+            if plan.in_place || self.is_shared {
                 return Ok(plan);
             }
             let (parcel, parts) = self.local.pack(&plan).await?;
             let (service, release, host) =
                 (request.service.clone(), request.release.clone(), plan.host.clone());
+            let also = self.also.iter().map(ToString::to_string).collect();
             attempts += 1;
             match send::send(
                 &self.client,
                 &parcel,
-                v1::UploadRequest { service, release, host, ..Default::default() },
+                v1::UploadRequest { service, release, host, also, ..Default::default() },
             )
             .await
             {
                 Ok(sent) => {
                     self.summary = format!("uploaded {parts} to {} ({sent})", plan.host);
+                    self.is_shared = sent.is_shared;
                     return Ok(plan);
                 }
                 Err(SendError::Unreachable(failure)) if attempts < MAX_ATTEMPTS => {

@@ -43,6 +43,8 @@ pub(super) struct Sent {
     bytes: u64,
     /// Bytes that the host already had from an earlier attempt.
     resumed_at: u64,
+    /// The services in the request's `also` have the release too.
+    pub(super) is_shared: bool,
 }
 
 impl fmt::Display for Sent {
@@ -82,7 +84,7 @@ pub(super) async fn send(
         (answered, request.offset) = (Instant::now(), response.offset.min(bytes));
         let resumed_at = *resumed_at.get_or_insert(request.offset);
         if response.complete {
-            return Ok(Sent { bytes, resumed_at });
+            return Ok(Sent { bytes, resumed_at, is_shared: response.shared });
         }
         round_trip = round_trip.min(began.elapsed());
         chunk_bytes = next_chunk_bytes(chunk_bytes, began.elapsed() - round_trip);

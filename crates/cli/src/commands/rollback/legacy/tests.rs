@@ -23,6 +23,7 @@ fn history(words: &str) -> HistoryResponse {
                 source: format!("/{name}"),
                 migrates: false,
                 schema: None,
+                definition: None,
             }),
             kind: kind.into(),
             by: Some(Operator::new("ann", reason).into()),

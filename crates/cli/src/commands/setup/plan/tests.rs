@@ -238,3 +238,33 @@ fn installed_programs_are_kept_whatever_the_processor() {
     fleet.hosts[0].facts.version = Some("deployinatord 9.0.0".into());
     assert!(fleet.plan(WEB).unwrap()[0].warnings[0].contains("does not upgrade"));
 }
+
+#[test]
+fn a_new_host_gets_only_the_named_services_with_the_settings_of_the_others() {
+    let mut fleet = Fleet::running(2);
+    let files = &mut fleet.hosts[1].facts.files.0;
+    files.insert(
+        "40-service-worker.toml".into(),
+        "[service.worker]\nuser = 'app'\nlimits.processes = 9".into(),
+    );
+    files.insert(
+        "50-site.toml".into(),
+        "service.worker.limits.open_files = 999\nservice.web.run = false".into(),
+    );
+    let site = "people.bob.role = 'viewer'\nservice.web.run = false";
+    fleet.hosts[0].facts.files.0.insert("50-site.toml".into(), site.into());
+    let fleet = fleet.with_new(1);
+    for (options, expected) in [("--only --service worker", "worker"), ("--service worker", "web worker")] {
+        let settings = fleet.plan(options).unwrap().remove(2).settings;
+        assert_eq!(settings.services.keys().map(ServiceName::as_str).collect::<Vec<_>>().join(" "), expected);
+        let worker = &settings.services[&"worker".parse::<ServiceName>().unwrap()].programs;
+        assert_eq!(
+            (worker.user.as_deref(), worker.limits.processes, worker.limits.open_files),
+            (Some("app"), Some(9), Some(999))
+        );
+        assert_eq!(settings.people.len(), 2, "the other settings of a mixed file are copied");
+    }
+    let plans = fleet.plan("--only --service worker --user other").unwrap();
+    assert_eq!(plans[2].accounts, ["other".to_owned()].into());
+    assert!(plans[0].warnings.concat().contains("it keeps web"));
+}

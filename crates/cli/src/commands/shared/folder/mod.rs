@@ -90,6 +90,7 @@ impl Folder {
             self.excluded_essentials(),
             self.unread_ignore_files(),
             self.secrets(),
+            self.hidden_by_writable_folders(),
             shebangs::warning(&self.root, &self.entries),
         ];
         files.into_iter().flatten().chain(manifest::likely_mistakes(&self.root, None, cluster)).collect()
@@ -128,6 +129,23 @@ impl Folder {
         };
         Some(format!(
             "these may contain credentials, and every host of the service gets a copy: {paths}. {advice}"
+        ))
+    }
+
+    /// Ignores hidden files, which are placeholders such as `.keep`.
+    fn hidden_by_writable_folders(&self) -> Option<String> {
+        let manifest = manifest::read(&self.root, None).ok()?;
+        let services = &manifest.application().ok()??.services;
+        let folders: Vec<&PathBuf> =
+            services.iter().flat_map(|it| it.writable.iter().chain(&it.persistent)).collect();
+        let is_hidden = |(path, found): &(&PathBuf, &Metadata)| {
+            !found.is_dir()
+                && !path.file_name().unwrap_or_default().as_encoded_bytes().starts_with(b".")
+                && folders.iter().any(|folder| path.starts_with(folder))
+        };
+        let paths = listed(self.entries.iter().filter(is_hidden).map(|(path, _)| path.as_path()))?;
+        Some(format!(
+            "writable and persistent folders start empty, so the service does not get {paths}. Move such files, or add them to {IGNORE_FILE}"
         ))
     }
 

@@ -147,6 +147,7 @@ impl World {
                 },
                 deaf: false,
                 schema: Some(schema),
+                definition: None,
             });
         }
         self.told(|| format!("v{number} is built: generation {generation}, {build:?}"));

@@ -1,6 +1,7 @@
 //! One push to several services.
 
 use super::*;
+use crate::definition::{Definition, ServiceDefinition};
 
 #[test]
 fn it_migrates_once_and_rolls_in_the_given_order() {
@@ -38,9 +39,7 @@ fn it_halts_if_the_floor_forbids_the_way_back_and_a_fix_replaces_it() {
 #[test]
 fn it_is_accepted_for_all_services_or_none() {
     let mut rig = Rig::new();
-    rig.hangs = "h3 b";
-    rig.ask(WORKER, push(plain("b")));
-    for (other, word) in [(WORKER, "busy"), (WEB, "not now"), ("nothing", "unknown service")] {
+    for (other, word) in [(WEB, "not now"), ("nothing", "unknown service")] {
         assert_eq!(rig.refusal(WEB, push_with(plain("m"), &[other], false)).word(), word);
     }
 }
@@ -108,4 +107,84 @@ fn a_deployer_cannot_get_round_alarms_through_a_partner() {
             "{reply:?}"
         );
     }
+}
+
+#[test]
+fn a_newer_one_supersedes_it_in_all_services_without_a_rollback() {
+    let mut rig = Rig::new();
+    rig.hangs = "h1 b";
+    rig.ask(WEB, push_with(plain("b"), &[WORKER], false));
+    let older = rig.service(WEB).active.unwrap();
+    rig.ask(WEB, push_with(plain("c"), &[WORKER], false));
+    let newer = rig.service(WEB).active.unwrap();
+    for service in [WEB, WORKER] {
+        assert_eq!(rig.service(service).rollouts[&older].outcome(), Some(&Outcome::Superseded { by: newer }));
+    }
+    rig.hangs = "";
+    assert_eq!(rig.run(), "h1 b, h1 c, h2 c, h3 c");
+}
+
+#[test]
+fn it_supersedes_nothing_until_every_service_has_staged_it() {
+    let mut rig = Rig::new();
+    rig.hangs = "h1 b";
+    rig.ask(WEB, push_with(plain("b"), &[WORKER], false));
+    let older = rig.service(WEB).active;
+    rig.play.silent.insert(h(3));
+    rig.ask(WEB, push_with(plain("c"), &[WORKER], false));
+    assert_eq!([WEB, WORKER].map(|it| rig.service(it).active), [older; 2]);
+    rig.assert_held("other_service");
+}
+
+#[test]
+fn it_queues_behind_a_migration_and_only_the_newest_stays() {
+    let mut rig = Rig::new();
+    rig.hangs = "h1 bin/migrate";
+    for release in ["m1", "m2", "m3"] {
+        rig.ask(WEB, push_with(plain(release), &[WORKER], false));
+    }
+    rig.hangs = "";
+    let log = rig.run();
+    assert!(
+        log.ends_with("h1 m3, h2 m3, h3 m3") && !log.contains("m2") && log.matches("migrate").count() == 2,
+        "{log}"
+    );
+}
+
+#[test]
+fn a_free_service_waits_for_one_that_is_busy() {
+    let mut rig = Rig::new();
+    rig.hangs = "h3 bin/migrate";
+    rig.ask(WORKER, push(plain("m1")));
+    assert_eq!(rig.ask(WEB, push_with(plain("m2"), &[WORKER], false)), "");
+    // A push to one service takes its place in that queue, which ends it in both.
+    rig.ask(WORKER, push(plain("c")));
+    assert_eq!(rig.service(WEB).active, None);
+}
+
+#[test]
+fn a_channel_pushes_to_the_defined_services_that_follow_it() {
+    let mut rig = Rig::new();
+    for (host, service) in [(1, WEB), (2, WEB), (3, WORKER)] {
+        let mut enrolment = enrolment(host, service, false);
+        enrolment.declares.values_mut().for_each(|it| it.channel = Some("stable".into()));
+        rig.play.apply(Act::Enrol(enrolment));
+    }
+    let defined = |service| ServiceDefinition {
+        name: name(service),
+        line: 1,
+        keys: Default::default(),
+        soak: Duration::from_secs(90),
+    };
+    let definition = Definition { services: [WEB, WORKER].map(defined).into(), ..Default::default() };
+    let found = Found::Release {
+        release: Release { definition: Some(definition.into()), ..plain("m") },
+        provenance: Default::default(),
+    };
+    let follow =
+        Request::Follow(ChannelReading { channel: "stable".into(), before: None, mark: "1".into(), found });
+    assert_eq!(rig.ask(WORKER, follow.clone()), "h1 bin/migrate, h1 m, h2 m, h3 m");
+    assert_eq!(rig.play.fleet.assignment(&h(1)).services[&name(WEB)].policy.soak, Duration::from_secs(90));
+    rig.ask(WEB, Request::Revert(Revert { also: vec![name(WORKER)], ..Revert::default() }));
+    assert_eq!(rig.ask(WEB, follow), "", "the other service's poll must not undo the rollback");
 }

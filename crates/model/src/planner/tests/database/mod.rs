@@ -44,6 +44,7 @@ fn plain(id: &str) -> Release {
         source: format!("/store/{id}"),
         migrates: id.starts_with('m'),
         schema: None,
+        definition: None,
     }
 }
 

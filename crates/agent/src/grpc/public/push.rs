@@ -1,0 +1,54 @@
+//! Starts rollouts.
+
+use api::{Push, v1};
+use model::{Release, RolloutId, fleet::Act};
+use tonic::Status;
+
+use super::{
+    dispatch::{Dispatcher, Incoming},
+    resolve_release::check_joined,
+    started::started,
+};
+use crate::grpc::auth::scope;
+
+impl Dispatcher {
+    /// Starts a rollout, or joins an existing one.
+    pub(super) async fn start_rollout(
+        &self,
+        incoming: Incoming<Act>,
+        release: Option<Release>,
+    ) -> Result<v1::PushResponse, Status> {
+        self.check_readable(&incoming.message).await?;
+        let (_, reply) = self.execute(incoming).await?;
+        started(&reply, release)
+    }
+
+    pub(super) async fn start_push(
+        &self,
+        incoming: Incoming<v1::PushRequest>,
+    ) -> Result<v1::PushResponse, Status> {
+        let incoming = incoming.try_map(Push::try_from)?;
+        let push = incoming.message.clone();
+        incoming.check_scope(&scope::of_push(&push.options.also, push.policy.as_ref()))?;
+        self.check_pushed_policy(&push).await?;
+        let release = self.resolve_release(&incoming, &push).await?;
+        self.check_definition(&push, &release).await?;
+        let (membership, mut unshared) = (self.membership()?, Vec::new());
+        for service in push.services() {
+            // A push by release id has fetched no archive to share.
+            if push.source != release.source
+                || !membership.distribution.share_archive(service, &release).await
+            {
+                unshared.push(service.clone());
+            }
+        }
+        let services: Vec<String> = push.services().map(ToString::to_string).collect();
+        let act = push.into_act(release.clone());
+        let mut response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
+        for service in unshared.iter().filter(|_| response.joined) {
+            check_joined(&membership, service, RolloutId(response.rollout), &release)?;
+        }
+        self.add_warnings(&mut response, &services).await;
+        Ok(response)
+    }
+}

@@ -1,0 +1,62 @@
+//! Chooses the release whose port and instances a host machine is set up for.
+
+use std::collections::BTreeSet;
+
+use config::Definition;
+use host::driver::DefinedChecks;
+use model::{Release, ServiceName, fleet::ServiceAssignment, host::Ledger};
+
+use super::Running;
+use crate::configuration::{Keys, service::Table};
+
+/// The host's table, completed for the release that starts next. [`Table::towards`] decides when that takes effect.
+pub(super) fn defined(
+    table: Table,
+    name: &ServiceName,
+    ledger: &Ledger,
+    assigned: Option<&ServiceAssignment>,
+) -> Table {
+    let granted = assigned.and_then(|assigned| assigned.change.as_ref()?.to.as_ref());
+    // A host without a release needs the port already to check its balancer, and to run the migration.
+    let staged = assigned.and_then(|assigned| assigned.stage.first());
+    let next = granted.filter(|_| ledger.change.is_none()).or(ledger.front_release()).or(staged);
+    let checks = DefinedChecks::of(ledger.releases().chain(granted), name, &table.settings);
+    Table { checks, ..table.placed(&keys_of(next, name)) }
+}
+
+/// The host's table, completed for the processes that an earlier run of the agent has started with `started`.
+pub(super) fn as_started(table: Table, name: &ServiceName, ledger: &Ledger, started: Option<&Keys>) -> Table {
+    let is_changing =
+        ledger.change.is_some() && ledger.releases().any(|release| release.definition.is_some());
+    let keys =
+        started.filter(|_| is_changing).cloned().unwrap_or_else(|| keys_of(ledger.front_release(), name));
+    let checks = DefinedChecks::of(ledger.releases(), name, &table.settings);
+    with_last_port(Table { checks, ..table.placed(&keys) }, ledger, started.unwrap_or(&keys))
+}
+
+/// Keeps a service on its port if that key was removed from the host's files before a release has set it.
+pub(super) fn with_last_port(table: Table, ledger: &Ledger, started: &Keys) -> Table {
+    let lacks_port =
+        table.settings.port().is_none() && table.settings.conflict(&Definition::default()).is_some();
+    match started.get_key_value("port").filter(|_| lacks_port && !ledger.is_idle()) {
+        Some((key, port)) => table.placed(&[(key.clone(), port.clone())].into()),
+        None => table,
+    }
+}
+
+fn keys_of(release: Option<&Release>, name: &ServiceName) -> Keys {
+    release.and_then(|release| release.service(name)).map(|service| service.keys.clone()).unwrap_or_default()
+}
+
+/// Names the keys of the current release that this host sets to other values.
+pub(super) fn override_notice(
+    name: &ServiceName,
+    running: &Running,
+    own: &config::Service,
+) -> Option<String> {
+    let (release, _) = running.world.definitions.front()?;
+    let keys = own.overrides(&Definition::of(&release, name, &BTreeSet::new()).ok()?);
+    (!keys.is_empty()).then(|| {
+        format!("overrides the release's settings of {name}: {}. To use the release's, remove them from service.{name} on the host", keys.join(", "))
+    })
+}

@@ -1,0 +1,11 @@
+//! Arguments of `init`.
+
+use clap::Args;
+
+#[derive(Debug, Args)]
+#[command(after_help = "It recognises Rails, Django, Node.js and a Procfile, and overwrites nothing.")]
+pub(crate) struct Init {
+    /// Print the JSON Schema of deployinator.toml, for editors, and write no file.
+    #[arg(long)]
+    pub(crate) schema: bool,
+}

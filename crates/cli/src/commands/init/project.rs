@@ -1,0 +1,210 @@
+//! Recognises a project by its files, and writes its manifest.
+
+use std::{fmt::Write as _, fs, path::Path};
+
+use model::ServiceName;
+use toml::Value;
+
+const WEB: &str = "web";
+const TCP_PROBE: &str = "probe = { kind = \"tcp\" }    # better: { kind = \"http\", path = \"/healthz\" }\n";
+
+type Words = Vec<String>;
+
+#[derive(Debug, Default)]
+pub(super) struct Project {
+    pub(super) kind: String,
+    /// What the user has to do before the first push.
+    pub(super) notes: Vec<String>,
+    migrate: Option<Words>,
+    environment: Vec<(&'static str, String)>,
+    services: Vec<(String, Words)>,
+    health_path: Option<&'static str>,
+    writable: Vec<&'static str>,
+    persistent: Vec<&'static str>,
+}
+
+impl Project {
+    pub(super) fn detect(root: &Path) -> Self {
+        let mut project = rails(root).or_else(|| django(root)).or_else(|| node(root)).unwrap_or_default();
+        if let Some(procfile) = read(root, "Procfile") {
+            project.add_procfile(&procfile);
+        }
+        if project.services.is_empty() {
+            project.services.push((WEB.to_owned(), words("bin/serve")));
+            if !root.join("bin/serve").exists() {
+                project.notes.push("replace bin/serve with the command that starts your application".into());
+            }
+        }
+        if project.kind.is_empty() {
+            project.kind = "this folder".into();
+        }
+        project
+    }
+
+    pub(super) fn services(&self) -> Vec<ServiceName> {
+        self.services.iter().filter_map(|(name, _)| name.parse().ok()).collect()
+    }
+
+    /// A Procfile's commands replace the framework's usual ones.
+    fn add_procfile(&mut self, text: &str) {
+        let mut services: Vec<(String, Words)> = Vec::new();
+        for line in text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {
+            let entry = line.split_once(':').map(|(name, command)| (name.trim(), command.trim()));
+            match entry.filter(|(name, command)| {
+                !command.is_empty() && name.parse::<ServiceName>().is_ok_and(|it| !it.is_system())
+            }) {
+                Some(("release", command)) => self.migrate = Some(from_shell(command)),
+                Some((name, command)) => {
+                    services.retain(|(other, _)| other != name);
+                    services.push((name.to_owned(), from_shell(command)));
+                }
+                None => self
+                    .notes
+                    .push(format!("skipped this line of the Procfile: {}", model::output::neutral(line))),
+            }
+        }
+        if !services.is_empty() {
+            services.sort_by_key(|(name, _)| name != WEB);
+            self.services = services;
+            self.kind = if self.kind.is_empty() {
+                "a Procfile".into()
+            } else {
+                format!("{} with a Procfile", self.kind)
+            };
+        }
+    }
+
+    pub(super) fn manifest(&self) -> String {
+        let mut text =
+            "# How Deployinator runs this application. It rolls out and back with the code.\nversion = 1\n\n\
+                        # Runs once for each release, before any host starts it.\n"
+                .to_owned();
+        let _ = match &self.migrate {
+            Some(command) => writeln!(text, "migrate = {}", list(command)),
+            None => writeln!(text, "# migrate = [\"bin/migrate\"]"),
+        };
+        text.push_str("\n# Keep secrets out of this file.\n[environment]\n");
+        for (name, value) in &self.environment {
+            let _ = writeln!(text, "{name} = {}", Value::from(value.as_str()));
+        }
+        for (name, command) in &self.services {
+            let key = if name.contains('.') { format!("\"{name}\"") } else { name.clone() };
+            let _ = writeln!(text, "\n[service.{key}]\ncommand = {}", list(command));
+            if name == WEB {
+                text.push_str("port = 8080    # passed as PORT\n");
+                let http = self
+                    .health_path
+                    .map(|path| format!("probe = {{ kind = \"http\", path = \"{path}\" }}\n"));
+                text.push_str(http.as_deref().unwrap_or(TCP_PROBE));
+            } else {
+                text.push_str("soak = \"15s\"    # a new process must stay up this long\n");
+            }
+            if !self.writable.is_empty() {
+                let _ = writeln!(text, "writable = {}    # empty with each release", list(&self.writable));
+            }
+            if !self.persistent.is_empty() {
+                let _ = writeln!(
+                    text,
+                    "persistent = {}    # kept, but each host has its own",
+                    list(&self.persistent)
+                );
+            }
+        }
+        text
+    }
+}
+
+fn rails(root: &Path) -> Option<Project> {
+    read(root, "config/application.rb").filter(|_| root.join("bin/rails").exists())?;
+    let mentions = |file, word| {
+        read(root, file)
+            .is_some_and(|text| text.lines().any(|line| !line.trim().starts_with('#') && line.contains(word)))
+    };
+    let workers = [
+        (root.join("bin/jobs").exists(), "bin/jobs"),
+        (mentions("Gemfile", "sidekiq"), "bundle exec sidekiq"),
+        (mentions("Gemfile", "good_job"), "bundle exec good_job start"),
+        (mentions("Gemfile", "delayed_job"), "bin/rails jobs:work"),
+    ];
+    let worker = workers
+        .into_iter()
+        .find_map(|(is_used, command)| is_used.then(|| ("worker".to_owned(), words(command))));
+    Some(Project {
+        kind: "Rails".into(),
+        notes: vec![
+            "the release must contain its gems and compiled assets, unless the hosts have them".into(),
+        ],
+        migrate: root.join("config/database.yml").exists().then(|| words("bin/rails db:migrate")),
+        environment: vec![("RAILS_ENV", "production".into()), ("RAILS_LOG_TO_STDOUT", "1".into())],
+        services: [(WEB.to_owned(), words("bundle exec puma"))].into_iter().chain(worker).collect(),
+        health_path: mentions("config/routes.rb", "rails/health").then_some("/up"),
+        writable: vec!["log", "tmp", "tmp/pids"],
+        persistent: root.join("config/storage.yml").exists().then_some("storage").into_iter().collect(),
+    })
+}
+
+fn django(root: &Path) -> Option<Project> {
+    let manage = read(root, "manage.py")?;
+    let (_, after) = manage.split_once("DJANGO_SETTINGS_MODULE")?;
+    // The variable's name ends at the first quote, and its value is between the next two.
+    let package = after.split(['"', '\'']).nth(2).and_then(|module| module.split('.').next());
+    let application = match package.filter(|package| root.join(package).join("wsgi.py").exists()) {
+        Some(package) => format!("{package}.wsgi"),
+        None => "django.core.wsgi:get_wsgi_application()".to_owned(),
+    };
+    let module = after.split(['"', '\'']).nth(2).map(|module| ("DJANGO_SETTINGS_MODULE", module.to_owned()));
+    Some(Project {
+        kind: "Django".into(),
+        notes: vec!["install gunicorn and your packages into the release: `pip install --target vendor gunicorn -r requirements.txt`".into()],
+        migrate: Some(words("python3 manage.py migrate --noinput")),
+        environment: module.into_iter().chain([("PYTHONPATH", "vendor".into()), ("PYTHONUNBUFFERED", "1".into())]).collect(),
+        services: vec![(WEB.to_owned(), [words("python3 -m gunicorn"), vec![application]].concat())],
+        ..Project::default()
+    })
+}
+
+/// Runs the start script's command itself, because npm does not pass SIGTERM on reliably.
+fn node(root: &Path) -> Option<Project> {
+    let package: serde_json::Value = serde_json::from_str(&read(root, "package.json")?).ok()?;
+    let script =
+        |name: &str| package["scripts"][name].as_str().filter(|it| !it.trim().is_empty()).map(from_shell);
+    let main = package["main"]
+        .as_str()
+        .or(["server.js", "index.js"].into_iter().find(|file| root.join(file).exists()));
+    let command = script("start").or_else(|| Some(vec!["node".to_owned(), main?.to_owned()]));
+    Some(Project {
+        kind: "Node.js".into(),
+        notes: vec!["the release must contain node_modules and your build's output".into()],
+        migrate: script("migrate"),
+        environment: vec![
+            ("NODE_ENV", "production".into()),
+            ("PATH", "node_modules/.bin:/usr/local/bin:/usr/bin:/bin".into()),
+        ],
+        services: command.map(|command| (WEB.to_owned(), command)).into_iter().collect(),
+        writable: package["dependencies"]["next"].is_string().then_some(".next/cache").into_iter().collect(),
+        ..Project::default()
+    })
+}
+
+fn read(root: &Path, file: &str) -> Option<String> {
+    model::text::decode(&fs::read(root.join(file)).ok()?).ok()
+}
+
+fn words(command: &str) -> Words {
+    command.split_whitespace().map(str::to_owned).collect()
+}
+
+/// Keeps a shell only for a command that needs one.
+fn from_shell(command: &str) -> Words {
+    let is_plain = |letter: char| letter.is_alphanumeric() || " -_./:=,@+".contains(letter);
+    let assigns = command.split_whitespace().next().is_some_and(|first| first.contains('='));
+    if command.chars().all(is_plain) && !assigns && !command.contains("..") && !command.starts_with("exec ") {
+        return words(command);
+    }
+    let is_single = !assigns && !command.contains([';', '&', '|', '\n']) && !command.starts_with("exec ");
+    vec!["sh".into(), "-c".into(), format!("{}{command}", if is_single { "exec " } else { "" })]
+}
+
+fn list(words: &[impl AsRef<str>]) -> Value {
+    words.iter().map(|word| word.as_ref().to_owned()).collect::<Vec<_>>().into()
+}

@@ -1,0 +1,68 @@
+use std::{collections::BTreeSet, fs};
+
+use super::*;
+
+/// The manifest for a project with these files. It must be valid.
+fn manifest(files: &[(&str, &str)]) -> String {
+    let dir = tempfile::tempdir().unwrap();
+    for (name, text) in files {
+        fs::create_dir_all(dir.path().join(name).parent().unwrap()).unwrap();
+        fs::write(dir.path().join(name), text).unwrap();
+    }
+    let text = Project::detect(dir.path()).manifest();
+    assert!(manifest::parse(text.as_bytes()).unwrap().application().unwrap().is_some(), "{text}");
+    text
+}
+
+#[test]
+fn each_kind_of_project_gets_its_commands() {
+    let rails = [
+        ("config/application.rb", ""),
+        ("bin/rails", ""),
+        ("config/database.yml", ""),
+        ("Gemfile", "gem 'sidekiq'"),
+    ];
+    let manage = "os.environ.setdefault('DJANGO_SETTINGS_MODULE', \"shop.settings\")";
+    let procfile = "\u{feff}# jobs\r\nclock: ruby clock.rb\r\nweb: puma -p $PORT\r\nrelease: a && b\r\n";
+    let projects: [(&[_], &[&str]); 5] = [
+        (
+            &rails,
+            &[r#"migrate = ["bin/rails", "db:migrate"]"#, r#"["bundle", "exec", "sidekiq"]"#, "writable"],
+        ),
+        (
+            &[("manage.py", manage), ("shop/wsgi.py", "")],
+            &[r#""gunicorn", "shop.wsgi"]"#, r#"= "shop.settings""#],
+        ),
+        (&[("package.json", r#"{"scripts": {"start": "node app.js"}}"#)], &[r#"["node", "app.js"]"#]),
+        (
+            &[("Procfile", procfile)],
+            &[r#""exec puma -p $PORT"]"#, r#"migrate = ["sh", "-c", "a && b"]"#, "[service.clock]"],
+        ),
+        (&[], &[r#"command = ["bin/serve"]"#]),
+    ];
+    for (files, parts) in projects {
+        let text = manifest(files);
+        assert!(parts.iter().all(|part| text.contains(part)), "{text}");
+    }
+}
+
+#[test]
+fn the_schema_has_exactly_the_keys_that_are_valid() {
+    let schema: serde_json::Value = serde_json::from_str(SCHEMA).unwrap();
+    let service = &schema["properties"]["service"]["additionalProperties"];
+    for (table, described) in [
+        ("", &schema),
+        ("[service.a]", service),
+        ("[service.a.probe]\nkind = 'tcp'", &service["properties"]["probe"]),
+        ("[service.a.limits]", &service["properties"]["limits"]),
+    ] {
+        let text = format!("version = 1\n{table}\nzzzzzzzz = 1\n[service.b]");
+        let problem = manifest::parse(text.as_bytes()).unwrap().application().unwrap_err().problem;
+        let valid: BTreeSet<&str> = problem.split_once("valid keys: ").unwrap().1.split(", ").collect();
+        assert_eq!(
+            valid,
+            described["properties"].as_object().unwrap().keys().map(String::as_str).collect(),
+            "{table}"
+        );
+    }
+}

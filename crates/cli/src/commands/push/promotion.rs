@@ -1,0 +1,126 @@
+//! `push --from-fleet`: finds and downloads the release that is serving in another fleet.
+
+use std::io::Write as _;
+
+use api::{
+    Client, Exit,
+    v1::{Provenance, Release, ServiceStatus},
+};
+use model::{ReleaseId, ServiceName, StageProgress, fleet::LEVEL_4};
+
+use super::upload::{Local, scratch_failure};
+use crate::{
+    args::ProvenanceArgs,
+    commands::{
+        Context, check_quorum,
+        shared::{application, connection, fleet_level, lookup},
+    },
+    failure::Failure,
+    render::{ProgressMeter, short},
+};
+
+pub(super) struct Promotion {
+    fleet: String,
+    client: Client,
+    /// The services that run the release there. Not empty.
+    pub(super) services: Vec<ServiceName>,
+    pub(super) release: Release,
+    provenance: Provenance,
+}
+
+impl Promotion {
+    pub(super) async fn find(context: &Context, fleet: &str, named: &[ServiceName]) -> Result<Self, Failure> {
+        if named.iter().any(ServiceName::is_system) {
+            return Err(Failure::new(
+                Exit::Usage,
+                "--from-fleet is for services",
+                Some("push the system's path"),
+            ));
+        }
+        let client = connection::client_of(fleet, &context.options).await?.for_printing();
+        Self::read(client, fleet, named).await.map_err(|failure| in_fleet(fleet, failure))
+    }
+
+    async fn read(client: Client, fleet: &str, named: &[ServiceName]) -> Result<Self, Failure> {
+        let status = client.status(None).await?;
+        check_quorum(&status, "read the serving release")?;
+        fleet_level::check_at_least(LEVEL_4, &status, "a promotion")?;
+        let services = match application::deployed(&status) {
+            _ if !named.is_empty() => named.to_vec(),
+            Some(services) => services,
+            None => vec![lookup::only_service(&status)?],
+        };
+        let release_of = |name: &ServiceName| {
+            let service = status.service(name.as_str());
+            serving(service.ok_or_else(|| {
+                refusal(format!("it has no service {name}"), "name a service that both fleets have")
+            })?)
+        };
+        let releases = services.iter().map(release_of).collect::<Result<Vec<_>, _>>()?;
+        if let Some((other, _)) =
+            services.iter().zip(&releases).find(|(_, release)| release.id != releases[0].id)
+        {
+            let text = format!("{} and {other} run different releases", services[0]);
+            return Err(refusal(text, "promote one of them at a time, with --service"));
+        }
+        let history = client.history(&services[0], 0).await?.rollouts.into_iter();
+        let mut pushes =
+            history.filter(|rollout| rollout.target.as_ref().is_some_and(|it| it.id == releases[0].id));
+        let provenance = pushes.find_map(|rollout| rollout.provenance).unwrap_or_default();
+        Ok(Self { fleet: fleet.to_owned(), release: releases[0].clone(), client, services, provenance })
+    }
+
+    /// The destination verifies the files against the id when it unpacks them.
+    pub(super) async fn download(&self, context: &mut Context) -> Result<Local, Failure> {
+        let id: ReleaseId = self.release.id.parse().map_err(|error| lookup::invalid_id(&error))?;
+        context.printer.progress(&format!("downloading {} from fleet {}", short(id.as_str()), self.fleet));
+        let download = self.client.download(&self.services[0], &id).await;
+        let mut download = download.map_err(|error| in_fleet(&self.fleet, error.into()))?;
+        let interrupted = |why| {
+            let text = format!("fleet {}: the download broke off: {why}", self.fleet);
+            Failure::new(Exit::Unavailable, text, Some("nothing was pushed: push again"))
+        };
+        let mut parcel = tempfile::tempfile().map_err(scratch_failure)?;
+        let (mut meter, mut so_far) = (ProgressMeter::begin(), StageProgress::default());
+        while let Some(data) = download.next().await.map_err(interrupted)? {
+            parcel.write_all(&data).map_err(scratch_failure)?;
+            so_far.bytes_done += data.len() as u64;
+            meter.show("downloaded", so_far);
+        }
+        Ok(Local::packed(id, parcel))
+    }
+
+    /// The revision and the author belong to the release, whereas the environment describes this push.
+    pub(super) fn inherit_provenance(&self, typed: ProvenanceArgs) -> ProvenanceArgs {
+        let inherited = |text: &String| Some(text.clone()).filter(|text| !text.is_empty());
+        ProvenanceArgs {
+            git_rev: typed.git_rev.or(inherited(&self.provenance.git_rev)),
+            author: typed.author.or(inherited(&self.provenance.author)),
+            ci_run: typed.ci_run,
+        }
+    }
+}
+
+/// The completed release, unless the service is leaving it.
+fn serving(service: &ServiceStatus) -> Result<&Release, Failure> {
+    let name = &service.service;
+    let release = service.completed.as_ref();
+    let release = release
+        .ok_or_else(|| refusal(format!("{name} has no completed release"), "deploy one there first"))?;
+    let mut included = service.hosts.iter().filter(|host| host.excluded.is_none() && host.parked.is_none());
+    let is_other = |other: Option<&Release>| other.is_some_and(|other| other.id != release.id);
+    let is_mixed = included.any(|host| is_other(host.current.as_ref()));
+    if is_mixed || service.active.as_ref().is_some_and(|active| is_other(active.target.as_ref())) {
+        let text = format!("{name} has no single serving release, because a rollout has not finished");
+        return Err(refusal(text, "let it complete there, or roll it back, and push again"));
+    }
+    Ok(release)
+}
+
+fn refusal(text: String, next: &str) -> Failure {
+    Failure::new(Exit::Rejected, text, Some(next))
+}
+
+fn in_fleet(fleet: &str, failure: Failure) -> Failure {
+    Failure { text: format!("fleet {fleet}: {}", failure.text), ..failure }
+}

@@ -1,0 +1,300 @@
+//! Reads a release's `deployinator.toml` that defines services. The crate `manifest` reads its `[schema]` and variables.
+
+mod folders;
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeMap, time::Duration};
+
+use model::{
+    ServiceName,
+    definition::{self as record, Keys, ServiceDefinition},
+};
+use toml::{
+    Table, Value,
+    de::{DeTable, DeValue},
+};
+
+use crate::{
+    Definition, Problem,
+    fragment::{
+        self,
+        service::{INSTANCES, READINESS, programs},
+    },
+    problem::Sink,
+    resolve::service as resolve,
+    section::{Section, key_name},
+    tree::{self, Node},
+    values::{command, duration, kind, number, one_of},
+};
+
+const FILE: &str = "deployinator.toml";
+const TASKS: [&str; 2] = ["migrate", "contract"];
+/// Keys that grant rights, or that describe a host's surroundings.
+const HOST_KEYS: [&str; 17] = [
+    "user",
+    "group",
+    "signatures",
+    "sources",
+    "run",
+    "before_migrate",
+    "environment_files",
+    "secrets",
+    "balancer",
+    "beside",
+    "address",
+    "channel",
+    "metadata",
+    "working_directory",
+    "after",
+    "after_limit",
+    "log_limit_bytes",
+];
+/// The agent opens a held socket as root, so a release must not choose a privileged port.
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+const MAX_SOAK: Duration = Duration::from_secs(3600);
+/// The fleet stores the definition with every host's current release.
+const MAX_RECORD_BYTES: usize = 8 << 10;
+
+/// The commands that change the database.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Tasks {
+    /// Replaces `bin/migrate`.
+    pub migrate: Option<Vec<String>>,
+    /// Replaces `bin/contract`.
+    pub contract: Option<Vec<String>>,
+}
+
+impl Tasks {
+    /// # Errors
+    /// The fleet's record of the release is invalid.
+    pub fn of(release: &model::Release) -> Result<Self, String> {
+        release
+            .definition
+            .as_ref()
+            .map_or_else(|| Ok(Self::default()), |it| read_keys(it.tasks.iter(), tasks))
+    }
+}
+
+/// The services and tasks of a release.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Application {
+    pub tasks: Tasks,
+    /// In the order of `record.services`.
+    pub services: Vec<Definition>,
+    /// The same, as the fleet stores it.
+    pub record: record::Definition,
+}
+
+impl Application {
+    /// Whether a file opts in. Release 0.3.0 ignored unknown keys, so any other file keeps its meaning.
+    #[must_use]
+    pub fn is_defined_in(document: &Table) -> bool {
+        let services = document.get("service").and_then(Value::as_table);
+        document.get("version") == Some(&Value::Integer(1))
+            && services.is_some_and(|it| it.values().any(Value::is_table))
+    }
+
+    /// Reads `document`, which was parsed from `text`.
+    ///
+    /// # Errors
+    /// All problems, in the order of their lines.
+    pub fn read(document: &Table, text: &str) -> Result<Self, Vec<Problem>> {
+        let (sink, lines) = (Sink::default(), lines_of_keys(text));
+        let mut root = Section::root(Node::new(&FILE.into(), Value::Table(document.clone())), &sink);
+        root.read("version", |_| Ok(()));
+        for key in ["schema", "environment"] {
+            root.read(key, table);
+        }
+        let tasks = tasks(&mut root);
+        if document.contains_key("contract") && !document.contains_key("schema") {
+            root.report_key("contract", "needs a [schema] table, which says when it may run");
+        }
+        let mut services = Vec::new();
+        for (name, mut section) in root.named_sections("service") {
+            let location = section.location().clone();
+            section.read("environment", table);
+            let definition = service(&mut section);
+            section.finish(misplaced_key);
+            let keys = document["service"][&name].as_table().map(service_keys).unwrap_or_default();
+            match (name.parse::<ServiceName>(), definition) {
+                (Ok(name), Some(definition)) if !name.is_system() => {
+                    let line = lines.get(&location.key).map_or(0, |line| *line as u32);
+                    services
+                        .push((ServiceDefinition { name, line, keys, soak: definition.soak }, definition));
+                }
+                (Ok(_), None) => (),
+                (Ok(_), Some(_)) => sink.at(&location, "is reserved for system releases"),
+                (Err(invalid), _) => sink.at(&location, format!("the name {}", invalid.problem)),
+            }
+        }
+        services.sort_by_key(|(service, _)| service.line);
+        let (recorded, services): (Vec<_>, Vec<_>) = services.into_iter().unzip();
+        let task = |key: &str| Some((key.to_owned(), document.get(key)?.to_string()));
+        let record =
+            record::Definition { tasks: TASKS.into_iter().filter_map(task).collect(), services: recorded };
+        if MAX_RECORD_BYTES < size(&record) {
+            root.report_key(
+                "service",
+                format!("the definitions exceed {MAX_RECORD_BYTES} bytes; move long commands into scripts"),
+            );
+        }
+        root.finish(|key| {
+            let is_service_key = ["command", "port", "probe"].contains(&key);
+            is_service_key.then(|| "belongs in a [service.NAME] table".to_owned())
+        });
+        let application = tasks.map(|tasks| Self { tasks, services, record });
+        sink.into_result(application).map_err(|problems| with_lines(problems, &lines))
+    }
+
+    /// Whether the fleet's record says the same as this file. Values are compared, because their text may differ between
+    /// versions of the agent.
+    #[must_use]
+    pub fn matches(&self, record: &record::Definition) -> bool {
+        let is_same =
+            |((own, definition), other): ((&ServiceDefinition, &Definition), &ServiceDefinition)| {
+                (&own.name, own.soak) == (&other.name, other.soak)
+                    && read_keys(other.keys.iter(), service).as_ref() == Ok(definition)
+            };
+        self.services.len() == record.services.len()
+            && self.record.services.iter().zip(&self.services).zip(&record.services).all(is_same)
+            && read_keys(record.tasks.iter(), tasks).as_ref() == Ok(&self.tasks)
+    }
+}
+
+/// Parses recorded keys with the reader of their table.
+pub(crate) fn read_keys<'k, T>(
+    keys: impl Iterator<Item = (&'k String, &'k String)>,
+    read: fn(&mut Section<'_>) -> Option<T>,
+) -> Result<T, String> {
+    let text = keys.flat_map(|(key, value)| [key, " = ", value, "\n"]).collect();
+    let sink = Sink::default();
+    let mut section = Section::root(tree::merge(FILE, &[(FILE.to_owned(), text)], &sink), &sink);
+    let value = read(&mut section);
+    section.finish(|_| None);
+    sink.into_result(value)
+        .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+}
+
+fn tasks(section: &mut Section<'_>) -> Option<Tasks> {
+    let [migrate, contract] = TASKS.map(|key| section.read(key, defined_command).optional());
+    Some(Tasks { migrate: migrate?, contract: contract? })
+}
+
+pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
+    let sink = section.sink();
+    let command = section.read("command", defined_command).optional();
+    let port = section.read("port", port).optional();
+    let probe = section.optional_section("probe").map(fragment::service::probe);
+    let probe = resolve::optional(probe, |probe| resolve::probe(probe, sink));
+    let readiness = section.read("ready", one_of(READINESS)).optional();
+    let [instances, instances_at_once] =
+        ["instances", "instances_at_once"].map(|key| section.read(key, number(INSTANCES)).optional());
+    let holds_socket = section.read("socket", one_of(programs::SOCKETS)).optional();
+    let stop_signal = section.read("stop_signal", one_of(ports::supervisor::StopSignal::ALL)).optional();
+    let kill_mode = section.read("kill_mode", one_of(ports::supervisor::KillMode::ALL)).optional();
+    let limits = resolve::limits(programs::limits(section.section("limits")));
+    let soak = section.read("soak", duration(Duration::ZERO..=MAX_SOAK)).or(Duration::ZERO);
+    let (writable, persistent) = folders::read(section)?;
+    Some(Definition {
+        command: command?,
+        port: port?,
+        instances: instances?,
+        instances_at_once: instances_at_once?,
+        holds_socket: holds_socket?,
+        probe: probe?,
+        readiness: readiness?,
+        stop_signal: stop_signal?,
+        kill_mode: kill_mode?,
+        limits: limits?,
+        // The API carries milliseconds.
+        soak: Duration::from_millis(soak?.as_millis() as u64),
+        writable,
+        persistent,
+    })
+}
+
+fn defined_command(value: &Value) -> Result<Vec<String>, String> {
+    let Some(program) = value.as_array().and_then(|words| words.first()?.as_str()) else {
+        return Err(
+            "must be a list of strings, the program first, such as [\"bin/rails\", \"server\"]".into()
+        );
+    };
+    if program.starts_with('~') || program.split('/').any(|part| part == "..") {
+        return Err("the program must be a path in the release, a name in PATH, or an absolute path, without `..` or `~`".into());
+    }
+    if !program.contains('/') && program.trim().contains(' ') {
+        return Err(
+            "no shell runs it, so make each word an item of the list, such as [\"node\", \"server.js\"]"
+                .into(),
+        );
+    }
+    command(value)
+}
+
+fn port(value: &Value) -> Result<u16, String> {
+    match number(1..=u16::MAX)(value)? {
+        ..FIRST_UNPRIVILEGED_PORT => Err(format!(
+            "only the hosts can set a port below {FIRST_UNPRIVILEGED_PORT}; choose a higher one, such as 8080"
+        )),
+        port => Ok(port),
+    }
+}
+
+fn table(value: &Value) -> Result<(), String> {
+    if value.is_table() { Ok(()) } else { Err(format!("must be a table, not {}", kind(value))) }
+}
+
+fn misplaced_key(key: &str) -> Option<String> {
+    if HOST_KEYS.contains(&key) {
+        Some("only the hosts can set it; move it to this service's table in their /etc/deployinator".into())
+    } else if TASKS.contains(&key) || key == "version" {
+        Some("belongs at the top of the file, before the first table".into())
+    } else {
+        fragment::is_policy(key).then(fragment::policy_key_hint)
+    }
+}
+
+/// The keys that a host can override one by one. A probe counts as one key.
+fn service_keys(table: &Table) -> Keys {
+    let entries = table.iter().filter(|(key, _)| *key != "environment");
+    let flat = entries.flat_map(|(key, value)| match value.as_table().filter(|_| key == "limits") {
+        Some(limits) => {
+            limits.iter().map(|(name, value)| (format!("{key}.{name}"), value.to_string())).collect()
+        }
+        None => vec![(key.clone(), value.to_string())],
+    });
+    flat.collect()
+}
+
+fn size(record: &record::Definition) -> usize {
+    let keys = record.services.iter().flat_map(|service| &service.keys).chain(&record.tasks);
+    let names = record.services.iter().map(|service| service.name.as_str().len());
+    keys.map(|(key, value)| key.len() + value.len()).chain(names).sum()
+}
+
+/// The line of each key, by its dotted name.
+fn lines_of_keys(text: &str) -> BTreeMap<String, usize> {
+    fn add(table: &DeTable<'_>, prefix: &str, text: &str, lines: &mut BTreeMap<String, usize>) {
+        for (key, value) in table {
+            let name = key_name(prefix, key.get_ref());
+            if let DeValue::Table(inner) = value.get_ref() {
+                add(inner, &name, text, lines);
+            }
+            lines.insert(name, tree::line_of(text, key.span().start));
+        }
+    }
+    let mut lines = BTreeMap::new();
+    add(DeTable::parse_recoverable(text).0.get_ref(), "", text, &mut lines);
+    lines
+}
+
+/// A missing key gets the line of its table.
+fn with_lines(mut problems: Vec<Problem>, lines: &BTreeMap<String, usize>) -> Vec<Problem> {
+    for Problem { key, line, .. } in &mut problems {
+        let parent = key.rsplit_once('.').map_or("", |(parent, _)| parent);
+        *line = lines.get(key.as_str()).or(lines.get(parent)).copied();
+    }
+    problems.sort_by_key(|problem| problem.line);
+    problems
+}

@@ -1,0 +1,48 @@
+//! Reads the folders below a release's root to which a service writes.
+
+use std::path::{Component, Path, PathBuf};
+
+use toml::Value;
+
+use crate::{section::Section, values::texts};
+
+/// Returns `writable` and `persistent`, each sorted, so that a folder precedes those inside it.
+pub(super) fn read(section: &mut Section<'_>) -> Option<(Vec<PathBuf>, Vec<PathBuf>)> {
+    let [writable, persistent] =
+        ["writable", "persistent"].map(|key| section.read(key, folders).or(Vec::new()));
+    let (writable, persistent) = (writable?, persistent?);
+    // Hosts create folders as root, and must not do so inside one that the service has had access to.
+    for outer in &persistent {
+        let others = persistent.iter().filter(|other| *other != outer);
+        if let Some(inner) = writable.iter().chain(others).find(|inner| inner.starts_with(outer)) {
+            let (inner, outer) = (inner.display(), outer.display());
+            section
+                .report_key("persistent", format!("{outer} already covers {inner}; list only one of them"));
+            return None;
+        }
+    }
+    Some((writable, persistent))
+}
+
+fn folders(value: &Value) -> Result<Vec<PathBuf>, String> {
+    let mut folders = texts(value)?.iter().map(|text| folder(text)).collect::<Result<Vec<_>, _>>()?;
+    folders.sort();
+    folders.dedup();
+    Ok(folders)
+}
+
+fn folder(text: &str) -> Result<PathBuf, String> {
+    let parts = Path::new(text).components().filter(|part| *part != Component::CurDir);
+    let path: PathBuf = parts.clone().collect();
+    let is_inside = parts.clone().all(|part| matches!(part, Component::Normal(_))) && !text.starts_with('~');
+    if !is_inside || path.as_os_str().is_empty() {
+        return Err(
+            "must list folders inside the release, such as \"tmp\", without `..` or a leading `/`".into()
+        );
+    }
+    // Hosts store a persistent folder under its path, with `+` in place of `/`.
+    if text.contains(['+', '*']) || text.contains(char::is_control) {
+        return Err("a folder's name must not contain `+`, `*` or control characters".into());
+    }
+    Ok(path)
+}

@@ -1,0 +1,85 @@
+use std::collections::BTreeSet;
+
+use super::*;
+
+fn read(text: &str) -> Result<Application, String> {
+    let text = format!("version = 1\n{text}");
+    let problems = |all: Vec<Problem>| all.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
+    Application::read(&text.parse().unwrap(), &text).map_err(problems)
+}
+
+fn host(lines: &str) -> crate::Service {
+    let sources =
+        [("1".to_owned(), crate::EXAMPLE.to_owned()), ("2".to_owned(), format!("[service.api]\n{lines}"))];
+    crate::parse("dir", &sources).unwrap().services.remove(&"api".parse::<ServiceName>().unwrap()).unwrap()
+}
+
+#[test]
+fn only_a_version_together_with_a_service_opts_in() {
+    for (text, expected) in [
+        ("version = 1\n[service.web]", true),
+        ("[service.web]\nversion = 1", false),
+        ("version = '1'\n[service.web]", false),
+        ("version = 2\n[service.web]", false),
+        ("version = 1\n[service]\nname = 'web'", false),
+    ] {
+        assert_eq!(Application::is_defined_in(&text.parse().unwrap()), expected, "{text}");
+    }
+}
+
+#[test]
+fn services_keep_the_order_of_the_file_and_survive_the_record() {
+    let text = "migrate = ['rake', 'db:migrate']\n[service.web]\nport = 8080\nsoak = '20s'\nlimits.open_files = 999\n\
+                probe = { kind = 'http', headers = { 'A.b' = 'c' } }\n[service.jobs]\ncommand = ['sh', '-c', \"a\\nb\"]";
+    let application = read(text).unwrap();
+    let names: Vec<_> = application.record.services.iter().map(|it| (it.name.as_str(), it.line)).collect();
+    assert_eq!(names, [("web", 3), ("jobs", 8)]);
+    assert!(application.matches(&application.record));
+    for (from, to) in [("8080", "8081"), ("rake", "make"), ("20s", "2s"), ("jobs", "cron")] {
+        assert!(!application.matches(&read(&text.replace(from, to)).unwrap().record), "{to}");
+    }
+}
+
+#[test]
+fn each_problem_names_its_line_and_the_way_out() {
+    for (line, expected) in [
+        ("prot = 8080", "service.web.prot: unknown key; did you mean \"port\"?"),
+        ("user = 'root'", "service.web.user: only the hosts can set it"),
+        ("migrate = ['a']", "service.web.migrate: belongs at the top"),
+        ("port = 80", "service.web.port: only the hosts can set a port below 1024"),
+        ("command = 'node app.js'", "service.web.command: must be a list"),
+        ("command = ['node app.js']", "service.web.command: no shell runs it"),
+        ("command = ['../other/serve']", "service.web.command: the program must be a path in the release"),
+        ("probe = { path = '/up' }", "service.web.probe.kind: is required"),
+        ("writable = ['/var/log']", "service.web.writable: must list folders inside the release"),
+        ("writable = ['tmp/../..']", "service.web.writable: must list folders inside the release"),
+        ("writable = ['.']", "service.web.writable: must list folders inside the release"),
+        ("persistent = ['a', 'a/b']", "service.web.persistent: a already covers a/b"),
+    ] {
+        let found = read(&format!("[service.web]\n{line}")).unwrap_err();
+        assert!(found.starts_with(&format!("deployinator.toml:3: {expected}")), "{found}");
+    }
+    assert!(read("contract = ['a']\n[service.web]").unwrap_err().contains(":2: contract: needs a [schema]"));
+}
+
+#[test]
+fn a_host_wins_key_by_key() {
+    let text = "[service.api]\nport = 9000\ninstances = 2\nready = 'notify'\nlimits = { open_files = 999, processes = 9 }";
+    let keys = read(text).unwrap().record.services.remove(0).keys;
+    let own = host("instances = 1\nready = 'notify'\nlimits.processes = 5");
+    let definition = Definition::from_keys(&keys, &own.host_keys).unwrap();
+    let (placed, limits) = (own.placed(&definition), definition.programs(&own.programs).limits);
+    assert_eq!((placed.port(), placed.instances), (Some(9000), 1));
+    assert_eq!((limits.open_files, limits.processes), (Some(999), Some(5)));
+    assert_eq!(
+        own.overrides(&Definition::from_keys(&keys, &BTreeSet::new()).unwrap()),
+        ["instances", "limits.processes"]
+    );
+}
+
+#[test]
+fn a_balancer_needs_a_port_from_the_host_or_the_release() {
+    let own = host("balancer = { kind = 'program', command = ['/bin/true'] }");
+    assert!(own.conflict(&Definition::default()).unwrap().starts_with("its balancer needs a port"));
+    assert_eq!(own.conflict(&Definition { port: Some(9000), ..Definition::default() }), None);
+}

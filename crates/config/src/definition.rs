@@ -1,0 +1,150 @@
+//! A release's definition of one service, and how it combines with a host's settings. The host's values win.
+
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
+
+use model::{Release, ServiceName, definition::Keys};
+use ports::{
+    ProbeSpec,
+    supervisor::{KillMode, Limits, Readiness, StopSignal},
+};
+
+use crate::{Balancer, Programs, Service, application, resolve::service::beside_conflict};
+
+/// The keys that decide where a service listens and how it is drained. The processes of a service on one host share them.
+pub const PLACEMENT_KEYS: [&str; 4] = ["port", "instances", "instances_at_once", "socket"];
+
+/// A `[service.NAME]` table of a release's `deployinator.toml`.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Definition {
+    /// A program in the release, in `PATH` or at an absolute path, and its arguments. Not empty.
+    pub command: Option<Vec<String>>,
+    pub port: Option<u16>,
+    pub instances: Option<u16>,
+    pub instances_at_once: Option<u16>,
+    pub holds_socket: Option<bool>,
+    pub probe: Option<ProbeSpec>,
+    pub readiness: Option<Readiness>,
+    pub stop_signal: Option<StopSignal>,
+    pub kill_mode: Option<KillMode>,
+    pub limits: Limits,
+    pub soak: Duration,
+    /// Folders that start empty with each release, relative to its root.
+    pub writable: Vec<PathBuf>,
+    /// Folders that all releases share.
+    pub persistent: Vec<PathBuf>,
+}
+
+impl Definition {
+    /// The release's definition of a service, without the keys in `host_keys`. Empty if the release has none.
+    ///
+    /// # Errors
+    /// The fleet's record of the release is invalid, for example because a newer agent wrote it.
+    pub fn of(release: &Release, name: &ServiceName, host_keys: &BTreeSet<String>) -> Result<Self, String> {
+        let Some(service) = release.service(name) else { return Ok(Self::default()) };
+        Self::from_keys(&service.keys, host_keys)
+    }
+
+    /// # Errors
+    /// A key is unknown or invalid.
+    pub fn from_keys(keys: &Keys, host_keys: &BTreeSet<String>) -> Result<Self, String> {
+        application::read_keys(keys.iter().filter(|(key, _)| !host_keys.contains(*key)), application::service)
+    }
+
+    /// The host's `programs`, completed by this definition. `command` stays the host's, because only that is always
+    /// relative to the release.
+    #[must_use]
+    pub fn programs(&self, programs: &Programs) -> Programs {
+        let (own, defined) = (programs.limits, self.limits);
+        Programs {
+            stop_signal: self.stop_signal.unwrap_or(programs.stop_signal),
+            kill_mode: self.kill_mode.unwrap_or(programs.kill_mode),
+            limits: Limits {
+                open_files: own.open_files.or(defined.open_files),
+                core_bytes: own.core_bytes.or(defined.core_bytes),
+                processes: own.processes.or(defined.processes),
+                memory_bytes: own.memory_bytes.or(defined.memory_bytes),
+                cpu_weight: own.cpu_weight.or(defined.cpu_weight),
+            },
+            ..programs.clone()
+        }
+    }
+
+    /// Whether the service writes below the release's root.
+    #[must_use]
+    pub fn has_folders(&self) -> bool {
+        !self.writable.is_empty() || !self.persistent.is_empty()
+    }
+}
+
+impl Service {
+    /// These settings, with the [`PLACEMENT_KEYS`] of a definition that omits [`Self::host_keys`].
+    #[must_use]
+    pub fn placed(&self, definition: &Definition) -> Self {
+        let mut placed = self.clone();
+        if let Some(port) = definition.port {
+            placed.address.set_port(port);
+            if let Some(Balancer::Aws { groups }) = &mut placed.balancer {
+                groups.iter_mut().filter(|group| group.port == 0).for_each(|group| group.port = port);
+            }
+        }
+        placed.instances = definition.instances.unwrap_or(self.instances);
+        placed.instances_at_once = self.instances_at_once.or(definition.instances_at_once);
+        placed.programs.holds_socket = definition.holds_socket.unwrap_or(self.programs.holds_socket);
+        placed
+    }
+
+    /// Why the service cannot run with these settings and this definition, if it cannot.
+    #[must_use]
+    pub fn conflict(&self, definition: &Definition) -> Option<String> {
+        let placed = self.placed(definition);
+        let probe = self.probe.as_ref().or(definition.probe.as_ref());
+        let users = [
+            ("balancer", self.balancer.is_some()),
+            ("probe", probe.is_some_and(|probe| !matches!(probe, ProbeSpec::Command { .. }))),
+            ("held socket", placed.programs.holds_socket),
+        ];
+        if let Some((user, _)) = users.into_iter().find(|(_, is_used)| *is_used && placed.port().is_none()) {
+            return Some(format!("its {user} needs a port: set port in deployinator.toml, or on the hosts"));
+        }
+        let first_ports = placed.port().into_iter().chain(self.beside);
+        if first_ports.max().is_some_and(|port| port.checked_add(placed.instances - 1).is_none()) {
+            return Some(format!(
+                "{} instances need ports above 65535: choose a lower port",
+                placed.instances
+            ));
+        }
+        if placed.programs.holds_socket && matches!(probe, Some(ProbeSpec::Tcp { .. })) {
+            return Some("a \"tcp\" probe always passes on a held socket: use another probe.kind".into());
+        }
+        self.beside.and(beside_conflict(&placed)).map(|why| format!("the host's beside {why}"))
+    }
+
+    /// The keys of a release's definition that this host sets to other values.
+    #[must_use]
+    pub fn overrides(&self, defined: &Definition) -> Vec<&'static str> {
+        fn differs<T: PartialEq>(defined: Option<T>, own: Option<T>) -> bool {
+            defined.is_some_and(|defined| own.is_none_or(|own| own != defined))
+        }
+        let Programs { command, stop_signal, kill_mode, holds_socket, limits, .. } = &self.programs;
+        let keys = [
+            ("command", differs(defined.command.as_ref(), command.as_ref())),
+            ("port", differs(defined.port, self.port())),
+            ("instances", differs(defined.instances, Some(self.instances))),
+            ("instances_at_once", differs(defined.instances_at_once, self.instances_at_once)),
+            ("socket", differs(defined.holds_socket, Some(*holds_socket))),
+            ("probe", differs(defined.probe.as_ref(), self.probe.as_ref())),
+            ("ready", differs(defined.readiness, Some(self.readiness))),
+            ("stop_signal", differs(defined.stop_signal, Some(*stop_signal))),
+            ("kill_mode", differs(defined.kill_mode, Some(*kill_mode))),
+            ("limits.open_files", differs(defined.limits.open_files, limits.open_files)),
+            ("limits.core_bytes", differs(defined.limits.core_bytes, limits.core_bytes)),
+            ("limits.processes", differs(defined.limits.processes, limits.processes)),
+            ("limits.memory_bytes", differs(defined.limits.memory_bytes, limits.memory_bytes)),
+            ("limits.cpu_weight", differs(defined.limits.cpu_weight, limits.cpu_weight)),
+        ];
+        keys.into_iter()
+            .filter(|(key, differs)| *differs && self.host_keys.contains(*key))
+            .map(|(key, _)| key)
+            .collect()
+    }
+}

@@ -1,0 +1,32 @@
+//! Draws releases that define their services, and that differ in their definitions.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use model::definition::{Definition, Keys, ServiceDefinition};
+
+use super::Scenario;
+use crate::chance::Chance;
+
+/// Services that share a release get the same definition for it.
+pub(super) fn add(chance: &mut Chance, scenario: &mut Scenario) {
+    if !chance.one_in(3) {
+        return;
+    }
+    let names: Vec<&str> = scenario.services.iter().map(|service| service.name).collect();
+    let mut drawn = BTreeMap::new();
+    for traits in scenario.services.iter_mut().flat_map(|service| &mut service.releases) {
+        let definition =
+            drawn.entry(traits.id).or_insert_with(|| (!chance.one_in(4)).then(|| draw(chance, &names)));
+        traits.definition.clone_from(definition);
+    }
+}
+
+fn draw(chance: &mut Chance, names: &[&str]) -> Arc<Definition> {
+    let service = |name: &&str| ServiceDefinition {
+        name: name.parse().expect("a valid name"),
+        line: 1,
+        keys: Keys::new(),
+        soak: Duration::from_millis(if chance.one_in(2) { chance.below(6000) } else { 0 }),
+    };
+    Arc::new(Definition { tasks: Keys::new(), services: names.iter().map(service).collect() })
+}

@@ -1,0 +1,145 @@
+//! Checks a release's definition of a service against this host's settings, its balancer and its other services.
+
+use std::{collections::BTreeMap, net::SocketAddr};
+
+use config::{Balancer, Definition, Service, Settings};
+use model::{Release, ServiceName, host::Ledger};
+use supervisor::account;
+
+use super::{listeners::variable, listeners_at, service::addresses, with_owner};
+use crate::{ledger, writable::Folders};
+
+/// Why this host cannot run the service as the release defines it. `beside` is the policy key, if a push changes it.
+#[must_use]
+pub fn obstacle(
+    settings: &Settings,
+    name: &ServiceName,
+    release: &Release,
+    beside: Option<bool>,
+) -> Option<String> {
+    let host = settings.services.get(name)?;
+    let definition = match Definition::of(release, name, &host.host_keys) {
+        Ok(definition) => definition,
+        Err(why) => return Some(why),
+    };
+    let has_definitions =
+        |ledger: &Ledger| ledger.releases().chain([release]).any(|it| it.definition.is_some());
+    let ledger =
+        ledger::load(&ledger::service_dir(&settings.agent.state_dir, name)).ok().filter(has_definitions);
+    let problem = host.conflict(&definition).or_else(|| {
+        let ledger = ledger?;
+        let (now, next) = (placed(host, name, ledger.front_release()), host.placed(&definition));
+        let overlaps = host.beside.is_some() && beside.unwrap_or(ledger.policy.beside);
+        let is_serving = !ledger.is_idle();
+        let moved = is_serving.then(|| move_obstacle(name, host, (&now, &next), overlaps)).flatten();
+        let own = if is_serving { addresses(&now) } else { Vec::new() };
+        let added: Vec<_> = addresses(&next).into_iter().filter(|address| !own.contains(address)).collect();
+        let is_defined = definition.port.or(definition.instances).is_some();
+        let taken = || is_defined.then(|| taken_port(settings, (name, &next), release, &added)).flatten();
+        moved.or_else(taken).or_else(|| folder_obstacle(settings, name, host, &definition))
+    })?;
+    Some(match release.service(name) {
+        Some(service) => format!("{}: line {}: service.{name}: {problem}", manifest::FILE, service.line),
+        None => format!("the release does not define {name}, and {problem}"),
+    })
+}
+
+/// The host's settings, with the port and instances of the release.
+#[must_use]
+pub fn placed(host: &Service, name: &ServiceName, release: Option<&Release>) -> Service {
+    let definition = release.and_then(|release| Definition::of(release, name, &host.host_keys).ok());
+    host.placed(&definition.unwrap_or_default())
+}
+
+/// Like [`placed`], for the release in this host's ledger.
+#[must_use]
+pub fn as_serving(settings: &Settings, name: &ServiceName, host: &Service) -> Service {
+    let ledger = ledger::load(&ledger::service_dir(&settings.agent.state_dir, name)).unwrap_or_default();
+    placed(host, name, ledger.front_release())
+}
+
+fn move_obstacle(
+    name: &ServiceName,
+    host: &Service,
+    (now, next): (&Service, &Service),
+    overlaps: bool,
+) -> Option<String> {
+    let changes = [
+        ("port", now.address != next.address),
+        ("instances", now.instances != next.instances),
+        ("socket", now.programs.holds_socket != next.programs.holds_socket),
+    ];
+    // If the serving release has a conflict, the host's files have lost their port before a release has set it.
+    let (key, _) = changes
+        .into_iter()
+        .find(|(_, differs)| *differs && now.conflict(&Definition::default()).is_none())?;
+    let fixed = match &host.balancer {
+        Some(Balancer::Check(_)) if key != "socket" => Some("the balancer has a fixed list of ports"),
+        Some(Balancer::Aws { groups }) if key == "port" && groups.iter().any(|group| group.port != 0) => {
+            Some("a target group has its own port")
+        }
+        _ => None,
+    };
+    match fixed {
+        Some(why) => Some(format!(
+            "{key} changes, but {why}; keep the old value, or update the balancer and set service.{name}.{key} on the hosts"
+        )),
+        None => overlaps.then(|| {
+            format!("{key} cannot change while the old release runs beside the new one; push with a policy that has beside = false")
+        }),
+    }
+}
+
+/// Finds a port in `added` that the agent, another service or another program uses.
+fn taken_port(
+    settings: &Settings,
+    (name, next): (&ServiceName, &Service),
+    release: &Release,
+    added: &[SocketAddr],
+) -> Option<String> {
+    let mut reserved = BTreeMap::from([(settings.agent.listen.port(), "the agent".to_owned())]);
+    reserved
+        .extend(settings.metrics.map(|metrics| (metrics.listen.port(), "the agent's metrics".to_owned())));
+    let range = |first: u16, service: &Service| (first..=u16::MAX).take(service.instances.into());
+    reserved.extend(
+        next.beside
+            .into_iter()
+            .flat_map(|first| range(first, next))
+            .map(|port| (port, "its own beside".to_owned())),
+    );
+    for (other, host) in &settings.services {
+        if let Some(Balancer::Check(check)) = &host.balancer {
+            reserved.insert(check.listen.port(), format!("the health check of {other}"));
+        }
+        let pushed = release.service(other).map(|_| placed(host, other, Some(release)));
+        for service in pushed.into_iter().chain([as_serving(settings, other, host)]).filter(|_| other != name)
+        {
+            let ports =
+                service.port().into_iter().chain(service.beside).flat_map(|first| range(first, &service));
+            reserved.extend(ports.map(|port| (port, format!("the service {other}"))));
+        }
+    }
+    let keepers = ledger::service_dir(&settings.agent.state_dir, name);
+    let listener = || {
+        let foreign = listeners_at(added).into_iter().map(with_owner).find(|found| {
+            let service = found.owner.as_ref().and_then(|owner| variable(owner.pid, "DEPLOYINATOR_SERVICE"));
+            service.as_deref() != Some(name.as_str()) && !found.is_passed_to_service(Some(&keepers))
+        })?;
+        Some((foreign.address.port(), foreign.to_string()))
+    };
+    let (port, by) =
+        added.iter().find_map(|it| Some((it.port(), reserved.get(&it.port())?.clone()))).or_else(listener)?;
+    Some(format!("port {port} is taken by {by}; choose another port"))
+}
+
+fn folder_obstacle(
+    settings: &Settings,
+    name: &ServiceName,
+    host: &Service,
+    definition: &Definition,
+) -> Option<String> {
+    definition.persistent.first()?;
+    let login = account::resolve(host.programs.user.as_deref(), host.programs.group.as_deref()).ok()??;
+    Folders { state: &settings.agent.state_dir, service: name, account: Some(&login.account) }
+        .obstacle(definition)
+}

@@ -1,0 +1,173 @@
+//! Applies each release's own definition to its processes. During a change, the old and the new release are started,
+//! probed and admitted to the balancer with their own settings.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use config::{Definition, Programs, Settings};
+use model::{Release, ReleaseId, ServiceName, host::Ledger};
+use ports::{
+    ProbeSpec, Prober,
+    supervisor::{Observation, Process, Readiness},
+};
+
+use super::world::World;
+use crate::{checks, instances::Selection, writable};
+
+/// Builds the prober of some instances, with the environment and account of a command probe.
+pub type MakeProber =
+    Arc<dyn Fn(Selection, &BTreeMap<String, String>, &Programs) -> Arc<dyn Prober> + Send + Sync>;
+
+/// A prober with the settings that it was built for.
+type Probe = (Arc<dyn Prober>, ProbeSpec);
+
+/// Reads the host's configuration files, as the next change would apply them.
+pub type ReadSettings = Arc<dyn Fn() -> Arc<Settings> + Send + Sync>;
+
+/// The kinds of health check that any of a service's releases on this host defines. A host machine is set up for them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct DefinedChecks {
+    pub probes: bool,
+    pub notifies: bool,
+}
+
+impl DefinedChecks {
+    pub fn of<'r>(
+        releases: impl Iterator<Item = &'r Release>,
+        name: &ServiceName,
+        configured: &config::Service,
+    ) -> Self {
+        let definitions =
+            releases.filter_map(|release| Definition::of(release, name, &configured.host_keys).ok());
+        definitions.fold(Self::default(), |found, definition| Self {
+            probes: found.probes || definition.probe.is_some(),
+            notifies: found.notifies || definition.readiness == Some(Readiness::Notify),
+        })
+    }
+}
+
+/// The definitions of one service. The default ignores all definitions.
+#[derive(Clone, Default)]
+pub struct Definitions {
+    pub(crate) service: Option<ServiceName>,
+    pub(crate) host_keys: BTreeSet<String>,
+    pub(crate) checks: DefinedChecks,
+    pub(crate) make_prober: Option<MakeProber>,
+    pub(crate) read_settings: Option<ReadSettings>,
+    /// The ledger's releases, the front release first. Both sides share the list.
+    pub(crate) in_use: Arc<Mutex<Vec<(Release, Definition)>>>,
+}
+
+impl Definitions {
+    fn lock(&self) -> MutexGuard<'_, Vec<(Release, Definition)>> {
+        self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The release's definition, without the keys that the host sets.
+    pub(crate) fn of(&self, release: &Release) -> Result<Definition, String> {
+        self.service
+            .as_ref()
+            .map_or_else(|| Ok(Definition::default()), |name| Definition::of(release, name, &self.host_keys))
+    }
+
+    /// The release that serves, or is about to.
+    #[must_use]
+    pub fn front(&self) -> Option<(Release, Definition)> {
+        self.lock().first().cloned()
+    }
+
+    /// Whether the probe of the front release comes from its definition.
+    pub(super) fn front_is_probed(&self) -> bool {
+        self.lock().first().is_some_and(|(_, it)| it.probe.is_some())
+    }
+
+    /// Whether the checks of a process depend on which release it runs.
+    pub(super) fn checks_differ(&self) -> bool {
+        let in_use = self.lock();
+        in_use.windows(2).any(|pair| {
+            let [(_, one), (_, other)] = [&pair[0], &pair[1]];
+            (&one.probe, one.readiness) != (&other.probe, other.readiness)
+                || matches!(one.probe, Some(ProbeSpec::Command { .. }))
+        })
+    }
+
+    /// The release that the selected instances run. A batch changes together, so they all run the same one.
+    pub(super) fn running(&self, seen: &Observation, selected: &Selection) -> Option<(Release, Definition)> {
+        let id = selected.of(seen.processes()).find_map(|(_, process)| match process {
+            Process::Running { release, .. } => Some(release),
+            Process::Stopped | Process::Exited { .. } => None,
+        })?;
+        self.lock().iter().find(|(it, _)| it.id == *id).cloned()
+    }
+
+    /// The checks that `checks::definition` makes for one release. Blocks.
+    pub(super) fn obstacle(&self, release: &Release) -> Option<String> {
+        checks::definition::obstacle(&self.read_settings.as_ref()?(), self.service.as_ref()?, release, None)
+    }
+}
+
+impl World {
+    /// Takes note of the ledger's releases. Call it before any effect that follows a change of the ledger.
+    pub(crate) fn follow(&self, ledger: &Ledger) {
+        let mut in_use: Vec<(Release, Definition)> = Vec::new();
+        for release in ledger.front_release().into_iter().chain(ledger.releases()) {
+            if in_use.iter().all(|(known, _)| known.id != release.id) {
+                // The start reports an invalid definition.
+                in_use.push((release.clone(), self.definitions.of(release).unwrap_or_default()));
+            }
+        }
+        if let Some(responder) = &self.responder {
+            responder.set_default_probe(in_use.first().and_then(|(_, definition)| definition.probe.clone()));
+        }
+        *self.definitions.lock() = in_use;
+    }
+
+    /// The directory in which this service runs a release: the release itself, or its mirror.
+    pub(crate) fn root_of(&self, release: &Release) -> PathBuf {
+        let directories = &self.site.directories;
+        let has_folders = |_: &&ServiceName| self.definitions.of(release).is_ok_and(|it| it.has_folders());
+        match self.definitions.service.as_ref().filter(has_folders) {
+            Some(service) => writable::mirror_of(&directories.state, service, &release.id),
+            None => directories.releases.join(release.id.as_str()),
+        }
+    }
+
+    /// The host's probe, or else that of the release. A release's command runs in the release, with its variables.
+    pub(super) fn prober_of(&self, running: Option<&(Release, Definition)>) -> Result<Option<Probe>, String> {
+        let defined = running.and_then(|(release, definition)| Some((release, definition.probe.clone()?)));
+        let (None, Some((release, mut spec)), Some(make)) =
+            (&self.prober, defined, &self.definitions.make_prober)
+        else {
+            return Ok(self.prober.clone());
+        };
+        let (mut environment, mut programs) = (self.environment.clone(), self.programs.clone());
+        if let ProbeSpec::Command { argv, .. } = &mut spec {
+            let root = self.root_of(release);
+            let staged = self.site.directories.releases.join(release.id.as_str());
+            environment = self
+                .site
+                .release_variables
+                .add_to(&environment, &staged)
+                .map_err(|error| error.to_string())?;
+            argv[0] = checks::defined_program(&root, &argv[0]).display().to_string();
+            programs.working_directory.get_or_insert(root);
+        }
+        Ok(Some((make(self.selected.clone(), &environment, &programs), spec)))
+    }
+
+    /// Removes the mirrors of releases that are no longer needed. A failure is retried at the next collection.
+    pub(super) async fn collect_mirrors(&self, keep: &BTreeSet<ReleaseId>) {
+        let Some(service) = self.definitions.service.clone() else { return };
+        let (state, mut keep) = (self.site.directories.state.clone(), keep.clone());
+        keep.extend(self.definitions.lock().iter().map(|(it, _)| it.id.clone()));
+        let remove = move || {
+            writable::remove_mirrors(&state, &service, &(&keep | &crate::runs::releases_in_use(&state)?))
+        };
+        if let Ok(Err(error)) = tokio::task::spawn_blocking(remove).await {
+            tracing::warn!(%error, "cannot remove the writable folders of old releases");
+        }
+    }
+}

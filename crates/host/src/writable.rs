@@ -1,0 +1,300 @@
+//! Gives a service writable folders below its release's root, and a home directory.
+//!
+//! Releases are read-only and shared between services, so such a service runs in a *mirror* of its release: hard links
+//! to the files, or copies, around folders of its own. Symbolic links to the files would not do, because frameworks
+//! find their root by resolving them. Mounts would need root, and would hide the folders from cron and web servers.
+//!
+//! The agent may be root, so it never writes below a folder that the service can write to. It fills each one under a
+//! temporary name, before the service has access.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::BTreeSet,
+    fs::{self, File, Metadata, Permissions},
+    io,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink},
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use config::Definition;
+use model::{Release, ReleaseId, ServiceName};
+use ports::supervisor::Account;
+
+const MIRRORS: &str = "mirrors";
+const DATA: &str = "data";
+const HOMES: &str = "homes";
+/// The name under which an entry is prepared. No release id or service name starts with a dot.
+const DRAFT: &str = ".deployinator-draft";
+
+/// Services start concurrently, and may share a persistent folder.
+static LOCK: Mutex<()> = Mutex::new(());
+
+/// One service's folders in the state directory.
+pub(crate) struct Folders<'a> {
+    pub(crate) state: &'a Path,
+    pub(crate) service: &'a ServiceName,
+    /// `None` is the agent's own account.
+    pub(crate) account: Option<&'a Account>,
+}
+
+pub(crate) fn mirror_of(state: &Path, service: &ServiceName, release: &ReleaseId) -> PathBuf {
+    state.join(MIRRORS).join(service.as_str()).join(release.as_str())
+}
+
+/// Removes the service's mirrors, with their writable folders, except those of `keep`.
+pub(crate) fn remove_mirrors(
+    state: &Path,
+    service: &ServiceName,
+    keep: &BTreeSet<ReleaseId>,
+) -> io::Result<()> {
+    let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+    let mirrors = fs::read_dir(state.join(MIRRORS).join(service.as_str())).into_iter().flatten().flatten();
+    let mut unused = mirrors.filter(|mirror| !keep.iter().any(|id| mirror.file_name() == id.as_str()));
+    unused.try_for_each(|mirror| remove(&mirror.path()))
+}
+
+impl Folders<'_> {
+    /// Creates or updates the mirror of the release in `root`, and returns its path. An intact mirror needs no write.
+    pub(crate) fn mirror(
+        &self,
+        release: &Release,
+        root: &Path,
+        definition: &Definition,
+    ) -> io::Result<PathBuf> {
+        let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(obstacle) = self.obstacle(definition) {
+            return Err(io::Error::other(obstacle));
+        }
+        let mirror = mirror_of(self.state, self.service, &release.id);
+        Self::create_parents(&mirror)?;
+        let own: Vec<&PathBuf> = definition.writable.iter().chain(&definition.persistent).collect();
+        self.link_files(root, &mirror, &own)?;
+        for folder in &definition.persistent {
+            self.create_persistent(release, root, folder)?;
+        }
+        let is_outermost =
+            |folder: &&&PathBuf| !own.iter().any(|outer| outer != *folder && folder.starts_with(outer));
+        for folder in own.iter().filter(is_outermost) {
+            let path = mirror.join(folder);
+            create_below(&mirror, folder.parent().unwrap_or(Path::new("")))?;
+            if definition.persistent.contains(folder) {
+                if !path.is_symlink() {
+                    symlink(self.data_of(self.service, folder), &path).map_err(at(&path))?;
+                }
+            } else if !path.symlink_metadata().is_ok_and(|found| found.uid() == self.uid()) {
+                self.create_own(&path, |draft| self.fill_writable(draft, root, folder, definition))?;
+            }
+        }
+        Ok(mirror)
+    }
+
+    /// Why the service cannot write to a persistent folder that exists.
+    pub(crate) fn obstacle(&self, definition: &Definition) -> Option<String> {
+        let user = &self.account.filter(|account| account.uid != 0)?.user;
+        let is_foreign = |path: &PathBuf| {
+            fs::metadata(path).is_ok_and(|it| it.uid() != self.uid() && it.mode() & 0o022 == 0)
+        };
+        let path =
+            definition.persistent.iter().map(|folder| self.data_of(self.service, folder)).find(is_foreign)?;
+        Some(format!(
+            "the persistent folder {0} belongs to another account; give it to {user}: chown -R {user}: {0}/",
+            path.display()
+        ))
+    }
+
+    /// A home directory for an account that has none.
+    pub(crate) fn home(&self) -> io::Result<PathBuf> {
+        let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let home = self.state.join(HOMES).join(self.service.as_str()).join(self.uid().to_string());
+        if !home.exists() {
+            Self::create_parents(&home)?;
+            self.create_own(&home, |_| Ok(()))?;
+        }
+        Ok(home)
+    }
+
+    fn uid(&self) -> u32 {
+        self.account.map_or_else(|| rustix::process::geteuid().as_raw(), |account| account.uid)
+    }
+
+    fn data_of(&self, service: &ServiceName, folder: &Path) -> PathBuf {
+        self.state.join(DATA).join(service.as_str()).join(folder.to_string_lossy().replace('/', "+"))
+    }
+
+    /// Creates the two levels above `path`. An operator may have replaced them with links to another disk.
+    fn create_parents(path: &Path) -> io::Result<()> {
+        let parents: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
+        let mut missing = parents.into_iter().rev().filter(|parent| !parent.is_dir());
+        missing.try_for_each(|parent| create_folder(parent, 0o755).map_err(at(parent)))
+    }
+
+    /// Services of one release that have the same account share a folder that they both name.
+    fn create_persistent(&self, release: &Release, root: &Path, folder: &Path) -> io::Result<()> {
+        let path = self.data_of(self.service, folder);
+        if path.symlink_metadata().is_ok() {
+            return Ok(());
+        }
+        Self::create_parents(&path)?;
+        let names_folder = |name: &&ServiceName| {
+            Definition::of(release, name, &BTreeSet::new())
+                .is_ok_and(|it| it.persistent.iter().any(|other| other == folder))
+        };
+        let mut shared =
+            release.services().map(|it| &it.name).filter(names_folder).map(|name| self.data_of(name, folder));
+        match shared.find(|other| fs::metadata(other).is_ok_and(|found| found.uid() == self.uid())) {
+            Some(other) => symlink(other, &path).map_err(at(&path))?,
+            None => self.create_own(&path, |draft| copy_folders(&root.join(folder), draft))?,
+        }
+        atomicfile::sync_parent(&path)
+    }
+
+    /// Adds the release's subfolders, and the folders that the definition names inside this one.
+    fn fill_writable(
+        &self,
+        draft: &Path,
+        root: &Path,
+        folder: &Path,
+        definition: &Definition,
+    ) -> io::Result<()> {
+        copy_folders(&root.join(folder), draft)?;
+        for inner in definition.writable.iter().filter_map(|it| it.strip_prefix(folder).ok()) {
+            create_below(draft, inner)?;
+        }
+        for inner in definition.persistent.iter().filter_map(|it| it.strip_prefix(folder).ok()) {
+            create_below(draft, inner.parent().unwrap_or(Path::new("")))?;
+            remove(&draft.join(inner))?;
+            symlink(self.data_of(self.service, &folder.join(inner)), draft.join(inner))?;
+        }
+        Ok(())
+    }
+
+    /// Replaces `path` with a folder that belongs to the service.
+    fn create_own(&self, path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+        let draft = path.with_file_name(DRAFT);
+        let create = || {
+            remove(&draft)?;
+            create_folder(&draft, 0o700)?;
+            fill(&draft)?;
+            fs::set_permissions(&draft, Permissions::from_mode(0o750))?;
+            self.hand_over(&draft)?;
+            remove(path)?;
+            fs::rename(&draft, path)
+        };
+        create().map_err(at(path))
+    }
+
+    /// Changes the owner of the contents first, because the service can modify a folder as soon as it owns it.
+    fn hand_over(&self, path: &Path) -> io::Result<()> {
+        let Some(account) = self.account else { return Ok(()) };
+        if path.symlink_metadata()?.is_dir() {
+            fs::read_dir(path)?.try_for_each(|entry| self.hand_over(&entry?.path()))?;
+        }
+        lchown(path, Some(account.uid), Some(account.gid))
+    }
+
+    /// Makes `mirror` match `root`, except for the folders `own`. The store replaces files when it repairs a release.
+    fn link_files(&self, root: &Path, mirror: &Path, own: &[&PathBuf]) -> io::Result<()> {
+        let mut pending = vec![PathBuf::new()];
+        while let Some(relative) = pending.pop() {
+            let (source, copy) = (root.join(&relative), mirror.join(&relative));
+            let found = source.symlink_metadata().map_err(at(&source))?;
+            if found.is_dir() {
+                for entry in fs::read_dir(&source).map_err(at(&source))? {
+                    let child = relative.join(entry?.file_name());
+                    pending.extend((!own.contains(&&child)).then_some(child));
+                }
+            }
+            self.link_entry(&source, &found, &copy).map_err(at(&copy))?;
+        }
+        Ok(())
+    }
+
+    fn link_entry(&self, source: &Path, found: &Metadata, copy: &Path) -> io::Result<()> {
+        let existing = copy.symlink_metadata().ok();
+        if found.is_symlink() {
+            return if existing.is_some() { Ok(()) } else { symlink(fs::read_link(source)?, copy) };
+        }
+        if found.is_dir() {
+            if existing.is_none() {
+                create_folder(copy, 0o700)?;
+            }
+            return self.copy_access(found, copy, 0o750);
+        }
+        let version = |it: &Metadata| (it.len(), it.modified().ok());
+        match existing {
+            Some(it) if (it.dev(), it.ino()) == (found.dev(), found.ino()) => return Ok(()),
+            Some(it) if it.nlink() == 1 && version(&it) == version(found) => (),
+            _ if !found.is_file() => return Ok(()),
+            _ => {
+                remove(copy)?;
+                if fs::hard_link(source, copy).is_ok() {
+                    return Ok(());
+                }
+                // Hard links cannot cross mounts, and the Nix store is usually one.
+                fs::copy(source, copy)?;
+                File::open(copy)?.set_modified(found.modified()?)?;
+            }
+        }
+        self.copy_access(found, copy, if found.mode() & 0o100 == 0 { 0o440 } else { 0o550 })
+    }
+
+    /// Sets `mode`, plus the release's permissions for others. The service reads a private entry through its group.
+    fn copy_access(&self, found: &Metadata, copy: &Path, mode: u32) -> io::Result<()> {
+        let (now, mode) = (copy.symlink_metadata()?, mode | (found.mode() & 0o005));
+        if let Some(account) = self.account.filter(|account| account.gid != now.gid()) {
+            lchown(copy, None, Some(account.gid))?;
+        }
+        if now.mode() & 0o777 == mode {
+            Ok(())
+        } else {
+            fs::set_permissions(copy, Permissions::from_mode(mode))
+        }
+    }
+}
+
+/// Copies the subfolders of `from`, without files. Frameworks expect folders such as `tmp/pids` to exist.
+fn copy_folders(from: &Path, to: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(from).into_iter().flatten() {
+        let entry = entry?;
+        if entry.file_type()?.is_dir() {
+            let folder = to.join(entry.file_name());
+            create_folder(&folder, 0o755)?;
+            copy_folders(&entry.path(), &folder)?;
+        }
+    }
+    Ok(())
+}
+
+/// Creates the missing folders of `relative` in `base`, without following a link out of it.
+fn create_below(base: &Path, relative: &Path) -> io::Result<()> {
+    let mut path = base.to_owned();
+    for part in relative {
+        path.push(part);
+        if !path.symlink_metadata().is_ok_and(|found| found.is_dir()) {
+            create_folder(&path, 0o755).map_err(at(&path))?;
+        }
+    }
+    Ok(())
+}
+
+/// Ignores the umask.
+fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
+    fs::create_dir(path)?;
+    fs::set_permissions(path, Permissions::from_mode(mode))
+}
+
+/// Does not follow links.
+fn remove(path: &Path) -> io::Result<()> {
+    match path.symlink_metadata() {
+        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
+        Ok(_) => fs::remove_file(path),
+        Err(_) => Ok(()),
+    }
+}
+
+fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("{}: {error}", path.display()))
+}

@@ -1,0 +1,95 @@
+use std::sync::Arc;
+
+use model::definition::{self as record, ServiceDefinition};
+
+use super::*;
+
+struct Site {
+    dir: tempfile::TempDir,
+}
+
+impl Site {
+    fn new() -> Self {
+        Self { dir: tempfile::tempdir().unwrap() }
+    }
+
+    /// Writes a release with `files`, whose services `web` and `worker` have the same folders.
+    fn release(&self, id: &str, files: &[&str], writable: &str, persistent: &str) -> Release {
+        for file in files {
+            let path = self.root(id).join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, id).unwrap();
+        }
+        let service = |name: &str| ServiceDefinition {
+            name: name.parse().unwrap(),
+            line: 1,
+            keys: [("writable".into(), writable.into()), ("persistent".into(), persistent.into())].into(),
+            soak: Default::default(),
+        };
+        let definition =
+            record::Definition { services: ["web", "worker"].map(service).into(), ..Default::default() };
+        Release {
+            id: id.parse().unwrap(),
+            source: String::new(),
+            migrates: false,
+            schema: None,
+            definition: Some(Arc::new(definition)),
+        }
+    }
+
+    fn root(&self, id: &str) -> PathBuf {
+        self.dir.path().join("releases").join(id)
+    }
+
+    fn mirror(&self, service: &str, release: &Release) -> io::Result<PathBuf> {
+        let service = &service.parse().unwrap();
+        let definition = Definition::of(release, service, &BTreeSet::new()).unwrap();
+        let folders = Folders { state: self.dir.path(), service, account: None };
+        folders.mirror(release, &self.root(release.id.as_str()), &definition)
+    }
+}
+
+#[test]
+fn writable_folders_start_empty_and_persistent_ones_are_kept_and_shared() {
+    let site = Site::new();
+    let files = ["app.rb", "storage/logs/old.log", "storage/app/public/.keep"];
+    let [one, two] =
+        ["one", "two"].map(|id| site.release(id, &files, "['storage', 'tmp/pids']", "['storage/app']"));
+    let first = site.mirror("web", &one).unwrap();
+    assert!(!first.join("storage/logs/old.log").exists());
+    for file in ["storage/logs/new.log", "storage/app/public/photo", "tmp/pids/pid"] {
+        fs::write(first.join(file), "").unwrap();
+    }
+    assert!(site.mirror("web", &one).unwrap().join("storage/logs/new.log").exists(), "a restart keeps it");
+    for service in ["web", "worker"] {
+        let second = site.mirror(service, &two).unwrap();
+        assert_eq!(fs::read_to_string(second.join("app.rb")).unwrap(), "two");
+        assert!(
+            second.join("storage/app/public/photo").exists() && !second.join("storage/logs/new.log").exists()
+        );
+    }
+    remove_mirrors(site.dir.path(), &"web".parse().unwrap(), &[two.id.clone()].into()).unwrap();
+    assert!(!first.exists() && site.mirror("web", &two).unwrap().join("storage/app/public/photo").exists());
+    assert!(!site.root("one").join("tmp").exists() && site.root("one").join("storage/logs/old.log").exists());
+}
+
+#[test]
+fn a_repaired_file_replaces_its_link() {
+    let site = Site::new();
+    let release = site.release("one", &["app.rb"], "['tmp']", "[]");
+    site.mirror("web", &release).unwrap();
+    fs::remove_file(site.root("one").join("app.rb")).unwrap();
+    fs::write(site.root("one").join("app.rb"), "repaired").unwrap();
+    assert_eq!(fs::read_to_string(site.mirror("web", &release).unwrap().join("app.rb")).unwrap(), "repaired");
+}
+
+#[test]
+fn no_folder_is_created_behind_a_link() {
+    let site = Site::new();
+    let release = site.release("one", &["app.rb"], "['public/cache']", "[]");
+    let outside = site.dir.path().join("outside");
+    fs::create_dir(&outside).unwrap();
+    symlink(&outside, site.root("one").join("public")).unwrap();
+    site.mirror("web", &release).unwrap_err();
+    assert_eq!(fs::read_dir(outside).unwrap().count(), 0);
+}

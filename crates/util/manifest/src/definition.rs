@@ -1,0 +1,79 @@
+//! Checks the services that a manifest defines against the release's files.
+
+use std::{fs, os::unix::fs::MetadataExt as _, path::Path, sync::Arc};
+
+use config::Definition;
+use model::definition::{self as record, ServiceDefinition};
+
+use crate::{Error, read, tables::CORRECT_IT};
+
+/// Reads [`model::Release::definition`] from the release in `root`.
+///
+/// # Errors
+/// The manifest is unusable, or names a program or folder that the release cannot have.
+pub fn definition_of(
+    root: &Path,
+    nix_store: Option<&Path>,
+) -> Result<Option<Arc<record::Definition>>, Error> {
+    let manifest = read(root, nix_store)?;
+    let Some(application) = manifest.application()? else { return Ok(None) };
+    let tasks = [("migrate", &application.tasks.migrate), ("contract", &application.tasks.contract)];
+    let tasks = tasks
+        .into_iter()
+        .filter_map(|(key, words)| Some(format!("{key}: {}", program_problem(root, words.as_ref()?)?)));
+    let of_service =
+        |(ServiceDefinition { name, line, .. }, definition): (&ServiceDefinition, &Definition)| {
+            Some(format!("line {line}: service.{name}: {}", service_problem(root, definition)?))
+        };
+    let services = application.record.services.iter().zip(&application.services).filter_map(of_service);
+    match tasks.chain(services).next() {
+        Some(problem) => Err(Error::new(problem, CORRECT_IT)),
+        None => Ok(Some(Arc::new(application.record.clone()))),
+    }
+}
+
+/// Whether the path is, or links to, an executable file.
+#[must_use]
+pub fn is_executable(path: &Path) -> bool {
+    fs::metadata(path).is_ok_and(|found| found.is_file() && found.mode() & 0o111 != 0)
+}
+
+fn service_problem(root: &Path, definition: &Definition) -> Option<String> {
+    let program = match &definition.command {
+        Some(words) => program_problem(root, words),
+        None if is_executable(&root.join("bin/serve")) => None,
+        None => Some(
+            "it has no command, and the release has no bin/serve; add command = [\"PROGRAM\", \"ARGUMENT\"]"
+                .into(),
+        ),
+    };
+    let folders = definition.writable.iter().chain(&definition.persistent);
+    let mut parts = folders.flat_map(|folder| folder.ancestors()).filter(|part| !part.as_os_str().is_empty());
+    let file = parts.find(|part| root.join(part).symlink_metadata().is_ok_and(|found| !found.is_dir()));
+    program.or(file.map(|path| {
+        format!(
+            "{} is a file or a link in the release, so it cannot be made a writable folder",
+            path.display()
+        )
+    }))
+}
+
+/// Only hosts can check a program in `PATH`, an absolute path, or the target of a link.
+fn program_problem(root: &Path, words: &[String]) -> Option<String> {
+    let program = words.first().filter(|program| program.contains('/') && !program.starts_with('/'))?;
+    let path = root.join(program);
+    if is_executable(&path)
+        || Path::new(program)
+            .ancestors()
+            .any(|part| !part.as_os_str().is_empty() && root.join(part).is_symlink())
+    {
+        return None;
+    }
+    Some(match path.exists() {
+        true => format!("{program} is not executable; chmod +x it"),
+        false if program.contains(' ') => {
+            format!("the release has no {program:?}; make each word an item of the list")
+        }
+        false => format!("the release has no {program}"),
+    })
+}

@@ -1,0 +1,84 @@
+//! Runs docs/examples/rails.md.
+
+use std::{
+    fs,
+    net::{IpAddr, SocketAddr},
+    process::Stdio,
+};
+
+use anyhow::{Context, Result};
+use tests::{OneDaemon, Stage, answer_at, within};
+use tokio::process::{Child, Command};
+
+use crate::{
+    page::Page,
+    site::{Site, load, none_failed},
+};
+
+const PAGE: Page = Page(include_str!("../../../docs/examples/rails.md"));
+const PROXY_PORT: u16 = 8000;
+
+/// Starts HAProxy with the lines that `deployinatord check` prints on each host.
+async fn start_haproxy(site: &Site) -> Result<Child> {
+    let (ip, mut backend) = (site.ip(), Vec::new());
+    for agent in &site.stage.fleet.agents {
+        let said = OneDaemon::new(site.stage.agent_program(), &agent.config).checks().await?.said;
+        let snippet = said.split_once("# HAProxy").context("a snippet")?.1.lines().skip(1);
+        let new: Vec<_> = snippet
+            .take_while(|line| !line.is_empty())
+            .map(str::to_owned)
+            .filter(|line| !backend.contains(line))
+            .collect();
+        backend.extend(new);
+    }
+    let frontend = format!(
+        "global\n maxconn 200\ndefaults\n mode http\n source {ip}\n timeout connect 5s\n timeout client 30s\n timeout server 30s\n\
+         frontend public\n bind {ip}:{PROXY_PORT}\n default_backend web\n"
+    );
+    fs::write(site.path("/haproxy.cfg"), format!("{frontend}{}\n", backend.join("\n")))?;
+    let mut haproxy = Command::new("/usr/sbin/haproxy");
+    Ok(haproxy
+        .args(["-db", "-f"])
+        .arg(site.path("/haproxy.cfg"))
+        .stdin(Stdio::null())
+        .kill_on_drop(true)
+        .spawn()?)
+}
+
+/// Waits until the proxy shows a note that `program` of the current release has written.
+async fn wait_for_note(site: &Site, program: &str) -> Result<()> {
+    let expected = format!("{program} of {}", site.release().await?);
+    let shown = async || answer_at(site.ip(), PROXY_PORT).await.ok().filter(|note| note.contains(&expected));
+    within(&format!("a note from {expected}"), shown).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_renamed_worker_and_a_moved_probe_roll_out_and_back() -> Result<()> {
+    let mut site = Site::new(Stage::headless(2, "")?).await?;
+    site.use_services(PAGE, if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" })?;
+    let mut haproxy = start_haproxy(&site).await?;
+    site.start().await?;
+    for heading in ["The project", "Define the services"] {
+        site.follow(PAGE, heading, 0).await?;
+    }
+    // These hosts share a machine, so each listens only on its own address.
+    let address =
+        |agent: &demo::fleet::Agent| -> (String, IpAddr) { (agent.host.clone(), agent.address.ip()) };
+    let hosts: Vec<_> =
+        site.stage.fleet.agents.iter().map(address).map(|(host, ip)| format!("'{host}' => '{ip}'")).collect();
+    let bind = format!("ip = {{ {} }}[ENV['DEPLOYINATOR_HOST']]\nport ENV['PORT'], ip\n", hosts.join(", "));
+    site.write("config/puma.rb", &bind)?;
+    site.follow(PAGE, "Deploy", 0).await?;
+    wait_for_note(&site, "worker").await?;
+    let log = site.stage.fleet.agents[0].state.join("current/web/log/production.log");
+    assert!(fs::read_to_string(log)?.contains("/healthz"));
+
+    let load = load(SocketAddr::new(site.ip(), PROXY_PORT));
+    let output = site.follow(PAGE, "Rename the worker and move the probe", 0).await?;
+    assert!(output.contains(r#"command = ["bin/jobs"] (was ["bin/worker"])"#), "{output}");
+    wait_for_note(&site, "jobs").await?;
+    site.follow(PAGE, "Roll back", 0).await?;
+    wait_for_note(&site, "worker").await?;
+    none_failed(load).await?;
+    Ok(haproxy.kill().await?)
+}
