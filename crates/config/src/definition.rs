@@ -107,6 +107,12 @@ impl Service {
             return Some(format!("its {user} needs a port: set port in deployinator.toml, or on the hosts"));
         }
         let first_ports = placed.port().into_iter().chain(self.beside);
+        if definition.instances.is_some_and(|count| 1 < count) && first_ports.clone().any(|port| port < 1024)
+        {
+            return Some(
+                "its further instances would take ports below 1024: set instances on the hosts".into(),
+            );
+        }
         if first_ports.max().is_some_and(|port| port.checked_add(placed.instances - 1).is_none()) {
             return Some(format!(
                 "{} instances need ports above 65535: choose a lower port",

@@ -84,15 +84,39 @@ impl Folders<'_> {
                 if !path.is_symlink() {
                     symlink(self.data_of(self.service, folder), &path).map_err(at(&path))?;
                 }
-            } else if !path.symlink_metadata().is_ok_and(|found| found.uid() == self.uid()) {
+            } else if !path.symlink_metadata().is_ok_and(|found| self.uid() == 0 || found.uid() == self.uid())
+            {
                 self.create_own(&path, |draft| self.fill_writable(draft, root, folder, definition))?;
             }
         }
         Ok(mirror)
     }
 
-    /// Why the service cannot write to a persistent folder that exists.
+    /// Why the service cannot use its persistent folders.
     pub(crate) fn obstacle(&self, definition: &Definition) -> Option<String> {
+        let hidden = definition.persistent.iter().find_map(|folder| self.hidden_data(folder));
+        hidden.or_else(|| self.foreign_folder(definition))
+    }
+
+    /// A new folder starts empty, which would hide the data of an earlier one above or below it.
+    fn hidden_data(&self, folder: &Path) -> Option<String> {
+        let path =
+            Some(self.data_of(self.service, folder)).filter(|path| path.symlink_metadata().is_err())?;
+        let is_nested = |other: &PathBuf| {
+            let other =
+                PathBuf::from(other.file_name().unwrap_or_default().to_string_lossy().replace('+', "/"));
+            other.starts_with(folder) || folder.starts_with(other)
+        };
+        let other = fs::read_dir(path.parent()?).ok()?.flatten().map(|entry| entry.path()).find(is_nested)?;
+        Some(format!(
+            "the new persistent folder {} would hide the data in {}; keep the old entry, or create {} on each host with the data that it needs",
+            folder.display(),
+            other.display(),
+            path.display()
+        ))
+    }
+
+    fn foreign_folder(&self, definition: &Definition) -> Option<String> {
         let user = &self.account.filter(|account| account.uid != 0)?.user;
         let is_foreign = |path: &PathBuf| {
             fs::metadata(path).is_ok_and(|it| it.uid() != self.uid() && it.mode() & 0o022 == 0)
@@ -146,7 +170,7 @@ impl Folders<'_> {
             release.services().map(|it| &it.name).filter(names_folder).map(|name| self.data_of(name, folder));
         match shared.find(|other| fs::metadata(other).is_ok_and(|found| found.uid() == self.uid())) {
             Some(other) => symlink(other, &path).map_err(at(&path))?,
-            None => self.create_own(&path, |draft| copy_folders(&root.join(folder), draft))?,
+            None => self.create_own(&path, |draft| copy_subfolders(root, folder, draft))?,
         }
         atomicfile::sync_parent(&path)
     }
@@ -159,7 +183,7 @@ impl Folders<'_> {
         folder: &Path,
         definition: &Definition,
     ) -> io::Result<()> {
-        copy_folders(&root.join(folder), draft)?;
+        copy_subfolders(root, folder, draft)?;
         for inner in definition.writable.iter().filter_map(|it| it.strip_prefix(folder).ok()) {
             create_below(draft, inner)?;
         }
@@ -255,7 +279,15 @@ impl Folders<'_> {
     }
 }
 
-/// Copies the subfolders of `from`, without files. Frameworks expect folders such as `tmp/pids` to exist.
+/// Copies the subfolders of a release's `folder`, without files. Frameworks expect folders such as `tmp/pids` to exist.
+fn copy_subfolders(root: &Path, folder: &Path, to: &Path) -> io::Result<()> {
+    match root.join(folder).canonicalize() {
+        // A link in a Nix release can lead anywhere.
+        Ok(from) if from.starts_with(root.canonicalize()?) => copy_folders(&from, to),
+        _ => Ok(()),
+    }
+}
+
 fn copy_folders(from: &Path, to: &Path) -> io::Result<()> {
     for entry in fs::read_dir(from).into_iter().flatten() {
         let entry = entry?;

@@ -6,7 +6,7 @@ use config::Definition;
 use host::driver::DefinedChecks;
 use model::{Release, ServiceName, fleet::ServiceAssignment, host::Ledger};
 
-use super::Running;
+use super::{Running, RunningServices};
 use crate::configuration::{Keys, service::Table};
 
 /// The host's table, completed for the release that starts next. [`Table::towards`] decides when that takes effect.
@@ -58,5 +58,21 @@ pub(super) fn override_notice(
     let keys = own.overrides(&Definition::of(&release, name, &BTreeSet::new()).ok()?);
     (!keys.is_empty()).then(|| {
         format!("overrides the release's settings of {name}: {}. To use the release's, remove them from service.{name} on the host", keys.join(", "))
+    })
+}
+
+/// Names a persistent folder that an earlier service has too, but cannot share with this one.
+pub(super) fn unshared_notice(name: &ServiceName, roster: &RunningServices) -> Option<String> {
+    let own = roster.get(name)?;
+    let (release, definition) = own.world.definitions.front()?;
+    roster.range(..name).find_map(|(other, running)| {
+        let (_, theirs) = running.world.definitions.front().filter(|_| release.service(other).is_some())?;
+        let folder = definition.persistent.iter().find(|folder| theirs.persistent.contains(folder))?;
+        (own.table.settings.programs.user != running.table.settings.programs.user).then(|| {
+            format!(
+                "keeps separate persistent folders {} for {other} and {name}, because their accounts differ",
+                folder.display()
+            )
+        })
     })
 }

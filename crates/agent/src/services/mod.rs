@@ -152,6 +152,7 @@ pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String
     for (name, running) in roster {
         let Some(on_disk) = Table::of(&disk, name) else { continue };
         notices.extend(definitions::override_notice(name, running, &on_disk.settings));
+        notices.extend(definitions::unshared_notice(name, roster));
         let has_process = running.exit.seen.borrow().as_ref().is_some_and(|seen| seen.pid.is_some());
         let started = if has_process { &running.started } else { &on_disk.keys };
         let pending = running.table.pending(started, &on_disk);

@@ -4,7 +4,8 @@ use std::{collections::BTreeMap, net::SocketAddr};
 
 use config::{Balancer, Definition, Service, Settings};
 use model::{Release, ServiceName, host::Ledger};
-use supervisor::account;
+use ports::supervisor::Limits;
+use supervisor::{account, limits};
 
 use super::{listeners::variable, listeners_at, service::addresses, with_owner};
 use crate::{ledger, writable::Folders};
@@ -36,7 +37,10 @@ pub fn obstacle(
         let added: Vec<_> = addresses(&next).into_iter().filter(|address| !own.contains(address)).collect();
         let is_defined = definition.port.or(definition.instances).is_some();
         let taken = || is_defined.then(|| taken_port(settings, (name, &next), release, &added)).flatten();
-        moved.or_else(taken).or_else(|| folder_obstacle(settings, name, host, &definition))
+        // A cgroup may enforce the other limits.
+        let Limits { open_files, core_bytes, .. } = definition.limits;
+        let excessive = || limits::obstacle(&Limits { open_files, core_bytes, ..Limits::default() }, None);
+        moved.or_else(taken).or_else(excessive).or_else(|| folder_obstacle(settings, name, host, &definition))
     })?;
     Some(match release.service(name) {
         Some(service) => format!("{}: line {}: service.{name}: {problem}", manifest::FILE, service.line),
@@ -139,7 +143,7 @@ fn folder_obstacle(
     definition: &Definition,
 ) -> Option<String> {
     definition.persistent.first()?;
-    let login = account::resolve(host.programs.user.as_deref(), host.programs.group.as_deref()).ok()??;
-    Folders { state: &settings.agent.state_dir, service: name, account: Some(&login.account) }
-        .obstacle(definition)
+    let login = account::resolve(host.programs.user.as_deref(), host.programs.group.as_deref()).ok()?;
+    let account = login.as_ref().map(|login| &login.account);
+    Folders { state: &settings.agent.state_dir, service: name, account }.obstacle(definition)
 }

@@ -93,3 +93,21 @@ fn no_folder_is_created_behind_a_link() {
     site.mirror("web", &release).unwrap_err();
     assert_eq!(fs::read_dir(outside).unwrap().count(), 0);
 }
+
+#[test]
+fn a_persistent_folder_at_another_depth_is_refused() {
+    let site = Site::new();
+    site.mirror("web", &site.release("one", &["app.rb"], "[]", "['storage/app']")).unwrap();
+    for folders in ["['storage']", "['storage/app/public']"] {
+        let error = site.mirror("web", &site.release("two", &["app.rb"], "[]", folders)).unwrap_err();
+        assert!(error.to_string().contains("would hide the data"), "{error}");
+    }
+}
+
+#[test]
+fn folders_are_not_copied_through_a_link_out_of_the_release() {
+    let site = Site::new();
+    let release = site.release("one", &["app.rb", "../outside/private/file"], "['tmp']", "[]");
+    symlink(site.root("outside"), site.root("one").join("tmp")).unwrap();
+    assert!(!site.mirror("web", &release).unwrap().join("tmp/private").exists());
+}

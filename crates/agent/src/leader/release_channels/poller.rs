@@ -6,7 +6,7 @@ use api::v1;
 use channel::Pointer;
 use model::{
     Backoff, ServiceName,
-    fleet::{Act, ChannelReading, ChannelState, Found, LEVEL_3, Operator, Refusal, Reply, Request},
+    fleet::{Act, ChannelReading, ChannelState, Found, LEVEL_3, LEVEL_4, Operator, Refusal, Reply, Request},
     output::redact,
 };
 use ports::{
@@ -213,6 +213,11 @@ impl ChannelPoller {
         };
         let level = self.link.node().state().borrow().level;
         let reason = match resolved {
+            Ok(release) if release.definition.is_some() && level < LEVEL_4 => {
+                format!(
+                    "{source} defines its services, which needs fleet level {LEVEL_4}: upgrade all agents"
+                )
+            }
             Ok(release) if release.schema.is_some() && level < LEVEL_3 => {
                 format!(
                     "{source} has a deployinator.toml, which needs fleet level {LEVEL_3}: upgrade all agents"

@@ -177,7 +177,10 @@ impl<'a> View<'a> {
         let goes_together = |other: &&Rollout| {
             let is_same_push = other.id == rollout.id
                 && (other.service == rollout.service || rollout.joint.contains(&other.service));
-            let both_stop = rollout.downtime.requested && other.downtime.requested;
+            // A half-queued joint push cannot stop its hosts, and may be waiting for this very rollout.
+            let both_stop = rollout.downtime.requested
+                && other.downtime.requested
+                && self.queued_members(other).next().is_none();
             is_same_push || (both_stop && partners.contains(&other.service) && id_of(other) == id_of(rollout))
         };
         let active = self.all.iter().filter_map(|(_, service)| service.active());

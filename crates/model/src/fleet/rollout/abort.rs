@@ -11,6 +11,9 @@ impl ServiceContext<'_> {
         let id = self.active_id()?;
         self.for_joint(id, |context| {
             context.check_not_stopped()?;
+            if context.service.next == Some(id) {
+                return Ok(());
+            }
             if leave { context.check_may_leave(id) } else { context.check_may_roll_back(id) }
         })?;
         self.for_joint(id, |context| context.abort_one(id, leave, by)).map(|()| Reply::Done)
@@ -67,7 +70,10 @@ impl ServiceContext<'_> {
         let restarts = self.rollout(id)?.kind == RolloutKind::Restart;
         let touched = self.needs_rollback(id) && self.rollout(id)?.reboot.is_none();
         self.emit(Some(id), None, EventKind::Asked { what: "abort".into(), by: by.clone() });
-        if touched && !leave {
+        if self.service.next == Some(id) {
+            // This rollout of a joint push is still queued, so the hosts belong to another one.
+            self.finish(id, &Outcome::Aborted);
+        } else if touched && !leave {
             self.roll_back(id, true, by);
         } else {
             // A restart leaves every host on the release that it had.

@@ -2,7 +2,7 @@
 
 use super::progress::{Impact, MigrationStage};
 use crate::{
-    ServiceName,
+    Release, ServiceName,
     fleet::{
         Fleet, LEVEL_4, MigrationState, PartState, Refusal, Rejection, Rollout, RolloutKind, RolloutPhase,
         View, context::ServiceContext,
@@ -140,6 +140,18 @@ impl View<'_> {
             Stop if is_before_gates && (progress.impact == Impact::None || active.gating.awaits_start) => Now,
             Stop => busy(active.phase.word()),
         }
+    }
+
+    /// Whether the rollout pushes `release` to one service, and has neither stopped a host nor started its migration.
+    pub(super) fn is_unstarted_push_of(&self, rollout: &Rollout, release: &Release) -> bool {
+        let progress = self.progress(rollout);
+        rollout.kind == RolloutKind::Push
+            && rollout.joint.is_empty()
+            && rollout.paused.is_none()
+            && rollout.target.as_ref().is_some_and(|target| target.id == release.id)
+            && progress.is_preparing
+            && progress.migration != MigrationStage::Locked
+            && !rollout.downtime.stopped
     }
 
     fn is_interruptible(&self, rollout: &Rollout) -> bool {

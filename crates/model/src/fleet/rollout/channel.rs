@@ -10,7 +10,7 @@ use crate::{
     Release, ReleaseId, Revision, ServiceName,
     fleet::{
         EventKind, LEVEL_3, Obstacle, Operator, Provenance, PushOptions, Refusal, Rejection, Reply, Rollout,
-        RolloutKind, context::ServiceContext, rollout::push::Push,
+        RolloutKind, Service, context::ServiceContext, rollout::push::Push,
     },
 };
 
@@ -60,6 +60,15 @@ pub struct ChannelReading {
     pub found: Found,
 }
 
+impl Service {
+    /// Whether a rollout was requested after revision `at`. Automatic rollbacks do not count.
+    fn has_request_since(&self, at: Revision) -> bool {
+        let asked =
+            |rollout: &Rollout| !matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. });
+        self.rollouts.iter().any(|(id, rollout)| at.0 < id.0 && asked(rollout))
+    }
+}
+
 impl ServiceContext<'_> {
     pub(in crate::fleet) fn follow_channel(
         &mut self,
@@ -69,7 +78,7 @@ impl ServiceContext<'_> {
         let known = self.service.channels.get(&reading.channel);
         let same = known.filter(|state| state.mark == reading.mark);
         if let Some(state) = same {
-            let is_superseded = self.has_request_since(state.at);
+            let is_superseded = self.service.has_request_since(state.at);
             if !state.open || matches!(reading.found, Found::Unfit { .. }) {
                 return Ok(Reply::Done);
             }
@@ -93,6 +102,12 @@ impl ServiceContext<'_> {
             _ if is_unchanged => {
                 self.record_reading(reading, None, false);
                 self.touch();
+                Ok(Reply::Done)
+            }
+            Found::Release { release, .. } if let Some(other) = self.has_moved_on(reading, release) => {
+                let reason =
+                    format!("{other} has since moved to another release; push that one to all services");
+                self.refuse(reading, reason, false);
                 Ok(Reply::Done)
             }
             Found::Release { release, provenance } => {
@@ -129,6 +144,21 @@ impl ServiceContext<'_> {
         }
     }
 
+    /// Another of the release's services that has had a newer request than this content, such as a rollback. A service
+    /// that begins to follow the channel must not undo that.
+    fn has_moved_on(&self, reading: &ChannelReading, release: &Release) -> Option<ServiceName> {
+        let view = self.view();
+        release.service(self.name)?;
+        let mut others = release.services().filter_map(|it| view.named(&it.name));
+        let found = others.find(|(name, other)| {
+            let state = other.channels.get(&reading.channel).filter(|state| state.mark == reading.mark);
+            *name != self.name
+                && state.is_some_and(|state| other.has_request_since(state.at))
+                && other.wanted().first().is_none_or(|intended| intended.id != release.id)
+        });
+        found.map(|(name, _)| name.clone())
+    }
+
     /// Pushes a channel's release. The services that it defines, and that follow the same channel, get one joint push.
     fn push_reading(
         &mut self,
@@ -158,13 +188,6 @@ impl ServiceContext<'_> {
             })?;
         }
         Ok(reply)
-    }
-
-    /// Whether a rollout was requested after revision `at`. Automatic rollbacks do not count.
-    fn has_request_since(&self, at: Revision) -> bool {
-        let asked =
-            |rollout: &Rollout| !matches!(rollout.kind, RolloutKind::RollbackOf { aborted: false, .. });
-        self.service.rollouts.iter().any(|(id, rollout)| at.0 < id.0 && asked(rollout))
     }
 
     fn refuse(&mut self, reading: &ChannelReading, reason: String, open: bool) {

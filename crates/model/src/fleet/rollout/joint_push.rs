@@ -95,17 +95,17 @@ impl Fleet {
         let failed = |(name, service): (&ServiceName, &Service)| {
             let active = service.active().filter(|active| !active.joint.is_empty())?;
             let cause = self.view(name, service).ended_member(active)?;
-            let is_replaced = matches!(cause.outcome(), Some(Outcome::Superseded { .. }));
+            let replaced = cause.outcome().filter(|it| matches!(it, Outcome::Superseded { .. })).cloned();
             Some((
                 name.clone(),
                 active.id,
-                is_replaced,
+                replaced,
                 format!("the rollout of {} is {}", cause.service, cause.phase),
             ))
         };
-        for (name, id, is_replaced, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {
+        for (name, id, replaced, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {
             if let Ok(mut context) = self.context(&name, writer) {
-                context.fail_joint_member(id, is_replaced, cause);
+                context.fail_joint_member(id, replaced, cause);
             }
         }
     }
@@ -141,15 +141,21 @@ impl ServiceContext<'_> {
         }
     }
 
-    fn fail_joint_member(&mut self, id: RolloutId, is_replaced: bool, cause: String) {
+    fn fail_joint_member(&mut self, id: RolloutId, replaced: Option<Outcome>, cause: String) {
         if let Some(rollback) =
-            self.rollout_mut(id).ok().filter(|rollout| is_replaced && rollout.is_protected())
+            self.rollout_mut(id).ok().filter(|rollout| replaced.is_some() && rollout.is_protected())
         {
             // A fix for one service must not return the others to the bad release.
             rollback.joint.clear();
             self.touch();
         } else if !self.needs_rollback(id) {
-            self.finish(id, &Outcome::Failed);
+            let view = self.view();
+            let is_untouched =
+                self.rollout(id).is_ok_and(|it| view.whole_push(it).all(Rollout::has_changed_no_host));
+            self.finish(
+                id,
+                &replaced.filter(|_| LEVEL_4 <= self.level && is_untouched).unwrap_or(Outcome::Failed),
+            );
         } else if LEVEL_4 <= self.level && self.service.rollouts.contains_key(&self.new_rollout_id()) {
             // The undo would overwrite the rollout that this entry began. The planner proposes another entry for it.
             self.touch();

@@ -162,6 +162,7 @@ impl ServiceContext<'_> {
         let displaced =
             names.iter().map(|name| self.switch_to(name, |context| context.displaced_by(claim, release))?);
         let displaced: Vec<Option<RolloutId>> = displaced.collect::<Result<_, _>>()?;
+        let displaced = self.keep_pushes_whole(names, &displaced);
         let begin = |context: &mut Self, displaced| {
             let mut stored = release.clone();
             // Older voters drop the digest.
@@ -186,6 +187,18 @@ impl ServiceContext<'_> {
         Ok(id)
     }
 
+    /// Displaces no rollout of a joint push that stays active in another of the services.
+    fn keep_pushes_whole(
+        &self,
+        names: &[ServiceName],
+        displaced: &[Option<RolloutId>],
+    ) -> Vec<Option<RolloutId>> {
+        let view = self.view();
+        let staying = names.iter().zip(displaced).filter(|(_, displaced)| displaced.is_none());
+        let staying: Vec<RolloutId> = staying.filter_map(|(name, _)| view.named(name)?.1.active).collect();
+        displaced.iter().map(|id| id.filter(|id| !staying.contains(id))).collect()
+    }
+
     /// The active rollout, if a new push replaces it without staging first.
     fn displaced_by(&self, claim: Claim, release: &Release) -> Result<Option<RolloutId>, Refusal> {
         let Some(active) = self.service.active() else { return Ok(None) };
@@ -202,6 +215,12 @@ impl ServiceContext<'_> {
         }
         match self.view().admit(active, claim) {
             Admission::Now => Ok(Some(active.id)),
+            // A single push may be waiting for its partners to get the same release.
+            Admission::Queue
+                if claim == Claim::JointPush && self.view().is_unstarted_push_of(active, release) =>
+            {
+                Ok(Some(active.id))
+            }
             Admission::AfterStaging | Admission::Queue => Ok(None),
             Admission::Refuse(refusal) => Err(refusal),
         }

@@ -159,7 +159,30 @@ fn a_free_service_waits_for_one_that_is_busy() {
     assert_eq!(rig.ask(WEB, push_with(plain("m2"), &[WORKER], false)), "");
     // A push to one service takes its place in that queue, which ends it in both.
     rig.ask(WORKER, push(plain("c")));
-    assert_eq!(rig.service(WEB).active, None);
+    let last = rig.service(WEB).rollouts.values().last().unwrap();
+    assert!(matches!(last.outcome(), Some(Outcome::Superseded { .. })), "{last:?}");
+}
+
+#[test]
+fn a_joint_push_replaces_a_single_one_that_waits_for_its_partner() {
+    let mut rig = Rig::partners();
+    rig.ask(WEB, set_policy(|it| it.downtime = true));
+    rig.ask(WORKER, set_policy(|it| (it.downtime, it.schema_of) = (true, Some(name(WEB)))));
+    assert_eq!(rig.ask(WEB, push(plain("m"))), "");
+    let log = rig.ask(WEB, push_with(plain("m"), &[WORKER], false));
+    assert!(log.ends_with("h3 m"), "{log}");
+}
+
+#[test]
+fn aborting_a_half_queued_push_leaves_the_rollout_ahead_of_it() {
+    let mut rig = Rig::new();
+    rig.enrol(4, "cron", false);
+    rig.hangs = "h4 b";
+    rig.ask("cron", push(plain("b")));
+    let first = rig.service("cron").active;
+    rig.play.ask(&name(WEB), push_with(plain("c"), &["cron"], false));
+    rig.ask(WEB, ABORT);
+    assert_eq!((rig.service("cron").active, rig.service("cron").next), (first, None));
 }
 
 #[test]
@@ -176,7 +199,7 @@ fn a_channel_pushes_to_the_defined_services_that_follow_it() {
         keys: Default::default(),
         soak: Duration::from_secs(90),
     };
-    let definition = Definition { services: [WEB, WORKER].map(defined).into(), ..Default::default() };
+    let definition = Definition { services: [WEB, WORKER, "cron"].map(defined).into(), ..Default::default() };
     let found = Found::Release {
         release: Release { definition: Some(definition.into()), ..plain("m") },
         provenance: Default::default(),
@@ -186,5 +209,9 @@ fn a_channel_pushes_to_the_defined_services_that_follow_it() {
     assert_eq!(rig.ask(WORKER, follow.clone()), "h1 bin/migrate, h1 m, h2 m, h3 m");
     assert_eq!(rig.play.fleet.assignment(&h(1)).services[&name(WEB)].policy.soak, Duration::from_secs(90));
     rig.ask(WEB, Request::Revert(Revert { also: vec![name(WORKER)], ..Revert::default() }));
-    assert_eq!(rig.ask(WEB, follow), "", "the other service's poll must not undo the rollback");
+    assert_eq!(rig.ask(WEB, follow.clone()), "", "the other service's poll must not undo the rollback");
+    let mut added = enrolment(4, "cron", false);
+    added.declares.values_mut().for_each(|it| it.channel = Some("stable".into()));
+    rig.play.apply(Act::Enrol(added));
+    assert_eq!(rig.ask("cron", follow), "", "nor must that of a new service");
 }
