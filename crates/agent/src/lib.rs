@@ -34,6 +34,7 @@ mod log_record;
 mod membership;
 mod metrics;
 mod notifications;
+mod secrets;
 mod services;
 mod startup;
 mod state_dir;

@@ -101,6 +101,10 @@ table! {
     ListRuns               Operator  Receiver       ReadOnly    false   5
     ReadRun                Operator  Receiver       ReadOnly    false   5
     StopRun                Operator  Receiver       Idempotent  false   30
+    ListSecrets            Viewer    LeaderOrStale  ReadOnly    false   5
+    StoreSecrets           Operator  Receiver       Idempotent  false   10
+    ChangeSecrets          Operator  Leader         Never       false   10
+    GrantSecrets           Operator  Leader         Idempotent  false   5
     Pause                  Deployer  Leader         Never       false   5
     Resume                 Deployer  Leader         Never       false   5
     Abort                  Deployer  Leader         Never       false   5
@@ -185,6 +189,7 @@ macro_rules! operations {
             thaw FreezeRequest Thaw,
             add_quarantine AddQuarantineRequest AddQuarantine,
             sign SignRequest Sign,
+            grant_secrets GrantSecretsRequest GrantSecrets,
             set_policy SetPolicyRequest SetPolicy,
             resolve_migration ResolveMigrationRequest ResolveMigration,
             retry_migration RetryMigrationRequest RetryMigration,

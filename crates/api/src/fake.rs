@@ -222,6 +222,24 @@ impl v1::deployinator_server::Deployinator for ScriptedService {
         Err(unscripted())
     }
 
+    async fn list_secrets(&self, _: Request<v1::ListSecretsRequest>) -> RpcResult<v1::ListSecretsResponse> {
+        Err(unscripted())
+    }
+
+    async fn store_secrets(
+        &self,
+        _: Request<v1::StoreSecretsRequest>,
+    ) -> RpcResult<v1::StoreSecretsResponse> {
+        Err(unscripted())
+    }
+
+    async fn change_secrets(
+        &self,
+        _: Request<v1::ChangeSecretsRequest>,
+    ) -> RpcResult<v1::ChangeSecretsResponse> {
+        Err(unscripted())
+    }
+
     type DownloadStream = tokio_stream::Empty<Result<v1::DownloadResponse, Status>>;
 
     async fn download(&self, _: Request<v1::DownloadRequest>) -> RpcResult<Self::DownloadStream> {

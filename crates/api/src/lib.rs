@@ -36,8 +36,8 @@ pub use client::{
 };
 pub use condition::{Capacity, Condition};
 pub use convert::{
-    Invalid, Push, advised, failed, millis, outcome_to_wire, parse_operator, provenance_to_wire, reasons,
-    rollback_and_quarantine, service,
+    Invalid, Push, advised, check_secret_values, failed, millis, outcome_to_wire, parse_operator,
+    provenance_to_wire, reasons, rollback_and_quarantine, secret_notices, service, service_secrets,
 };
 pub use cursor::InvalidCursor;
 pub use enum_names::{code, word};

@@ -18,8 +18,8 @@ use tonic::{
 use crate::{Call, Invalid, warrant::first_message};
 
 const MAX_REQUEST_BYTES: usize = 256 << 10;
-/// The size limit for log requests, which list a position per program and host, and for uploads, which carry a closure
-/// or a chunk.
+/// The size limit for log requests, which list a position per program and host, for uploads, which carry a closure
+/// or a chunk, and for secrets.
 const MAX_LARGE_REQUEST_BYTES: usize = 4 << 20;
 /// Exceeds the number of hosts and positions that a log request may have.
 const MAX_FIELDS: usize = 40_000;
@@ -81,7 +81,7 @@ where
 }
 
 async fn checked(call: Call, body: Body) -> Result<Body, Status> {
-    let is_large = matches!(call, Call::Logs | Call::PlanUpload | Call::Upload);
+    let is_large = matches!(call, Call::Logs | Call::PlanUpload | Call::Upload | Call::StoreSecrets);
     let limit = if is_large { MAX_LARGE_REQUEST_BYTES } else { MAX_REQUEST_BYTES };
     let body = http_body_util::Limited::new(body, limit).collect().await.map_err(|error| {
         if error.is::<LengthLimitError>() {

@@ -78,6 +78,9 @@ impl Operation {
             Self::Thaw(_) => return (None, "thaw the fleet".into()),
             Self::AddQuarantine(it) => (&it.service, format!("quarantine {} of {}", it.release, it.service)),
             Self::Sign(it) => (&it.service, format!("sign {} of {}", it.release, it.service)),
+            Self::GrantSecrets(it) => {
+                (&it.service, format!("change who may have the secrets of {}", it.service))
+            }
             Self::SetPolicy(it) => (&it.service, format!("set the policy of {}", it.service)),
             Self::ResolveMigration(it) => {
                 (&it.service, format!("resolve the migration of {} of {}", it.release, it.service))
@@ -145,6 +148,7 @@ impl TryFrom<Operation> for Act {
             Operation::Start(it) => ask(&it.service, it.by, Request::Start),
             Operation::DrainServices(it) => drain_services(it),
             Operation::Sign(it) => sign(it),
+            Operation::GrantSecrets(it) => it.try_into(),
             Operation::SetPolicy(it) => {
                 let by = parse_policy_operator(it.by, it.policy.as_ref())?;
                 ask_as(&it.service, by, Request::SetPolicy { policy: parse_required("policy", it.policy)? })

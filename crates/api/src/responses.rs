@@ -65,6 +65,7 @@ impl_maybe_stale! {
     HistoryResponse answered_by,
     ClusterShowResponse answered_by,
     ListBansResponse answered_by,
+    ListSecretsResponse answered_by,
     Backup taken_by,
 }
 

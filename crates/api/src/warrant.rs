@@ -154,6 +154,7 @@ impl Signed {
             }
             Call::Reboot => v1::RebootRequest::decode(request).ok()?.try_into().ok(),
             Call::Restart => v1::RestartRequest::decode(request).ok()?.try_into().ok(),
+            Call::ChangeSecrets => v1::ChangeSecretsRequest::decode(request).ok()?.try_into().ok(),
             call => Operation::decode(call, request)?.try_into().ok(),
         }
     }

@@ -130,7 +130,10 @@ fn choose_release(
     let release = ledger.serving.as_ref().or(staged).ok_or(RunError::NoRelease)?;
     let meets_floor =
         assigned.meets_floor(service, release, ledger.is_idle()).ok_or(RunError::FloorUnknown)?;
-    meets_floor.then(|| release.clone()).ok_or(RunError::BelowFloor)
+    // A stopped host will start with the current secrets.
+    let current = assigned.secrets.get(service).filter(|_| ledger.is_idle() && ledger.serving.is_some());
+    let secrets = current.map_or(release.secrets, |it| it.current);
+    meets_floor.then(|| release.with_secrets(secrets)).ok_or(RunError::BelowFloor)
 }
 
 fn make_room(parent: &Path) -> Result<(), RunError> {

@@ -1,4 +1,5 @@
-//! Reads a service's secrets before each start, and caches them in a file in memory, never on disk.
+//! Reads a service's secrets from AWS before each start, and caches them in a file in memory, never on disk. Those that
+//! the fleet distributes are in [`store`].
 //!
 //! The keeper reads that file like any other environment file, so it can restart a program by itself, even while AWS is
 //! unreachable. Without root the file is in `/dev/shm`, which systemd empties at an ordinary user's last logout.
@@ -8,6 +9,7 @@
 
 mod file;
 mod schedule;
+pub mod store;
 #[cfg(test)]
 mod tests;
 

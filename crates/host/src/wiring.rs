@@ -173,6 +173,7 @@ fn worlds(
         secrets::environment_files(&host_context.settings.agent.state_dir, service, configured);
     let masks = host_context.masks.of(service);
     masks.with(&environment_files);
+    masks.with(&secrets::store::Store::of(&host_context.settings.agent.state_dir, service).files());
     let programs = config::Programs { environment_files, ..configured.programs.clone() };
     let metadata = MetadataRule::of(service, &programs, &first.dir).map(Arc::new);
     let store = host_context.store.used_by(

@@ -40,6 +40,9 @@ pub enum Remedy {
     ReleaseQuarantine(ReleaseId, ServiceName),
     /// Sign a release.
     Sign(ReleaseId, ServiceName),
+    GrantSecrets(HostId, ServiceName),
+    /// Set secrets from a file that the operator has.
+    ImportSecrets(ServiceName),
     /// End a drain.
     Admit(HostId),
     /// Exclude a host from one service, or from all. If no host is given, the operator chooses one.
@@ -170,6 +173,8 @@ impl fmt::Display for Remedy {
             Self::Sign(release, service) => write!(f, "sign {release} of {service}"),
             Self::Approve(rollout, service) => write!(f, "approve {rollout} of {service}"),
             Self::OpenGate(gate, rollout, service) => write!(f, "open {gate} for {rollout} of {service}"),
+            Self::GrantSecrets(host, service) => write!(f, "grant the secrets of {service} to {host}"),
+            Self::ImportSecrets(service) => write!(f, "import the secrets of {service}"),
             Self::Thaw => f.write_str("thaw"),
             Self::Admit(host) => write!(f, "admit {host}"),
             Self::Exclude(host, None) => write!(f, "exclude {}", named(host)),

@@ -20,6 +20,7 @@ pub mod planner;
 pub mod policy;
 pub mod release;
 mod role;
+pub mod secrets;
 pub mod signature;
 pub mod system;
 pub mod termination;

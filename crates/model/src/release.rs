@@ -9,7 +9,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::{definition::Definition, ids::InvalidId};
+use crate::{Fence, definition::Definition, ids::InvalidId};
 
 const UPLOAD_SCHEME: &str = "upload://";
 
@@ -104,6 +104,9 @@ pub struct Release {
     /// Present if its `deployinator.toml` defines services. Needs fleet level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Arc<Definition>>,
+    /// The version of the service's secrets that it runs with. The fleet sets this when it begins a rollout.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secrets: Option<Fence>,
 }
 
 /// The schema versions that a release uses and is compatible with.
@@ -153,6 +156,17 @@ impl Hash for ContractDigest {
 }
 
 impl Release {
+    #[must_use]
+    pub fn with_secrets(&self, secrets: Option<Fence>) -> Self {
+        Self { secrets, ..self.clone() }
+    }
+
+    /// Whether the two are equal, apart from their secrets.
+    #[must_use]
+    pub fn has_same_code(&self, other: &Self) -> bool {
+        self.id == other.id && self.with_secrets(other.secrets) == *other
+    }
+
     /// The schema generation; 0 without `[schema]`.
     #[must_use]
     pub fn generation(&self) -> u32 {

@@ -26,7 +26,7 @@ impl Summary {
             Ok((schema, definition)) => {
                 let migrates =
                     self.has_migrate_script || definition.as_deref().is_some_and(Definition::migrates);
-                Ok(Release { id, source: source.to_owned(), migrates, schema, definition })
+                Ok(Release { id, source: source.to_owned(), migrates, schema, definition, secrets: None })
             }
             Err(error) => Err(NotARelease::Invalid {
                 source_name: source.to_owned(),

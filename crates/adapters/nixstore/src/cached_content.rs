@@ -140,6 +140,7 @@ impl Inner {
             migrates: migrate || definition.as_ref().is_some_and(|it| it.migrates()),
             schema: manifest.release_schema(contract),
             definition,
+            secrets: None,
         })
     }
 

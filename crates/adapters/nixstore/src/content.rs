@@ -18,11 +18,18 @@ pub(crate) fn release(path: &StorePath, target: Target) -> Result<Release, Store
     }
     let schema = manifest::schema_of(&root, root.parent()).map_err(StoreError::Manifest)?;
     let definition = manifest::definition_of(&root, root.parent()).map_err(StoreError::Manifest)?;
-    Ok(Release { id: path.release(), source: path.to_string(), migrates, schema, definition })
+    Ok(Release { id: path.release(), source: path.to_string(), migrates, schema, definition, secrets: None })
 }
 
 pub(crate) fn system(path: &StorePath) -> Release {
-    Release { id: path.release(), source: path.to_string(), migrates: false, schema: None, definition: None }
+    Release {
+        id: path.release(),
+        source: path.to_string(),
+        migrates: false,
+        schema: None,
+        definition: None,
+        secrets: None,
+    }
 }
 
 /// Whether the path is a service release with a migration.

@@ -104,6 +104,13 @@ impl Connections {
         })
     }
 
+    /// A dedicated connection that is certain to reach `host`: over TLS without a fallback, or else on loopback.
+    pub(crate) fn verified(&self, address: SocketAddr, host: HostId) -> Option<Channel> {
+        let strict = Self::of(self.listen, self.tls.clone().map(|tls| tls.or_plaintext(false)));
+        (self.tls.is_some() || address.ip().is_loopback())
+            .then(|| strict.connect(address, Some(host), with_defaults))
+    }
+
     /// An unpooled connection, which connects on first use. With TLS, the peer must be `host`, if that is given.
     pub(crate) fn connect(
         &self,

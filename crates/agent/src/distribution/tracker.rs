@@ -257,6 +257,7 @@ mod tests {
                 migrates: false,
                 schema: None,
                 definition: None,
+                secrets: None,
             };
             let renewed = began + Duration::from_millis(number as u64);
             tracker.offer(key(number), Offer { seed, release, parcel: None, renewed, receivers: None });

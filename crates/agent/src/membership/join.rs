@@ -94,6 +94,9 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     tasks.spawn(
         runner.run("spare releases".into(), |task| spares::run(task, distribution.clone(), assigned.clone())),
     );
+    tasks.spawn(runner.run("secrets".into(), |task| {
+        crate::secrets::run(task, context.clone(), link.clone(), assigned.clone())
+    }));
     let services = Services {
         distribution: distribution.clone(),
         context: context.clone(),

@@ -52,6 +52,7 @@ fn origin(rollout: &Rollout) -> String {
     let action = match rollout.kind {
         _ if rollout.reboot.is_some() => "reboot of",
         RolloutKind::Push => "push of",
+        RolloutKind::Restart if rollout.changes_secrets() => "change of secrets for",
         RolloutKind::Restart => "restart of",
         RolloutKind::Rollback | RolloutKind::RollbackOf { .. } => "rollback to",
     };

@@ -1,7 +1,7 @@
 //! Suggests the next step after a rollout has ended.
 
 use model::{
-    fleet::{Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, Service},
+    fleet::{Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, Service, Warning},
     planner::{Hold, Why},
 };
 
@@ -27,11 +27,17 @@ pub(super) fn next(rollout: &Rollout, outcome: &Outcome, quarantined: Option<&st
             )
         }
         (Outcome::Completed | Outcome::Aborted, _) => String::new(),
+        (Outcome::Failed | Outcome::RolledBack, _) if rollout.changes_secrets() => {
+            "the previous secrets are back in effect. Correct the change, and make it again".to_owned()
+        }
+        (Outcome::Superseded { by }, _) if rollout.changes_secrets() => format!(
+            "{by} has replaced the change of secrets. A push takes it over; to check: `deployinator secrets list --service {service}`"
+        ),
         (Outcome::Superseded { by }, _) => {
             format!("`deployinator watch {by} --service {service}` follows the rollout that superseded it")
         }
         (Outcome::FailedInMigration | Outcome::Failed | Outcome::RolledBack, Some(why)) => {
-            retry_advice(rollout, outcome, why)
+            retry_advice(rollout, outcome, why) + &staged_secrets(rollout)
         }
         (Outcome::RolledBack, None)
             if rollout.gating.fired.is_some()
@@ -84,6 +90,17 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
         ),
         _ => ends,
     }
+}
+
+/// The staged secrets may be the cause, and the next push would apply them again.
+fn staged_secrets(rollout: &Rollout) -> String {
+    if !rollout.warnings.iter().any(|warning| matches!(warning, Warning::StagedSecrets { .. })) {
+        return String::new();
+    }
+    format!(
+        ". It ran with staged secrets, which stay staged; if they were the cause, correct them first: `deployinator secrets list --service {}`",
+        rollout.service
+    )
 }
 
 /// Explains how to deploy a quarantined release after all.

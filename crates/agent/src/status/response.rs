@@ -50,7 +50,11 @@ pub(crate) fn status(
         plaintext: profiles.plaintext(),
         other_roles: profiles.other_roles(link.host()),
         wrong_clocks: profiles.wrong_clocks(),
-        notices: view.iter().flat_map(|view| profiles.notices(&fleet, &view.expired)).collect(),
+        notices: view
+            .iter()
+            .flat_map(|view| profiles.notices(&fleet, &view.expired))
+            .chain(api::secret_notices(&fleet))
+            .collect(),
         fleet_level: fleet.level,
         freeze: fleet.freeze.clone().map(Into::into),
     })

@@ -2,6 +2,7 @@
 
 use std::{
     error::Error,
+    net::SocketAddr,
     sync::{
         Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering},
@@ -9,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use model::HostId;
 use tls::{ConnectError, Connector, Credentials};
 use tokio::time::timeout;
 use tonic::transport::{Channel, Endpoint};
@@ -34,6 +36,8 @@ pub(super) struct Agents {
     first: AtomicUsize,
     answered: AtomicBool,
     tls: Option<Credentials>,
+    /// With TLS, the host whose certificate the agent must have.
+    host: Option<HostId>,
     keepalive_timeout: Duration,
     pub(super) timeouts: Timeouts,
 }
@@ -46,6 +50,7 @@ impl Agents {
             first: AtomicUsize::new(0),
             answered: AtomicBool::new(false),
             tls,
+            host: None,
             keepalive_timeout: KEEPALIVE_TIMEOUT,
             timeouts,
         }
@@ -62,6 +67,21 @@ impl Agents {
     /// in flight at that moment would otherwise time out on resuming, before its answer is read.
     pub(super) fn suspendable(&self) -> Self {
         Self { keepalive_timeout: crate::NO_PING_TIMEOUT, ..self.pinned(None) }
+    }
+
+    /// One list for each address at which `host` may be reached with its identity verified: its own, and the known
+    /// ones, which may be tunnels. Without TLS, only a loopback address is safe.
+    pub(super) fn routes_to(&self, host: &HostId, own: SocketAddr) -> Vec<Self> {
+        let own_address = own.to_string().parse::<Address>().ok();
+        let known = self.in_order().map(|agent| self.address(agent).clone());
+        let known =
+            known.filter(|it| self.tls.is_some() && !it.is_socket() && Some(it) != own_address.as_ref());
+        let direct = own_address.clone().filter(|_| self.tls.is_some() || own.ip().is_loopback());
+        let route = |address| Self {
+            host: Some(host.clone()),
+            ..Self::new(vec![address], self.timeouts, self.tls.clone())
+        };
+        direct.into_iter().chain(known).map(route).collect()
     }
 
     /// Whether calls go to a Unix socket, with no credentials for any other agent.
@@ -148,9 +168,9 @@ impl Agents {
             .keep_alive_timeout(self.keepalive_timeout)
             .keep_alive_while_idle(true);
         let connected = match &self.tls {
-            Some(tls) if !self.address(agent).is_socket() => {
-                Ok(endpoint.connect_with_connector(Connector::new(tls.clone()).within(limit)).await)
-            }
+            Some(tls) if !self.address(agent).is_socket() => Ok(endpoint
+                .connect_with_connector(Connector::new(tls.clone()).to_host(self.host.clone()).within(limit))
+                .await),
             _ => timeout(limit, endpoint.connect_timeout(limit).connect()).await,
         };
         let seconds = || format!("no connection within {:.1} s", limit.as_secs_f32());

@@ -9,6 +9,7 @@ mod logs;
 mod queries;
 mod recovery;
 mod runs;
+mod secrets;
 mod source;
 mod stream;
 mod system;

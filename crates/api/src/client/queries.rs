@@ -46,7 +46,7 @@ impl Client {
         self.read("show the cluster".into(), call).await
     }
 
-    async fn read<R: MaybeStale + crate::Texts>(
+    pub(super) async fn read<R: MaybeStale + crate::Texts>(
         &self,
         attempted: String,
         call: impl AsyncFn(Stub<Signing>) -> Result<Response<R>, Status>,

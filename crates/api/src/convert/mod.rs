@@ -13,6 +13,7 @@ mod remedies;
 mod requests;
 mod reverts;
 mod rollouts;
+mod secrets;
 mod system;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ pub(crate) use remedies::set_schema;
 pub(crate) use requests::parse_policy_operator;
 pub use requests::{Push, parse_operator, provenance_to_wire, rollback_and_quarantine, service};
 pub use rollouts::outcome_to_wire;
+pub use secrets::{check_secret_values, secret_notices, service_secrets};
 pub use types::failed;
 
 /// A validation error in a field of a request.

@@ -53,6 +53,8 @@ fn command(remedy: &Remedy) -> String {
             (format!("quarantine release {release} --service {service}"), true)
         }
         Remedy::Sign(release, service) => (format!("sign {release} --service {service} --key FILE"), false),
+        Remedy::GrantSecrets(host, service) => (format!("secrets grant {host} --service {service}"), false),
+        Remedy::ImportSecrets(service) => (format!("secrets import FILE --service {service}"), false),
         Remedy::Admit(host) => (format!("hosts admit {host}"), false),
         Remedy::Exclude(host, None) => (format!("hosts exclude {}", host_name(host)), true),
         Remedy::Exclude(host, Some(service)) => {
@@ -79,7 +81,7 @@ pub fn advised(advice: &Advice) -> String {
     advice.text(|remedy| format!("`{}`", command(remedy)), |at| format!("{} UTC", date(at.0)))
 }
 
-/// The remedies for a hold of `service`, as API calls. Read-only remedies and pushes are omitted.
+/// The remedies for a hold of `service`, as API calls. Read-only remedies, pushes and imports are omitted.
 pub(super) fn remedies(advice: &Advice, service: &ServiceName) -> Vec<v1::Remedy> {
     let steps = (1..)
         .zip(advice.choices())
@@ -90,7 +92,8 @@ pub(super) fn remedies(advice: &Advice, service: &ServiceName) -> Vec<v1::Remedy
 fn call(remedy: &Remedy, choice: u32, service: &ServiceName) -> Option<v1::Remedy> {
     type CallFields<'a> = (Call, Option<&'a HostId>, Option<&'a ReleaseId>, Option<Verdict>);
     let (call, host, release, verdict): CallFields<'_> = match remedy {
-        Remedy::ListLocks(_) | Remedy::PushFix(_) => return None,
+        Remedy::ListLocks(_) | Remedy::PushFix(_) | Remedy::ImportSecrets(_) => return None,
+        Remedy::GrantSecrets(host, _) => (Call::GrantSecrets, Some(host), None, None),
         Remedy::Contract(_) => (Call::Contract, None, None, None),
         Remedy::Stop(_) => (Call::Stop, None, None, None),
         Remedy::Start(_) => (Call::Start, None, None, None),

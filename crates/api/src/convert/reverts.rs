@@ -155,7 +155,7 @@ fn dropped(RevertPlan { input, action, .. }: &RevertPlan<'_>) -> Vec<String> {
     let rollouts =
         active.map(|active| (active, state)).into_iter().chain(queued.map(|next| (next, "is queued")));
     rollouts
-        .filter(|(rollout, _)| rollout.target.as_ref() != action.target())
+        .filter(|(rollout, _)| rollout.target.as_ref().map(|it| &it.id) != action.target().map(|it| &it.id))
         .map(|(rollout, state)| {
             format!(
                 "dropping {} ({}) of {}, which {state}",
@@ -207,8 +207,11 @@ fn crossed(service: &Service, target: &Release) -> Vec<v1::CrossedMigration> {
     later
         .filter_map(|(release, rollout)| {
             // An earlier push of the release may have been dropped before its migration.
-            let mut attempts =
-                service.rollouts.values().map(AsRef::as_ref).filter(|other| other.target == rollout.target);
+            let mut attempts = service
+                .rollouts
+                .values()
+                .map(AsRef::as_ref)
+                .filter(|other| other.target.as_ref().is_some_and(|it| it.id == release.id));
             let rollout =
                 attempts.find(|attempt| attempt.gating.started || 0 < attempt.waves).unwrap_or(rollout);
             let mut states = service.migrations.get(&release.id)?.states().map(|(_, state)| state);

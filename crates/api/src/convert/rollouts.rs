@@ -11,7 +11,7 @@ use crate::v1;
 impl From<Rollout> for v1::Rollout {
     fn from(rollout: Rollout) -> Self {
         let (kind, rollback_of, aborted) = kind_to_wire(rollout.kind);
-        let phase = phase_to_wire(&rollout);
+        let (phase, changes_secrets) = (phase_to_wire(&rollout), rollout.changes_secrets());
         let Downtime { requested, stopped, irreversible, .. } = rollout.downtime;
         let parts = rollout.parts.into_iter().map(|(host, part)| v1::Part {
             host: host.into(),
@@ -53,6 +53,7 @@ impl From<Rollout> for v1::Rollout {
             ),
             overrides: super::convert_all(rollout.gating.opened),
             warnings: rollout.warnings.iter().map(ToString::to_string).collect(),
+            changes_secrets,
             fired_alarm: rollout.gating.fired,
         }
     }

@@ -123,6 +123,7 @@ fn a_release_keeps_its_schema_on_the_wire() {
             migrates: true,
             schema,
             definition: None,
+            secrets: None,
         };
         let bytes = prost::Message::encode_to_vec(&v1::Release::from(release.clone()));
         let wire: v1::Release = prost::Message::decode(&*bytes).unwrap();

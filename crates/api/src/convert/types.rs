@@ -24,7 +24,7 @@ impl From<Operator> for v1::Operator {
 
 impl From<Release> for v1::Release {
     fn from(release: Release) -> Self {
-        let Release { id, source, migrates, schema, definition } = release;
+        let Release { id, source, migrates, schema, definition, secrets: _ } = release;
         let definition = definition.as_deref().map(Into::into);
         Self { id: id.into(), source, migrates, schema: schema.map(Into::into), definition }
     }
@@ -35,7 +35,14 @@ impl TryFrom<v1::Release> for Release {
     fn try_from(release: v1::Release) -> Result<Self, Invalid> {
         let v1::Release { id, source, migrates, schema, definition } = release;
         let definition = definition.map(model::definition::Definition::try_from).transpose()?.map(Into::into);
-        Ok(Self { id: parse_id("id", &id)?, source, migrates, schema: schema.map(Into::into), definition })
+        Ok(Self {
+            id: parse_id("id", &id)?,
+            source,
+            migrates,
+            schema: schema.map(Into::into),
+            definition,
+            secrets: None,
+        })
     }
 }
 

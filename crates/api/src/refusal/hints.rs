@@ -125,6 +125,28 @@ fn after_rejection(rejection: &Rejection, of: &str) -> Option<String> {
         Rejection::OperatorRequired { .. } => {
             "nothing was changed; ask an operator, or check your role: `deployinator whoami`".into()
         }
+        other => return after_secrets(other, of),
+    })
+}
+
+fn after_secrets(rejection: &Rejection, of: &str) -> Option<String> {
+    Some(match rejection {
+        Rejection::UnknownSecret { .. } | Rejection::NoStagedSecrets => {
+            format!("list the secrets: `deployinator secrets list --service {of}`")
+        }
+        Rejection::TooManySecrets { .. } => {
+            "unset some, or move settings that are not secret to deployinator.toml".into()
+        }
+        Rejection::SecretsDuringRollout { service, rollout } => format!(
+            "wait for it, and try again: `deployinator watch {rollout} --service {service}`. Or add --stage, which also \
+             gives the change to a push that is staging or halted"
+        ),
+        Rejection::SecretsWhileMixed { .. } => {
+            "push or roll back first; or add --stage, and then push".into()
+        }
+        Rejection::GrantedToAllHosts { service } => {
+            format!("end that first: `deployinator secrets revoke --future-hosts --service {service}`")
+        }
         _ => return None,
     })
 }

@@ -33,6 +33,7 @@ mod rollback;
 mod run;
 mod runs;
 mod schema;
+mod secrets;
 mod setup;
 mod shared;
 mod sign;
@@ -50,8 +51,8 @@ pub(crate) use self::{
     abort::*, agents::*, approve::*, ban::*, ca::*, cluster::*, completions::*, contract::*, events::*,
     explain::*, fleets::*, freeze::*, gate::*, history::*, hosts::*, init::*, locks::*, logs::*, man::*,
     migration::*, pack::*, policy::*, push::*, quarantine::*, restart::*, rollback::*, run::*, runs::*,
-    schema::*, setup::*, shared::*, sign::*, start::*, status::*, stop::*, suggestions::add_suggestions,
-    system::*, ui::*, watch::*,
+    schema::*, secrets::*, setup::*, shared::*, sign::*, start::*, status::*, stop::*,
+    suggestions::add_suggestions, system::*, ui::*, watch::*,
 };
 
 /// Roll out releases to a fleet of Linux hosts.
@@ -170,6 +171,9 @@ pub(crate) enum Command {
     Rollback(Rollback),
     /// Do a rolling restart of a service.
     Restart(Restart),
+    /// Set, import, unset or list the secrets of services.
+    #[command(subcommand)]
+    Secrets(Secrets),
     /// Drain and stop a service on all hosts, until `start`.
     Stop(Stop),
     /// Start a stopped service.

@@ -3,7 +3,11 @@
 use api::{Exit, Operation, v1};
 use model::{Revision, fleet::Ban};
 
-use super::{Context, operator, shared::confirm, stale_exit_code};
+use super::{
+    Context, operator,
+    shared::{confirm, secrets},
+    stale_exit_code,
+};
 use crate::{
     args::{self, BanChange},
     failure::Failure,
@@ -27,6 +31,8 @@ pub(super) async fn run(context: &mut Context, args: args::Ban) -> Result<u8, Fa
 async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     let (ban, request) = read(change);
     let is_own = confirm_if_own(context, &ban).await?;
+    let secrets =
+        if let Ban::Host(host) = &ban { secrets::known_to(&context.client, host).await } else { Vec::new() };
     let revision = context.client.operate(Operation::AddBan(request)).await.map_err(|error| {
         let failure = Failure::from(error);
         // The ban closes the caller's connection, often before the answer is sent.
@@ -47,6 +53,7 @@ async fn add(context: &Context, change: BanChange) -> Result<Done, Failure> {
     for pending in find(&list, &ban).into_iter().flat_map(|entry| &entry.pending) {
         done = done.line(format!("pending: {pending}"));
     }
+    done = secrets.into_iter().fold(done, Done::line);
     Ok(match ban {
         Ban::Host(host) => done.line("its services keep running, and it keeps its locks").next(format!(
             "shut the machine down, then remove it: `deployinator hosts remove {host} --reason WHY`"

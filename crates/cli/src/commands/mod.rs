@@ -30,6 +30,7 @@ mod rollback;
 mod run;
 mod runs;
 mod schema;
+mod secrets;
 mod setup;
 mod shared;
 mod sign;
@@ -98,6 +99,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Sign(args) => sign::run(context, args).await,
         Command::Rollback(args) => rollback::run(context, args).await,
         Command::Restart(args) => restart::run(context, args).await,
+        Command::Secrets(args) => secrets::run(context, args).await,
         Command::Stop(args) => stop::run(context, args).await,
         Command::Start(args) => start::run(context, args).await,
         Command::Watch(args) => watch::run(context, args).await,

@@ -199,7 +199,9 @@ impl Run<'_> {
         }
         cluster::wait(self.printer, &self.local, plans, self.args.timeout).await?;
         self.local.record.formed = true;
-        self.local.save().map_err(apply::incomplete)
+        self.local.save().map_err(apply::incomplete)?;
+        let named: Vec<_> = plans.iter().filter(|plan| self.args.hosts.contains(&plan.host.ssh)).collect();
+        cluster::grant_secrets(self.printer, &self.local, &named, &self.args.service).await
     }
 
     fn recorded_host(&self, HostPlan { host, settings, .. }: &HostPlan) -> RecordedHost {

@@ -25,6 +25,7 @@ mod quarantine;
 mod recovery;
 mod rollback;
 mod runs;
+mod secrets;
 mod stale;
 mod status;
 mod status_feed;

@@ -191,6 +191,7 @@ fn describe_rollout(rollout: &Rollout, completed: &str, none: &str) -> String {
         RolloutKind::Restart => match rollout.reboot {
             Some(reboot) if reboot.if_needed => "reboot where needed".to_owned(),
             Some(_) => "reboot".to_owned(),
+            None if rollout.changes_secrets => format!("new secrets for {target}"),
             None => format!("restart of {target}"),
         },
         RolloutKind::Unspecified if rollout.kind != 0 => {

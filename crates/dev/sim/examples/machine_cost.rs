@@ -112,6 +112,7 @@ impl Stand {
             migrates: false,
             schema: None,
             definition: None,
+            secrets: None,
         };
         let request = Request::Push {
             release: release.clone(),

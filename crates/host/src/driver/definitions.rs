@@ -137,14 +137,17 @@ impl World {
 
     /// The host's probe, or else that of the release. A release's command runs in the release, with its variables.
     pub(super) fn prober_of(&self, running: Option<&(Release, Definition)>) -> Result<Option<Probe>, String> {
-        let defined = running.and_then(|(release, definition)| Some((release, definition.probe.clone()?)));
-        let (None, Some((release, mut spec)), Some(make)) =
-            (&self.prober, defined, &self.definitions.make_prober)
-        else {
+        let (Some((release, definition)), Some(make)) = (running, &self.definitions.make_prober) else {
             return Ok(self.prober.clone());
         };
         let (mut environment, mut programs) = (self.environment.clone(), self.programs.clone());
-        if let ProbeSpec::Command { argv, .. } = &mut spec {
+        programs.environment_files.extend(self.secrets_file(release));
+        let mut spec = match (&self.prober, &definition.probe) {
+            (Some((_, own @ ProbeSpec::Command { .. })), _) if release.secrets.is_some() => own.clone(),
+            (None, Some(defined)) => defined.clone(),
+            _ => return Ok(self.prober.clone()),
+        };
+        if let (ProbeSpec::Command { argv, .. }, None) = (&mut spec, &self.prober) {
             let root = self.root_of(release);
             let staged = self.site.directories.releases.join(release.id.as_str());
             environment = self

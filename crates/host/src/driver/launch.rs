@@ -64,6 +64,11 @@ impl World {
         if let Some(secrets) = &self.secrets {
             secrets.before_start().await?;
         }
+        let secrets_file = self.secrets_file(release);
+        if let Some(file) = secrets_file.as_ref().filter(|file| !file.path.exists()) {
+            let why = format!("{} is missing; the agent fetches it from other hosts", file.path.display());
+            return Err(Fault::new(FaultKind::Transient, "read the secrets", why));
+        }
         if let Some(rule) = &self.metadata {
             rule.renew(Duration::ZERO).await?;
         }
@@ -88,7 +93,7 @@ impl World {
                     Readiness::Up
                 },
                 account: login.map(|login| login.account),
-                environment_files: programs.environment_files,
+                environment_files: programs.environment_files.into_iter().chain(secrets_file).collect(),
                 limits: cgroup::enforceable(&programs.limits, self.cgroups.as_ref()).0,
                 cgroup: self.cgroups.as_ref().ok().map(|found| found.base().to_owned()),
                 stop_signal: if serves { programs.stop_signal } else { StopSignal::Term },

@@ -99,6 +99,7 @@ mod tests {
                 migrates: false,
                 schema: None,
                 definition: None,
+                secrets: None,
             };
             store.offer(&release);
             store.stage(&release, &Progress::new(|_| ())).await.unwrap();

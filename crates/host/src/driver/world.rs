@@ -8,8 +8,11 @@ use std::{
 };
 
 use config::Programs;
-use model::{fleet::Assignment, host::Side};
-use ports::{Balancer, ProbeSpec, Prober, ReleaseStore, Supervisor, Target, supervisor::Readiness};
+use model::{Release, fleet::Assignment, host::Side};
+use ports::{
+    Balancer, ProbeSpec, Prober, ReleaseStore, Supervisor, Target,
+    supervisor::{EnvironmentFile, Readiness},
+};
 use supervisor::cgroup::{CgroupError, Delegation};
 use supervisor::responder::ResponderClient;
 use tokio::sync::watch;
@@ -21,7 +24,7 @@ use crate::{
     instances::{LastChecks, Selection},
     masking::{Mask, Masks},
     metadata_firewall::MetadataRule,
-    secrets::Secrets,
+    secrets::{Secrets, store::Store},
 };
 
 /// The adapters and settings of one side of a service on this host.
@@ -68,7 +71,17 @@ pub struct World {
 impl World {
     /// Reads the service's secret values, and returns all that are known.
     pub(super) fn mask(&self) -> Arc<Mask> {
+        self.masks.with(&self.secret_store().map(|store| store.files()).unwrap_or_default());
         self.masks.with(&self.programs.environment_files)
+    }
+
+    fn secret_store(&self) -> Option<Store> {
+        Some(Store::of(&self.site.directories.state, self.definitions.service.as_ref()?))
+    }
+
+    /// The file with the fleet's secrets for this release. It overrides the host's environment files.
+    pub(super) fn secrets_file(&self, release: &Release) -> Option<EnvironmentFile> {
+        Some(self.secret_store()?.file(release.secrets?))
     }
 
     /// Whether health requires more than a running process.

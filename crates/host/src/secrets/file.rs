@@ -112,7 +112,7 @@ fn value(secret: &Secret, whole: &str) -> Result<String, Fault> {
 }
 
 /// Escapes a value for double quotes in an environment file.
-fn quoted(value: &str) -> String {
+pub(super) fn quoted(value: &str) -> String {
     let mut text = String::with_capacity(value.len());
     for c in value.chars() {
         if matches!(c, '\\' | '"' | '`' | '$') {

@@ -21,7 +21,14 @@ struct Site {
 }
 
 fn release() -> Release {
-    Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None, definition: None }
+    Release {
+        id: "a".parse().unwrap(),
+        source: "a".into(),
+        migrates: false,
+        schema: None,
+        definition: None,
+        secrets: None,
+    }
 }
 
 impl Site {

@@ -53,6 +53,7 @@ fn serving() -> Ledger {
         migrates: false,
         schema: None,
         definition: None,
+        secrets: None,
     };
     Ledger { serving: Some(release), ..Ledger::default() }
 }

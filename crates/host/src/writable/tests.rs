@@ -34,6 +34,7 @@ impl Site {
             migrates: false,
             schema: None,
             definition: Some(Arc::new(definition)),
+            secrets: None,
         }
     }
 

@@ -17,6 +17,7 @@ mod hosts;
 mod migration;
 mod rollback;
 mod rollout;
+mod secrets;
 mod service;
 mod slots;
 mod system;
@@ -83,6 +84,7 @@ pub use self::{
         quarantine::Quarantine,
         warning::Warning,
     },
+    secrets::{Edits, MissingSecrets, Secrets, SecretsChange, SecretsGrant},
     service::{COMPLETED_KEPT, ROLLOUTS_KEPT, Service},
     slots::{
         Change, PhaseKind, Purpose,

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        ChannelState, Contract, Database, EventKind, MigrationLock, MigrationState, Migrations, Operator,
-        Quarantine, Refusal, Reply, Retreat, Rollout, RolloutKind, RolloutPhase, Submitted,
-        context::ServiceContext,
+        ChannelState, Contract, Database, EventKind, HostService, MigrationLock, MigrationState, Migrations,
+        Operator, Quarantine, Refusal, Reply, Retreat, Rollout, RolloutKind, RolloutPhase, Secrets,
+        Submitted, context::ServiceContext,
     },
     policy::MigratePer,
 };
@@ -71,6 +71,8 @@ pub struct Service {
     /// A restore was recorded during the current stop, and outside a rollout. A rollback may then end the stop.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub is_restored: bool,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub secrets: Secrets,
 }
 
 impl Service {
@@ -105,13 +107,22 @@ impl Service {
             self.last_completed(),
         ];
         for release in releases.into_iter().flatten() {
-            if !wanted.contains(release) && !self.quarantine.contains_key(&release.id) {
+            if !wanted.iter().any(|it| it.has_same_code(release))
+                && !self.quarantine.contains_key(&release.id)
+            {
                 wanted.push(release.clone());
             }
         }
         let contract = self.contract.iter().map(|contract| contract.release.clone());
-        wanted.extend(contract.filter(|release| !wanted.contains(release)).collect::<Vec<_>>());
+        wanted.extend(
+            contract.filter(|release| !wanted.iter().any(|it| it.has_same_code(release))).collect::<Vec<_>>(),
+        );
         wanted
+    }
+
+    /// P9 and P23: whether the host has the release and its secrets.
+    pub(crate) fn is_staged(&self, host: &HostId, here: &HostService, release: &Release) -> bool {
+        here.staged.contains(&release.id) && self.secrets.check(host, here, release).is_ok()
     }
 
     /// Whether `release` migrates once per fleet or per host. Fixed by its first grant.

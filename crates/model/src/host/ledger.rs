@@ -265,12 +265,16 @@ pub enum Stored {
     V2(Box<Ledger>),
     /// Written during a batched change. An agent without support for batches would stop instances that have not drained.
     V3(Box<Ledger>),
+    /// Written while a release has secrets. An older agent would start it without them.
+    V4(Box<Ledger>),
 }
 
 impl From<Ledger> for Stored {
     fn from(ledger: Ledger) -> Self {
         let overlaps = ledger.change.as_ref().is_some_and(|change| !change.order.replaces());
-        if ledger.change.as_ref().is_some_and(|change| change.batches.is_some()) {
+        if ledger.releases().any(|release| release.secrets.is_some()) {
+            Self::V4(Box::new(ledger))
+        } else if ledger.change.as_ref().is_some_and(|change| change.batches.is_some()) {
             Self::V3(Box::new(ledger))
         } else if overlaps || ledger.sides.is_some() {
             Self::V2(Box::new(ledger))
@@ -283,7 +287,7 @@ impl From<Ledger> for Stored {
 impl From<Stored> for Ledger {
     fn from(stored: Stored) -> Self {
         match stored {
-            Stored::V1(ledger) | Stored::V2(ledger) | Stored::V3(ledger) => *ledger,
+            Stored::V1(ledger) | Stored::V2(ledger) | Stored::V3(ledger) | Stored::V4(ledger) => *ledger,
         }
     }
 }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{gates::GateWait, system::SystemWait};
 use crate::{
     HostId, ReleaseId, RolloutId, ServiceName,
-    fleet::{Fleet, Halt, Obstacle, PhaseKind, Recovery, Rollout, Service, Task, View},
+    fleet::{Fleet, Halt, MissingSecrets, Obstacle, PhaseKind, Recovery, Rollout, Service, Task, View},
 };
 
 /// A reason why a service is waiting.
@@ -135,6 +135,8 @@ pub enum Why {
         /// The host's description of the signatures so far.
         signed: String,
     },
+    /// The host lacks the secrets that the release runs with.
+    Secrets { host: HostId, missing: MissingSecrets },
     /// The host runs `bin/migrate`.
     Migrating { host: HostId },
     /// A migration's result is unknown.
@@ -207,6 +209,7 @@ impl Why {
             Self::LeaderLearning => "leader_learning",
             Self::Staging { .. } => "staging",
             Self::Unsigned { .. } => "unsigned",
+            Self::Secrets { .. } => "secrets_missing",
             Self::Migrating { .. } | Self::RunningTask { .. } => "migrating",
             Self::MigrationUnknown { .. } => "migration_unknown",
             Self::MigrationFailed { .. } => "migration_failed",
@@ -238,6 +241,7 @@ impl Why {
         match self {
             Self::Staging { host, .. }
             | Self::Unsigned { host, .. }
+            | Self::Secrets { host, .. }
             | Self::Migrating { host }
             | Self::RunningTask { host, .. }
             | Self::Blocked { obstacle: Obstacle::OldRelease { host, .. } }
@@ -265,6 +269,7 @@ impl fmt::Display for Why {
                 write!(f, "{host} cannot fetch the release: {trouble}")
             }
             Self::Unsigned { host, signed, .. } => write!(f, "{host} needs more signatures: {signed}"),
+            Self::Secrets { host, missing } => write!(f, "{host} {missing}"),
             Self::Migrating { host } => write!(f, "{host} is running bin/migrate"),
             Self::MigrationUnknown { host, release } => {
                 write!(f, "the result of the migration of {release} on {host} is unknown")

@@ -62,7 +62,7 @@ impl ServicePlanner<'_> {
             if !self.is_unblocked(None, self.view.check_floor(wanted)) {
                 continue;
             }
-            if here.current_id() == Some(&wanted.id) {
+            if here.current.as_ref().is_some_and(|it| (&it.id, it.secrets) == (&wanted.id, wanted.secrets)) {
                 self.hold_if_failed(host, here);
                 continue;
             }

@@ -325,7 +325,7 @@ impl<'a> ServicePlanner<'a> {
     }
 
     fn is_staged(&self, host: &HostId, release: &Release) -> bool {
-        self.here(host).is_some_and(|here| here.staged.contains(&release.id))
+        self.here(host).is_some_and(|here| self.service.is_staged(host, here, release))
     }
 
     fn stage_trouble(&self, host: &HostId, release: &Release) -> Option<String> {

@@ -8,7 +8,9 @@ use std::time::Duration;
 use super::{Hold, ServicePlanner, SystemWait, Why};
 use crate::{
     HostId, Policy, ReleaseId, ServiceName,
-    fleet::{Availability, HostService, Obstacle, PartState, PhaseKind, RolloutPhase, Service},
+    fleet::{
+        Availability, HostService, MissingSecrets, Obstacle, PartState, PhaseKind, RolloutPhase, Service,
+    },
 };
 
 /// Abandoned updates are retried without limit. After this many in a row, the cause is unlikely to be transient.
@@ -61,6 +63,8 @@ impl ServicePlanner<'_> {
             Why::HostStuck { host, .. } => !self.awaits_takeover(host),
             Why::HostSilent { .. } => !has_deadline,
             Why::Staging { trouble, .. } => trouble.is_some() && !has_deadline,
+            Why::Secrets { missing: MissingSecrets::Trouble(_), .. } => !has_deadline,
+            Why::Secrets { missing, .. } => *missing != MissingSecrets::Fetching,
             Why::RetryLater { host, .. } => self.keeps_failing(host),
             // Each retry passes through these phases. Keep the flag set during them, so that an alert's timer is not reset.
             Why::Changing { host, phase } => {

@@ -115,8 +115,11 @@ impl Sightings {
     fn awaits_gates(&self, fleet: &Fleet, rollout: &Rollout, now: Timestamp) -> bool {
         !GateCheck::new(fleet, self, now, rollout).current_waits().is_empty()
             && fleet.declaring(&rollout.service).all(|(host, here)| {
-                let is_staged =
-                    rollout.target.as_ref().is_some_and(|target| here.staged.contains(&target.id));
+                let is_staged = rollout
+                    .target
+                    .as_ref()
+                    .zip(fleet.services.get(&rollout.service))
+                    .is_some_and(|(target, service)| service.is_staged(host, here, target));
                 is_staged || !rollout.has_host(host) || self.is_silent(host, now)
             })
     }

@@ -3,7 +3,7 @@
 use super::{ServicePlanner, Why};
 use crate::{
     HostId, Release,
-    fleet::{Availability, Halt, PartState, Rollout, Step, Timer},
+    fleet::{Availability, Halt, MissingSecrets, PartState, Rollout, Step, Timer},
     signature,
 };
 
@@ -38,8 +38,7 @@ impl ServicePlanner<'_> {
         let elapsed = self.sightings.elapsed(self.name, rollout.id, Timer::Staging, self.now);
         let left = self.service.policy.deadlines.stage.saturating_sub(elapsed);
         for host in &fetching {
-            let trouble = self.stage_trouble(host, target);
-            self.hold_until(Some(rollout), Why::Staging { host: (*host).clone(), trouble }, Some(left));
+            self.hold_until(Some(rollout), self.why_not_staged(host, target), Some(left));
         }
         for host in &silent {
             self.hold_until(
@@ -56,7 +55,8 @@ impl ServicePlanner<'_> {
         let expired = left.is_zero();
         if expired && (!fetching.is_empty() || all_silent.len() == hosts.len()) {
             let why = |host: &&HostId| {
-                let trouble = self.stage_trouble(host, target);
+                let secrets = self.missing_secrets(host, target).map(|missing| missing.to_string());
+                let trouble = self.stage_trouble(host, target).or(secrets);
                 let silent = self.is_silent(host).then(|| "silent".to_owned());
                 ((*host).clone(), trouble.or(silent).unwrap_or_else(|| "still fetching".to_owned()))
             };
@@ -83,8 +83,15 @@ impl ServicePlanner<'_> {
         let (host, trouble) = (host.clone(), self.stage_trouble(host, release));
         match trouble.as_deref().and_then(signature::shortfall) {
             Some(signed) => Why::Unsigned { host, release: release.id.clone(), signed: signed.to_owned() },
-            None => Why::Staging { host, trouble },
+            None => match self.missing_secrets(&host, release) {
+                Some(missing) if trouble.is_none() => Why::Secrets { host, missing },
+                _ => Why::Staging { host, trouble },
+            },
         }
+    }
+
+    fn missing_secrets(&self, host: &HostId, release: &Release) -> Option<MissingSecrets> {
+        self.service.secrets.check(host, self.here(host)?, release).err()
     }
 
     /// Whether all hosts declare the same port, probe and balancer. Each mismatch is a configuration error, and gets a

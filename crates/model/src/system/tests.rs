@@ -18,7 +18,14 @@ use crate::{Fence, Incarnation, Release, Revision, Timestamp};
 const FENCE: Fence = Fence { incarnation: Incarnation(2), revision: Revision(40) };
 
 fn release(id: &str) -> Release {
-    Release { id: id.parse().unwrap(), source: id.into(), migrates: false, schema: None, definition: None }
+    Release {
+        id: id.parse().unwrap(),
+        source: id.into(),
+        migrates: false,
+        schema: None,
+        definition: None,
+        secrets: None,
+    }
 }
 
 #[track_caller]

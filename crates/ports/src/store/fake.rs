@@ -185,7 +185,14 @@ mod tests {
 
     fn release(number: usize, migrates: bool) -> Release {
         let id = format!("r{number}").parse().expect("the test's own id");
-        Release { id, source: format!("/source/{number}"), migrates, schema: None, definition: None }
+        Release {
+            id,
+            source: format!("/source/{number}"),
+            migrates,
+            schema: None,
+            definition: None,
+            secrets: None,
+        }
     }
 
     struct TestFixture {

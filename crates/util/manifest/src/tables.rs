@@ -7,7 +7,6 @@ use toml::{Table, Value};
 
 use crate::{Error, MAX_BYTES, Manifest, Schema, Variables};
 
-const RESERVED: [&str; 4] = ["PORT", "NOTIFY_SOCKET", "LISTEN_FDS", "LISTEN_PID"];
 pub(crate) const CORRECT_IT: &str = "correct it, and push again";
 
 /// Parses a manifest. Unknown tables are ignored, because a release may contain an unrelated file with the same name.
@@ -120,7 +119,7 @@ fn variable(name: &str, value: &Value) -> Result<(String, String), Error> {
     if !is_name {
         return invalid("has an invalid name", "use letters, digits and `_`, and do not start with a digit");
     }
-    if RESERVED.contains(&name) || name.starts_with("DEPLOYINATOR_") {
+    if model::secrets::is_reserved(name) {
         return invalid("is set by Deployinator itself", "remove it, and push again");
     }
     match value {

@@ -21,8 +21,14 @@ fn store(folder: &Path, about_it: &str) -> (Store, Release) {
         "*--requisites*) echo {source} ;;\n*--add-root*) ln -sfn {source} {}/roots/{NAME} ;;\n*--verify-path*) {about_it} ;;",
         folder.display(),
     );
-    let release =
-        Release { id: NAME.parse().unwrap(), source, migrates: false, schema: None, definition: None };
+    let release = Release {
+        id: NAME.parse().unwrap(),
+        source,
+        migrates: false,
+        schema: None,
+        definition: None,
+        secrets: None,
+    };
     (fake_nix::open(fake_nix::options(folder, &arms, "")), release)
 }
 
@@ -85,8 +91,14 @@ async fn only_caches_and_keys_that_were_refused_are_told_as_such() {
         let arms = format!("*--realise*) {}; echo 'error: it broke' >&2; exit 1 ;;", warning(setting));
         let options = Options { trusted_public_keys: keys, ..fake_nix::options(folder.path(), &arms, "") };
         let source = folder.path().join("nix/store").join(NAME).display().to_string();
-        let release =
-            Release { id: NAME.parse().unwrap(), source, migrates: false, schema: None, definition: None };
+        let release = Release {
+            id: NAME.parse().unwrap(),
+            source,
+            migrates: false,
+            schema: None,
+            definition: None,
+            secrets: None,
+        };
         let fault = fake_nix::open(options).stage(&release, &Progress::ignored()).await.expect_err(setting);
         let text = Chain(&fault).to_string();
         assert_eq!(text.contains("trusted-users"), is_blamed, "{setting}: {text}");

@@ -18,7 +18,7 @@ use crate::{
 
 fn release(path: &str) -> Release {
     let id = path.rsplit('/').next().expect("a path").parse().expect("a store path is an id");
-    Release { id, source: path.to_owned(), migrates: false, schema: None, definition: None }
+    Release { id, source: path.to_owned(), migrates: false, schema: None, definition: None, secrets: None }
 }
 
 /// Expects staging to fail and leave nothing staged. Returns the fault's kind and message.

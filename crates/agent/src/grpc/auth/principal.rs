@@ -178,6 +178,19 @@ impl std::fmt::Display for Principal {
     }
 }
 
+/// Refuses a call about secrets that arrives without TLS, except on loopback.
+pub(crate) fn require_private<M>(request: &Request<M>) -> Result<(), Status> {
+    let is_local = request.remote_addr().is_none_or(|from| from.ip().to_canonical().is_loopback());
+    match Principal::of(request) {
+        Principal::Anyone if is_local => Ok(()),
+        Principal::Anyone | Principal::Plaintext => Err(api::refusal::rejected(
+            "secrets need TLS, except on loopback",
+            Some("set transport.tls on all hosts"),
+        )),
+        _ => Ok(()),
+    }
+}
+
 /// An interceptor that accepts only the fleet's agents.
 pub(crate) fn require_agent(request: Request<()>) -> Result<Request<()>, Status> {
     let request = require_authenticated(request)?;

@@ -18,6 +18,7 @@ pub(crate) fn of_act(act: &Act) -> Vec<&str> {
         }
         Act::Ask { request: Request::SetPolicy { policy }, .. } => of_push(&[], Some(policy)),
         Act::Ask { request: Request::Revert(revert), .. } => of_push(&revert.also, None),
+        Act::Ask { request: Request::ChangeSecrets(change), .. } => of_push(&change.also, None),
         _ => Vec::new(),
     }
 }

@@ -197,7 +197,7 @@ fn release(fleet: &Fleet, act: &Act, push: &Push) -> Option<Release> {
         release.source == source && (!release.is_uploaded() || release.id.upload_source() == source)
     } else {
         release.id.as_str() == source
-            && targets(&push.service).any(|target| target == release)
+            && targets(&push.service).any(|target| target.has_same_code(release))
             && push.options.also.iter().all(|other| targets(other).any(|target| target.id == release.id))
     };
     is_match.then(|| release.clone())

@@ -1,4 +1,4 @@
-//! Handles release transfer RPCs from other agents.
+//! Handles other agents' requests for releases and secrets.
 
 use std::sync::Arc;
 
@@ -8,8 +8,9 @@ use tonic::{Request, Response, Status};
 use super::leader_queries::malformed;
 use crate::{
     distribution::{Distribution, serve::Chunks, uploads::parse_key},
-    grpc::auth::principal::Principal,
-    membership::handle::AgentHandle,
+    grpc::auth::principal::{Principal, require_private},
+    membership::handle::{AgentHandle, Membership},
+    secrets::transfer,
 };
 
 type RpcResult<T> = Result<Response<T>, Status>;
@@ -18,10 +19,12 @@ type RpcResult<T> = Result<Response<T>, Status>;
 pub(crate) struct TransferService(pub(crate) AgentHandle);
 
 impl TransferService {
+    fn membership(&self) -> Result<Arc<Membership>, Status> {
+        self.0.get().ok_or_else(|| Status::unavailable("this agent is not in a cluster yet"))
+    }
+
     fn distribution(&self) -> Result<Arc<Distribution>, Status> {
-        let membership =
-            self.0.get().ok_or_else(|| Status::unavailable("this agent is not in a cluster yet"))?;
-        Ok(membership.distribution.clone())
+        Ok(self.membership()?.distribution.clone())
     }
 }
 
@@ -44,6 +47,15 @@ impl Transfer for TransferService {
 
     async fn manifest(&self, request: Request<v1::PiecesRequest>) -> RpcResult<v1::Chunk> {
         self.distribution()?.parcels.manifest(&request.get_ref().parcel).await.map(Response::new)
+    }
+
+    async fn secrets(&self, request: Request<v1::SecretValues>) -> RpcResult<v1::SecretValues> {
+        require_private(&request)?;
+        let caller = if let Principal::Host(host) = Principal::of(&request) { Some(host) } else { None };
+        let link = &self.membership()?.link;
+        transfer::answer(self.0.context(), link, caller.as_ref(), request.into_inner())
+            .await
+            .map(Response::new)
     }
 
     type PiecesStream = Chunks;

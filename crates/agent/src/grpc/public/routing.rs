@@ -73,7 +73,7 @@ macro_rules! impl_freshness {
     )+};
 }
 
-impl_freshness!(StatusResponse true, HistoryResponse false, ClusterShowResponse true, ListBansResponse false);
+impl_freshness!(StatusResponse true, HistoryResponse false, ClusterShowResponse true, ListBansResponse false, ListSecretsResponse false);
 impl Freshness for v1::PreviewPushResponse {}
 
 impl Freshness for v1::PreviewRevertResponse {}

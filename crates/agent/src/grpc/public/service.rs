@@ -4,7 +4,10 @@
 use api::{Call, Operation, Texts, refusal, serve_operations, v1};
 use model::{
     HostId,
-    fleet::{Act, Request::SetPolicy},
+    fleet::{
+        Act,
+        Request::{GrantSecrets, SetPolicy},
+    },
 };
 use tokio::sync::oneshot;
 use tokio_stream::StreamExt as _;
@@ -18,18 +21,19 @@ use super::{
     runs, streams,
 };
 use crate::{
-    grpc::auth::{principal::Principal, scope},
+    grpc::auth::{
+        principal::{Principal, require_private},
+        scope,
+    },
     membership::forming::request::FormingRequest,
 };
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
-/// How long to wait for the fleet level to rise. A new cluster raises it once its voters have enrolled.
-const LEVEL_WAIT: std::time::Duration = std::time::Duration::from_secs(2);
-
 impl Dispatcher {
     /// Handles an operation whose response is only a revision.
     async fn serve(&self, request: Request<Operation>) -> RpcResult<v1::OperateResponse> {
+        let is_private = require_private(&request);
         self.handle_for(request.get_ref().call(), request, Operation::service, |incoming| async {
             let incoming = incoming.try_map(Act::try_from)?;
             incoming.check_scope(&scope::of_act(&incoming.message))?;
@@ -39,6 +43,7 @@ impl Dispatcher {
                 Act::Ask { service, by, request: SetPolicy { policy } } => {
                     self.check_policy(service, policy, by.rights).await?;
                 }
+                Act::Ask { request: GrantSecrets(_), .. } => is_private?,
                 _ => (),
             }
             self.check_readable(&incoming.message).await?;
@@ -47,61 +52,6 @@ impl Dispatcher {
             Ok(v1::OperateResponse { revision: revision.0 })
         })
         .await
-    }
-
-    /// Refuses an act that older agents could not read. The leader checks other agents' proposals, but not its own.
-    pub(super) async fn check_readable(&self, act: &Act) -> Result<(), Status> {
-        let Some((what, level)) = act.needs() else { return Ok(()) };
-        let membership = self.membership()?;
-        if membership.link.has_replica() {
-            let mut state = membership.link.node().state();
-            let is_settled = state.wait_for(|fleet| {
-                level <= fleet.level || fleet.present().any(|(_, host)| host.level < level)
-            });
-            let _ = tokio::time::timeout(LEVEL_WAIT, is_settled).await;
-            let fleet = state.borrow().clone();
-            return fleet.check_readable(act).map_err(|refused| refusal::refused(&refused));
-        }
-        if self
-            .query_cluster(self.internal_call(Call::ClusterShow, v1::ClusterShowRequest {}))
-            .await?
-            .fleet_level
-            < level
-        {
-            // An older leader could not even explain its refusal.
-            let next = "upgrade all agents; `deployinator cluster show` lists their levels";
-            return Err(refusal::rejected(format!("{what} need fleet level {level}"), Some(next)));
-        }
-        Ok(())
-    }
-
-    /// Refuses to require TLS if that would cut off a host without TLS, or if an agent is too old to read the log entry.
-    async fn check_all_have_tls(&self, required: bool) -> Result<(), Status> {
-        if required {
-            let cluster =
-                self.query_cluster(self.internal_call(Call::ClusterShow, v1::ClusterShowRequest {})).await?;
-            let mut without = self
-                .query_status(self.internal_call(Call::Status, v1::StatusRequest::default()))
-                .await?
-                .plaintext;
-            let unreachable = cluster.hosts.into_iter().filter(|host| host.quiet_ms.is_none());
-            without.extend(unreachable.map(|host| host.host).chain(cluster.silent));
-            without.extend(
-                self.context().trust.is_none().then(|| self.context().settings.agent.host.to_string()),
-            );
-            without.sort();
-            without.dedup();
-            if !without.is_empty() {
-                let text = format!("{} could be cut off: no contact over TLS", without.join(", "));
-                let next = "set transport.tls there and restart the agent, or run `deployinator hosts remove HOST --reason WHY` for a host that is gone";
-                return Err(refusal::rejected(text, Some(next)));
-            }
-        }
-        // The leader checks the fleet level for other agents' proposals, but not for its own.
-        let link = &self.membership()?.link;
-        let checked =
-            if link.is_member() { link.node().state().borrow().check_supports_keyring() } else { Ok(()) };
-        checked.map_err(|refused| refusal::refused(&refused))
     }
 
     async fn bootstrap(
@@ -331,6 +281,34 @@ impl Deployinator for Dispatcher {
     }
 
     api::operations!(serve_operations);
+
+    async fn list_secrets(
+        &self,
+        request: Request<v1::ListSecretsRequest>,
+    ) -> RpcResult<v1::ListSecretsResponse> {
+        self.handle(Call::ListSecrets, request, |incoming| self.query_secrets(incoming)).await
+    }
+
+    async fn store_secrets(
+        &self,
+        request: Request<v1::StoreSecretsRequest>,
+    ) -> RpcResult<v1::StoreSecretsResponse> {
+        let is_private = require_private(&request);
+        let handler = async |it: Incoming<_>| is_private.and_then(|()| self.receive_secrets(it.message));
+        self.handle_for(Call::StoreSecrets, request, |it| Some(&it.service), handler).await
+    }
+
+    async fn change_secrets(
+        &self,
+        request: Request<v1::ChangeSecretsRequest>,
+    ) -> RpcResult<v1::ChangeSecretsResponse> {
+        let is_private = require_private(&request);
+        let handler = |incoming| async {
+            is_private?;
+            self.start_secrets_change(incoming).await
+        };
+        self.handle_for(Call::ChangeSecrets, request, |it| Some(&it.service), handler).await
+    }
 
     async fn list_bans(&self, request: Request<v1::ListBansRequest>) -> RpcResult<v1::ListBansResponse> {
         self.handle(Call::ListBans, request, |incoming| self.query_bans(incoming)).await

@@ -66,10 +66,10 @@ type Positions = BTreeMap<(u32, LogStream), Position>;
 impl LocalLogs {
     pub(crate) fn of(context: &Context, service: &ServiceName) -> Self {
         let settings = context.configuration.settings();
-        let files = settings
-            .services
-            .get(service)
-            .map(|configured| secrets::environment_files(&settings.agent.state_dir, service, configured));
+        let files = settings.services.get(service).map(|configured| {
+            let stored = secrets::store::Store::of(&settings.agent.state_dir, service).files();
+            [secrets::environment_files(&settings.agent.state_dir, service, configured), stored].concat()
+        });
         Self {
             host: settings.agent.host.clone(),
             service: context.state.service_path(service),

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, fs};
 
 use model::{
     HostId, RolloutId,
-    fleet::{Obstacle, PhaseKind, Recovery, Restore, Task, WayBack},
+    fleet::{MissingSecrets, Obstacle, PhaseKind, Recovery, Restore, Task, WayBack},
     planner::{GateWait, Hold, SystemWait, Why},
     policy::AlarmAction,
 };
@@ -21,6 +21,10 @@ pub(super) fn holds() -> Vec<Hold> {
         Why::Staging { host: host.clone(), trouble: None },
         Why::Staging { host: host.clone(), trouble: Some(reason()) },
         Why::Unsigned { host: host.clone(), release: release(), signed: "1 of 2 people signed (ann)".into() },
+        Why::Secrets { host: host.clone(), missing: MissingSecrets::Fetching },
+        Why::Secrets { host: host.clone(), missing: MissingSecrets::Grant },
+        Why::Secrets { host: host.clone(), missing: MissingSecrets::Trouble(reason()) },
+        Why::Secrets { host: host.clone(), missing: MissingSecrets::Outdated },
         Why::Migrating { host: host.clone() },
         Why::MigrationUnknown { host: host.clone(), release: release() },
         Why::MigrationFailed { host: host.clone(), release: release() },

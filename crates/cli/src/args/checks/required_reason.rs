@@ -6,7 +6,7 @@ use clap::CommandFactory as _;
 use crate::args::Arguments;
 
 /// Mutating commands and their API calls.
-const COMMANDS: [(&str, Call); 32] = [
+const COMMANDS: [(&str, Call); 34] = [
     ("approve", Call::Approve),
     ("gate open", Call::OpenGate),
     ("freeze", Call::Freeze),
@@ -19,6 +19,8 @@ const COMMANDS: [(&str, Call); 32] = [
     ("push", Call::Push),
     ("rollback", Call::Rollback),
     ("restart", Call::Restart),
+    ("secrets set", Call::ChangeSecrets),
+    ("secrets grant", Call::GrantSecrets),
     ("contract", Call::Contract),
     ("schema set", Call::SetSchema),
     ("stop", Call::Stop),

@@ -9,7 +9,10 @@ use model::{HostId, ServiceName};
 use super::{declared, for_each_service, join_names, services_and_system};
 use crate::{
     args::{HostExclude, Remove},
-    commands::{Context, shared::confirm::Override},
+    commands::{
+        Context,
+        shared::{confirm::Override, secrets},
+    },
     failure::Failure,
     render::Done,
 };
@@ -63,6 +66,7 @@ pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Fa
         ),
     }
     .confirm(confirmation.yes)?;
+    let secrets = secrets::known_to(&context.client, &host).await;
     let removed = RemoveHostRequest { host: host.to_string(), by: Some(confirmation.operator().into()) };
     let revision = context.client.operate(Operation::RemoveHost(removed)).await?;
     let on_system = on_trial.or(has_system_halted(context, &status).await.then_some(SYSTEM_HALTS));
@@ -73,7 +77,7 @@ pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Fa
          state directory"
     );
     let mut done = Done::for_services("hosts remove", Vec::new(), revision).line(text).next(next);
-    done = backups.into_iter().fold(done, Done::line);
+    done = backups.into_iter().chain(secrets).fold(done, Done::line);
     if on_system.is_some() {
         done = done.line("rollouts of services continue; for the system, see `deployinator system status`");
     }

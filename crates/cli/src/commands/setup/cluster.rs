@@ -2,16 +2,23 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use api::{Client, Exit, v1::ClusterShowResponse};
-use model::HostId;
+use api::{
+    Client, Exit, Operation,
+    v1::{ClusterShowResponse, GrantSecretsRequest},
+};
+use model::{
+    HostId, ServiceName,
+    fleet::{LEVEL_4, Operator},
+};
 use tokio::time::{Instant, sleep};
 
 use super::{local::LocalState, plan::HostPlan};
 use crate::{
     args::parse_agents,
+    commands::operator_name,
     credentials::{TlsSource, login},
     failure::Failure,
-    render::Printer,
+    render::{Printer, warn},
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -71,6 +78,41 @@ pub(super) async fn wait(
             reported = Instant::now();
         }
         sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Grants secrets to the `named` hosts: those of all its services to a new host, and otherwise those of the `added`
+/// ones. An existing host could have declared any other service by itself.
+pub(super) async fn grant_secrets(
+    printer: &mut Printer,
+    local: &LocalState,
+    named: &[&HostPlan],
+    added: &[ServiceName],
+) -> Result<(), Failure> {
+    let client = connect(local, &[]).await?;
+    if client.status(None).await?.fleet_level < LEVEL_4 {
+        return Ok(());
+    }
+    let services = client.secrets(None).await?.services;
+    for service in &services {
+        let Ok(name) = service.service.parse::<ServiceName>() else { continue };
+        let own = named.iter().filter(|plan| plan.host.is_new() || added.contains(&name));
+        let mut hosts: Vec<String> = own.map(|plan| plan.host.name().to_string()).collect();
+        hosts.retain(|host| service.hosts.iter().any(|it| it.host == *host && !it.granted));
+        if hosts.is_empty() {
+            continue;
+        }
+        if service.in_use {
+            printer.progress(&format!("{}: granting the secrets of {name}", hosts.join(", ")));
+            let by = Some(Operator::new(operator_name(None), "setup").into());
+            let request = GrantSecretsRequest { service: name.to_string(), by, hosts, ..Default::default() };
+            client.operate(Operation::GrantSecrets(request)).await?;
+        } else if services.iter().any(|other| !other.secrets.is_empty()) {
+            warn(&format!(
+                "{name} has no secrets, unlike other services. If it needs some: `deployinator secrets import FILE --service {name}`"
+            ));
+        }
     }
     Ok(())
 }

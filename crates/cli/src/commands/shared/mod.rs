@@ -15,6 +15,7 @@ pub(super) mod run_console;
 pub(super) mod run_hosts;
 pub(super) mod run_terminal;
 pub(super) mod scratch;
+pub(super) mod secrets;
 pub(super) mod source;
 pub(super) mod wait;
 pub(super) mod witness;

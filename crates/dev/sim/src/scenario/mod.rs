@@ -150,6 +150,7 @@ impl Traits {
             migrates: self.migration.is_some(),
             schema: self.schema,
             definition: self.definition.clone(),
+            secrets: None,
         }
     }
 

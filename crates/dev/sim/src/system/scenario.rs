@@ -97,6 +97,7 @@ pub(super) fn release(name: &str, migrates: bool) -> Release {
         migrates,
         schema: None,
         definition: None,
+        secrets: None,
     }
 }
 

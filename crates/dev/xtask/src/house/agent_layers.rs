@@ -20,6 +20,7 @@ const LAYERS: &[&str] = &[
     "trust",
     "context",
     "distribution",
+    "secrets",
     "services",
     "system",
     "status",

@@ -54,6 +54,7 @@ async fn start(world: &World) {
         migrates: false,
         schema: None,
         definition: None,
+        secrets: None,
     };
     let launch = world.describe(fence, &release, "/a".into(), crate::driver::Purpose::Serve).await.unwrap();
     world.supervisor.start(&launch).await.unwrap();
@@ -128,6 +129,7 @@ async fn a_release_is_not_fetched_while_the_balancer_cannot_be_used() {
         migrates: false,
         schema: None,
         definition: None,
+        secrets: None,
     };
     store.offer(&release);
     let stage =
@@ -160,6 +162,7 @@ async fn a_release_is_verified_while_its_host_leaves_and_again_only_if_that_foun
         migrates: false,
         schema: None,
         definition: None,
+        secrets: None,
     };
     store.offer(&release);
     store.stage(&release, &Progress::new(|_| ())).await.unwrap();

@@ -18,7 +18,14 @@ use crate::driver::Site;
 use crate::driver::StagingProgress;
 
 fn release() -> Release {
-    Release { id: "a".parse().unwrap(), source: "a".into(), migrates: false, schema: None, definition: None }
+    Release {
+        id: "a".parse().unwrap(),
+        source: "a".into(),
+        migrates: false,
+        schema: None,
+        definition: None,
+        secrets: None,
+    }
 }
 
 /// A service that is probed at this address, and has its release staged.

@@ -47,7 +47,12 @@ impl Fleet {
             record.services.iter().filter(|(_, here)| LEVEL_3 <= self.level && !here.declaration.backs_up);
         let floor =
             |name: &ServiceName| Some((name.clone(), self.services.get(name)?.database.floor.generation));
+        let secrets = record.services.iter().filter_map(|(name, here)| {
+            let secrets = &self.services.get(name)?.secrets;
+            (!crate::is_default(secrets)).then(|| (name.clone(), secrets.assigned(host, here)))
+        });
         Assignment {
+            secrets: secrets.collect(),
             floors: record.services.keys().filter_map(floor).filter(|(_, floor)| 0 < *floor).collect(),
             without_backup: without_backup.map(|(name, _)| name.clone()).collect(),
             revision: self.revision,
@@ -75,6 +80,7 @@ impl Fleet {
                     && now.quarantine.keys().eq(then.quarantine.keys())
                     && now.database.floor == then.database.floor
                     && now.ahead == then.ahead
+                    && now.secrets == then.secrets
                     && now.wanted() == then.wanted()
                     && queued_upload(now) == queued_upload(then)
             });
@@ -109,7 +115,11 @@ impl Fleet {
             // Assign no rollback targets to a new host until it has staged the release that it must serve.
             let earlier = completed_in_use(service).filter(|_| !here.staged.is_empty());
             let releases = queued_upload(service).into_iter().chain(earlier);
-            spares.extend(releases.filter(|it| !wanted.contains(it)).map(|it| (name.clone(), it.clone())));
+            spares.extend(
+                releases
+                    .filter(|it| !wanted.iter().any(|other| other.has_same_code(it)))
+                    .map(|it| (name.clone(), it.clone())),
+            );
         }
         spares
     }

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, Policy, Release, ReleaseId, Revision, RolloutId, ServiceName,
     fleet::{Availability, Operator, Order, Overlap, PhaseKind, Task},
+    secrets,
     signature::Signature,
     system::SystemAssignment,
 };
@@ -46,6 +47,9 @@ pub struct Assignment {
     /// Present if the fleet has recorded that the host takes system releases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<SystemAssignment>,
+    /// The secrets of the services that have any, or have grants.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub secrets: BTreeMap<ServiceName, secrets::Assigned>,
     /// One entry for each declared service, including `@system`.
     pub services: BTreeMap<ServiceName, ServiceAssignment>,
 }

@@ -20,7 +20,7 @@ pub const SUPPORTED_LEVEL: u32 = 4;
 pub const LEVEL_3: u32 = 3;
 
 /// The level of release 0.4.0. Its rules: the request `Revert`, intents and retreats, gates that apply until a host
-/// begins, refusal codes, the database's history, queued joint pushes, and the changes that name this constant.
+/// begins, refusal codes, the database's history, queued joint pushes, secrets, and the changes that name this constant.
 pub const LEVEL_4: u32 = 4;
 
 /// The fleet level is higher than this build supports.
@@ -72,6 +72,8 @@ impl Act {
     pub fn needs(&self) -> Option<(&'static str, u32)> {
         match self {
             Self::Ask { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
+            Self::Ask { request: Request::ChangeSecrets(_) | Request::GrantSecrets(_), .. }
+            | Self::Report { report: Report::Secrets(_), .. } => Some(("secrets", LEVEL_4)),
             Self::Ask { request: Request::RecordRestore { .. }, .. } => Some(("listed backups", LEVEL_4)),
             Self::Ask { request: Request::RetryMigration { .. }, .. } => {
                 Some(("retries of a deployment's migration", LEVEL_4))

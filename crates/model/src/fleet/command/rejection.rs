@@ -209,6 +209,18 @@ pub enum Rejection {
     MigrationNotFailed { service: ServiceName, release: ReleaseId },
     #[error("{release} is not the latest push to {service}")]
     NotLatestPush { service: ServiceName, release: ReleaseId },
+    #[error("{name} is not set")]
+    UnknownSecret { name: String },
+    #[error("no change of secrets is staged")]
+    NoStagedSecrets,
+    #[error("{service} would have more than {limit} secrets")]
+    TooManySecrets { service: ServiceName, limit: usize },
+    #[error("{rollout} of {service} has not ended")]
+    SecretsDuringRollout { service: ServiceName, rollout: RolloutId },
+    #[error("the hosts of {service} run different releases, and a restart would change their code")]
+    SecretsWhileMixed { service: ServiceName },
+    #[error("the secrets of {service} are granted to every host that declares it")]
+    GrantedToAllHosts { service: ServiceName },
 }
 
 impl Rejection {

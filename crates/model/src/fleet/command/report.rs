@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Release, ReleaseId, RolloutId,
     fleet::{Availability, Overlap, PhaseKind, Refusal, Rejection, Reply, context::ServiceContext},
+    secrets::Held,
     system::SystemReport,
 };
 
@@ -65,6 +66,8 @@ pub enum Report {
     },
     /// The host's second port or retiring release has changed.
     Overlap(Overlap),
+    /// The secrets that the host has.
+    Secrets(Held),
     /// A report of `@system`.
     System(Box<SystemReport>),
     /// `bin/migrate` was started under this grant.
@@ -84,6 +87,7 @@ impl Report {
         match self {
             Self::Staged { release } | Self::NotStaged { release, .. } => format!("on staging {release}"),
             Self::Overlap(_) => "on its other port".to_owned(),
+            Self::Secrets(_) => "on its secrets".to_owned(),
             Self::System(_) => "on its system".to_owned(),
             Self::Runs { .. } => "on what it runs".to_owned(),
             Self::Moved { fence, from, to, .. } => format!("that change {fence} went from {from} to {to}"),
@@ -170,6 +174,7 @@ impl ServiceContext<'_> {
             Report::Availability { availability, cause, reason, tail, of } => {
                 self.on_availability(host, *availability, (*cause, of.as_ref()), reason, tail)?;
             }
+            Report::Secrets(held) => self.on_secrets(host, held)?,
             Report::Overlap(overlap) => self.on_overlap(host, overlap)?,
             Report::MigrationStarted { fence } => self.migration_started(host, *fence)?,
             Report::MigrationEnded { fence, end, tail } => self.migration_ended(host, *fence, end, tail)?,

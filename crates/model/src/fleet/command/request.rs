@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Policy, Release, ReleaseId, Revision, RolloutId,
     fleet::{
-        ChannelReading, Operator, Provenance, PushOptions, Refusal, Reply, Revert, Verdict,
-        context::ServiceContext, rollout::push::Push,
+        ChannelReading, Operator, Provenance, PushOptions, Refusal, Reply, Revert, SecretsChange,
+        SecretsGrant, Verdict, context::ServiceContext, rollout::push::Push,
     },
     signature::Signature,
 };
@@ -132,6 +132,8 @@ pub enum Request {
         release: ReleaseId,
         signature: Signature,
     },
+    ChangeSecrets(SecretsChange),
+    GrantSecrets(SecretsGrant),
 }
 
 impl Request {
@@ -223,6 +225,8 @@ impl ServiceContext<'_> {
             Request::SetSchema { generation, undo, keep_migrations } => {
                 self.set_schema(*generation, undo, *keep_migrations, by)
             }
+            Request::ChangeSecrets(change) => self.atomically(|context| context.change_secrets(change, by)),
+            Request::GrantSecrets(grant) => self.grant_secrets(grant, by),
             Request::Stop => self.stop(by),
             Request::Start => self.request_start(by),
             Request::Sign { release, signature } => self.sign(release, signature, by, proposer),

@@ -124,7 +124,7 @@ impl ServiceContext<'_> {
         let contract =
             self.service.contract.as_ref().filter(|contract| contract.state == MigrationState::Never);
         let release = contract.ok_or_else(nothing_to_contract)?.release.clone();
-        if !self.host(host)?.staged.contains(&release.id) {
+        if !self.service.is_staged(host, self.host(host)?, &release) {
             return Err(Refusal::NotStaged { host: host.clone(), release: release.id });
         }
         if self.lock_for(Task::Contract, host, &release, backed_up)? {

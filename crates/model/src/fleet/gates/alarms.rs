@@ -40,7 +40,9 @@ impl View<'_> {
         let alarm =
             self.service.policy.alarms.iter().find(|alarm| is_armed && is_guarded && alarm.name == name)?;
         let halt = match alarm.then {
-            AlarmAction::Rollback if rollout.kind == RolloutKind::Restart => return Some(Reaction::Fail),
+            AlarmAction::Rollback if rollout.kind == RolloutKind::Restart && !rollout.changes_secrets() => {
+                return Some(Reaction::Fail);
+            }
             AlarmAction::Rollback if !self.service.may_undo(rollout) => {
                 Halt::NoWayBack { cause: format!("alarm {name} fired") }
             }

@@ -121,7 +121,7 @@ impl Service {
         here.current.iter().chain(next).any(|release| self.is_unapproved(release))
     }
 
-    fn is_unapproved(&self, release: &Release) -> bool {
+    pub(in crate::fleet) fn is_unapproved(&self, release: &Release) -> bool {
         let is_current = self.last_completed().is_some_and(|current| current.id == release.id);
         !self.has_completed(release) || (self.retreats.contains_key(&release.id) && !is_current)
     }

@@ -103,6 +103,7 @@ impl ServiceContext<'_> {
     /// Removes the host from the service's rollouts. If it holds the migration lock, the result becomes unknown.
     pub(super) fn remove_host(&mut self, host: &HostId, why: &str) {
         self.touch();
+        self.service.secrets.granted.remove(host);
         for id in [self.service.active, self.service.next].into_iter().flatten() {
             if self.part(id, host).is_some_and(|part| part != PartState::Dropped) {
                 self.set_part(id, host, PartState::Dropped);

@@ -127,6 +127,20 @@ impl ServiceContext<'_> {
         Ok(())
     }
 
+    /// Whether `to` has old secrets, which may no longer work, and the host can get the current ones under a new slot.
+    fn has_outdated_secrets(&self, host: &HostId, to: Option<&Release>) -> bool {
+        let service = &*self.service;
+        let (Ok(here), Some(to), Some(completed)) = (self.host(host), to, service.last_completed()) else {
+            return false;
+        };
+        to.secrets != completed.secrets
+            && !service.secrets.is_outdated()
+            && !service.mixed
+            && here.excluded.is_none()
+            && here.failed.as_ref().is_none_or(|(id, _)| *id != completed.id)
+            && service.active().is_none_or(|active| !active.has_host(host))
+    }
+
     /// Converts a drained host's slot into one that restarts the service.
     fn return_to_service(&mut self, host: &HostId) -> Result<(), Refusal> {
         if self.host(host)?.change.as_ref().is_some_and(|change| change.purpose == Purpose::Park) {
@@ -139,6 +153,7 @@ impl ServiceContext<'_> {
         });
         let rollback = self.service.active().filter(|active| active.is_undo());
         let is_rolled_back = rollback.is_some_and(|rollback| rollback.target.as_ref() != to);
+        let is_barred = is_barred || self.has_outdated_secrets(host, to);
         let here = self.host_mut(host)?;
         if let Some(change) = here.change.as_mut().filter(|change| change.purpose == Purpose::Park) {
             change.purpose = Purpose::Converge;

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Release, ReleaseId, Revision, ServiceName,
     fleet::{Change, Evidence, Failure, Operator, Overlap, PhaseKind},
+    secrets::Held,
     system::SystemAssignment,
 };
 
@@ -99,6 +100,8 @@ pub struct HostService {
     /// For `@system`: the host's state, and the terms of its last grant.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<Box<SystemAssignment>>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub secrets: Held,
 }
 
 impl HostService {
@@ -126,6 +129,7 @@ impl HostService {
             was_stuck: false,
             overlap: Overlap::default(),
             system: None,
+            secrets: Held::default(),
         }
     }
 

@@ -43,7 +43,7 @@ impl ServiceContext<'_> {
         if here.excluded.is_some() {
             return Err(Refusal::HostNotFree { host: host.clone(), state: "excluded".into() });
         }
-        if !here.staged.contains(&release.id) {
+        if !self.service.is_staged(host, here, &release) {
             return Err(Refusal::NotStaged { host: host.clone(), release: release.id.clone() });
         }
         match self.service.migration(&release, host) {

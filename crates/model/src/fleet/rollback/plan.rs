@@ -106,9 +106,8 @@ impl Revert {
             active.has_changed_no_host() && others.any(|queued| queued == active.id)
         };
         let has_arrived = |service: &Service| {
-            destination.is_some()
-                && service.active().is_none_or(awaits_undo)
-                && service.last_completed() == destination
+            service.active().is_none_or(awaits_undo)
+                && service.last_completed().zip(destination).is_some_and(|(own, to)| own.has_same_code(to))
         };
         let moving = inputs.iter().filter(|input| !has_arrived(input.service));
         let mut plans = moving.map(|input| input.plan(self)).collect::<Result<Vec<_>, _>>()?;

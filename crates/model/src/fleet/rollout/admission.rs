@@ -4,8 +4,8 @@ use super::progress::{Impact, MigrationStage};
 use crate::{
     Release, ServiceName,
     fleet::{
-        Fleet, LEVEL_4, MigrationState, PartState, Refusal, Rejection, Rollout, RolloutKind, RolloutPhase,
-        View, context::ServiceContext,
+        Fleet, LEVEL_4, MigrationState, MissingSecrets, PartState, Refusal, Rejection, Rollout, RolloutKind,
+        RolloutPhase, View, context::ServiceContext,
     },
 };
 
@@ -191,7 +191,7 @@ impl View<'_> {
 
     /// Whether this rollback has halted, has a stuck host, or cannot change a host because of its target. Lack of
     /// capacity does not count, because a fix would have to wait too.
-    fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
+    pub(super) fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
         let is_stalled = |member: &Rollout| {
             let (service, Some(target)) = (self.service_of(member), &member.target) else { return false };
             let has_state = |host, state| member.parts.get(host).is_some_and(|part| part.state == state);
@@ -203,6 +203,10 @@ impl View<'_> {
                     !service.fits(target)
                         || self.check_contracted(target).is_err()
                         || here.stage_trouble.contains_key(&target.id)
+                        || service
+                            .secrets
+                            .check(host, here, target)
+                            .is_err_and(|why| why != MissingSecrets::Fetching)
                         || matches!(
                             service.migration(target, host),
                             MigrationState::Failed { .. } | MigrationState::Unknown { .. }

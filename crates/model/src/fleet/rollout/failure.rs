@@ -39,7 +39,9 @@ impl ServiceContext<'_> {
                 phase,
                 RolloutPhase::Rolling | RolloutPhase::Halted { why: Halt::SetBack { .. }, .. }
             );
-            if open && !matches!(kind, RolloutKind::RollbackOf { .. }) {
+            if open && rollout.changes_secrets() {
+                self.roll_back(id, false, &Operator::default());
+            } else if open && !matches!(kind, RolloutKind::RollbackOf { .. }) {
                 self.finish(id, &Outcome::Failed);
             }
             return;

@@ -47,7 +47,7 @@ impl<'a> View<'a> {
             };
             let is_staged = self.members(name).all(|(host, here)| {
                 !member.has_host(host)
-                    || here.staged.contains(&target.id)
+                    || service.is_staged(host, here, target)
                     || here.availability == Availability::Unknown
             });
             let may_replace = |active| {

@@ -26,6 +26,7 @@ impl ServiceContext<'_> {
         phase: RolloutPhase,
     ) -> RolloutId {
         let id = self.new_rollout_id();
+        let target = target.map(|release| Release { secrets: self.secrets_for(&release, kind), ..release });
         let rollout = Rollout {
             id,
             service: self.name.clone(),
@@ -65,7 +66,8 @@ impl ServiceContext<'_> {
             let gone = self.service.rollouts.remove(&oldest).and_then(|rollout| rollout.target.clone());
             let Some(gone) = gone else { continue };
             // Migration results are kept permanently, so drop their output (up to 16 KiB each) to limit growth.
-            let kept = self.service.rollouts.values().any(|rollout| rollout.target.as_ref() == Some(&gone));
+            let mut targets = self.service.rollouts.values().filter_map(|rollout| rollout.target.as_ref());
+            let kept = targets.any(|target| target.has_same_code(&gone));
             if let Some(migrations) = self.service.migrations.get_mut(&gone.id).filter(|_| !kept) {
                 Arc::make_mut(migrations).discard_output();
             }
@@ -170,6 +172,7 @@ impl ServiceContext<'_> {
             self.service.next = None;
         }
         self.prune_staged();
+        self.prune_secrets();
     }
 
     /// Resets the setback counters. They belong to the active rollout, so replacing the queued one must not reset them.
@@ -190,7 +193,9 @@ impl ServiceContext<'_> {
             self.schedule_contract(id, &target);
             self.revoke_outdated(&target);
             self.service.completed.retain(|release| release.id != target.id);
+            let secrets = target.secrets;
             self.service.completed.push(target);
+            self.adopt_secrets(secrets);
             let surplus = self.service.completed.len().saturating_sub(COMPLETED_KEPT);
             self.service.completed.drain(..surplus);
             self.quarantine_predecessor(id);

@@ -78,6 +78,7 @@ impl ServiceContext<'_> {
     pub(super) fn promote_next(&mut self) {
         let Some(id) = self.service.next.take() else { return };
         self.service.active = Some(id);
+        self.update_secrets(id);
         let before = self.service.last_completed().cloned();
         let Ok(rollout) = self.rollout(id) else { return };
         let (target, kind, queued) =
@@ -99,6 +100,7 @@ impl ServiceContext<'_> {
     /// Ends the rollout `old`, and passes its stopped hosts, armed alarms and pending quarantine on to `new`.
     pub(in crate::fleet) fn supersede(&mut self, old: RolloutId, new: RolloutId) {
         self.inherit_downtime(old, new);
+        self.inherit_secrets(old, new);
         if LEVEL_4 <= self.level {
             self.inherit_alarms(old, new);
             self.inherit_quarantine(old, new);
@@ -129,6 +131,7 @@ impl ServiceContext<'_> {
         self.service.next = None;
         self.service.active = Some(id);
         self.supersede(active, id);
+        self.update_secrets(id);
         self.reset_setbacks();
         let rollout = self.rollout(id)?;
         let mut now = self.initial_parts(rollout.target.as_ref(), rollout.kind);

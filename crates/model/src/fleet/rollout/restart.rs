@@ -1,7 +1,10 @@
 //! Starts a rolling restart of the last completed release.
 
-use crate::fleet::{
-    LEVEL_4, Operator, Refusal, Rejection, Reply, Rollout, RolloutKind, View, context::ServiceContext,
+use crate::{
+    Fence, RolloutId,
+    fleet::{
+        LEVEL_4, Operator, Refusal, Rejection, Reply, Rollout, RolloutKind, View, context::ServiceContext,
+    },
 };
 
 impl View<'_> {
@@ -11,6 +14,15 @@ impl View<'_> {
             && active.paused.is_none()
             && self.service.next.is_none()
             && self.has_stuck_host(active)
+    }
+
+    /// Whether a change of secrets may replace this rollout, because wrong or lost secrets may keep it from ending.
+    pub(in crate::fleet) fn yields_to_secrets(&self, active: &Rollout) -> bool {
+        let is_stalled_undo = active.is_undo()
+            && active.target.is_some()
+            && self.service.next.is_none()
+            && self.is_stalled_rollback(active);
+        is_stalled_undo || self.is_stuck_restart(active)
     }
 
     /// Whether `restart` would be accepted, and would keep the service on its intended release.
@@ -39,14 +51,24 @@ impl ServiceContext<'_> {
         if stalled.is_none() {
             self.check_idle()?;
         }
+        self.begin_restart(stalled, by, self.service.secrets.current).map(Reply::Accepted)
+    }
+
+    pub(in crate::fleet) fn begin_restart(
+        &mut self,
+        replaced: Option<RolloutId>,
+        by: &Operator,
+        secrets: Option<Fence>,
+    ) -> Result<RolloutId, Refusal> {
         let release = self.service.last_completed().cloned();
         let release = release.ok_or(Rejection::NothingCompleted)?;
         self.check_floor(&release)?;
         self.service.check_not_ahead(&release)?;
-        let id = self.enqueue(release, RolloutKind::Restart, by);
-        if let Some(stalled) = stalled {
-            self.supersede(stalled, id);
+        let id = self.enqueue(release.clone(), RolloutKind::Restart, by);
+        self.rollout_mut(id)?.target = Some(release.with_secrets(secrets));
+        if let Some(replaced) = replaced {
+            self.supersede(replaced, id);
         }
-        Ok(Reply::Accepted(id))
+        Ok(id)
     }
 }

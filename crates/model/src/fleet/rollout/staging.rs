@@ -63,7 +63,8 @@ impl ServiceContext<'_> {
                 continue;
             }
             has_hosts = true;
-            if let Some(target) = target.as_ref().filter(|target| !here.staged.contains(&target.id)) {
+            if let Some(target) = target.as_ref().filter(|target| !self.service.is_staged(host, here, target))
+            {
                 return Err(Refusal::NotStaged { host: host.clone(), release: target.id.clone() });
             }
         }

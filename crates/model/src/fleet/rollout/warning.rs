@@ -9,6 +9,7 @@ use crate::{
     fleet::{Declaration, LEVEL_4, Service, View, context::ServiceContext},
     host::format_duration,
     policy::MigratePer,
+    secrets,
 };
 
 /// Large applications need about this long to boot, so a shorter soak can miss a failure at startup.
@@ -51,6 +52,8 @@ pub enum Warning {
         "deployinator.toml defines {service}, but no host runs it. Add it to a host: `deployinator setup HOST --service {service}`; for a new host that runs nothing else, add --only"
     )]
     NoHosts { service: ServiceName },
+    #[error("this push also applies the staged changes of these secrets of {service}: {names}")]
+    StagedSecrets { service: ServiceName, names: String },
 }
 
 fn service_flags(services: &[ServiceName]) -> String {
@@ -176,6 +179,12 @@ impl ServiceContext<'_> {
                 .filter(|_| migrates && service.migrates_per(release) == MigratePer::Fleet),
             service.contract_warning(self.name, release, true),
             view.short_soak(release),
+            (!service.secrets.staged.is_empty() && service.is_unapproved(release)).then(|| {
+                Warning::StagedSecrets {
+                    service: self.name.clone(),
+                    names: secrets::list(service.secrets.staged.keys()),
+                }
+            }),
         ];
         let without_hosts = release
             .services()

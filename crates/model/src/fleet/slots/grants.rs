@@ -223,7 +223,7 @@ impl ServiceContext<'_> {
             }
         }
         self.service.check_not_ahead(release)?;
-        if !self.host(host)?.staged.contains(&release.id) {
+        if !self.service.is_staged(host, self.host(host)?, release) {
             return Err(Refusal::NotStaged { host: host.clone(), release: release.id.clone() });
         }
         Ok(())

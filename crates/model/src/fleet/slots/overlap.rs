@@ -100,7 +100,7 @@ impl ServiceContext<'_> {
             purpose.rollout().and_then(|id| self.rollout(id).ok()).is_some_and(|it| !it.is_undo());
         let halts = is_requested && !self.service.quarantine.contains_key(&from.id);
         let proven = self.service.overlapped.contains(&port);
-        let doubtful = from == to || !proven;
+        let doubtful = from.has_same_code(to) || !proven;
         match (halts && doubtful, halts || proven) {
             (true, _) => Order::Trial,
             (false, true) => Order::Beside,

@@ -30,7 +30,11 @@ impl ServiceContext<'_> {
     /// Revokes unstarted grants for an earlier release, once `completed` has taken its place.
     pub(in crate::fleet) fn revoke_outdated(&mut self, completed: &Release) {
         let is_outdated = |change: &Change| {
-            change.purpose == Purpose::Converge && change.to.as_ref().is_some_and(|to| to.id != completed.id)
+            change.purpose == Purpose::Converge
+                && change
+                    .to
+                    .as_ref()
+                    .is_some_and(|to| (&to.id, to.secrets) != (&completed.id, completed.secrets))
         };
         let hosts = self
             .members()

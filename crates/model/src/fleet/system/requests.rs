@@ -29,6 +29,9 @@ impl ServiceContext<'_> {
             Request::Revert(revert) if revert.also.iter().any(|other| is_system || other.is_system()) => {
                 "a system is rolled back by itself"
             }
+            Request::ChangeSecrets(change) if change.also.iter().any(ServiceName::is_system) => {
+                "@system has no secrets"
+            }
             Request::Reboot(_) | Request::AllowLevel if !is_system => "this applies only to @system",
             _ if !is_system => return Ok(()),
             Request::Push { release, .. } if release.migrates || release.schema.is_some() => {
@@ -39,6 +42,8 @@ impl ServiceContext<'_> {
             | Request::Admit { .. }
             | Request::Stop
             | Request::Start
+            | Request::ChangeSecrets(_)
+            | Request::GrantSecrets(_)
             | Request::RecordRestore { .. }
             | Request::RetryMigration { .. }
             | Request::SetSchema { .. } => "this applies to services, not to @system",

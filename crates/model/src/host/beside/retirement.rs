@@ -30,6 +30,9 @@ const MIN_TIME_ALONE: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Other {
     pub release: ReleaseId,
+    /// The version of the secrets that its process was started with.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub secrets: Option<crate::Fence>,
     pub step: Retirement,
     /// The release has soaked here and was running when it left the balancer, so it can rejoin without a restart.
     pub warm: bool,

@@ -182,8 +182,9 @@ impl Host {
 
     /// The fence of a process of the grant's new release that can rejoin from the other side. A restart never reuses one.
     pub(crate) fn reusable_fence(&self, grant: &ChangeGrant) -> Option<Fence> {
-        self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
-        self.fence_on_other_side(grant.to.as_ref().filter(|_| grant.to != grant.from)?)
+        let other = self.ledger.other().filter(|other| other.warm && other.step < Retirement::Stopping)?;
+        let to = grant.to.as_ref().filter(|to| to.secrets == other.secrets && grant.to != grant.from)?;
+        self.fence_on_other_side(to)
     }
 
     /// The fence under which `release` runs on the other side.
@@ -197,7 +198,12 @@ impl Host {
     /// Brings the other side to the front, at the beginning of a change that overlaps.
     pub(crate) fn begin_overlap(&mut self, now: Timestamp) {
         let (Some(port), Some(serving)) = (self.setup.beside, &self.ledger.serving) else { return };
-        let old = Other { release: serving.id.clone(), step: Retirement::Serving, warm: true };
+        let old = Other {
+            release: serving.id.clone(),
+            secrets: serving.secrets,
+            step: Retirement::Serving,
+            warm: true,
+        };
         self.ledger_mut().sides.get_or_insert(Sides { port, front: Side::A, other: None });
         self.swap(old, now);
     }
@@ -239,7 +245,7 @@ impl Host {
             Step::Joining | Step::Soaking if !old_serves => Retirement::Serving,
             _ => Retirement::Leaving,
         };
-        self.swap(Other { release: goal.id.clone(), step, warm: false }, now);
+        self.swap(Other { release: goal.id.clone(), secrets: goal.secrets, step, warm: false }, now);
         if let Some(change) = &mut self.ledger_mut().change {
             change.rejoins = survivor.filter(|_| !matches!(next, Phase::Stuck { .. }));
         }

@@ -232,7 +232,9 @@ impl Host {
     /// Whether the grant replaces a release that is barred, or no longer assigned to this host.
     fn is_rollback(&self, grant: &ChangeGrant) -> bool {
         let wanted = |from: &Release| {
-            self.assigned.as_ref().is_some_and(|(_, assigned)| assigned.stage.contains(from))
+            self.assigned
+                .as_ref()
+                .is_some_and(|(_, assigned)| assigned.stage.iter().any(|it| it.has_same_code(from)))
         };
         !grant.fallback || (grant.rollout.is_some() && !grant.from.as_ref().is_some_and(wanted))
     }

@@ -69,6 +69,7 @@ fn release(id: &str) -> Release {
         migrates: true,
         schema: None,
         definition: None,
+        secrets: None,
     }
 }
 

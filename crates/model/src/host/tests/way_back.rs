@@ -28,7 +28,7 @@ fn way_back(order: Order, givens: &[Given]) -> WayBack {
     let host = &mut world.host;
     host.begin(grant(5, Some("a"), Some("b")), false, world.now);
     let mut change = Change { order, ..host.ledger.change.clone().unwrap() };
-    let mut old = Other { release: release("a").id, step: Retirement::Serving, warm: true };
+    let mut old = Other { release: release("a").id, secrets: None, step: Retirement::Serving, warm: true };
     for given in givens {
         match given {
             Given::OldSideIs(step) => old.step = *step,

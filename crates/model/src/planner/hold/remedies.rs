@@ -4,7 +4,7 @@ use super::{Hold, Why};
 use crate::{
     HostId, ReleaseId,
     advice::{Advice, Part::Then, Remedy, advice},
-    fleet::Verdict,
+    fleet::{MissingSecrets, Verdict},
 };
 
 const EXCLUDE: &str = "exclude it";
@@ -29,6 +29,7 @@ impl Hold {
             Why::Unsigned { release, .. } => {
                 advice!["enough people have signed it: ", Remedy::Sign(release.clone(), service_name())]
             }
+            Why::Secrets { host, missing } => self.secrets_advice(host, missing),
             Why::Migrating { .. } => advice!["bin/migrate exits or times out"],
             Why::RunningTask { task, .. } => advice![format!("{task} exits or times out")],
             Why::Gate { wait } => self.gate_advice(wait),
@@ -103,6 +104,32 @@ impl Hold {
                 exclude(sole_outlier(values))
             ],
             Why::NoHosts => self.or_abort("a host joins, or you admit or include one".into()),
+        }
+    }
+
+    fn secrets_advice(&self, host: &HostId, missing: &MissingSecrets) -> Advice {
+        let service = || self.service.clone();
+        // A change of secrets is refused until the rollout has ended.
+        let set_again = |condition: &str| match self.abortable {
+            true => advice![
+                condition,
+                "abort: ",
+                Remedy::Abort(service()),
+                ", and then set all again: ",
+                Then(Remedy::ImportSecrets(service()))
+            ],
+            false => advice![condition, "set all again: ", Remedy::ImportSecrets(service())],
+        };
+        match missing {
+            MissingSecrets::Fetching => self.or_abort(format!("{host} has the secrets")),
+            MissingSecrets::Grant => advice![
+                "you grant them, if you trust that host: ",
+                Remedy::GrantSecrets(host.clone(), service()),
+                "; or skip the host: ",
+                Remedy::Exclude(Some(host.clone()), Some(service()))
+            ],
+            MissingSecrets::Trouble(_) => set_again("you fix that. If the values are lost, "),
+            MissingSecrets::Outdated => set_again("you "),
         }
     }
 

@@ -1,9 +1,12 @@
 //! Simulated hosts for previews. Every host that is not silent completes its assignment immediately and successfully.
 
+use std::collections::BTreeSet;
+
 use super::Sandbox;
 use crate::{
     HostId, ServiceName,
     fleet::{Act, HostService, MigrationEnd, Overlap, PhaseKind, Purpose, Report},
+    secrets::Held,
     system::{End, SystemReport, SystemState},
 };
 
@@ -53,7 +56,17 @@ impl Sandbox<'_> {
             let absent = wanted.iter().filter(|release| !here.staged.contains(&release.id));
             absent.map(|release| (host.clone(), Report::Staged { release: release.id.clone() }))
         });
-        let missing: Vec<_> = missing.collect();
+        let secrets = &self.service().secrets;
+        let all: BTreeSet<_> = secrets.versions.iter().map(|version| version.id).collect();
+        let fetched = self.responsive_hosts().filter_map(|(host, here)| {
+            let will_fetch = secrets.is_granted(host)
+                && here.secrets.trouble.is_none()
+                && !all.is_subset(&here.secrets.versions);
+            will_fetch.then(|| {
+                (host.clone(), Report::Secrets(Held { versions: all.clone(), ..here.secrets.clone() }))
+            })
+        });
+        let missing: Vec<_> = missing.chain(fetched).collect();
         self.apply_reports(missing)
     }
 

@@ -90,6 +90,7 @@ pub(super) fn release(name: &str) -> Release {
         migrates: name.starts_with('m'),
         schema: None,
         definition: None,
+        secrets: None,
     }
 }
 

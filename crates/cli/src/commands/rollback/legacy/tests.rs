@@ -24,6 +24,7 @@ fn history(words: &str) -> HistoryResponse {
                 migrates: false,
                 schema: None,
                 definition: None,
+                secrets: None,
             }),
             kind: kind.into(),
             by: Some(Operator::new("ann", reason).into()),

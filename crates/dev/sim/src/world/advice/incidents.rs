@@ -148,6 +148,7 @@ impl World {
                 deaf: false,
                 schema: Some(schema),
                 definition: None,
+                secrets: None,
             });
         }
         self.told(|| format!("v{number} is built: generation {generation}, {build:?}"));

@@ -45,6 +45,7 @@ fn plain(id: &str) -> Release {
         migrates: id.starts_with('m'),
         schema: None,
         definition: None,
+        secrets: None,
     }
 }
 

@@ -1,0 +1,147 @@
+//! Converts the requests about secrets, and describes a service's secrets. No error quotes a value.
+
+use std::collections::BTreeSet;
+
+use model::{
+    ServiceName,
+    fleet::{Act, Availability, Ban, Edits, Fleet, Request, SecretsChange, SecretsGrant},
+    secrets::{self, BatchId, MAX_NAMES_BYTES, MAX_SECRETS, MAX_TOTAL_BYTES},
+};
+
+use super::{Invalid, parse_id, parse_operator};
+use crate::v1;
+
+impl TryFrom<v1::ChangeSecretsRequest> for Act {
+    type Error = Invalid;
+    fn try_from(wire: v1::ChangeSecretsRequest) -> Result<Self, Invalid> {
+        check_names(wire.set.iter().chain(&wire.unset)).map_err(|problem| Invalid::new("names", problem))?;
+        let modes = [wire.stage, wire.apply_staged, wire.discard_staged].into_iter().filter(|it| *it).count();
+        if 1 < modes {
+            return Err(Invalid::new(
+                "stage",
+                "excludes apply_staged and discard_staged, which exclude each other",
+            ));
+        }
+        if wire.set.is_empty() && wire.unset.is_empty() && !wire.apply_staged && !wire.discard_staged {
+            return Err(Invalid::new("set", "or unset must name a secret"));
+        }
+        let names: BTreeSet<String> = wire.set.into_iter().collect();
+        let change = SecretsChange {
+            also: wire.also.iter().map(|name| parse_id("also", name)).collect::<Result<_, _>>()?,
+            set: if names.is_empty() { None } else { Some((parse_id("batch", &wire.batch)?, names)) },
+            unset: wire.unset.into_iter().collect(),
+            stage: wire.stage,
+            apply_staged: wire.apply_staged,
+            discard_staged: wire.discard_staged,
+        };
+        let (service, by) = (parse_id("service", &wire.service)?, parse_operator(wire.by)?);
+        Ok(Self::Ask { service, by, request: Request::ChangeSecrets(change) })
+    }
+}
+
+impl TryFrom<v1::GrantSecretsRequest> for Act {
+    type Error = Invalid;
+    fn try_from(wire: v1::GrantSecretsRequest) -> Result<Self, Invalid> {
+        if wire.hosts.is_empty() && !wire.future_hosts {
+            return Err(Invalid::new("hosts", "must name a host, unless future_hosts is set"));
+        }
+        let hosts = wire.hosts.iter().map(|host| parse_id("hosts", host)).collect::<Result<_, _>>()?;
+        let grant = SecretsGrant { hosts, future_hosts: wire.future_hosts, revoke: wire.revoke };
+        let (service, by) = (parse_id("service", &wire.service)?, parse_operator(wire.by)?);
+        Ok(Self::Ask { service, by, request: Request::GrantSecrets(grant) })
+    }
+}
+
+fn check_names<'a>(names: impl Iterator<Item = &'a String> + Clone) -> Result<(), String> {
+    names.clone().try_for_each(|name| secrets::check_name(name))?;
+    if MAX_SECRETS < names.clone().count() {
+        return Err(format!("a service can have at most {MAX_SECRETS} secrets"));
+    }
+    if MAX_NAMES_BYTES < names.map(String::len).sum() {
+        return Err(format!("the names of one change can have at most {MAX_NAMES_BYTES} bytes in all"));
+    }
+    Ok(())
+}
+
+/// Checks the values of one change.
+///
+/// # Errors
+/// A name or value is invalid, or a limit is exceeded.
+pub fn check_secret_values(values: &[v1::SecretValue]) -> Result<(), String> {
+    check_names(values.iter().map(|it| &it.name))?;
+    for v1::SecretValue { batch, name, value } in values {
+        batch.parse::<BatchId>().map_err(|error| format!("a batch {}", error.problem))?;
+        secrets::check_value(name, value)?;
+    }
+    if MAX_TOTAL_BYTES < values.iter().map(|it| it.value.len()).sum() {
+        return Err(format!("the values of a service can have at most {} KiB in all", MAX_TOTAL_BYTES >> 10));
+    }
+    Ok(())
+}
+
+/// The names and grants of a service. `None` if the fleet has no such service.
+#[must_use]
+pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceSecrets> {
+    let service = fleet.services.get(name)?;
+    let secrets = &service.secrets;
+    let current: Edits =
+        secrets.entries(secrets.current).into_iter().map(|(name, it)| (name, Some(it))).collect();
+    let target = service.active().and_then(|active| active.target.as_ref());
+    let rolling = target.map(|target| secrets.edits_of(target.secrets)).unwrap_or_default();
+    let mut staged = secrets.staged.clone();
+    staged.retain(|name, edit| rolling.get(name) != Some(edit));
+    let mut listed = Vec::new();
+    for (state, edits) in [("current", current), ("rolling_out", rolling), ("staged", staged)] {
+        listed.extend(edits.into_iter().map(|(name, entry)| v1::Secret {
+            name,
+            state: state.into(),
+            removed: entry.is_none(),
+            at_ms: entry.as_ref().map_or(0, |entry| entry.at.0),
+            by: entry.map(|entry| entry.by).unwrap_or_default(),
+        }));
+    }
+    listed.sort_by(|one, other| one.name.cmp(&other.name));
+    let hosts = fleet.declaring(name).map(|(host, here)| v1::SecretHost {
+        host: host.to_string(),
+        address: fleet.hosts.get(host).map(|record| record.address.to_string()).unwrap_or_default(),
+        granted: secrets.is_granted(host) && !fleet.keyring.bans.contains_key(&Ban::Host(host.clone())),
+        complete: secrets.is_complete_on(host, here),
+        silent: here.availability == Availability::Unknown,
+        trouble: here.secrets.trouble.clone(),
+    });
+    Some(v1::ServiceSecrets {
+        service: name.to_string(),
+        secrets: listed,
+        hosts: hosts.collect(),
+        future_hosts: secrets.all_hosts,
+        in_use: secrets.is_used() || secrets.all_hosts || !secrets.granted.is_empty(),
+        outdated: secrets.is_outdated(),
+    })
+}
+
+/// Names the hosts that lack a grant, or run with secrets that a recovery has lost.
+#[must_use]
+pub fn secret_notices(fleet: &Fleet) -> Vec<v1::Notice> {
+    let mut notices = Vec::new();
+    for (name, service) in &fleet.services {
+        let (secrets, hosts) = (&service.secrets, || fleet.declaring(name));
+        let waiting = hosts().filter(|(host, _)| secrets.is_used() && !secrets.is_granted(host));
+        notices.push(v1::Notice {
+            hosts: waiting.map(|(host, _)| host.to_string()).collect(),
+            text: format!(
+                "waits for a grant of the secrets of {name}. If you trust it: `deployinator secrets grant HOST --service {name}`"
+            ),
+        });
+        let ahead = hosts().filter(|(_, here)| {
+            secrets.is_outdated() && here.current.as_ref().is_some_and(|it| secrets.current < it.secrets)
+        });
+        notices.push(v1::Notice {
+            hosts: ahead.map(|(host, _)| host.to_string()).collect(),
+            text: format!(
+                "runs {name} with newer secrets than the recovered cluster knows. Set all again: `deployinator secrets import FILE --service {name}`"
+            ),
+        });
+    }
+    notices.retain(|notice| !notice.hosts.is_empty());
+    notices
+}

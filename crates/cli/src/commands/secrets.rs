@@ -1,0 +1,211 @@
+//! `secrets`: sets and lists the secrets of services. No output contains a value.
+
+mod copies;
+mod dotenv;
+mod grants;
+mod input;
+
+use std::{collections::BTreeMap, path::Path};
+
+use api::{Client, Exit, v1};
+use model::{Revision, ServiceName, fleet::LEVEL_4, secrets};
+
+use super::{
+    Context, check_quorum, operator,
+    shared::{
+        application, fleet_level,
+        follow::{IfDown, report_and_follow},
+        lookup::only_service,
+    },
+    stale_exit_code,
+};
+use crate::{
+    args::{Secrets, SecretsApply, SecretsChange, SecretsOf, SecretsTarget, Wait},
+    failure::Failure,
+    render::{self, Done},
+};
+
+pub(super) async fn run(context: &mut Context, args: Secrets) -> Result<u8, Failure> {
+    let request = v1::ChangeSecretsRequest::default();
+    match args {
+        Secrets::Set(args) => {
+            input::check_arguments(&args.name, &args.rest)?;
+            set(context, "secrets set", args.change, || input::value(&args.name)).await
+        }
+        Secrets::Import(args) => {
+            set(context, "secrets import", args.change, || input::file(&args.file)).await
+        }
+        Secrets::Unset(args) => {
+            args.names.iter().try_for_each(|name| input::check_arguments(name, &[]))?;
+            let SecretsChange { stage, rollout: SecretsApply { target, wait } } = args.change;
+            let request = v1::ChangeSecretsRequest { unset: args.names, stage, ..request };
+            Change::new(context, "secrets unset", target, request).await?.submit(context, Some(&wait)).await
+        }
+        Secrets::Apply(SecretsApply { target, wait }) => {
+            let request = v1::ChangeSecretsRequest { apply_staged: true, ..request };
+            Change::new(context, "secrets apply", target, request).await?.submit(context, Some(&wait)).await
+        }
+        Secrets::Discard(target) => {
+            let request = v1::ChangeSecretsRequest { discard_staged: true, ..request };
+            Change::new(context, "secrets discard", target, request).await?.submit(context, None).await
+        }
+        Secrets::List(of) => list(context, of).await,
+        Secrets::Grant(args) => grants::change(context, args, false).await,
+        Secrets::Revoke(args) => grants::change(context, args, true).await,
+    }
+}
+
+/// The named services; else those of `./deployinator.toml`; else the fleet's only one.
+async fn services(context: &Context, of: SecretsOf, changes: bool) -> Result<Vec<ServiceName>, Failure> {
+    let status = context.client.status(None).await?;
+    fleet_level::check_at_least(LEVEL_4, &status, "`secrets`")?;
+    if changes {
+        check_quorum(&status, "change the secrets")?;
+    }
+    if !of.service.is_empty() {
+        return context.services(of.service).await;
+    }
+    let defined = application::defined_in(Path::new(".")).map_err(|error| {
+        Failure::new(
+            Exit::Rejected,
+            error.to_string(),
+            Some("correct the file, or name the services with --service"),
+        )
+    })?;
+    if defined.is_empty() {
+        let next =
+            Some("name them with --service, or run this in the folder with their deployinator.toml".into());
+        let only = only_service(&status);
+        return only
+            .map(|it| vec![it])
+            .map_err(|it| if 1 < status.services.len() { Failure { next, ..it } } else { it });
+    }
+    let found = application::with_hosts(&defined, &status)?;
+    for name in defined.iter().filter(|name| changes && !found.contains(name)) {
+        render::warn(&format!("no host runs {name}, so it is left out; repeat this when it has one"));
+    }
+    Ok(found)
+}
+
+/// The current names and grants of one service.
+async fn describe(context: &Context, service: &ServiceName) -> Result<v1::ServiceSecrets, Failure> {
+    Ok(context.client.secrets(Some(service)).await?.services.pop().unwrap_or_default())
+}
+
+async fn list(context: &mut Context, of: SecretsOf) -> Result<u8, Failure> {
+    let is_project = application::defined_in(Path::new(".")).is_ok_and(|defined| !defined.is_empty());
+    let names = if of.service.is_empty() && !is_project {
+        fleet_level::check_at_least(LEVEL_4, &context.client.status(None).await?, "`secrets`")?;
+        Vec::new()
+    } else {
+        services(context, of, false).await?
+    };
+    let mut list = context.client.secrets(names.first().filter(|_| names.len() == 1)).await?;
+    list.services.retain(|it| names.is_empty() || names.iter().any(|name| name.as_str() == it.service));
+    context.printer.secrets(&list);
+    Ok(stale_exit_code(list.stale))
+}
+
+/// Sends the values to some hosts, and then makes the change. `read` runs once the fleet is known to be reachable.
+async fn set(
+    context: &mut Context,
+    verb: &'static str,
+    SecretsChange { stage, rollout: SecretsApply { target, wait } }: SecretsChange,
+    read: impl FnOnce() -> Result<BTreeMap<String, String>, Failure>,
+) -> Result<u8, Failure> {
+    let batch = String::from(Client::new_batch());
+    let request = v1::ChangeSecretsRequest { batch: batch.clone(), stage, ..Default::default() };
+    let mut change = Change::new(context, verb, target, request).await?;
+    let values: Vec<_> = read()?
+        .into_iter()
+        .map(|(name, value)| v1::SecretValue { batch: batch.clone(), name, value })
+        .collect();
+    api::check_secret_values(&values).map_err(|problem| {
+        Failure::new(
+            Exit::Rejected,
+            format!("{verb}: {problem}"),
+            Some("nothing was changed; correct the input"),
+        )
+    })?;
+    change.request.set = values.iter().map(|it| it.name.clone()).collect();
+    for service in &change.services {
+        let listed = grants::grant_first_hosts(context, service, change.request.by.clone()).await?;
+        if listed.outdated {
+            render::warn(&format!(
+                "the cluster was recovered without the last changes to the secrets of {service}. This must set all that have changed since"
+            ));
+        }
+        if !copies::send(context, service, &listed, &values).await? {
+            change.short_of_copies.push(service.clone());
+        }
+    }
+    change.submit(context, Some(&wait)).await
+}
+
+struct Change {
+    verb: &'static str,
+    services: Vec<ServiceName>,
+    request: v1::ChangeSecretsRequest,
+    /// The services whose hosts must still fetch the values from each other.
+    short_of_copies: Vec<ServiceName>,
+}
+
+impl Change {
+    async fn new(
+        context: &Context,
+        verb: &'static str,
+        target: SecretsTarget,
+        request: v1::ChangeSecretsRequest,
+    ) -> Result<Self, Failure> {
+        let services = services(context, target.of, true).await?;
+        let request = v1::ChangeSecretsRequest {
+            service: services[0].to_string(),
+            also: services[1..].iter().map(ToString::to_string).collect(),
+            by: Some(operator(target.by).into()),
+            ..request
+        };
+        Ok(Self { verb, services, request, short_of_copies: Vec::new() })
+    }
+
+    async fn submit(self, context: &mut Context, wait: Option<&Wait>) -> Result<u8, Failure> {
+        let response = context.client.change_secrets(&self.request).await?;
+        for service in &self.short_of_copies {
+            copies::wait(context, service).await?;
+        }
+        let (restarted, others): (Vec<_>, Vec<_>) = self
+            .services
+            .iter()
+            .cloned()
+            .partition(|name| response.restarted.iter().any(|it| it == name.as_str()));
+        match response.started.zip(wait) {
+            Some((started, wait)) => {
+                if !others.is_empty() {
+                    context.printer.progress(&format!("{} needs no restart", secrets::list(&others)));
+                }
+                report_and_follow(context, &restarted, started, wait, IfDown::Fail).await
+            }
+            None => {
+                context.printer.done(&self.without_restart(Revision(response.revision)));
+                Ok(Exit::Done.code())
+            }
+        }
+    }
+
+    fn without_restart(self, revision: Revision) -> Done {
+        let (request, services) = (&self.request, secrets::list(&self.services));
+        let names = secrets::list(request.set.iter().chain(&request.unset));
+        let flags: String = self.services.iter().map(|name| format!(" --service {name}")).collect();
+        let done = Done::for_services(self.verb, self.services, revision);
+        if request.discard_staged {
+            done.line(format!("the staged changes of {services} are dropped"))
+        } else if request.stage {
+            done.line(format!("staged for the next push of a new release to {services}: {names}"))
+                .next(format!("to restart with them now: `deployinator secrets apply{flags}`"))
+        } else {
+            let what = if request.apply_staged { "the staged changes" } else { &names };
+            let action = if request.unset.is_empty() { "stored for" } else { "removed from" };
+            done.line(format!("{action} {services}: {what}"))
+                .line("nothing was restarted; the next start uses the change")
+        }
+    }
+}

@@ -1,0 +1,102 @@
+//! Gets new values onto enough hosts to survive the loss of one or two.
+
+use std::time::{Duration, Instant};
+
+use api::{Exit, v1};
+use futures_util::future::join_all;
+use model::ServiceName;
+
+use super::describe;
+use crate::{commands::Context, failure::Failure};
+
+const REQUIRED_COPIES: usize = 3;
+/// This machine may be unable to reach most hosts. They then fetch from those that it has reached.
+const MAX_TRIED: usize = 12;
+const WAIT_LIMIT: Duration = Duration::from_secs(45);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Three, or all granted hosts that are not silent.
+fn required(listed: &v1::ServiceSecrets) -> usize {
+    listed.hosts.iter().filter(|it| it.granted && !it.silent).count().clamp(1, REQUIRED_COPIES)
+}
+
+/// Sends the values directly to granted hosts. Returns whether enough have them; fails if none has, or if one refuses.
+pub(super) async fn send(
+    context: &Context,
+    service: &ServiceName,
+    listed: &v1::ServiceSecrets,
+    values: &[v1::SecretValue],
+) -> Result<bool, Failure> {
+    let connected = context.client.who_am_i().await?.answered_by;
+    let mut hosts: Vec<&v1::SecretHost> = listed.hosts.iter().filter(|it| it.granted).collect();
+    hosts.sort_by_key(|it| (it.silent, it.host != connected));
+    let mut hosts =
+        hosts.into_iter().filter_map(|it| it.host.parse().ok().zip(it.address.parse().ok())).take(MAX_TRIED);
+    let (mut copies, mut failure) = (0, None);
+    loop {
+        let next: Vec<_> = hosts.by_ref().take(required(listed) - copies).collect();
+        if next.is_empty() {
+            break;
+        }
+        let calls = next
+            .iter()
+            .map(|(host, address)| context.client.store_secrets((host, *address), service, values));
+        for result in join_all(calls).await {
+            match result.ok_or_else(needs_tls)? {
+                Ok(()) => copies += 1,
+                Err(error @ api::ClientError::Refused { .. }) => return Err(unchanged(error.into())),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+    }
+    match failure {
+        _ if 0 < copies => Ok(required(listed) <= copies),
+        Some(error) => {
+            let next = format!(
+                "agents do not relay secrets: give the address of a granted host of {service} with --agent"
+            );
+            Err(unchanged(Failure { next: Some(next), ..error.into() }))
+        }
+        None => {
+            let next = format!(
+                "grant them to the hosts that you trust: `deployinator secrets grant HOST --service {service}`"
+            );
+            Err(Failure::new(
+                Exit::Rejected,
+                format!("no host may have the secrets of {service}"),
+                Some(&next),
+            ))
+        }
+    }
+}
+
+fn needs_tls() -> Failure {
+    Failure::new(
+        Exit::Rejected,
+        "secrets need TLS, except on loopback",
+        Some("set transport.tls on all hosts, and use --tls"),
+    )
+}
+
+fn unchanged(failure: Failure) -> Failure {
+    Failure { text: format!("{}\n  the secrets were not changed", failure.text), ..failure }
+}
+
+/// Waits until enough hosts have fetched the values of an accepted change.
+pub(super) async fn wait(context: &mut Context, service: &ServiceName) -> Result<(), Failure> {
+    context.printer.progress(&format!("waiting for more hosts of {service} to get the values"));
+    let began = Instant::now();
+    loop {
+        let listed = describe(context, service).await.unwrap_or_default();
+        if required(&listed) <= listed.hosts.iter().filter(|it| it.complete && !it.silent).count() {
+            return Ok(());
+        }
+        if WAIT_LIMIT < began.elapsed() {
+            let text = format!("the change was accepted, but too few hosts of {service} have the values");
+            let next =
+                format!("keep your copy, and see why: `deployinator secrets list --service {service}`");
+            return Err(Failure::new(Exit::Unavailable, text, Some(&next)));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}

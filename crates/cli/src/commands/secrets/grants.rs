@@ -1,0 +1,93 @@
+//! Grants secrets to hosts, and revokes them.
+
+use api::{Exit, Operation, v1};
+use model::{HostId, Revision, ServiceName, secrets::list};
+
+use super::{describe, services};
+use crate::{
+    args::SecretsGrant,
+    commands::{Context, operator, shared::secrets::to_rotate},
+    failure::Failure,
+    render::{self, Done},
+};
+
+/// Grants a service's first secrets to its present hosts, and returns its names and grants.
+pub(super) async fn grant_first_hosts(
+    context: &mut Context,
+    service: &ServiceName,
+    by: Option<v1::Operator>,
+) -> Result<v1::ServiceSecrets, Failure> {
+    let listed = describe(context, service).await?;
+    let hosts: Vec<String> = listed.hosts.iter().filter(|it| !it.granted).map(|it| it.host.clone()).collect();
+    if hosts.is_empty() {
+        return Ok(listed);
+    }
+    if listed.in_use {
+        render::warn(&format!(
+            "{} may not have the secrets of {service}, which holds its rollouts. If you trust a host: `deployinator secrets grant HOST --service {service}`",
+            list(&hosts)
+        ));
+        return Ok(listed);
+    }
+    let request = v1::GrantSecretsRequest {
+        service: service.to_string(),
+        by,
+        hosts: hosts.clone(),
+        ..Default::default()
+    };
+    context.client.operate(Operation::GrantSecrets(request)).await?;
+    context
+        .printer
+        .notice(&format!("these hosts may now have the secrets of {service}: {}", hosts.join(", ")));
+    describe(context, service).await
+}
+
+pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bool) -> Result<u8, Failure> {
+    let SecretsGrant { hosts, future_hosts, target } = args;
+    let (names, by) = (services(context, target.of, true).await?, operator(target.by));
+    let mut listed = Vec::new();
+    for name in &names {
+        listed.push(describe(context, name).await?);
+    }
+    let runs =
+        |service: &v1::ServiceSecrets, host: &HostId| service.hosts.iter().any(|it| it.host == host.as_str());
+    if let Some(host) = hosts.iter().find(|host| !listed.iter().any(|service| runs(service, host))) {
+        let text = format!("{host} is not a host of {}", list(&names));
+        return Err(Failure::new(Exit::Rejected, text, Some("list the hosts: `deployinator hosts list`")));
+    }
+    let (mut lines, mut revision) = (Vec::new(), Revision::default());
+    for service in &listed {
+        let own: Vec<String> =
+            hosts.iter().filter(|host| runs(service, host)).map(ToString::to_string).collect();
+        if own.is_empty() && !future_hosts {
+            continue;
+        }
+        let whom = list(own.iter().map(String::as_str).chain(future_hosts.then_some("all future hosts")));
+        let request = v1::GrantSecretsRequest {
+            service: service.service.clone(),
+            by: Some(by.clone().into()),
+            hosts: own,
+            future_hosts,
+            revoke,
+        };
+        revision = context.client.operate(Operation::GrantSecrets(request)).await?;
+        lines.push(format!(
+            "{whom} may {} the secrets of {}",
+            if revoke { "no longer get" } else { "have" },
+            service.service
+        ));
+    }
+    if revoke {
+        lines.extend(hosts.iter().flat_map(|host| to_rotate(&listed, host)));
+        lines.extend(
+            hosts
+                .first()
+                .map(|_| "rollouts wait for a host without a grant, until you exclude or remove it".into()),
+        );
+    } else if future_hosts {
+        lines.push("any host of the fleet can now get them by declaring the service".into());
+    }
+    let done = Done::for_services(if revoke { "secrets revoke" } else { "secrets grant" }, names, revision);
+    context.printer.done(&lines.into_iter().fold(done, Done::line));
+    Ok(Exit::Done.code())
+}

@@ -1,0 +1,122 @@
+//! Reads values from a prompt, a pipe or a file.
+
+use std::{
+    collections::BTreeMap,
+    io::{self, IsTerminal as _, Write as _},
+    path::Path,
+};
+
+use api::Exit;
+use model::secrets;
+use rustix::termios::{self, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
+
+use super::dotenv;
+use crate::{commands::shared::input, failure::Failure, render};
+
+const CTRL_C: u8 = 3;
+const CTRL_D: u8 = 4;
+const CTRL_U: u8 = 21;
+
+/// Refuses a value in the arguments, without repeating it.
+pub(super) fn check_arguments(name: &str, rest: &[String]) -> Result<(), Failure> {
+    if name.contains('=') || !rest.is_empty() {
+        let text = "a value cannot be an argument, because shell histories and process lists show those";
+        let next = "give only the name, and type the value at the prompt or pipe it in. Name a service with --service";
+        return Err(Failure::new(Exit::Usage, text, Some(next)));
+    }
+    secrets::check_name(name)
+        .map_err(|problem| Failure::new(Exit::Usage, problem, Some("choose another name")))
+}
+
+/// One value. The final line break of piped input is not a part of it.
+pub(super) fn value(name: &str) -> Result<BTreeMap<String, String>, Failure> {
+    let failed = |why: &str, next| {
+        Failure::new(Exit::Rejected, format!("read the value of {name}: {why}"), Some(next))
+    };
+    let text = match io::stdin().is_terminal() {
+        true => prompt(name)?,
+        false => input::text(Path::new("-"))
+            .map_err(|why| failed(&why, "encode a binary value, for example with base64"))?,
+    };
+    let value = text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text);
+    if value.is_empty() {
+        // A failed command in a pipe writes nothing.
+        return Err(failed(
+            "it is empty",
+            "nothing was changed. To set an empty value, import the line NAME=",
+        ));
+    }
+    Ok([(name.to_owned(), value.to_owned())].into())
+}
+
+/// The values of a `.env` file.
+pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
+    let source = if input::is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
+    if input::is_stdin(path) && io::stdin().is_terminal() {
+        let next = "name a file, or pipe one in. To type one value: `deployinator secrets set NAME`";
+        return Err(Failure::new(Exit::Usage, "secrets import: there is no input", Some(next)));
+    }
+    let failed = |why: String| {
+        Failure::new(
+            Exit::Rejected,
+            format!("import {source}: {why}"),
+            Some("nothing was changed; correct the input"),
+        )
+    };
+    let parsed = dotenv::parse(&input::text(path).map_err(failed)?).map_err(failed)?;
+    if parsed.values.is_empty() {
+        return Err(failed("it has no NAME=VALUE line".into()));
+    }
+    parsed.warnings.iter().for_each(|warning| render::warn(&format!("{source}: {warning}")));
+    Ok(parsed.values)
+}
+
+/// Restores the terminal when dropped.
+struct Hidden(Termios);
+
+impl Drop for Hidden {
+    fn drop(&mut self) {
+        // Flushing keeps the rest of a paste from reaching the shell.
+        let _ = termios::tcsetattr(io::stdin(), OptionalActions::Flush, &self.0);
+        render::to_stderr("");
+    }
+}
+
+/// Reads a line without echo. The terminal's own line editing would cut a long value short.
+fn prompt(name: &str) -> Result<String, Failure> {
+    let failed = |exit, why: &str| {
+        Failure::new(
+            exit,
+            format!("read the value of {name}: {why}"),
+            Some("nothing was changed; you can also pipe the value in"),
+        )
+    };
+    let broken = |error: rustix::io::Errno| failed(Exit::Rejected, &error.to_string());
+    let hidden = Hidden(termios::tcgetattr(io::stdin()).map_err(broken)?);
+    let mut raw = hidden.0.clone();
+    raw.local_modes.remove(LocalModes::ECHO | LocalModes::ICANON | LocalModes::ISIG);
+    (raw.special_codes[SpecialCodeIndex::VMIN], raw.special_codes[SpecialCodeIndex::VTIME]) = (1, 0);
+    termios::tcsetattr(io::stdin(), OptionalActions::Flush, &raw).map_err(broken)?;
+    let _ = write!(io::stderr(), "value of {name} (hidden): ");
+    let read = || {
+        let mut byte = [0];
+        rustix::io::read(io::stdin(), &mut byte).map(|count| (count == 1).then_some(byte[0])).map_err(broken)
+    };
+    let mut line = Vec::new();
+    loop {
+        match read()? {
+            None | Some(CTRL_C | CTRL_D) => return Err(failed(Exit::Interrupted, "interrupted")),
+            Some(b'\n' | b'\r') => break,
+            Some(CTRL_U) => line.clear(),
+            Some(8 | 127) => while line.pop().is_some_and(|byte: u8| byte & 0xc0 == 0x80) {},
+            Some(byte) => line.push(byte),
+        }
+    }
+    // Further lines of a paste arrive within 0.1 s.
+    (raw.special_codes[SpecialCodeIndex::VMIN], raw.special_codes[SpecialCodeIndex::VTIME]) = (0, 1);
+    termios::tcsetattr(io::stdin(), OptionalActions::Now, &raw).map_err(broken)?;
+    if 0 < std::iter::from_fn(|| read().ok().flatten()).filter(|byte| !byte.is_ascii_whitespace()).count() {
+        return Err(failed(Exit::Rejected, "the prompt takes only one line"));
+    }
+    String::from_utf8(line).map_err(|_| failed(Exit::Rejected, "it is not UTF-8"))
+}

@@ -1,0 +1,222 @@
+//! This host's copy of the secrets that the fleet distributes for one service.
+//!
+//! `values.json` has each value by batch and name. Each complete version also has an environment file, which the keeper
+//! reads at every start. Both are on disk, so that a host can reboot while the cluster is down.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use model::{
+    Fence, Revision, ServiceName,
+    secrets::{Assigned, BatchId, Entries, Held, MAX_TOTAL_BYTES},
+    time::WallTime,
+};
+use ports::supervisor::EnvironmentFile;
+use serde::{Deserialize, Serialize};
+
+use super::file::quoted;
+use crate::ledger;
+
+const VALUES: &str = "values.json";
+/// How long a batch waits for the change that names it.
+const UNCLAIMED_MS: u64 = 10 * 60 * 1000;
+const MAX_UNCLAIMED: usize = 16;
+
+/// Calls of operators and the synchronization both change the files.
+static LOCK: Mutex<()> = Mutex::new(());
+
+/// Values by batch and name.
+pub type Values = BTreeMap<BatchId, BTreeMap<String, String>>;
+
+#[derive(Clone, PartialEq, Default, Serialize, Deserialize)]
+struct Content {
+    values: Values,
+    /// The batches that no assignment has named yet, with the time of their arrival.
+    unclaimed: BTreeMap<BatchId, WallTime>,
+    /// The last assignment that changed the content. An older one must not delete anything.
+    revision: Revision,
+}
+
+impl Content {
+    fn get(&self, batch: &BatchId, name: &str) -> Option<&String> {
+        self.values.get(batch)?.get(name)
+    }
+
+    /// The environment file of a version, if all its values are here.
+    fn render(&self, entries: &Entries) -> Option<Result<String, String>> {
+        let values = entries.iter().map(|(name, entry)| Some((name, self.get(&entry.batch, name)?)));
+        let values: Vec<_> = values.collect::<Option<_>>()?;
+        if MAX_TOTAL_BYTES < values.iter().map(|(_, value)| value.len()).sum() {
+            return Some(Err(format!(
+                "the values have more than {} KiB in all; unset some",
+                MAX_TOTAL_BYTES >> 10
+            )));
+        }
+        Some(Ok(values.into_iter().map(|(name, value)| format!("{name}=\"{}\"\n", quoted(value))).collect()))
+    }
+}
+
+/// The folder with one service's secrets. Only the agent's account can open it. All methods block.
+#[derive(Debug, Clone)]
+pub struct Store(PathBuf);
+
+impl Store {
+    #[must_use]
+    pub fn of(state_dir: &Path, service: &ServiceName) -> Self {
+        Self(ledger::service_dir(state_dir, service).join("secrets"))
+    }
+
+    #[must_use]
+    pub fn exists(&self) -> bool {
+        self.0.exists()
+    }
+
+    /// The environment file of a version.
+    #[must_use]
+    pub fn file(&self, version: Fence) -> EnvironmentFile {
+        EnvironmentFile { path: self.0.join(format!("{version}.env")), optional: false }
+    }
+
+    /// The environment files of all versions on this host.
+    #[must_use]
+    pub fn files(&self) -> Vec<EnvironmentFile> {
+        let paths = fs::read_dir(&self.0).into_iter().flatten().flatten().map(|entry| entry.path());
+        let paths = paths.filter(|path| path.extension().is_some_and(|it| it == "env"));
+        paths.map(|path| EnvironmentFile { path, optional: true }).collect()
+    }
+
+    /// Stores values, and keeps them for a while even if no assignment names them. A known value never changes.
+    ///
+    /// # Errors
+    /// The file cannot be written.
+    pub fn receive(&self, values: Values, now: WallTime) -> io::Result<()> {
+        let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut content = self.read()?;
+        for (batch, new) in values {
+            if !content.values.contains_key(&batch) {
+                content.unclaimed.insert(batch.clone(), now);
+            }
+            let known = content.values.entry(batch).or_default();
+            *known = new.into_iter().chain(std::mem::take(known)).collect();
+        }
+        self.write(VALUES, &serde_json::to_vec(&content)?)
+    }
+
+    /// Those of the wanted values that this host has.
+    ///
+    /// # Errors
+    /// The file cannot be read.
+    pub fn find<'a>(
+        &self,
+        wanted: impl IntoIterator<Item = (&'a BatchId, &'a String)>,
+    ) -> io::Result<Values> {
+        let (content, mut found) = (self.read()?, Values::new());
+        for (batch, name) in wanted {
+            if let Some(value) = content.get(batch, name) {
+                found.entry(batch.clone()).or_default().insert(name.clone(), value.clone());
+            }
+        }
+        Ok(found)
+    }
+
+    /// Deletes the values that are not assigned, and the versions that are neither assigned nor `in_use`.
+    ///
+    /// # Errors
+    /// A file cannot be changed.
+    pub fn prune(
+        &self,
+        assigned: &Assigned,
+        revision: Revision,
+        in_use: &BTreeSet<Fence>,
+        now: WallTime,
+    ) -> io::Result<()> {
+        let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = self.read()?;
+        if revision < before.revision {
+            return Ok(());
+        }
+        let versions = assigned.versions.iter().filter(|_| assigned.is_granted).map(|version| version.id);
+        let kept: Vec<PathBuf> =
+            versions.chain(in_use.iter().copied()).map(|id| self.file(id).path).collect();
+        for file in self.files().into_iter().filter(|file| !kept.contains(&file.path)) {
+            fs::remove_file(file.path)?;
+        }
+        let (mut content, wanted) = (before.clone(), assigned.values());
+        let mut arrivals: Vec<WallTime> = content.unclaimed.values().copied().collect();
+        arrivals.sort_unstable();
+        let oldest = arrivals.iter().rev().take(MAX_UNCLAIMED).min().copied();
+        content.unclaimed.retain(|batch, at| {
+            oldest <= Some(*at)
+                && now.0.abs_diff(at.0) < UNCLAIMED_MS
+                && wanted.iter().all(|(other, _)| *other != batch)
+        });
+        content.values.retain(|batch, values| {
+            values.retain(|name, _| content.unclaimed.contains_key(batch) || wanted.contains(&(batch, name)));
+            !values.is_empty()
+        });
+        if content == before {
+            return Ok(());
+        }
+        self.write(VALUES, &serde_json::to_vec(&Content { revision, ..content })?)
+    }
+
+    /// Writes the file of each assigned version whose values are all here, and returns what this host has. Without
+    /// `may_add`, it writes no new version.
+    #[must_use]
+    pub fn assemble(&self, assigned: &Assigned, may_add: bool) -> Held {
+        let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
+        let (content, mut held) = (self.read().unwrap_or_default(), Held::default());
+        if !assigned.is_granted {
+            return held;
+        }
+        for version in &assigned.versions {
+            let path = self.file(version.id).path;
+            let written = content.render(&version.entries).filter(|_| may_add).map(|text| match text? {
+                text if fs::read(&path).is_ok_and(|old| old == text.as_bytes()) => Ok(()),
+                text => self
+                    .write(&format!("{}.env", version.id), text.as_bytes())
+                    .map_err(|error| error.to_string()),
+            });
+            match written {
+                Some(Err(trouble)) => held.trouble = Some(trouble),
+                _ => held.versions.extend(path.exists().then_some(version.id)),
+            }
+        }
+        held.staged = assigned.staged.values().map(|entry| entry.batch.clone()).collect();
+        for (_, entry) in
+            assigned.staged.iter().filter(|(name, entry)| content.get(&entry.batch, name).is_none())
+        {
+            held.staged.remove(&entry.batch);
+        }
+        held
+    }
+
+    /// A damaged file counts as empty, because other hosts have the values. Its parse error could quote one.
+    fn read(&self) -> io::Result<Content> {
+        match fs::read(self.0.join(VALUES)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Content::default()),
+            text => Ok(serde_json::from_slice(&text?).unwrap_or_default()),
+        }
+    }
+
+    fn write(&self, name: &str, text: &[u8]) -> io::Result<()> {
+        let path = self.0.join(name);
+        let write = || {
+            if !self.exists() {
+                DirBuilder::new().mode(0o700).create(&self.0)?;
+                atomicfile::sync_parent(&self.0)?;
+            }
+            atomicfile::replace(&path, text, atomicfile::PRIVATE)
+        };
+        write().map_err(|error| io::Error::new(error.kind(), format!("write {}: {error}", path.display())))
+    }
+}

@@ -1,0 +1,161 @@
+//! An operator's change of secrets: it is rolled out, staged, or only stored.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::Edits;
+use crate::{
+    Fence, ServiceName,
+    fleet::{
+        EventKind, Operator, Refusal, Rejection, Reply, RolloutKind, RolloutPhase, context::ServiceContext,
+    },
+    secrets::{BatchId, Entry, MAX_SECRETS, list},
+};
+
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SecretsChange {
+    /// Further services that get the change after the first, in this order.
+    pub also: Vec<ServiceName>,
+    /// The batch that hosts have stored, with its names.
+    pub set: Option<(BatchId, BTreeSet<String>)>,
+    pub unset: BTreeSet<String>,
+    /// Keep the change for the next push.
+    pub stage: bool,
+    /// Apply the staged changes now.
+    pub apply_staged: bool,
+    /// Drop the staged changes.
+    pub discard_staged: bool,
+}
+
+impl SecretsChange {
+    fn describe(&self) -> String {
+        let set = self.set.as_ref().map(|(_, names)| format!("set {}", list(names)));
+        let unset = (!self.unset.is_empty()).then(|| format!("unset {}", list(&self.unset)));
+        let apply = self.apply_staged.then(|| "apply the staged changes".to_owned());
+        let discard = self.discard_staged.then(|| "discard the staged changes".to_owned());
+        let parts: Vec<String> = [set, unset, apply, discard].into_iter().flatten().collect();
+        format!("secrets: {}{}", parts.join("; "), if self.stage { ", with the next push" } else { "" })
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Applies the change to all its services. On a refusal, the caller must undo any partial changes.
+    pub(in crate::fleet) fn change_secrets(
+        &mut self,
+        change: &SecretsChange,
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        let names: Vec<ServiceName> = [self.name].into_iter().chain(&change.also).cloned().collect();
+        self.check_change(change, &names)?;
+        let mut restarts = Vec::new();
+        for name in &names {
+            let version = self.switch_to(name, |context| context.edit_secrets(change, by))??;
+            restarts.extend(version.map(|version| (name.clone(), version)));
+        }
+        let joint: Vec<ServiceName> =
+            restarts.iter().filter(|_| 1 < restarts.len()).map(|(name, _)| name.clone()).collect();
+        let mut reply = Reply::Done;
+        for (name, version) in &restarts {
+            reply = self.switch_to(name, |context| context.restart_with(*version, &joint, by))??;
+        }
+        Ok(reply)
+    }
+
+    fn check_change(&self, change: &SecretsChange, names: &[ServiceName]) -> Result<(), Rejection> {
+        if let Some((_, name)) = names.iter().enumerate().find(|(at, name)| names[..*at].contains(name)) {
+            return Err(Rejection::DuplicateService { service: name.clone() });
+        }
+        let view = self.view();
+        let all = || names.iter().filter_map(|name| view.named(name)).map(|(_, service)| &service.secrets);
+        if (change.apply_staged || change.discard_staged) && all().all(|it| it.staged.is_empty()) {
+            return Err(Rejection::NoStagedSecrets);
+        }
+        let is_known =
+            |name| all().any(|it| it.staged.contains_key(name) || it.entries(it.current).contains_key(name));
+        match change.unset.iter().find(|name| !is_known(*name)) {
+            Some(name) => Err(Rejection::UnknownSecret { name: name.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    /// Edits this service's secrets. Returns the version to roll out, if that is needed.
+    fn edit_secrets(&mut self, change: &SecretsChange, by: &Operator) -> Result<Option<Fence>, Refusal> {
+        let entry =
+            |batch: &BatchId| Entry { batch: batch.clone(), by: by.attribution(), at: self.writer.at };
+        let set = change
+            .set
+            .iter()
+            .flat_map(|(batch, names)| names.iter().map(|name| (name.clone(), Some(entry(batch)))));
+        let mut edits: Edits = change.unset.iter().map(|name| (name.clone(), None)).chain(set).collect();
+        self.emit(None, None, EventKind::Asked { what: change.describe(), by: by.clone() });
+
+        let secrets = &mut self.service.secrets;
+        let current = secrets.entries(secrets.current);
+        secrets.staged.retain(|name, _| !change.discard_staged && !edits.contains_key(name));
+        edits.retain(|name, edit| edit.is_some() || current.contains_key(name));
+        if change.stage {
+            secrets.staged.append(&mut edits);
+        }
+        let all: Edits = secrets.staged.clone().into_iter().chain(edits.clone()).collect();
+        let entries = secrets.edited(if change.apply_staged { &all } else { &edits });
+        if MAX_SECRETS < entries.len().max(secrets.edited(&all).len()) {
+            return Err(Rejection::TooManySecrets { service: self.name.clone(), limit: MAX_SECRETS }.into());
+        }
+        if entries == current {
+            self.update_waiting_rollouts();
+            return Ok(None);
+        }
+        let version = secrets.version_of(entries, self.writer.fence());
+        let has_nothing_running = match self.service.active() {
+            Some(active) => self.service.stopped.is_some() && active.kind != RolloutKind::Restart,
+            None => self.service.stopped.is_some() || self.service.last_completed().is_none(),
+        };
+        if self.service.mixed {
+            return Err(Rejection::SecretsWhileMixed { service: self.name.clone() }.into());
+        }
+        if !has_nothing_running {
+            return Ok(Some(version));
+        }
+        self.adopt_secrets(Some(version));
+        self.service.active.into_iter().for_each(|id| self.update_secrets(id));
+        self.prune_secrets();
+        Ok(None)
+    }
+
+    /// Passes the staged changes to a push that has not started, or that has halted and may need them to go on.
+    fn update_waiting_rollouts(&mut self) {
+        let open = [self.service.active(), self.service.next()].into_iter().flatten();
+        let waiting = open.filter(|it| it.is_halted() || it.phase == RolloutPhase::Staging).map(|it| it.id);
+        // A second one is updated when it becomes active.
+        if let Some(id) = waiting.min() {
+            self.update_secrets(id);
+            let running: Vec<_> =
+                self.members().map(|(host, here)| (host.clone(), here.current.clone())).collect();
+            running.iter().for_each(|(host, release)| self.reopen_part(host, release.as_ref()));
+        }
+        self.prune_secrets();
+    }
+
+    fn restart_with(
+        &mut self,
+        version: Fence,
+        joint: &[ServiceName],
+        by: &Operator,
+    ) -> Result<Reply, Refusal> {
+        let replaced = match self.service.active() {
+            Some(active) if self.view().yields_to_secrets(active) => Some(active.id),
+            Some(active) => {
+                return Err(Rejection::SecretsDuringRollout {
+                    service: self.name.clone(),
+                    rollout: active.id,
+                }
+                .into());
+            }
+            None => None,
+        };
+        let id = self.begin_restart(replaced, by, Some(version))?;
+        self.rollout_mut(id)?.joint = joint.to_vec();
+        Ok(Reply::Accepted(id))
+    }
+}

@@ -1,0 +1,126 @@
+//! Chooses the version of the secrets for each rollout, and drops versions that are no longer in use.
+
+use std::sync::Arc;
+
+use super::{Edits, Secrets};
+use crate::{
+    Fence, HostId, Release, RolloutId,
+    fleet::{Refusal, RolloutKind, context::ServiceContext},
+    secrets::{Entries, Held, Version},
+};
+
+/// Bounds the part of a host's report that is kept.
+const MAX_TROUBLE_CHARS: usize = 2000;
+
+impl Secrets {
+    /// The current secrets with these changes.
+    pub(super) fn edited(&self, edits: &Edits) -> Entries {
+        let mut entries = self.entries(self.current);
+        entries.retain(|name, _| !edits.contains_key(name));
+        entries.extend(edits.iter().filter_map(|(name, entry)| Some((name.clone(), entry.clone()?))));
+        entries
+    }
+
+    /// The version with these entries, which is created as `id` unless it exists.
+    pub(super) fn version_of(&mut self, entries: Entries, id: Fence) -> Fence {
+        let is_same = |known: &&Arc<Version>| known.entries == entries && self.forgotten <= Some(known.id);
+        if let Some(known) = self.versions.iter().find(is_same) {
+            return known.id;
+        }
+        // No host has heard yet of a version that this log entry has created.
+        self.versions.retain(|known| known.id != id);
+        self.versions.push(Arc::new(Version { id, entries }));
+        self.latest = Some(id);
+        id
+    }
+}
+
+impl ServiceContext<'_> {
+    /// The version for a rollout to `release`. Only a push of a new release applies the staged changes, because they
+    /// may not fit the old code.
+    pub(in crate::fleet) fn secrets_for(&mut self, release: &Release, kind: RolloutKind) -> Option<Fence> {
+        let is_new = kind == RolloutKind::Push && self.service.is_unapproved(release);
+        let secrets = &mut self.service.secrets;
+        // A log entry can create only one version.
+        let has_new_id = secrets.current != Some(self.writer.fence());
+        if !is_new || !has_new_id || secrets.staged.is_empty() || secrets.is_outdated() {
+            return secrets.current;
+        }
+        Some(secrets.version_of(secrets.edited(&secrets.staged), self.writer.fence()))
+    }
+
+    /// Chooses an open rollout's versions again, because the secrets may have changed since it was accepted.
+    pub(in crate::fleet) fn update_secrets(&mut self, id: RolloutId) {
+        let rollout = self.rollout(id).ok().filter(|it| it.kind != RolloutKind::Restart);
+        let Some((Some(target), kind)) = rollout.map(|it| (it.target.clone(), it.kind)) else { return };
+        let (version, current) = (self.secrets_for(&target, kind), self.service.secrets.current);
+        if let Ok(rollout) = self.rollout_mut(id) {
+            rollout.target = Some(target.with_secrets(version));
+            rollout.before = rollout.before.as_ref().map(|before| before.with_secrets(current));
+        }
+    }
+
+    /// Stages the change of a rollout that a push supersedes, so that it is not lost.
+    pub(in crate::fleet) fn inherit_secrets(&mut self, old: RolloutId, new: RolloutId) {
+        let is_push = self.rollout(new).is_ok_and(|new| new.kind == RolloutKind::Push);
+        let change = self.rollout(old).ok().filter(|old| is_push && old.changes_secrets());
+        let Some(version) = change.and_then(|old| old.target.as_ref()).map(|target| target.secrets) else {
+            return;
+        };
+        for (name, edit) in self.service.secrets.edits_of(version) {
+            self.service.secrets.staged.entry(name).or_insert(edit);
+        }
+    }
+
+    /// Makes a version the current one.
+    pub(in crate::fleet) fn adopt_secrets(&mut self, version: Option<Fence>) {
+        let service = &mut *self.service;
+        if service.secrets.current == version {
+            return;
+        }
+        service.secrets.current = version;
+        let entries = service.secrets.entries(version);
+        service.secrets.staged.retain(|name, edit| entries.get(name) != edit.as_ref());
+        let contract = service.contract.as_mut().map(|contract| &mut contract.release);
+        for release in service.completed.last_mut().into_iter().chain(contract) {
+            release.secrets = version;
+        }
+        // The release may have failed because of the old values.
+        let completed = service.last_completed().map(|release| release.id.clone());
+        let failed =
+            self.members().filter(|(_, here)| here.failed.as_ref().map(|(id, _)| id) == completed.as_ref());
+        for host in failed.map(|(host, _)| host.clone()).collect::<Vec<_>>() {
+            if let Ok(here) = self.host_mut(&host) {
+                here.failed = None;
+            }
+        }
+    }
+
+    pub(in crate::fleet) fn prune_secrets(&mut self) {
+        let open = [self.service.active(), self.service.next()].into_iter().flatten();
+        let mut used: Vec<Option<Fence>> = open.map(|it| it.target.as_ref()?.secrets).collect();
+        used.push(self.service.secrets.current);
+        self.service.secrets.versions.retain(|version| used.contains(&Some(version.id)));
+    }
+
+    /// Notices that a host runs with a version which a recovery has lost.
+    pub(in crate::fleet) fn learn_secrets(&mut self, running: &Release) {
+        let is_earlier = |version: &Fence| version.incarnation < self.writer.fence().incarnation;
+        let secrets = &mut self.service.secrets;
+        let lost = running.secrets.filter(|version| is_earlier(version) && secrets.latest < Some(*version));
+        secrets.forgotten = secrets.forgotten.max(lost);
+    }
+
+    pub(in crate::fleet) fn on_secrets(&mut self, host: &HostId, held: &Held) -> Result<(), Refusal> {
+        let assigned = self.service.secrets.assigned(host, self.host(host)?);
+        let versions = assigned.versions.iter().map(|version| version.id);
+        let staged = assigned.staged.values().map(|entry| entry.batch.clone());
+        self.host_mut(host)?.secrets = Held {
+            versions: versions.filter(|id| held.versions.contains(id)).collect(),
+            staged: staged.filter(|batch| held.staged.contains(batch)).collect(),
+            trouble: held.trouble.as_ref().map(|text| text.chars().take(MAX_TROUBLE_CHARS).collect()),
+        };
+        self.touch();
+        Ok(())
+    }
+}
