@@ -24,6 +24,7 @@ mod p13_no_gap;
 mod p14_floor;
 pub(crate) mod p21_safe_advice;
 pub(crate) mod p22_no_dead_end;
+mod p23_secrets;
 mod recorded;
 pub(crate) mod rollbacks;
 mod users;
@@ -124,6 +125,7 @@ pub(crate) struct Invariants {
     failed: p06_failed_stays_failed::FailedStaysFailed,
     waits: p10_reasons::Waits,
     acknowledged: p11_acknowledged::Acknowledged,
+    secrets: p23_secrets::Secrets,
     pub(crate) users: users::Users,
 }
 
@@ -141,6 +143,7 @@ impl Invariants {
             failed: p06_failed_stays_failed::FailedStaysFailed::default(),
             waits: p10_reasons::Waits::default(),
             acknowledged: p11_acknowledged::Acknowledged::default(),
+            secrets: p23_secrets::Secrets::default(),
             users: users::Users::default(),
         }
     }
@@ -200,6 +203,7 @@ impl Invariants {
         fence: Fence,
     ) -> Verdict {
         p03_gate::starts(world, &self.migrate_once, host, service, release)?;
+        self.secrets.starts(world, (host, service), release, fence)?;
         self.failed.starts(world, host, service, release, fence)
     }
 
@@ -223,6 +227,7 @@ impl Invariants {
         task: Task,
     ) -> Verdict {
         self.migrate_once.starts(world, spot, release, fence, task)?;
+        p23_secrets::has_them(world, spot.host, spot.service, release)?;
         self.backups.starts(world, spot, release, task)?;
         self.floor.task_starts(release, fence, task);
         self.downtime.task_starts(fence);
@@ -244,6 +249,7 @@ impl Invariants {
         let front = world.front(host, service);
         world.instances(front).try_for_each(|spot| p04_order::ends(world, spot, fence))?;
         self.batches.ends(world, front)?;
+        self.secrets.ends(world, host, service)?;
         p13_no_gap::ends(world, front, fence)
     }
 

@@ -38,7 +38,8 @@ fn joins(applied: &Applied<'_>) -> Verdict {
         return Ok(());
     };
     let Some(service) = applied.before.services.get(service) else { return Ok(()) };
-    let to_it = |rollout: &model::fleet::Rollout| rollout.target.as_ref() == Some(release);
+    let to_it =
+        |rollout: &model::fleet::Rollout| rollout.target.as_ref().is_some_and(|it| it.has_same_code(release));
     let moving = service.active().is_some_and(|active| !active.is_undo() && to_it(active));
     let target = match service.next() {
         Some(next) => to_it(next),

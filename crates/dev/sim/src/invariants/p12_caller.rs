@@ -132,6 +132,7 @@ fn truth(
         }
         Outcome::RolledBack => {
             if !condemned
+                && !rollout.changes_secrets()
                 && !rollout.failures.is_empty()
                 && !released
                 && !other_cause(world, rollout).is_some_and(|cause| world.excuses(cause, true))
@@ -143,7 +144,9 @@ fn truth(
             is_back(world, overridden, number, rollout)
         }
         // One that has completed before is what the fleet runs, and stays good: a host that joined later goes without it.
-        Outcome::FailedInMigration if !condemned && service.last_completed() != target => {
+        Outcome::FailedInMigration
+            if !condemned && service.last_completed().map(|it| &it.id) != target.map(|it| &it.id) =>
+        {
             Err(("P12", format!("{} failed in its migration, and its release may be used", rollout.id)))
         }
         Outcome::Superseded { by } if !service.rollouts.contains_key(by) => {

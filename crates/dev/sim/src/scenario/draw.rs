@@ -49,6 +49,7 @@ impl Scenario {
         scenario.items.extend(incidents);
         super::database::add(&mut Chance::new(seed, 523), &mut scenario);
         super::definitions::add(&mut Chance::new(seed, 541), &mut scenario);
+        super::secrets::add(&mut Chance::new(seed, 557), &mut scenario);
         scenario.items.sort_by_key(|(at, _)| *at);
         scenario
     }

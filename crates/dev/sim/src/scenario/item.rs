@@ -49,6 +49,8 @@ pub(crate) enum Item {
     DrainHost { host: HostNo },
     /// An operator restarts.
     Restart { service: ServiceNo },
+    /// An operator sets a secret of these services. A wrong value makes processes exit.
+    Secrets { services: Vec<ServiceNo>, stage: bool, wrong: bool },
     /// An operator pauses.
     Pause { service: ServiceNo },
     /// An operator resumes.
@@ -256,6 +258,7 @@ words! {
     Item::Deploy { downtime: true, .. } => "push with downtime",
     Item::Contract { .. } => "contract",
     Item::Restore { .. } => "restore the database",
+    Item::Secrets { .. } => "set a secret",
     Item::Again { .. } => "push again",
     Item::Rollback { .. } => "rollback",
     Item::Race { .. } => "two operators at once",

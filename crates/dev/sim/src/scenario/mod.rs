@@ -9,6 +9,7 @@ mod definitions;
 mod draw;
 mod gates;
 mod item;
+mod secrets;
 
 use std::{ops::Range, time::Duration};
 

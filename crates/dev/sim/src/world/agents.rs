@@ -78,6 +78,8 @@ pub(crate) struct Disk {
     pub(crate) staged: std::collections::BTreeSet<ReleaseId>,
     /// Those of them that are no longer what was staged, which nobody has found out.
     pub(crate) spoilt: std::collections::BTreeSet<ReleaseId>,
+    /// The versions of the secrets.
+    pub(crate) secrets: std::collections::BTreeSet<model::Fence>,
 }
 
 /// One run of an agent.
@@ -389,6 +391,7 @@ impl World {
         {
             let after = self.message();
             self.later(after, Happening::Heard { host });
+            self.fetch_secrets(host);
         }
     }
 }

@@ -39,6 +39,7 @@ impl World {
             Item::Start { service } => self.ask(service, Request::Start),
             Item::DrainHost { host } => self.drain_host(host),
             Item::Restart { service } => self.ask(service, Request::Restart),
+            Item::Secrets { services, stage, wrong } => self.set_secret(&services, stage, wrong),
             Item::Pause { service } => self.ask(service, Request::Pause),
             Item::Resume { service } => self.ask(service, Request::Resume),
             Item::Abort { service, leave } => self.ask(service, Request::Abort { leave }),

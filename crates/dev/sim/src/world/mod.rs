@@ -13,6 +13,7 @@ mod leading;
 mod machines;
 mod network;
 mod people;
+mod secrets;
 mod settling;
 mod spot;
 mod stores;

@@ -1,0 +1,53 @@
+//! P23 secrets first: no program starts without its version of the secrets, and a change ends with the version that the
+//! host has recorded.
+
+use std::collections::BTreeMap;
+
+use model::{Fence, Release, ReleaseId};
+
+use super::Verdict;
+use crate::{HostNo, ServiceNo, world::World};
+
+#[derive(Default)]
+pub(crate) struct Secrets {
+    /// The version of the last start of each release under a fence.
+    started: BTreeMap<(HostNo, ServiceNo, Fence, ReleaseId), Option<Fence>>,
+}
+
+pub(crate) fn has_them(world: &World, host: HostNo, service: ServiceNo, release: &Release) -> Verdict {
+    match release.secrets {
+        Some(version) if !world.hosts[host].disks[service].secrets.contains(&version) => {
+            Err(("P23", format!("h{host} starts {} without its secrets {version}", release.id)))
+        }
+        _ => Ok(()),
+    }
+}
+
+impl Secrets {
+    pub(crate) fn starts(
+        &mut self,
+        world: &World,
+        (host, service): (HostNo, ServiceNo),
+        release: &Release,
+        fence: Fence,
+    ) -> Verdict {
+        self.started.insert((host, service, fence, release.id.clone()), release.secrets);
+        has_them(world, host, service, release)
+    }
+
+    pub(crate) fn ends(&self, world: &World, host: HostNo, service: ServiceNo) -> Verdict {
+        let Some(serving) = &world.hosts[host].disks[service].ledger.serving else { return Ok(()) };
+        let processes =
+            world.instances(world.front(host, service)).filter_map(|spot| world.keeper(spot).process());
+        for process in processes.filter(|it| it.release == serving.id) {
+            let used = self.started.get(&(host, service, process.fence, process.release.clone()));
+            if let Some(used) = used.filter(|used| **used != serving.secrets) {
+                return Err((
+                    "P23",
+                    format!("h{host} runs with the secrets {used:?}, and has recorded {:?}", serving.secrets),
+                ));
+            }
+        }
+        Ok(())
+    }
+}
