@@ -51,6 +51,7 @@ mod rollbacks;
 mod rollout;
 mod runs;
 mod schema;
+mod secrets;
 mod security;
 mod services;
 mod signatures;

@@ -46,6 +46,14 @@ impl Postgres {
         [("PGHOST", self.dir.display().to_string()), ("PGUSER", "app".into()), ("PGDATABASE", "app".into())]
     }
 
+    /// Adds an account that needs this password, and returns its variables as a `.env` file.
+    pub(crate) async fn require_password(&self, password: &str) -> Result<String> {
+        fs::write(self.dir.join("data/pg_hba.conf"), "local all shop scram-sha-256\nlocal all all trust\n")?;
+        self.query("app", &format!("CREATE ROLE shop LOGIN SUPERUSER PASSWORD '{password}'")).await?;
+        self.query("app", "SELECT pg_reload_conf()").await?;
+        Ok(format!("PGHOST={}\nPGDATABASE=app\nPGUSER=shop\nPGPASSWORD='{password}'\n", self.dir.display()))
+    }
+
     /// Returns one line per row, with `|` between the columns.
     pub(crate) async fn query(&self, database: &str, sql: &str) -> Result<Vec<String>> {
         let mut psql = command("psql", &self.dir)?;

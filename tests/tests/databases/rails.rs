@@ -53,12 +53,14 @@ async fn wait_for_note(site: &Site, program: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_renamed_worker_and_a_moved_probe_roll_out_and_back() -> Result<()> {
+async fn a_renamed_worker_a_moved_probe_and_a_wrong_password_fail_no_request() -> Result<()> {
     let mut site = Site::new(Stage::headless(2, "")?).await?;
     site.use_services(PAGE, if rustix::process::geteuid().is_root() { "user = 'nobody'" } else { "" })?;
     let mut haproxy = start_haproxy(&site).await?;
     site.start().await?;
-    for heading in ["The project", "Define the services"] {
+    let login = site.postgres.require_password("correct horse").await?;
+    site.write("/prod.env", &format!("{login}SECRET_KEY=only-for-tests\n"))?;
+    for heading in ["The project", "Define the services", "Set the secrets"] {
         site.follow(PAGE, heading, 0).await?;
     }
     // These hosts share a machine, so each listens only on its own address.
@@ -79,6 +81,11 @@ async fn a_renamed_worker_and_a_moved_probe_roll_out_and_back() -> Result<()> {
     wait_for_note(&site, "jobs").await?;
     site.follow(PAGE, "Roll back", 0).await?;
     wait_for_note(&site, "worker").await?;
+    site.run("printf 'soak = \"300ms\"\\ndeadlines.healthy = \"20s\"' | deployinator policy set - web", 0)
+        .await?;
+    let pids = site.stage.pids().await?;
+    site.follow(PAGE, "Try a wrong password", 1).await?;
+    assert_eq!(site.stage.pids().await?.iter().filter(|(host, pid)| pids[*host] != **pid).count(), 1);
     none_failed(load).await?;
     Ok(haproxy.kill().await?)
 }

@@ -108,7 +108,6 @@ const PARTS: [Part; 12] = [
             "ruby-activerecord",
             "ruby-pg",
             "ruby-delayed-job-active-record",
-            "ruby-dotenv",
             "puma",
         ],
         programs: &[

@@ -152,6 +152,7 @@ fn has_an_example(why: &Why) -> bool {
         Why::LeaderLearning
         | Why::Staging { .. }
         | Why::Unsigned { .. }
+        | Why::Secrets { .. }
         | Why::Migrating { .. }
         | Why::MigrationUnknown { .. }
         | Why::MigrationFailed { .. }

@@ -12,6 +12,7 @@ mod needs_person;
 mod partners;
 mod recovery;
 mod rollbacks;
+mod secrets;
 
 use std::time::Duration;
 
@@ -205,6 +206,7 @@ impl Rig {
                     continue;
                 }
                 self.play.sightings.hear(host, self.play.now);
+                self.fetch_secrets(host);
                 for (service, assigned) in self.play.fleet.assignment(host).services {
                     if let Some(report) = self.next_report(host, &assigned) {
                         self.play.apply(Act::Report { host: host.clone(), service, report });
