@@ -222,3 +222,42 @@ async fn archives_are_uploaded_once_queue_and_are_promoted_without_their_source(
     assert!(done(&prod, &[0], "history worker").await?.contains("three"));
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adding_and_dropping_a_worker_keeps_rollback_usable() -> Result<()> {
+    let stage = start(Stage::set(1).await?, "").await?;
+    let push = |name, worker| {
+        anyhow::Ok(format!(
+            "push {} --wait",
+            release(&stage, name, &format!("port = 8200\n{HEALTHY}\n{worker}"))?
+        ))
+    };
+    done(&stage, &[0], &push("one", "")?).await?;
+    let first = served(&stage, 8200).await?;
+    done(&stage, &[0], &push("two", WORKER)?).await?;
+    ends_with(&stage, &[], 0, "rollback --wait", (0, "worker has no earlier release")).await?;
+    assert_eq!(served(&stage, 8200).await?, first);
+
+    done(&stage, &[0], &push("three", WORKER)?).await?;
+    let (third, without) = (served(&stage, 8200).await?, push("four", "")?);
+    ends_with(
+        &stage,
+        &[],
+        0,
+        &format!("{without} --service web --service worker"),
+        (5, "has no [service.worker]"),
+    )
+    .await?;
+    ends_with(&stage, &[], 0, &without, (0, "no longer defines worker")).await?;
+    done(&stage, &[0], "rollback --wait").await?;
+    assert_eq!(served(&stage, 8200).await?, third);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_release_without_definitions_cannot_take_the_port_away() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    done(&stage, &[0], &format!("push {} --wait", release(&stage, "one", "port = 8200")?)).await?;
+    let plain = format!("push {} web", stage.release(&Recipe::good("plain"))?);
+    ends_with(&stage, &[], 0, &plain, (5, "would lose the port 8200")).await.map(drop)
+}

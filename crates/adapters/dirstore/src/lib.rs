@@ -187,8 +187,11 @@ impl ReleaseStore for Store {
         let program = content::entry_point(self.release_dir.target);
         let invalid = |problem: String| NotARelease::Invalid {
             source_name: source.to_owned(),
+            next: match problem.contains(manifest::FILE) && !problem.contains(program) {
+                true => "correct it, and push again".to_owned(),
+                false => format!("push a directory that every host can read, with an executable {program}"),
+            },
             problem,
-            next: format!("push a directory that every host can read, with an executable {program}"),
         };
         if !Path::new(source).is_absolute() {
             return Err(invalid("must be the absolute path of a directory".into()));

@@ -9,7 +9,7 @@ use model::{
 const DEADLINE_MARKER: &str = "deadline of ";
 
 /// The suggested next step. `quarantined` is the reason that the release is quarantined, if it is.
-pub(super) fn next(rollout: &Rollout, outcome: &Outcome, quarantined: Option<&str>) -> String {
+pub(super) fn next(fleet: &Fleet, rollout: &Rollout, outcome: &Outcome, quarantined: Option<&str>) -> String {
     let service = &rollout.service;
     match (outcome, quarantined) {
         (Outcome::Failed | Outcome::RolledBack, _)
@@ -28,12 +28,15 @@ pub(super) fn next(rollout: &Rollout, outcome: &Outcome, quarantined: Option<&st
         }
         (Outcome::Completed | Outcome::Aborted, _) => String::new(),
         (Outcome::Failed | Outcome::RolledBack, _) if rollout.changes_secrets() => {
-            "the previous secrets are back in effect. Correct the change, and make it again".to_owned()
+            "the change has not taken effect. Correct it, and make it again".to_owned()
         }
         (Outcome::Superseded { by }, _) if rollout.changes_secrets() => format!(
             "{by} has replaced the change of secrets. A push takes it over; to check: `deployinator secrets list --service {service}`"
         ),
         (Outcome::Superseded { by }, _) => {
+            // A push to another service can supersede a joint push that has not started.
+            let has_it = |name: &&_| fleet.services.get(*name).is_some_and(|it| it.rollouts.contains_key(by));
+            let service = [service].into_iter().chain(&rollout.joint).find(has_it).unwrap_or(service);
             format!("`deployinator watch {by} --service {service}` follows the rollout that superseded it")
         }
         (Outcome::FailedInMigration | Outcome::Failed | Outcome::RolledBack, Some(why)) => {
@@ -94,7 +97,13 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
 
 /// The staged secrets may be the cause, and the next push would apply them again.
 fn staged_secrets(rollout: &Rollout) -> String {
-    if !rollout.warnings.iter().any(|warning| matches!(warning, Warning::StagedSecrets { .. })) {
+    let is_changed = rollout
+        .target
+        .as_ref()
+        .zip(rollout.before.as_ref())
+        .is_some_and(|(new, old)| new.secrets != old.secrets);
+    if !is_changed && !rollout.warnings.iter().any(|warning| matches!(warning, Warning::StagedSecrets { .. }))
+    {
         return String::new();
     }
     format!(

@@ -99,7 +99,7 @@ fn of_one(fleet: &Fleet, service: &ServiceName, id: RolloutId) -> Option<Ended> 
                 rollout.failures.first().map(|(host, failure)| format!("{host}: {}", failure.reason));
             let why = rollout.gating.fired.as_ref().map(|alarm| format!("alarm {alarm} fired")).or(failure);
             let quarantined = quarantined(fleet, rollout);
-            let next = advice::next(rollout, outcome, quarantined.as_deref());
+            let next = advice::next(fleet, rollout, outcome, quarantined.as_deref());
             let reason = why.or(quarantined).or_else(|| skipped_reboots(fleet, rollout)).unwrap_or_default();
             (outcome_to_wire(outcome), outcome.exit_code(), reason, next)
         }

@@ -107,6 +107,8 @@ pub fn service_secrets(fleet: &Fleet, name: &ServiceName) -> Option<v1::ServiceS
         granted: secrets.is_granted(host) && !fleet.keyring.bans.contains_key(&Ban::Host(host.clone())),
         complete: secrets.is_complete_on(host, here),
         silent: here.availability == Availability::Unknown,
+        excluded: here.excluded.is_some(),
+        runs_with_secrets: here.current.as_ref().is_some_and(|release| release.secrets.is_some()),
         trouble: here.secrets.trouble.clone(),
     });
     Some(v1::ServiceSecrets {

@@ -144,6 +144,12 @@ fn after_secrets(rejection: &Rejection, of: &str) -> Option<String> {
         Rejection::SecretsWhileMixed { .. } => {
             "push or roll back first; or add --stage, and then push".into()
         }
+        Rejection::SecretIsStaged { service, .. } => format!(
+            "add --stage to replace it; or first drop all staged changes: `deployinator secrets discard --service {service}`"
+        ),
+        Rejection::SecretsOutdated { service } => {
+            format!("first set all again: `deployinator secrets import FILE --service {service}`")
+        }
         Rejection::GrantedToAllHosts { service } => {
             format!("end that first: `deployinator secrets revoke --future-hosts --service {service}`")
         }

@@ -33,7 +33,7 @@ struct Snapshot {
 
 pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
     let Rollback { to, from, quarantine, dry_run, services, wait, by } = args;
-    let services = context.deployed_services(services.names()).await?;
+    let services = context.services_to_roll_back(services.names()).await?;
     if quarantine && !dry_run && by.reason.trim().is_empty() {
         return Err(Failure::new(Exit::Usage, "--quarantine needs a reason", Some("add --reason WHY")));
     }

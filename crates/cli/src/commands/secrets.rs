@@ -89,7 +89,16 @@ async fn services(context: &Context, of: SecretsOf, changes: bool) -> Result<Vec
 
 /// The current names and grants of one service.
 async fn describe(context: &Context, service: &ServiceName) -> Result<v1::ServiceSecrets, Failure> {
-    Ok(context.client.secrets(Some(service)).await?.services.pop().unwrap_or_default())
+    let mut list = context.client.secrets(Some(service)).await?;
+    if list.stale {
+        let text = format!("read the grants of {service}: no quorum: {}", list.stale_reason);
+        return Err(Failure::new(
+            Exit::Unavailable,
+            text,
+            Some(&api::refusal::without_majority(&list.missing)),
+        ));
+    }
+    Ok(list.services.pop().unwrap_or_default())
 }
 
 async fn list(context: &mut Context, of: SecretsOf) -> Result<u8, Failure> {
@@ -130,7 +139,12 @@ async fn set(
     change.request.set = values.iter().map(|it| it.name.clone()).collect();
     for service in &change.services {
         let listed = grants::grant_first_hosts(context, service, change.request.by.clone()).await?;
-        if listed.outdated {
+        if listed.outdated && verb == "secrets set" {
+            let text =
+                format!("the cluster was recovered without the last changes to the secrets of {service}");
+            let next = format!("first set all again: `deployinator secrets import FILE --service {service}`");
+            return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+        } else if listed.outdated {
             render::warn(&format!(
                 "the cluster was recovered without the last changes to the secrets of {service}. This must set all that have changed since"
             ));
@@ -180,7 +194,10 @@ impl Change {
         match response.started.zip(wait) {
             Some((started, wait)) => {
                 if !others.is_empty() {
-                    context.printer.progress(&format!("{} needs no restart", secrets::list(&others)));
+                    let others = secrets::list(&others);
+                    context.printer.progress(&format!(
+                        "{others} needs no restart; a change there stays even if this one fails"
+                    ));
                 }
                 report_and_follow(context, &restarted, started, wait, IfDown::Fail).await
             }

@@ -23,6 +23,12 @@ pub fn obstacle(
         Ok(definition) => definition,
         Err(why) => return Some(why),
     };
+    if release.definition.is_some() && release.service(name).is_none() && host.programs.command.is_none() {
+        return Some(format!(
+            "{} has no [service.{name}]; add that table, or leave {name} out of the push",
+            manifest::FILE
+        ));
+    }
     let has_definitions =
         |ledger: &Ledger| ledger.releases().chain([release]).any(|it| it.definition.is_some());
     let ledger =
@@ -30,6 +36,9 @@ pub fn obstacle(
     let problem = host.conflict(&definition).or_else(|| {
         let ledger = ledger?;
         let (now, next) = (placed(host, name, ledger.front_release()), host.placed(&definition));
+        if let (Some(port), None, None) = (now.port(), next.port(), release.service(name)) {
+            return Some(format!("it would lose the port {port} that the current release sets; set service.{name}.port on the hosts"));
+        }
         let overlaps = host.beside.is_some() && beside.unwrap_or(ledger.policy.beside);
         let is_serving = !ledger.is_idle();
         let moved = is_serving.then(|| move_obstacle(name, host, (&now, &next), overlaps)).flatten();

@@ -176,7 +176,7 @@ pub(crate) fn check_release(
         (None, Some(name)) => check_defined(root, name, &context),
         (None, None) if entry_points.is_defined && !root.join("bin/serve").exists() => {
             Findings::obstacle(format!(
-                "the release's {} does not define this service, and it has no bin/serve; add a [service.NAME] table, or push the other services by name",
+                "the release's {} does not define this service; add a [service.NAME] table, or leave the service out of the push",
                 manifest::FILE
             ))
         }

@@ -8,7 +8,7 @@ use std::{
 };
 
 use config::{Definition, Programs, Settings};
-use model::{Release, ReleaseId, ServiceName, host::Ledger};
+use model::{Fence, Release, ReleaseId, ServiceName, host::Ledger};
 use ports::{
     ProbeSpec, Prober,
     supervisor::{Observation, Process, Readiness},
@@ -59,11 +59,17 @@ pub struct Definitions {
     pub(crate) read_settings: Option<ReadSettings>,
     /// The ledger's releases, the front release first. Both sides share the list.
     pub(crate) in_use: Arc<Mutex<Vec<(Release, Definition)>>>,
+    /// During a change of secrets: its fence, and the release as the processes of older fences run it.
+    pub(crate) unchanged: Arc<Mutex<Option<(Fence, Release)>>>,
 }
 
 impl Definitions {
     fn lock(&self) -> MutexGuard<'_, Vec<(Release, Definition)>> {
         self.in_use.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn unchanged(&self) -> MutexGuard<'_, Option<(Fence, Release)>> {
+        self.unchanged.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// The release's definition, without the keys that the host sets.
@@ -87,20 +93,23 @@ impl Definitions {
     /// Whether the checks of a process depend on which release it runs.
     pub(super) fn checks_differ(&self) -> bool {
         let in_use = self.lock();
-        in_use.windows(2).any(|pair| {
-            let [(_, one), (_, other)] = [&pair[0], &pair[1]];
-            (&one.probe, one.readiness) != (&other.probe, other.readiness)
-                || matches!(one.probe, Some(ProbeSpec::Command { .. }))
-        })
+        self.unchanged().is_some()
+            || in_use.windows(2).any(|pair| {
+                let [(_, one), (_, other)] = [&pair[0], &pair[1]];
+                (&one.probe, one.readiness) != (&other.probe, other.readiness)
+                    || matches!(one.probe, Some(ProbeSpec::Command { .. }))
+            })
     }
 
     /// The release that the selected instances run. A batch changes together, so they all run the same one.
     pub(super) fn running(&self, seen: &Observation, selected: &Selection) -> Option<(Release, Definition)> {
-        let id = selected.of(seen.processes()).find_map(|(_, process)| match process {
-            Process::Running { release, .. } => Some(release),
+        let (id, fence) = selected.of(seen.processes()).find_map(|(_, process)| match process {
+            Process::Running { release, fence, .. } => Some((release, fence)),
             Process::Stopped | Process::Exited { .. } => None,
         })?;
-        self.lock().iter().find(|(it, _)| it.id == *id).cloned()
+        let (release, definition) = self.lock().iter().find(|(it, _)| it.id == *id).cloned()?;
+        let unchanged = self.unchanged().clone().filter(|(change, old)| fence < change && old.id == *id);
+        Some((unchanged.map_or(release, |(_, old)| old), definition))
     }
 
     /// The checks that `checks::definition` makes for one release. Blocks.
@@ -123,6 +132,10 @@ impl World {
             responder.set_default_probe(in_use.first().and_then(|(_, definition)| definition.probe.clone()));
         }
         *self.definitions.lock() = in_use;
+        *self.definitions.unchanged() = ledger.change.as_ref().and_then(|change| {
+            let (old, new) = change.from.as_ref().zip(change.goal.as_ref())?;
+            (old.id == new.id && old.secrets != new.secrets).then(|| (change.fence, old.clone()))
+        });
     }
 
     /// The directory in which this service runs a release: the release itself, or its mirror.

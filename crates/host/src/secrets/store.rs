@@ -111,6 +111,15 @@ impl Store {
         self.write(VALUES, &serde_json::to_vec(&content)?)
     }
 
+    /// Whether the service's values would exceed their total limit with these.
+    #[must_use]
+    pub fn would_overflow(&self, new: &Values) -> bool {
+        let content = self.read().unwrap_or_default();
+        let claimed = content.values.iter().filter(|(batch, _)| !content.unclaimed.contains_key(*batch));
+        let by_name: BTreeMap<&String, &String> = claimed.chain(new).flat_map(|(_, values)| values).collect();
+        MAX_TOTAL_BYTES < by_name.values().map(|value| value.len()).sum()
+    }
+
     /// Those of the wanted values that this host has.
     ///
     /// # Errors

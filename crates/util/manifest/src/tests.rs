@@ -99,7 +99,8 @@ fn ignored_settings_that_resemble_ours_are_named() {
         ("[deployinator.schema]", "[deployinator.schema] is ignored"),
         ("[env]\nA = 'hunter2'", "[env] is ignored; did you mean [environment]?"),
         ("[enviroment]", "did you mean [environment]?"),
-        ("[service.web.environment]", "[service.web.environment] is ignored"),
+        ("[app.web.environment]", "[app.web.environment] is ignored"),
+        ("[service.web]", "begin the file with version = 1"),
         ("[environment.Staging]", "this cluster's name is \"staging\""),
         ("[environment.stagng]", "[environment.stagng] is ignored"),
     ] {

@@ -69,9 +69,6 @@ impl Dispatcher {
 
     /// Refuses a definition that this host cannot run. Other hosts report their obstacles during staging.
     pub(super) async fn check_definition(&self, push: &Push, release: &Release) -> Result<(), Status> {
-        if release.definition.is_none() {
-            return Ok(());
-        }
         let membership = self.membership()?;
         let fleet = membership.link.node().state().borrow().clone();
         let takes_part = |service: &&ServiceName| {

@@ -59,6 +59,13 @@ impl Dispatcher {
         api::check_secret_values(&request.values).map_err(|problem| rejected(problem, None))?;
         let (store, values) =
             (Store::of(&agent.state_dir, &service), secrets::transfer::from_wire(request.values));
+        if atomicfile::blocking(|| store.would_overflow(&values)) {
+            let text = format!(
+                "the values of {service} would have more than {} KiB in all",
+                model::secrets::MAX_TOTAL_BYTES >> 10
+            );
+            return Err(rejected(text, Some("unset some first")));
+        }
         atomicfile::blocking(|| store.receive(values, clock::wall()))
             .map_err(|error| rejected(error.to_string(), Some("check the disk of that host")))?;
         Ok(v1::StoreSecretsResponse {})

@@ -201,8 +201,10 @@ fn from_shell(command: &str) -> Words {
     if command.chars().all(is_plain) && !assigns && !command.contains("..") && !command.starts_with("exec ") {
         return words(command);
     }
-    let is_single = !assigns && !command.contains([';', '&', '|', '\n']) && !command.starts_with("exec ");
-    vec!["sh".into(), "-c".into(), format!("{}{command}", if is_single { "exec " } else { "" })]
+    let is_single =
+        !command.contains([';', '&', '|', '\n']) && !command.split(' ').any(|word| word == "exec");
+    let exec = if assigns { "exec env " } else { "exec " };
+    vec!["sh".into(), "-c".into(), format!("{}{command}", if is_single { exec } else { "" })]
 }
 
 fn list(words: &[impl AsRef<str>]) -> Value {

@@ -15,9 +15,14 @@ const MAX_TRIED: usize = 12;
 const WAIT_LIMIT: Duration = Duration::from_secs(45);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Three, or all granted hosts that are not silent.
+/// Three, or all granted hosts that are neither silent nor excluded.
 fn required(listed: &v1::ServiceSecrets) -> usize {
-    listed.hosts.iter().filter(|it| it.granted && !it.silent).count().clamp(1, REQUIRED_COPIES)
+    listed
+        .hosts
+        .iter()
+        .filter(|it| it.granted && !it.silent && !it.excluded)
+        .count()
+        .clamp(1, REQUIRED_COPIES)
 }
 
 /// Sends the values directly to granted hosts. Returns whether enough have them; fails if none has, or if one refuses.
@@ -29,7 +34,7 @@ pub(super) async fn send(
 ) -> Result<bool, Failure> {
     let connected = context.client.who_am_i().await?.answered_by;
     let mut hosts: Vec<&v1::SecretHost> = listed.hosts.iter().filter(|it| it.granted).collect();
-    hosts.sort_by_key(|it| (it.silent, it.host != connected));
+    hosts.sort_by_key(|it| (it.silent, it.excluded, it.host != connected));
     let mut hosts =
         hosts.into_iter().filter_map(|it| it.host.parse().ok().zip(it.address.parse().ok())).take(MAX_TRIED);
     let (mut copies, mut failure) = (0, None);

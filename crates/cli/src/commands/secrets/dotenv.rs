@@ -47,6 +47,13 @@ fn variable<'t>(text: &'t str, warn: &mut impl FnMut(String)) -> Result<(&'t str
         .ok_or("it has no `=`. Write NAME=VALUE, and put a value of several lines in quotes")?;
     let raw = &text[name.len() + 1..];
     let name = name.strip_prefix("export").filter(|it| it.starts_with([' ', '\t'])).unwrap_or(name).trim();
+    // The last line of unquoted base64 looks like a variable, and names are not kept secret.
+    let is_random =
+        12 <= name.len() && !name.contains('_') && name != name.to_uppercase() && name != name.to_lowercase();
+    let value = split_line(raw).0.trim();
+    if value == "=" || (value.is_empty() && is_random) {
+        return Err("it looks like the end of a base64 value. Put a value of several lines in quotes".into());
+    }
     secrets::check_name(name)?;
     let start = raw.trim_start_matches([' ', '\t']);
     let (value, rest) = match start.chars().next() {
@@ -113,6 +120,8 @@ mod tests {
             ("\nA=\"hunter2\n", "line 2: A has a quote"),
             ("A='hunter2'x", "line 1: A has text after"),
             ("hunter2/+x=", "line 1: a name must"),
+            ("KEY=abc\nhunter2==", "line 2: it looks like"),
+            ("KEY=abc\nhunter2AbCdEf0=", "line 2: it looks like"),
             ("PORT=hunter2", "line 1: PORT is set by"),
             ("A=hunter2\0", "line 1: the value of A contains a NUL"),
         ] {

@@ -18,7 +18,8 @@ pub(super) async fn grant_first_hosts(
     by: Option<v1::Operator>,
 ) -> Result<v1::ServiceSecrets, Failure> {
     let listed = describe(context, service).await?;
-    let hosts: Vec<String> = listed.hosts.iter().filter(|it| !it.granted).map(|it| it.host.clone()).collect();
+    let hosts: Vec<String> =
+        listed.hosts.iter().filter(|it| !it.granted && !it.excluded).map(|it| it.host.clone()).collect();
     if hosts.is_empty() {
         return Ok(listed);
     }

@@ -9,7 +9,7 @@ use api::{
 use model::ServiceName;
 
 use super::source::is_store_path;
-use crate::failure::Failure;
+use crate::{failure::Failure, render};
 
 /// The services that the manifest in `root` defines, in order.
 pub(crate) fn defined_in(root: &Path) -> Result<Vec<ServiceName>, manifest::Error> {
@@ -61,6 +61,34 @@ pub(crate) fn deployed(status: &StatusResponse) -> Option<Vec<ServiceName>> {
         Some(group)
     };
     let project = defined_in(Path::new(".")).unwrap_or_default();
-    let mut groups = deployed.iter().filter_map(|service| group_of(service));
-    groups.find(|group| group.len() == deployed.len() || group.iter().any(|name| project.contains(name)))
+    let groups: Vec<(&str, Vec<ServiceName>)> =
+        deployed.iter().filter_map(|service| Some((service.service.as_str(), group_of(service)?))).collect();
+    let has = |group: &[ServiceName], service: &str| group.iter().any(|name| name.as_str() == service);
+    // A service that newer releases no longer define is left behind on an old one.
+    let (dropped, current): (Vec<_>, Vec<_>) = groups.iter().partition(|(service, group)| {
+        groups.iter().any(|(other, theirs)| has(group, other) && !has(theirs, service))
+    });
+    let mut current = current.into_iter().map(|(_, group)| group.clone());
+    current.find(|group| {
+        group.len() + dropped.len() == deployed.len() || group.iter().any(|name| project.contains(name))
+    })
+}
+
+/// Leaves out the services that their first release has added, unless all are that new.
+pub(crate) fn with_earlier_release(services: Vec<ServiceName>, status: &StatusResponse) -> Vec<ServiceName> {
+    let is_new = |name: &ServiceName| {
+        status.service(name.as_str()).is_some_and(|it| it.rollback_target.is_none() && it.active.is_none())
+    };
+    let has_target =
+        |name: &ServiceName| status.service(name.as_str()).is_some_and(|it| it.rollback_target.is_some());
+    if !services.iter().any(has_target) {
+        return services;
+    }
+    let (new, others): (Vec<_>, Vec<_>) = services.into_iter().partition(is_new);
+    for name in new {
+        render::warn(&format!(
+            "{name} has no earlier release, so it keeps running this one. To stop it: `deployinator stop {name} --reason WHY`"
+        ));
+    }
+    others
 }

@@ -32,8 +32,8 @@ impl Context {
         only_service(&self.client.status(None).await?)
     }
 
-    /// Like [`Self::services`], but prefers the services that were deployed from one definition to the fleet's only one.
-    pub(crate) async fn deployed_services(
+    /// The named services; else those that were deployed from one definition; else the fleet's only one.
+    pub(crate) async fn services_to_roll_back(
         &self,
         named: Vec<ServiceName>,
     ) -> Result<Vec<ServiceName>, Failure> {
@@ -41,7 +41,10 @@ impl Context {
             return self.services(named).await;
         }
         let status = self.client.status(None).await?;
-        super::application::deployed(&status).map_or_else(|| Ok(vec![only_service(&status)?]), Ok)
+        match super::application::deployed(&status) {
+            Some(services) => Ok(super::application::with_earlier_release(services, &status)),
+            None => Ok(vec![only_service(&status)?]),
+        }
     }
 }
 

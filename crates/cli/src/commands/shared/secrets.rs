@@ -8,7 +8,7 @@ use model::HostId;
 /// For each service, the secrets that the host may know.
 pub(crate) fn to_rotate(services: &[v1::ServiceSecrets], host: &HostId) -> Vec<String> {
     let line = |service: &v1::ServiceSecrets| {
-        service.hosts.iter().find(|it| it.host == host.as_str() && it.granted)?;
+        service.hosts.iter().find(|it| it.host == host.as_str() && (it.granted || it.runs_with_secrets))?;
         let names: BTreeSet<&str> = service.secrets.iter().map(|it| it.name.as_str()).collect();
         let names = Vec::from_iter(names).join(", ");
         (!names.is_empty()).then(|| {

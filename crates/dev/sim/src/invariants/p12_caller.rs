@@ -149,7 +149,13 @@ fn truth(
         {
             Err(("P12", format!("{} failed in its migration, and its release may be used", rollout.id)))
         }
-        Outcome::Superseded { by } if !service.rollouts.contains_key(by) => {
+        Outcome::Superseded { by }
+            if !rollout
+                .joint
+                .iter()
+                .chain([&rollout.service])
+                .any(|it| world.fleet.services[it].rollouts.contains_key(by)) =>
+        {
             Err(("P12", format!("{} is superseded by {by}, which there is not", rollout.id)))
         }
         _ => Ok(()),

@@ -44,7 +44,7 @@ pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
                                 )
                         },
                     );
-                rollouts[by].has_canary()
+                rollouts.get(by).is_none_or(|by| by.has_canary())
                     && !halts
                     && rollback(id).is_some_and(|old| !has_trouble(before, old))
             }

@@ -221,6 +221,10 @@ pub enum Rejection {
     SecretsWhileMixed { service: ServiceName },
     #[error("the secrets of {service} are granted to every host that declares it")]
     GrantedToAllHosts { service: ServiceName },
+    #[error("{service} has a staged change of {name}")]
+    SecretIsStaged { service: ServiceName, name: String },
+    #[error("the cluster was recovered without the last changes to the secrets of {service}")]
+    SecretsOutdated { service: ServiceName },
 }
 
 impl Rejection {

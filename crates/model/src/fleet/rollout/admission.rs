@@ -191,7 +191,7 @@ impl View<'_> {
 
     /// Whether this rollback has halted, has a stuck host, or cannot change a host because of its target. Lack of
     /// capacity does not count, because a fix would have to wait too.
-    pub(super) fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
+    fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
         let is_stalled = |member: &Rollout| {
             let (service, Some(target)) = (self.service_of(member), &member.target) else { return false };
             let has_state = |host, state| member.parts.get(host).is_some_and(|part| part.state == state);

@@ -104,6 +104,12 @@ impl ServiceContext<'_> {
                 self.touch();
                 Ok(Reply::Done)
             }
+            Found::Release { release, .. }
+                if release.definition.is_some() && release.service(self.name).is_none() =>
+            {
+                self.refuse(reading, format!("its deployinator.toml does not define {}", self.name), false);
+                Ok(Reply::Done)
+            }
             Found::Release { release, .. } if let Some(other) = self.has_moved_on(reading, release) => {
                 let reason =
                     format!("{other} has since moved to another release; push that one to all services");
@@ -148,7 +154,6 @@ impl ServiceContext<'_> {
     /// that begins to follow the channel must not undo that.
     fn has_moved_on(&self, reading: &ChannelReading, release: &Release) -> Option<ServiceName> {
         let view = self.view();
-        release.service(self.name)?;
         let mut others = release.services().filter_map(|it| view.named(&it.name));
         let found = others.find(|(name, other)| {
             let state = other.channels.get(&reading.channel).filter(|state| state.mark == reading.mark);

@@ -39,7 +39,7 @@ impl ServiceContext<'_> {
                 phase,
                 RolloutPhase::Rolling | RolloutPhase::Halted { why: Halt::SetBack { .. }, .. }
             );
-            if open && rollout.changes_secrets() {
+            if open && rollout.changes_secrets() && !self.are_secrets_lost() {
                 self.roll_back(id, false, &Operator::default());
             } else if open && !matches!(kind, RolloutKind::RollbackOf { .. }) {
                 self.finish(id, &Outcome::Failed);

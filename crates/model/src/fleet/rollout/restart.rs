@@ -8,21 +8,12 @@ use crate::{
 };
 
 impl View<'_> {
-    fn is_stuck_restart(&self, active: &Rollout) -> bool {
+    pub(in crate::fleet) fn is_stuck_restart(&self, active: &Rollout) -> bool {
         LEVEL_4 <= self.level
             && active.kind == RolloutKind::Restart
             && active.paused.is_none()
             && self.service.next.is_none()
             && self.has_stuck_host(active)
-    }
-
-    /// Whether a change of secrets may replace this rollout, because wrong or lost secrets may keep it from ending.
-    pub(in crate::fleet) fn yields_to_secrets(&self, active: &Rollout) -> bool {
-        let is_stalled_undo = active.is_undo()
-            && active.target.is_some()
-            && self.service.next.is_none()
-            && self.is_stalled_rollback(active);
-        is_stalled_undo || self.is_stuck_restart(active)
     }
 
     /// Whether `restart` would be accepted, and would keep the service on its intended release.

@@ -52,6 +52,10 @@ pub enum Warning {
         "deployinator.toml defines {service}, but no host runs it. Add it to a host: `deployinator setup HOST --service {service}`; for a new host that runs nothing else, add --only"
     )]
     NoHosts { service: ServiceName },
+    #[error(
+        "deployinator.toml no longer defines {service}, which keeps running its old release. To stop it: `deployinator stop {service} --reason WHY`"
+    )]
+    Undefined { service: ServiceName },
     #[error("this push also applies the staged changes of these secrets of {service}: {names}")]
     StagedSecrets { service: ServiceName, names: String },
 }
@@ -119,6 +123,7 @@ impl View<'_> {
                 .zip(other.last_completed())
                 .is_some_and(|(own, other)| own.id == other.id);
             !pushed.contains(name)
+                && (release.definition.is_none() || release.service(name).is_some())
                 && own.policy.schema_of.is_none()
                 && other.policy.schema_of.is_none()
                 && self.members(name).next().is_some()
@@ -190,6 +195,16 @@ impl ServiceContext<'_> {
             .services()
             .filter(|it| pushed.first() == Some(self.name) && view.members(&it.name).next().is_none())
             .map(|it| Warning::NoHosts { service: it.name.clone() });
-        warnings.into_iter().flatten().chain(without_hosts).collect()
+        let is_left = |name: &ServiceName| {
+            release.definition.is_some()
+                && release.service(name).is_none()
+                && !pushed.contains(name)
+                && view.named(name).is_some_and(|(_, other)| other.stopped.is_none())
+                && view.members(name).any(|(_, here)| here.current.is_some())
+        };
+        let earlier = service.last_completed().filter(|_| pushed.first() == Some(self.name));
+        let undefined = earlier.into_iter().flat_map(Release::services).filter(|it| is_left(&it.name));
+        let undefined = undefined.map(|it| Warning::Undefined { service: it.name.clone() });
+        warnings.into_iter().flatten().chain(without_hosts).chain(undefined).collect()
     }
 }

@@ -6,9 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use super::Edits;
 use crate::{
-    Fence, ServiceName,
+    Fence, HostId, Release, ServiceName,
     fleet::{
-        EventKind, Operator, Refusal, Rejection, Reply, RolloutKind, RolloutPhase, context::ServiceContext,
+        EventKind, Operator, Refusal, Rejection, Reply, Rollout, RolloutKind, RolloutPhase,
+        context::ServiceContext,
     },
     secrets::{BatchId, Entry, MAX_SECRETS, list},
 };
@@ -36,6 +37,13 @@ impl SecretsChange {
         let discard = self.discard_staged.then(|| "discard the staged changes".to_owned());
         let parts: Vec<String> = [set, unset, apply, discard].into_iter().flatten().collect();
         format!("secrets: {}{}", parts.join("; "), if self.stage { ", with the next push" } else { "" })
+    }
+}
+
+impl Rollout {
+    /// Whether it still takes staged changes: it has not started, or has halted and may need them to go on.
+    fn awaits_secrets(&self) -> bool {
+        self.is_halted() || matches!(self.phase, RolloutPhase::Queued | RolloutPhase::Staging)
     }
 }
 
@@ -90,10 +98,19 @@ impl ServiceContext<'_> {
         let mut edits: Edits = change.unset.iter().map(|name| (name.clone(), None)).chain(set).collect();
         self.emit(None, None, EventKind::Asked { what: change.describe(), by: by.clone() });
 
+        let carried = self.carried_edits();
+        if let Some(rollout) = self.service.active.filter(|_| !carried.is_empty())
+            && (change.discard_staged
+                || (!change.stage && edits.keys().any(|name| carried.contains_key(name))))
+        {
+            return Err(Rejection::SecretsDuringRollout { service: self.name.clone(), rollout }.into());
+        }
         let secrets = &mut self.service.secrets;
         let current = secrets.entries(secrets.current);
+        let replaced: Vec<String> =
+            edits.keys().filter(|name| secrets.staged.contains_key(*name)).cloned().collect();
         secrets.staged.retain(|name, _| !change.discard_staged && !edits.contains_key(name));
-        edits.retain(|name, edit| edit.is_some() || current.contains_key(name));
+        edits.retain(|name, edit| edit.is_some() || current.contains_key(name) || carried.contains_key(name));
         if change.stage {
             secrets.staged.append(&mut edits);
         }
@@ -103,38 +120,63 @@ impl ServiceContext<'_> {
             return Err(Rejection::TooManySecrets { service: self.name.clone(), limit: MAX_SECRETS }.into());
         }
         if entries == current {
-            self.update_waiting_rollouts();
+            self.update_rollouts(Rollout::awaits_secrets);
             return Ok(None);
         }
+        if secrets.is_outdated() && change.set.is_none() {
+            return Err(Rejection::SecretsOutdated { service: self.name.clone() }.into());
+        }
         let version = secrets.version_of(entries, self.writer.fence());
-        let has_nothing_running = match self.service.active() {
-            Some(active) => self.service.stopped.is_some() && active.kind != RolloutKind::Restart,
-            None => self.service.stopped.is_some() || self.service.last_completed().is_none(),
-        };
-        if self.service.mixed {
-            return Err(Rejection::SecretsWhileMixed { service: self.name.clone() }.into());
+        if self.needs_no_restart() {
+            self.adopt_secrets(Some(version));
+            self.update_rollouts(|_| true);
+            return Ok(None);
         }
-        if !has_nothing_running {
-            return Ok(Some(version));
+        match replaced.into_iter().next() {
+            // A failure could not bring the staged value back.
+            Some(name) => Err(Rejection::SecretIsStaged { service: self.name.clone(), name }.into()),
+            None if self.service.mixed => {
+                Err(Rejection::SecretsWhileMixed { service: self.name.clone() }.into())
+            }
+            None => Ok(Some(version)),
         }
-        self.adopt_secrets(Some(version));
-        self.service.active.into_iter().for_each(|id| self.update_secrets(id));
-        self.prune_secrets();
-        Ok(None)
     }
 
-    /// Passes the staged changes to a push that has not started, or that has halted and may need them to go on.
-    fn update_waiting_rollouts(&mut self) {
-        let open = [self.service.active(), self.service.next()].into_iter().flatten();
-        let waiting = open.filter(|it| it.is_halted() || it.phase == RolloutPhase::Staging).map(|it| it.id);
-        // A second one is updated when it becomes active.
-        if let Some(id) = waiting.min() {
-            self.update_secrets(id);
-            let running: Vec<_> =
-                self.members().map(|(host, here)| (host.clone(), here.current.clone())).collect();
-            running.iter().for_each(|(host, release)| self.reopen_part(host, release.as_ref()));
+    /// The changes that the active rollout is applying, if it is too late to alter them.
+    fn carried_edits(&self) -> Edits {
+        let active =
+            self.service.active().filter(|it| !it.awaits_secrets() || it.kind == RolloutKind::Restart);
+        let target = active.and_then(|active| active.target.as_ref());
+        target.map(|target| self.service.secrets.edits_of(target.secrets)).unwrap_or_default()
+    }
+
+    /// Whether a change becomes current at once: nothing runs, or lost secrets block the rollout that would precede it.
+    fn needs_no_restart(&self) -> bool {
+        let (service, is_lost) = (&*self.service, self.are_secrets_lost());
+        match service.active() {
+            Some(active) => active.kind != RolloutKind::Restart && (service.stopped.is_some() || is_lost),
+            None if service.mixed => is_lost,
+            None => service.stopped.is_some() || service.last_completed().is_none(),
         }
+    }
+
+    fn update_rollouts(&mut self, applies: fn(&Rollout) -> bool) {
+        let open = [self.service.active(), self.service.next()].into_iter().flatten();
+        for id in open.filter(|it| applies(it)).map(|it| it.id).collect::<Vec<_>>() {
+            self.update_secrets(id);
+        }
+        let running: Vec<_> =
+            self.members().map(|(host, here)| (host.clone(), here.current.clone())).collect();
+        running.iter().for_each(|(host, release)| self.reopen_for_secrets(host, release.as_ref()));
         self.prune_secrets();
+    }
+
+    /// Updates a host again if it has the active rollout's release with other secrets.
+    pub(in crate::fleet) fn reopen_for_secrets(&mut self, host: &HostId, running: Option<&Release>) {
+        let target = self.service.active().and_then(|active| active.target.as_ref());
+        if target.zip(running).is_some_and(|(target, running)| target.secrets != running.secrets) {
+            self.reopen_part(host, running);
+        }
     }
 
     fn restart_with(
@@ -144,7 +186,7 @@ impl ServiceContext<'_> {
         by: &Operator,
     ) -> Result<Reply, Refusal> {
         let replaced = match self.service.active() {
-            Some(active) if self.view().yields_to_secrets(active) => Some(active.id),
+            Some(active) if self.view().is_stuck_restart(active) => Some(active.id),
             Some(active) => {
                 return Err(Rejection::SecretsDuringRollout {
                     service: self.name.clone(),

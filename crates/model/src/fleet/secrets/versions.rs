@@ -40,13 +40,18 @@ impl ServiceContext<'_> {
     /// may not fit the old code.
     pub(in crate::fleet) fn secrets_for(&mut self, release: &Release, kind: RolloutKind) -> Option<Fence> {
         let is_new = kind == RolloutKind::Push && self.service.is_unapproved(release);
+        // It may supersede a change, and must have staged those values by then.
+        let change =
+            self.service.active().filter(|active| active.changes_secrets()).and_then(|it| it.target.as_ref());
+        let mut edits = change.map(|it| self.service.secrets.edits_of(it.secrets)).unwrap_or_default();
         let secrets = &mut self.service.secrets;
+        edits.extend(secrets.staged.clone());
         // A log entry can create only one version.
         let has_new_id = secrets.current != Some(self.writer.fence());
-        if !is_new || !has_new_id || secrets.staged.is_empty() || secrets.is_outdated() {
+        if !is_new || !has_new_id || edits.is_empty() || secrets.is_outdated() {
             return secrets.current;
         }
-        Some(secrets.version_of(secrets.edited(&secrets.staged), self.writer.fence()))
+        Some(secrets.version_of(secrets.edited(&edits), self.writer.fence()))
     }
 
     /// Chooses an open rollout's versions again, because the secrets may have changed since it was accepted.
@@ -58,6 +63,16 @@ impl ServiceContext<'_> {
             rollout.target = Some(target.with_secrets(version));
             rollout.before = rollout.before.as_ref().map(|before| before.with_secrets(current));
         }
+    }
+
+    /// Whether no host can get the current secrets, so that nothing can go back to them.
+    pub(in crate::fleet) fn are_secrets_lost(&self) -> bool {
+        let secrets = &self.service.secrets;
+        let is_missing = |version| {
+            self.members().all(|(_, here)| !here.secrets.versions.contains(&version))
+                && self.members().any(|(_, here)| here.secrets.trouble.is_some())
+        };
+        secrets.is_outdated() || secrets.current.is_some_and(is_missing)
     }
 
     /// Stages the change of a rollout that a push supersedes, so that it is not lost.

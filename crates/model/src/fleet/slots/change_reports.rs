@@ -119,11 +119,12 @@ impl ServiceContext<'_> {
             // A host that is admitted while its release is quarantined has no release afterwards.
             self.reopen_part(host, change.to.as_ref());
         }
-        let release = change.to.map(|release| release.id);
+        let release = change.to.as_ref().map(|release| release.id.clone());
         let availability = if release.is_some() { Availability::In } else { Availability::Out };
         self.set_availability(host, availability);
         if let Purpose::Rollout(rollout) = change.purpose {
             self.set_part(rollout, host, PartState::Changed);
+            self.reopen_for_secrets(host, change.to.as_ref());
         }
         self.emit(
             change.purpose.rollout(),

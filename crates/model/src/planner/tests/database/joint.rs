@@ -121,7 +121,7 @@ fn a_newer_one_supersedes_it_in_all_services_without_a_rollback() {
         assert_eq!(rig.service(service).rollouts[&older].outcome(), Some(&Outcome::Superseded { by: newer }));
     }
     rig.hangs = "";
-    assert_eq!(rig.run(), "h1 b, h1 c, h2 c, h3 c");
+    assert_eq!(rig.run(), "h1 b, h2 c, h1 c, h3 c");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn it_queues_behind_a_migration_and_only_the_newest_stays() {
 
 #[test]
 fn a_free_service_waits_for_one_that_is_busy() {
-    let mut rig = Rig::new();
+    let mut rig = Rig::partners();
     rig.hangs = "h3 bin/migrate";
     rig.ask(WORKER, push(plain("m1")));
     assert_eq!(rig.ask(WEB, push_with(plain("m2"), &[WORKER], false)), "");

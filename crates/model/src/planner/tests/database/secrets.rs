@@ -110,3 +110,28 @@ fn a_recovery_that_has_lost_a_change_starts_nothing_until_the_next_one() {
     assert_eq!(rig.ask(WEB, set("B", &[], false)), "h1 a, h2 a");
     assert_eq!(rig.names(), "AB");
 }
+
+#[test]
+fn a_running_push_keeps_its_staged_changes() {
+    let mut rig = Rig::with_secrets();
+    rig.ask(WEB, set("B", &[], true));
+    assert!(matches!(
+        rig.refusal(WEB, set("B", &[], false)),
+        Refusal::Rejected(Rejection::SecretIsStaged { .. })
+    ));
+    rig.hangs = "h2 b";
+    rig.ask(WEB, push(plain("b")));
+    let discard = Request::ChangeSecrets(SecretsChange { discard_staged: true, ..Default::default() });
+    assert!(matches!(rig.refusal(WEB, discard), Refusal::Rejected(Rejection::SecretsDuringRollout { .. })));
+}
+
+#[test]
+fn a_change_unblocks_a_rollback_whose_secrets_are_outdated() {
+    let mut rig = Rig::with_secrets();
+    rig.ask(WEB, push(plain("b")));
+    let secrets = &mut rig.play.fleet.services.get_mut(&name(WEB)).unwrap().secrets;
+    secrets.forgotten = secrets.current.map(|it| Fence { revision: rig.play.fleet.revision, ..it });
+    assert_eq!(rig.ask(WEB, Request::Revert(Revert::default())), "");
+    assert_eq!(rig.ask(WEB, set("B", &[], false)), "h1 a, h2 a");
+    assert_eq!(rig.names(), "AB");
+}
