@@ -19,7 +19,7 @@ let
 
   obstacleWarning =
     obstacle:
-    "Deployinator will refuse a system release that needs a trial boot, because ${obstacle}. "
+    "Deployinator will refuse a system release or rollback that needs a trial boot, because ${obstacle}. "
     + "To boot such a release anyway, set services.deployinator.settings.system.unguarded_boot = true.";
   # These are not obstacles: their fix changes the kernel parameters, and so needs a trial boot itself.
   panicWarnings =

@@ -41,7 +41,7 @@ fn the_example_means_what_it_says() {
         state: ListedState::Present,
     };
     let service = Service {
-        host_keys: ["balancer", "port", "probe", "user"].map(String::from).into(),
+        host_keys: ["balancer", "environment", "port", "probe", "user"].map(String::from).into(),
         beside: None,
         sources: Vec::new(),
         signatures: None,

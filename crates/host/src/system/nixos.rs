@@ -75,7 +75,8 @@ pub(super) fn check_boot_space(boot: &Path, old: &Path, new: &Path) -> Result<()
     if free < needed {
         let (needed, free, boot) = (needed.div_ceil(1 << 20), free >> 20, boot.display());
         return Err(format!(
-            "it needs {needed} MiB in {boot}, which has {free} MiB free; remove old generations, and then run \
+            "it needs {needed} MiB in {boot}, which has {free} MiB free; remove old generations with \
+             `nix-env -p /nix/var/nix/profiles/system --delete-generations +3`, and then run \
              `/run/current-system/bin/switch-to-configuration boot` to free their files. The boot loader's configurationLimit does that for you"
         ));
     }

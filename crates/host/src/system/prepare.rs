@@ -106,8 +106,8 @@ impl SystemDeps {
         }
         atomicfile::blocking(|| guard::boot::check_trial_boot(old)).map_err(|why| {
             format!(
-                "it changes {changed} and needs a trial boot, but {why}. Change the boot loader in a release of its own; \
-                 or, to boot without a way back, set system.unguarded_boot = true"
+                "it changes {changed} and needs a trial boot, but {why}. First release a system with the \
+                 running kernel that fixes the boot loader, or that sets system.unguarded_boot = true to boot without a way back"
             )
         })
     }

@@ -38,16 +38,18 @@ pub(super) fn apply(tools: &Tools, dir: &Path, id: &str, trial: &Trial) -> io::R
     let job = Job { program: &program, arguments: &[], options: &options, limit };
     let started = Instant::now();
     await_package_manager(limit);
-    // A kernel that was installed before, as by unattended-upgrades, is no reason for this release to reboot.
-    let kernel_before: Option<String> =
-        files::remember(&job::runtime_file("kernel.json")?, &(trial.fence, is_back), || {
-            Ok(debian::newer_kernel())
-        })?;
+    // A kernel that another program installed, such as unattended-upgrades, is no reason for this release to reboot.
+    let kernel_file = job::runtime_file("kernel.json")?;
+    let remember_kernel =
+        || files::remember(&kernel_file, &(trial.fence, is_back), || Ok(debian::newer_kernel()));
+    let mut kernel_before: Option<String> = remember_kernel()?;
     let mut finished = job.run(tools)?;
     // The script is safe to run twice, because a restarted guard repeats it too.
     while was_locked_out(&finished) && started.elapsed() < limit {
         thread::sleep(LOCK_POLL_INTERVAL);
         await_package_manager(limit.saturating_sub(started.elapsed()));
+        files::remove(&kernel_file)?;
+        kernel_before = remember_kernel()?;
         finished = job.run(tools)?;
     }
     if finished.exit != Exit::Code(0) {

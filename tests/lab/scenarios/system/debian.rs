@@ -103,16 +103,20 @@ async fn s36_debian_hosts_wait_for_the_package_manager_and_notice_new_kernels() 
 
         // An upgrade begins after the drain, and real apt fails on its lock. The host's language is German.
         host.shell("systemctl set-environment LANG=C.UTF-8 LANGUAGE=de")?;
-        let on_h1 = format!(
-            "[ $(cat /etc/hostname) = h1 ] || exit 0
-             [ -e /run/has-met ] || {{ touch /run/has-met; {upgrade}; systemd-run --quiet /bin/sh -c 'sleep 3; rm /run/upgrading'; }}
-             apt-get check
-             {}",
-            kernel(99)
-        );
-        fleet.push(&write_release(fleet, "second", fleet.system(), &on_h1)?, 0).await?;
+        let on_h1 = |name: &str, by_upgrade: &str, by_script: &str| {
+            let script = format!(
+                "[ $(cat /etc/hostname) = h1 ] || exit 0
+                 [ -e /run/{name} ] || {{ touch /run/{name}; {upgrade}; systemd-run --quiet /bin/sh -c \"sleep 3; {by_upgrade}; rm /run/upgrading\"; }}
+                 apt-get check
+                 {by_script}"
+            );
+            write_release(fleet, name, fleet.system(), &script)
+        };
+        fleet.push(&on_h1("second", "true", &kernel(99))?, 0).await?;
         ensure!(fleet.boots() == [3, 1, 1]);
-        has_applied(fleet, "second").await?;
+        fleet.push(&on_h1("third", &kernel(100), "true")?, 0).await?;
+        ensure!(fleet.boots() == [3, 1, 1], "it rebooted for the upgrade's kernel");
+        has_applied(fleet, "third").await?;
         traffic.none_failed().await
     })
     .await

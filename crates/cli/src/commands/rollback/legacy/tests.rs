@@ -24,7 +24,6 @@ fn history(words: &str) -> HistoryResponse {
                 migrates: false,
                 schema: None,
                 definition: None,
-                secrets: None,
             }),
             kind: kind.into(),
             by: Some(Operator::new("ann", reason).into()),

@@ -148,7 +148,6 @@ impl World {
                 deaf: false,
                 schema: Some(schema),
                 definition: None,
-                secrets: None,
             });
         }
         self.told(|| format!("v{number} is built: generation {generation}, {build:?}"));

@@ -101,7 +101,8 @@ fn a_recovery_that_has_lost_a_change_starts_nothing_until_the_next_one() {
     let backup = rig.play.fleet.clone();
     rig.ask(WEB, set("B", &[], false));
     let (running, last) = (rig.service(WEB).last_completed().cloned(), rig.play.fleet.revision);
-    rig.play.fleet = Fleet { incarnation: backup.incarnation.next(1), revision: last, ..backup };
+    rig.play.fleet = backup;
+    (rig.play.fleet.incarnation, rig.play.fleet.revision) = (rig.play.fleet.incarnation.next(1), last);
     for host in [1, 2] {
         rig.report(host, Report::Runs { release: running.clone() });
     }
