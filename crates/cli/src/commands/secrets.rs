@@ -58,7 +58,7 @@ pub(super) async fn run(context: &mut Context, args: Secrets) -> Result<u8, Fail
 /// The named services; else those of `./deployinator.toml`; else the fleet's only one.
 async fn services(context: &Context, of: SecretsOf, changes: bool) -> Result<Vec<ServiceName>, Failure> {
     let status = context.client.status(None).await?;
-    fleet_level::check_at_least(LEVEL_4, &status, "`secrets`")?;
+    fleet_level::check_at_least(LEVEL_4, &status, "this command")?;
     if changes {
         check_quorum(&status, "change the secrets")?;
     }
@@ -104,7 +104,7 @@ async fn describe(context: &Context, service: &ServiceName) -> Result<v1::Servic
 async fn list(context: &mut Context, of: SecretsOf) -> Result<u8, Failure> {
     let is_project = application::defined_in(Path::new(".")).is_ok_and(|defined| !defined.is_empty());
     let names = if of.service.is_empty() && !is_project {
-        fleet_level::check_at_least(LEVEL_4, &context.client.status(None).await?, "`secrets`")?;
+        fleet_level::check_at_least(LEVEL_4, &context.client.status(None).await?, "this command")?;
         Vec::new()
     } else {
         services(context, of, false).await?
@@ -211,13 +211,13 @@ impl Change {
     fn without_restart(self, revision: Revision) -> Done {
         let (request, services) = (&self.request, secrets::list(&self.services));
         let names = secrets::list(request.set.iter().chain(&request.unset));
-        let flags: String = self.services.iter().map(|name| format!(" --service {name}")).collect();
+        let flags = self.services.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
         let done = Done::for_services(self.verb, self.services, revision);
         if request.discard_staged {
             done.line(format!("the staged changes of {services} are dropped"))
         } else if request.stage {
             done.line(format!("staged for the next push of a new release to {services}: {names}"))
-                .next(format!("to restart with them now: `deployinator secrets apply{flags}`"))
+                .next(format!("to restart with them now: `deployinator secrets apply --service {flags}`"))
         } else {
             let what = if request.apply_staged { "the staged changes" } else { &names };
             let action = if request.unset.is_empty() { "stored for" } else { "removed from" };
