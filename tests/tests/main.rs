@@ -23,6 +23,7 @@ mod gates;
 mod harness;
 mod held_socket;
 mod init;
+mod install_script;
 mod instances;
 mod instances_at_once;
 mod kept_releases;

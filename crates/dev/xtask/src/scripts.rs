@@ -1,10 +1,10 @@
-//! Runs ShellCheck on the shell scripts, and Flake8 and mypy on those in Python.
+//! Runs ShellCheck on the shell scripts, Flake8 and mypy on those in Python, and actionlint on the workflows.
 
 use std::{fs, path::Path, process::Command};
 
 use anyhow::Result;
 
-use crate::{house::Tree, shell::Shell, verify::StepResult};
+use crate::{conda::Conda, house::Tree, metadata::Metadata, setup, shell::Shell, verify::StepResult};
 
 /// Scripts that do not pass. Do not add any.
 const EXEMPT: [&str; 2] = ["crates/dev/bench/src/peers/ctl", "crates/dev/xtask/rustc"];
@@ -33,7 +33,26 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
             return Ok(ran.into());
         }
     }
-    Ok(StepResult::Passed { notes: Vec::new() })
+    lint_workflows(shell)
+}
+
+fn lint_workflows(shell: &Shell) -> Result<StepResult> {
+    let prefix = Metadata::of_workspace(shell)?.target_directory.join("actionlint");
+    let is_on_path = setup::missing(&["actionlint"]).is_empty();
+    let program = if is_on_path { "actionlint".into() } else { prefix.join("bin/actionlint") };
+    if !is_on_path && !program.exists() {
+        let Some(conda) = Conda::find() else {
+            let note = "the workflows were not checked: install actionlint or micromamba".to_owned();
+            return Ok(StepResult::Passed { notes: vec![note] });
+        };
+        conda.install(shell, &prefix, &["actionlint=1.7"], "12 MB")?;
+    }
+    let mut command = Command::new(program);
+    command.arg("-no-color").current_dir(shell.root());
+    for workflow in fs::read_dir(shell.root().join(".github/workflows"))? {
+        command.arg(workflow?.path());
+    }
+    Ok(shell.run(command)?.into())
 }
 
 /// Whether a file ends in `.sh`, or has no extension and names a shell in its first line.

@@ -58,7 +58,7 @@ pub(super) const STEPS: [Step; 23] = [
     },
     Step {
         name: "scripts",
-        about: "scripts pass ShellCheck, Flake8 and mypy; installs them",
+        about: "scripts pass ShellCheck, Flake8, mypy and actionlint; installs them",
         when: When::Landing,
         run: |shell, _| scripts::check(shell),
     },

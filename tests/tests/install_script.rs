@@ -1,0 +1,101 @@
+//! `packaging/install.sh`, against a local web server.
+
+use std::{
+    env::{self, consts::ARCH},
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    path::PathBuf,
+    process::Command,
+};
+
+use anyhow::{Result, ensure};
+use tempfile::TempDir;
+use tests::{Certificate, Files};
+
+const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../packaging/install.sh");
+
+struct Site {
+    dir: TempDir,
+    files: Files,
+}
+
+impl Site {
+    async fn start(has_tls: bool) -> Result<Self> {
+        let (dir, certificate) = (tempfile::tempdir()?, Certificate::new()?);
+        fs::write(dir.path().join("ca.pem"), certificate.pem())?;
+        let files = if has_tls { Files::start_tls(&certificate).await? } else { Files::start().await? };
+        Ok(Self { dir, files })
+    }
+
+    fn prefix(&self) -> PathBuf {
+        self.dir.path().join("my programs")
+    }
+
+    /// Publishes a tarball in the layout of `cargo xtask package`, and returns its checksum. Its CLI runs `body`.
+    fn publish(&self, architecture: &str, body: &str) -> Result<String> {
+        let (dir, name) = (self.dir.path(), format!("deployinator-9.0.0-{architecture}.tar.gz"));
+        let program = dir.join("deployinator-9.0.0/bin/deployinator");
+        fs::create_dir_all(dir.join("deployinator-9.0.0/bin"))?;
+        fs::write(&program, format!("#!/bin/sh\n{body}\n"))?;
+        fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
+        let pack = format!("tar -czf {name} deployinator-9.0.0 && sha256sum {name} > SHA256SUMS");
+        ensure!(Command::new("sh").args(["-c", &pack]).current_dir(dir).status()?.success());
+        self.files.put(&dir.join(name))?;
+        self.files.put(&dir.join("SHA256SUMS"))?;
+        Ok(fs::read_to_string(dir.join("SHA256SUMS"))?[..64].to_owned())
+    }
+
+    async fn install(&self, options: &[&str], code: i32, text: &str) -> Result<()> {
+        let mut script = tokio::process::Command::new("sh");
+        script.args([SCRIPT, "--url", &format!("{}/releases/", self.files.url()), "--prefix"]);
+        script.arg(self.prefix()).args(options).env_clear().env("PATH", env::var("PATH")?);
+        script.env("HOME", self.dir.path()).env("CURL_CA_BUNDLE", self.dir.path().join("ca.pem"));
+        let output = script.output().await?;
+        let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+        ensure!(output.status.code() == Some(code) && printed.contains(text), "{}: {printed}", output.status);
+        Ok(())
+    }
+
+    /// The installed CLI, which must be all that is left in the prefix.
+    fn installed(&self) -> Result<String> {
+        ensure!(fs::read_dir(self.prefix())?.count() == 1, "temporary files are left");
+        Ok(fs::read_to_string(self.prefix().join("bin/deployinator"))?)
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_verified_tarball_that_runs_replaces_the_programs() -> Result<()> {
+    let site = Site::start(true).await?;
+    site.install(&[], 69, "cannot download SHA256SUMS").await?;
+    site.publish("other", "echo foreign")?;
+    site.install(&[], 69, "lists no tarball").await?;
+    site.publish(ARCH, "echo first")?;
+    site.install(&[], 0, "installed first in").await?;
+
+    site.publish(ARCH, "exit 127")?;
+    site.install(&[], 69, "do not run on this machine").await?;
+    // The server now has the checksums of another tarball.
+    let sums = site.dir.path().join("SHA256SUMS");
+    let outdated = fs::read(&sums)?;
+    site.publish(ARCH, "echo second")?;
+    fs::write(&sums, outdated)?;
+    site.files.put(&sums)?;
+    site.install(&[], 65, "nothing was installed").await?;
+    let sum = site.publish(ARCH, "echo second")?;
+    site.install(&["--sha256", &"0".repeat(64)], 65, &sum).await?;
+    assert!(site.installed()?.contains("first"));
+
+    site.install(&[], 0, "installed second in").await?;
+    assert!(site.installed()?.contains("second"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn plain_http_needs_a_checksum() -> Result<()> {
+    let site = Site::start(false).await?;
+    let sum = site.publish(ARCH, "echo first")?;
+    site.install(&[], 64, "is not authenticated").await?;
+    site.install(&["--sha256"], 64, "needs a value").await?;
+    assert_eq!(site.files.answered(), 0);
+    site.install(&[&format!("--sha256={}", sum.to_uppercase())], 0, "installed first").await
+}
