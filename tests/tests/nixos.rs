@@ -276,7 +276,7 @@ fn the_hosts_of_the_test_in_virtual_machines_are_configured_rightly() -> Result<
 
 #[test]
 fn the_test_in_virtual_machines_signs_the_systems_that_it_pushes() -> Result<()> {
-    let test = fs::read_to_string(Path::new(ROOT).join("nixos/test.nix"))?;
+    let test = fs::read_to_string(Path::new(ROOT).join("nixos/test-releases.sh"))?;
     let push = test.lines().find(|line| line.contains("deployinator system push")).context("a push")?;
     assert!(push.contains("--nix-key"), "{push}");
     Ok(())

@@ -38,12 +38,12 @@ async fn runs_with(stage: &Stage, host: usize, password: &str) -> Result<()> {
     within(&format!("host {host} runs with {password}"), has_it).await
 }
 
-/// The files below `dir` that contain `marker`, apart from the input and the service's own output.
+/// The files below `dir` that contain `marker`, apart from the input.
 fn files_with(dir: &Path, marker: &str) -> Vec<String> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let (path, Ok(kind)) = (entry.path(), entry.file_type()) else { continue };
-        if kind.is_dir() && !path.ends_with("services/web/logs") && !path.ends_with("releases") {
+        if kind.is_dir() && !path.ends_with("releases") {
             found.extend(files_with(&path, marker));
         } else if kind.is_file()
             && !path.ends_with("input.env")
@@ -86,7 +86,9 @@ async fn a_wrong_value_stops_at_one_host_and_values_are_only_where_the_guide_say
         ["marker-one", "marker-two"].iter().all(|old| files_with(stage.dir(), old).is_empty()).then_some(())
     };
     within("the old values are deleted", is_deleted).await?;
-    let files = files_with(stage.dir(), "marker-three");
+    let mut files = files_with(stage.dir(), "marker-three");
+    // The service prints the value.
+    files.retain(|file| !file.contains("/services/web/logs/"));
     assert!(
         files.len() == 8 && files.iter().all(|file| file.contains("/services/web/secrets/")),
         "{files:?}"

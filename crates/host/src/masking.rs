@@ -12,7 +12,7 @@ use std::{
 use model::ServiceName;
 use ports::supervisor::EnvironmentFile;
 
-const MASK: &str = "[secret]";
+pub(crate) const MASK: &str = "[secret]";
 /// Shorter values, such as `true` or a port, would match everywhere.
 const MIN_VALUE_BYTES: usize = 8;
 /// The shortest part of a value that is masked at either end of truncated text.
@@ -88,6 +88,22 @@ impl Mask {
 
     /// Masks text. If `is_cut` is set, also masks a partial value at either end.
     pub fn apply(&self, text: &str, is_cut: bool) -> String {
+        let (mut masked, mut done) = (String::new(), 0);
+        for range in self.find(text, is_cut) {
+            masked.extend([&text[done..range.start], MASK]);
+            done = range.end;
+        }
+        masked + &text[done..]
+    }
+
+    /// The values that `other` does not have, if there are any.
+    pub(crate) fn without(&self, other: &Self) -> Option<Self> {
+        let values: VecDeque<String> = self.0.iter().filter(|it| !other.0.contains(it)).cloned().collect();
+        (!values.is_empty()).then_some(Self(values))
+    }
+
+    /// The ranges to mask, in order and without overlaps.
+    pub(crate) fn find(&self, text: &str, is_cut: bool) -> Vec<Range<usize>> {
         let mut found: Vec<Range<usize>> = Vec::new();
         for value in &self.0 {
             found.extend(text.match_indices(value.as_str()).map(|(at, _)| at..at + value.len()));
@@ -96,14 +112,14 @@ impl Mask {
             }
         }
         found.sort_unstable_by_key(|range| range.start);
-        let (mut masked, mut done) = (String::new(), 0);
-        for range in found {
-            if done <= range.start {
-                masked.extend([&text[done..range.start], MASK]);
+        found.dedup_by(|next, last| {
+            let overlaps = next.start < last.end;
+            if overlaps {
+                last.end = last.end.max(next.end);
             }
-            done = done.max(range.end);
-        }
-        masked + &text[done..]
+            overlaps
+        });
+        found
     }
 }
 

@@ -121,7 +121,9 @@ fn staged_secrets(rollout: &Rollout) -> String {
         return String::new();
     }
     format!(
-        ". It ran with staged secrets, which stay staged; if they were the cause, correct them first: `deployinator secrets list --service {}`",
+        ". It ran with staged secrets, which stay staged; if they were the cause, correct them with `--stage`, \
+         run `deployinator quarantine release {} --service {} --reason WHY`, and push it again",
+        rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str()),
         rollout.service
     )
 }

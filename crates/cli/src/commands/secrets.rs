@@ -5,7 +5,10 @@ mod dotenv;
 mod grants;
 mod input;
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+};
 
 use api::{Client, Exit, v1};
 use model::{Revision, ServiceName, fleet::LEVEL_4, secrets};
@@ -39,7 +42,7 @@ pub(super) async fn run(context: &mut Context, args: Secrets) -> Result<u8, Fail
             args.names.iter().try_for_each(|name| input::check_arguments(name, &[]))?;
             let SecretsChange { stage, rollout: SecretsApply { target, wait } } = args.change;
             let request = v1::ChangeSecretsRequest { unset: args.names, stage, ..request };
-            Change::new(context, "secrets unset", target, request).await?.submit(context, Some(&wait)).await
+            unset(context, target, request, &wait).await
         }
         Secrets::Apply(SecretsApply { target, wait }) => {
             let request = v1::ChangeSecretsRequest { apply_staged: true, ..request };
@@ -154,6 +157,25 @@ async fn set(
         }
     }
     change.submit(context, Some(&wait)).await
+}
+
+async fn unset(
+    context: &mut Context,
+    target: SecretsTarget,
+    request: v1::ChangeSecretsRequest,
+    wait: &Wait,
+) -> Result<u8, Failure> {
+    let change = Change::new(context, "secrets unset", target, request).await?;
+    let mut staged = BTreeSet::new();
+    for service in &change.services {
+        staged.extend(super::shared::secrets::staged(&context.client, service).await);
+    }
+    staged.retain(|name| !change.request.stage && change.request.unset.contains(name));
+    let code = change.submit(context, Some(wait)).await?;
+    if !staged.is_empty() {
+        render::warn(&format!("this also dropped the staged change of {}", secrets::list(&staged)));
+    }
+    Ok(code)
 }
 
 struct Change {

@@ -23,8 +23,8 @@ use model::{
 use ports::supervisor::EnvironmentFile;
 use serde::{Deserialize, Serialize};
 
-use super::file::quoted;
-use crate::ledger;
+use super::{file::quoted, old_logs};
+use crate::{ledger, masking::Masks};
 
 const VALUES: &str = "values.json";
 /// How long a batch waits for the change that names it.
@@ -156,9 +156,12 @@ impl Store {
         let versions = assigned.versions.iter().filter(|_| assigned.is_granted).map(|version| version.id);
         let kept: Vec<PathBuf> =
             versions.chain(in_use.iter().copied()).map(|id| self.file(id).path).collect();
-        for file in self.files().into_iter().filter(|file| !kept.contains(&file.path)) {
-            fs::remove_file(file.path)?;
+        let (kept, old): (Vec<_>, Vec<_>) = self.files().into_iter().partition(|it| kept.contains(&it.path));
+        let mask_of = |files| Masks::default().with(files);
+        if let Some((service, mask)) = self.0.parent().zip(mask_of(&old).without(&mask_of(&kept))) {
+            old_logs::erase(service, &mask)?;
         }
+        old.into_iter().try_for_each(|file| fs::remove_file(file.path))?;
         let (mut content, wanted) = (before.clone(), assigned.values());
         let mut arrivals: Vec<WallTime> = content.unclaimed.values().copied().collect();
         arrivals.sort_unstable();

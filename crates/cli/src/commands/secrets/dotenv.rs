@@ -63,7 +63,11 @@ fn variable<'t>(text: &'t str, warn: &mut impl FnMut(String)) -> Result<(&'t str
         _ => {
             let (line, rest) = split_line(raw);
             let comment = [" #", "\t#"].into_iter().filter_map(|mark| line.find(mark)).min();
-            (line[..comment.unwrap_or(line.len())].trim().to_owned(), rest)
+            let value = line[..comment.unwrap_or(line.len())].trim();
+            if comment.is_some() && value.contains(['"', '\'']) {
+                warn(format!("the value of {name} ends before its ` #`. To keep the rest, put it in quotes"));
+            }
+            (value.to_owned(), rest)
         }
     };
     secrets::check_value(name, &value)?;
@@ -111,6 +115,7 @@ mod tests {
         );
         assert_eq!(parsed.warnings, [""; 0]);
         assert_eq!(parse("A=1\nA=${B}\n").unwrap().warnings.len(), 2);
+        assert!(parse(r#"A={"a": "b #c"}"#).unwrap().warnings[0].contains("ends before"));
     }
 
     #[test]

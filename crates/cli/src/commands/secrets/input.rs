@@ -51,6 +51,9 @@ pub(super) fn value(name: &str) -> Result<BTreeMap<String, String>, Failure> {
 
 /// The values of a `.env` file.
 pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
+    if !path.exists() && path.to_string_lossy().contains('=') {
+        check_arguments("=", &[])?;
+    }
     let source = if input::is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
     if input::is_stdin(path) && io::stdin().is_terminal() {
         let next = "name a file, or pipe one in. To type one value: `deployinator secrets set NAME`";

@@ -328,6 +328,14 @@ pub(crate) async fn report_and_follow(
         Some(_) => services.iter().for_each(|service| context.printer.already_deployed(service, &pushed)),
         None => context.printer.rollout_started(services, &pushed, until.is_some()),
     }
+    for service in services.iter().filter(|_| ended.is_some()) {
+        let names = super::secrets::staged(&context.client, service).await.join(", ");
+        if !names.is_empty() {
+            crate::render::warn(&format!(
+                "{names} stays staged for a new release. To restart with it now: `deployinator secrets apply --service {service}`"
+            ));
+        }
+    }
     let Some(until) = until else {
         return IfDown::Warn
             .check(services.iter().filter_map(|it| ended.as_ref()?.service(it.as_str())))

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::{Client, v1};
-use model::HostId;
+use model::{HostId, ServiceName};
 
 /// For each service, the secrets that the host may know.
 pub(crate) fn to_rotate(services: &[v1::ServiceSecrets], host: &HostId) -> Vec<String> {
@@ -24,4 +24,11 @@ pub(crate) fn to_rotate(services: &[v1::ServiceSecrets], host: &HostId) -> Vec<S
 /// Like [`to_rotate`], for a host that is about to be removed or banned. Empty if the agents are too old to have secrets.
 pub(crate) async fn known_to(client: &Client, host: &HostId) -> Vec<String> {
     to_rotate(&client.secrets(None).await.unwrap_or_default().services, host)
+}
+
+/// The names of the service's staged changes. Empty if the agents are too old to have secrets.
+pub(crate) async fn staged(client: &Client, service: &ServiceName) -> Vec<String> {
+    let listed = client.secrets(Some(service)).await.unwrap_or_default();
+    let secrets = listed.services.into_iter().flat_map(|it| it.secrets);
+    secrets.filter(|it| it.state == "staged").map(|it| it.name).collect()
 }

@@ -247,7 +247,7 @@ impl Invariants {
     /// A change has ended on a host, which has just written it down.
     pub(crate) fn ends(&mut self, world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
         let front = world.front(host, service);
-        world.instances(front).try_for_each(|spot| p04_order::ends(world, spot, fence))?;
+        world.instances(front).try_for_each(|spot| p04_order::ends(world, spot, fence, &self.overridden))?;
         self.batches.ends(world, front)?;
         self.secrets.ends(world, host, service)?;
         p13_no_gap::ends(world, front, fence)

@@ -7,8 +7,9 @@ use model::{
     host::{Phase, TargetHealth},
 };
 
-use super::Verdict;
+use super::{Verdict, overridden::Overridden};
 use crate::{
+    coverage::Exception,
     scenario::ms,
     world::{Spot, World},
 };
@@ -47,7 +48,7 @@ pub(crate) fn joins(world: &World, spot: Spot) -> Verdict {
 
 /// A change has ended on a host, as it has just written down: where it came through, it has been in service for as long as it must. It may
 /// tell of it much later.
-pub(crate) fn ends(world: &World, spot: Spot, fence: Fence) -> Verdict {
+pub(crate) fn ends(world: &World, spot: Spot, fence: Fence, overridden: &Overridden) -> Verdict {
     let ledger = world.ledger(spot);
     let changed = |report: &Report| matches!(report, Report::Changed { fence: of } if *of == fence);
     if !ledger.reports.iter().any(|unanswered| changed(&unanswered.report)) {
@@ -70,7 +71,10 @@ pub(crate) fn ends(world: &World, spot: Spot, fence: Fence) -> Verdict {
         return Ok(());
     }
     let first = target.first_in_service;
-    if first.is_none_or(|first| world.at < first + soak) {
+    let has_served = |soak| first.is_some_and(|first| first + soak <= world.at);
+    // A release's own soak comes with the slot, so only the policy's is left once an operator has broken that.
+    let has_lost_slot = overridden.was_broken(spot) && has_served(ms(shortest) * 9 / 10);
+    if !has_served(soak) && !world.excuses(Exception::SoakAfterBrokenSlot, has_lost_slot) {
         let since = first.map_or_else(|| "never".to_owned(), |first| format!("for {} ms", world.at - first));
         let text = format!("{spot} gives its slot back, and was in service {since} of {soak} ms");
         return Err(("P4", text));

@@ -12,7 +12,7 @@ use anyhow::{Context, Result};
 const READ: [&str; 8] = ["md", "nix", "proto", "rs", "sh", "tf", "toml", "tpl"];
 
 /// The hidden folders to include. The others belong to tools.
-const DOTTED: [&str; 3] = [".cargo", ".ci", ".config"];
+const DOTTED: [&str; 4] = [".cargo", ".ci", ".config", ".github"];
 
 /// The repository's files, keyed by their paths relative to its root.
 #[derive(Debug, Default)]
