@@ -21,7 +21,13 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
             let proven = service.rollouts.values().rev().find(|rollout| {
                 rollout.outcome() == Some(&Outcome::Completed) && rollout.target.as_ref() == last
             });
-            if !proven.is_some_and(|rollout| rollout.is_proven()) {
+            // A stopped service only stores new secrets, for its next start.
+            let is_stored = then.is_some_and(|then| {
+                then.stopped.is_some() && then.last_completed().map(|it| &it.id) == last.map(|it| &it.id)
+            });
+            if !proven.is_some_and(|rollout| rollout.is_proven())
+                && !world.excuses(Exception::SecretsWhileStopped, is_stored)
+            {
                 return Err(("P7", format!("{last:?} has completed, and no host has it")));
             }
         }

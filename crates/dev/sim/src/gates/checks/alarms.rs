@@ -52,7 +52,8 @@ impl Gates {
     /// The alarms keep guarding the hosts that a superseded rollout has changed.
     pub(super) fn pass_on_guards(&mut self, applied: &Applied<'_>, old: &Rollout, new: RolloutId) {
         let (fleet, name, record) = (applied.before, &old.service, self.record.of(old));
-        let successor = &applied.after.services[name].rollouts[&new];
+        // A push to another service can supersede a joint push that has not started.
+        let Some(successor) = applied.after.services[name].rollouts.get(&new) else { return };
         let mut running = fleet.declaring(name).filter_map(|(_, here)| here.current.as_ref());
         let has_canary = running.any(|release| !self.record.is_approved(name, release));
         // A joint fix does not wait for the alarm that has halted its predecessor.

@@ -136,7 +136,7 @@ impl Gates {
                     lineage.undo(&rollouts[&push], rollout);
                 }
                 (EventKind::RolloutEnded { outcome: Outcome::Superseded { by } }, _)
-                    if !rollouts[by].has_canary() =>
+                    if rollouts.get(by).is_some_and(|it| !it.has_canary()) =>
                 {
                     lineage.undo(rollout, &rollouts[by]);
                 }
