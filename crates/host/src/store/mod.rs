@@ -203,7 +203,12 @@ impl HostStore {
         peers: Option<Arc<dyn PeerSource>>,
     ) -> Arc<Self> {
         let (user, group) = (configured.programs.user.clone(), configured.programs.group.clone());
-        let own = Arc::new(Mutex::new(ledger.ran().cloned().collect()));
+        // A grant can change the service's settings, which replaces this view before the ledger has the release.
+        let granted =
+            assignments.borrow().services.get(service).and_then(|it| it.change.as_ref()?.to.clone());
+        let granted =
+            granted.filter(|it| sources::outside(&configured.sources, service, &it.source).is_none());
+        let own = Arc::new(Mutex::new(ledger.ran().cloned().chain(granted.map(|it| it.id)).collect()));
         let user = User {
             service: service.clone(),
             assignments,
