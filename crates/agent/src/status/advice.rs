@@ -1,10 +1,8 @@
 //! Suggests the next step after a rollout has ended.
 
 use model::{
-    HostId,
     fleet::{Failure, Fleet, Halt, Outcome, PhaseKind, Rollout, Service, Warning},
     planner::{Hold, Why},
-    system::Verdict,
 };
 
 /// The text by which the host state machine reports a missed deadline.
@@ -63,13 +61,6 @@ pub(super) fn next(fleet: &Fleet, rollout: &Rollout, outcome: &Outcome, quaranti
     }
 }
 
-/// Whether the host's latest check of the rollout's system has passed.
-fn accepts(fleet: &Fleet, rollout: &Rollout, host: &HostId) -> bool {
-    let here = fleet.declaring(&rollout.service).find(|(other, _)| *other == host);
-    let verdict = here.and_then(|(_, here)| here.verdict(rollout.target.as_ref()?));
-    matches!(verdict, Some(Verdict::Ready { .. }))
-}
-
 /// The suggested next step for a halted rollout.
 pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt: &Halt) -> String {
     let service = &rollout.service;
@@ -85,13 +76,9 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
             "bin/migrate was not started. Fix the backup on {host}, and retry: `deployinator resume --service {service}`; \
              or give up: `deployinator abort --service {service}`"
         ),
-        Halt::WrongSystem { host, .. } if accepts(fleet, rollout, host) => {
-            format!("{host} now accepts the system. Continue: `deployinator system resume`")
-        }
         Halt::WrongSystem { host, .. } => format!(
             "no host has changed. Push a correct system, or give up: `deployinator system abort`. If the cause is on \
-             {host}, fix it, and resume once `deployinator system status` says that {host} accepts the system; it \
-             checks every 30 s"
+             {host}, fix it, wait 30 s for its next check, and run `deployinator system resume`"
         ),
         Halt::Trial { host, .. } if fleet.present().all(|(present, _)| present != host) => format!(
             "the system change may have killed {host}: check its console output, if you still can. The halt lasts until {ends}"

@@ -70,6 +70,9 @@ struct Arguments {
     /// Plays fleets that take system releases. Their seeds are unrelated to the others.
     #[arg(long, conflicts_with_all = ["databases", "items", "rate"])]
     systems: bool,
+    /// Leaves out definitions and secrets.
+    #[arg(long, conflicts_with_all = ["systems", "advice"])]
+    basic: bool,
     /// Adds gates, alarms, freezes, percentages and zones, also with --systems.
     #[arg(long, conflicts_with = "rate")]
     gates: bool,
@@ -96,7 +99,8 @@ struct Arguments {
 
 impl Arguments {
     fn scenario(&self, seed: u64) -> Scenario {
-        let scenario = if self.advice { Scenario::with_advice(seed) } else { Scenario::draw(seed) };
+        let draw = if self.basic { Scenario::draw_basic } else { Scenario::draw };
+        let scenario = if self.advice { Scenario::with_advice(seed) } else { draw(seed) };
         if self.gates { scenario.with_gates() } else { scenario }
     }
 }
@@ -322,13 +326,9 @@ fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
     if arguments.brief {
         return;
     }
-    let flag = if arguments.gates {
-        " --gates"
-    } else if arguments.advice {
-        " --advice"
-    } else {
-        ""
-    };
+    let flags =
+        [(arguments.basic, " --basic"), (arguments.gates, " --gates"), (arguments.advice, " --advice")];
+    let flag = flags.map(|(is_set, flag)| if is_set { flag } else { "" }).concat();
     if arguments.systems {
         println!("again, step by step: cargo xtask sim --systems{flag} --replay {seed}");
         return;

@@ -66,6 +66,9 @@ struct Mutant {
     what: String,
     /// One that is known to find it, and is tried before all others are; none where every order of events is looked at.
     seed: Option<u64>,
+    /// It is looked for with `--basic`.
+    #[serde(default)]
+    basic: bool,
     /// It is looked for with `--systems`.
     #[serde(default)]
     systems: bool,
@@ -273,8 +276,8 @@ fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<Stri
 }
 
 fn in_seeds(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Option<Caught>> {
-    let Mutant { name, seed, systems, gates, advice, .. } = mutant;
-    let flags = [(systems, " --systems"), (gates, " --gates"), (advice, " --advice")];
+    let Mutant { name, seed, basic, systems, gates, advice, .. } = mutant;
+    let flags = [(basic, " --basic"), (systems, " --systems"), (gates, " --gates"), (advice, " --advice")];
     let world = &flags.map(|(is_set, flag)| if *is_set { flag } else { "" }).concat();
     let known = seed.map(|seed| run(binary, world, name, seed, 1)).transpose()?.flatten();
     let found = known.map_or_else(|| run(binary, world, name, 1, seeds), |broken| Ok(Some(broken)))?;

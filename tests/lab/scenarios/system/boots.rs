@@ -54,11 +54,6 @@ async fn s35_a_trial_boot_gets_the_checks_of_a_switch() -> Result<()> {
         is_refused(fleet, &refusing.kernel("2"), "no boot into a new database version").await?;
         let keyless = system().file("append-initrd-secrets", "#!/bin/sh\necho no disk key; exit 1\n");
         is_refused(fleet, &keyless, "no disk key").await?;
-        let waiting = system().checking("test -e /run/fixed").kernel("2");
-        contains(&fleet.push(&fleet.user.publish("waiting", &waiting)?, 3).await?, &["checks every 30 s"])?;
-        fleet.hosts.iter().try_for_each(|host| host.shell("touch /run/fixed").map(drop))?;
-        fleet.shows("system status", "now accepts the system").await?;
-        fleet.abort().await?;
 
         let broken = system().unit("backup", FAILING_UNIT);
         Failure::new("after-switch", broken.clone(), "backup.service failed")

@@ -21,6 +21,15 @@ impl Scenario {
     /// Draws one: small fleets mostly, with anything going wrong.
     #[must_use]
     pub(crate) fn draw(seed: u64) -> Self {
+        let mut scenario = Self::draw_basic(seed);
+        super::definitions::add(&mut Chance::new(seed, 541), &mut scenario);
+        super::secrets::add(&mut Chance::new(seed, 557), &mut scenario);
+        scenario.items.sort_by_key(|(at, _)| *at);
+        scenario
+    }
+
+    /// The same scenario without definitions and secrets.
+    pub(crate) fn draw_basic(seed: u64) -> Self {
         let mut chance = Chance::new(seed, 1);
         let hosts = match chance.below(10) {
             0..=5 => chance.between(2, 4),
@@ -48,8 +57,6 @@ impl Scenario {
         let incidents = incidents(&mut Chance::new(seed, 8), &scenario);
         scenario.items.extend(incidents);
         super::database::add(&mut Chance::new(seed, 523), &mut scenario);
-        super::definitions::add(&mut Chance::new(seed, 541), &mut scenario);
-        super::secrets::add(&mut Chance::new(seed, 557), &mut scenario);
         scenario.items.sort_by_key(|(at, _)| *at);
         scenario
     }
