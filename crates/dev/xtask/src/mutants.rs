@@ -6,16 +6,17 @@
 mod forming;
 mod plant;
 mod replay;
+mod seeds;
 
 use std::{
     collections::BTreeMap,
     fs,
     path::{Path, PathBuf},
-    process::{Command, ExitCode, Stdio},
-    time::{Duration, Instant},
+    process::{Command, ExitCode},
+    time::Instant,
 };
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Args;
 use serde::Deserialize;
 
@@ -43,9 +44,6 @@ pub(crate) struct Options {
     #[arg(long)]
     write: bool,
 }
-
-/// Longest time that one may take.
-const LONGEST: Duration = Duration::from_secs(600);
 
 /// Within so many seeds each bug is to be found.
 const SEEDS: u64 = 20_000;
@@ -82,12 +80,6 @@ struct Mutant {
     #[serde(default)]
     replay: bool,
     edit: Vec<plant::Edit>,
-}
-
-/// What a seed breaks.
-struct Broken {
-    seed: u64,
-    promise: String,
 }
 
 /// How one was found.
@@ -263,7 +255,7 @@ fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<Stri
         let began = Instant::now();
         let caught = match mutant.is_of_forming() {
             true => forming::run(binary, &mutant.name)?,
-            false => in_seeds(binary, mutant, seeds)?,
+            false => seeds::search(binary, mutant, seeds)?,
         };
         let how = caught.as_ref().map_or("NOT caught", |caught| &caught.after);
         let (of, took) = (wanted.len(), began.elapsed().as_secs_f32());
@@ -273,56 +265,6 @@ fn search(binary: &Path, wanted: &[&Mutant], seeds: u64) -> Result<BTreeMap<Stri
         }
     }
     Ok(found)
-}
-
-fn in_seeds(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Option<Caught>> {
-    let Mutant { name, seed, basic, systems, gates, advice, .. } = mutant;
-    let flags = [(basic, " --basic"), (systems, " --systems"), (gates, " --gates"), (advice, " --advice")];
-    let world = &flags.map(|(is_set, flag)| if *is_set { flag } else { "" }).concat();
-    let known = seed.map(|seed| run(binary, world, name, seed, 1)).transpose()?.flatten();
-    let found = known.map_or_else(|| run(binary, world, name, 1, seeds), |broken| Ok(Some(broken)))?;
-    let Some(Broken { seed, promise }) = found else { return Ok(None) };
-    ensure!(promise != "panic", "{name} panics by seed {seed}: a bug that is not silent proves nothing");
-    if let Some(Broken { promise, .. }) = run(binary, world, "", seed, 1)? {
-        bail!(
-            "with no bug on, seed {seed} breaks {promise}; `cargo xtask sim{world} --replay {seed}` shows it"
-        );
-    }
-    Ok(Some(Caught { after: format!("seed {seed}"), promise, seed: Some(seed), story: String::new() }))
-}
-
-fn run(binary: &Path, world: &str, name: &str, from: u64, seeds: u64) -> Result<Option<Broken>> {
-    let mut command = Command::new(binary);
-    command.args(["--brief", "--from", &from.to_string(), "--seeds", &seeds.to_string()]);
-    command.args(world.split_whitespace());
-    command.env(SWITCH, name).stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().with_context(|| format!("start {}", binary.display()))?;
-    let began = Instant::now();
-    while child.try_wait().with_context(|| format!("wait for {}", binary.display()))?.is_none() {
-        if LONGEST < began.elapsed() {
-            child.kill().with_context(|| format!("end {}", binary.display()))?;
-            bail!("{name} goes in circles: no answer within {} s", LONGEST.as_secs());
-        }
-        std::thread::sleep(Duration::from_millis(5));
-    }
-    let output = child.wait_with_output().with_context(|| format!("run {}", binary.display()))?;
-    let said = String::from_utf8_lossy(&output.stdout);
-    let caught = said.lines().find_map(caught);
-    ensure!(
-        output.status.success() != caught.is_some(),
-        "{} with {name} says neither that all is well nor what broke: {said}{}",
-        binary.display(),
-        String::from_utf8_lossy(&output.stderr)
-    );
-    Ok(caught)
-}
-
-/// Reads `sim: seed 7 breaks P5 after …`.
-fn caught(line: &str) -> Option<Broken> {
-    let rest = line.strip_prefix("sim: seed ")?;
-    let (seed, rest) = rest.split_once(" breaks ")?;
-    let promise = rest.split_whitespace().next()?;
-    Some(Broken { seed: seed.parse().ok()?, promise: promise.to_owned() })
 }
 
 fn missed(wanted: &[&Mutant], found: &BTreeMap<String, Caught>) -> Vec<String> {
@@ -382,13 +324,6 @@ mod tests {
         names.sort();
         names.dedup();
         assert_eq!(names.len(), catalogue.mutant.len(), "two have one name");
-    }
-
-    #[test]
-    fn what_the_simulator_says_is_read() {
-        let found = caught("sim: seed 472 breaks P6 after 12 s: h1 starts it").unwrap();
-        assert_eq!((found.seed, found.promise.as_str()), (472, "P6"));
-        assert!(caught("sim: 2000 seeds, no promise broken, 7 s").is_none());
     }
 
     #[test]
