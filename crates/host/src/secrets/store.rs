@@ -158,7 +158,9 @@ impl Store {
             versions.chain(in_use.iter().copied()).map(|id| self.file(id).path).collect();
         let (kept, old): (Vec<_>, Vec<_>) = self.files().into_iter().partition(|it| kept.contains(&it.path));
         let mask_of = |files| Masks::default().with(files);
-        if let Some((service, mask)) = self.0.parent().zip(mask_of(&old).without(&mask_of(&kept))) {
+        if !old.is_empty()
+            && let Some((service, mask)) = self.0.parent().zip(mask_of(&old).without(&mask_of(&kept)))
+        {
             old_logs::erase(service, &mask)?;
         }
         old.into_iter().try_for_each(|file| fs::remove_file(file.path))?;
