@@ -67,7 +67,7 @@ pub struct Wiring<'a> {
     pub assignments: watch::Receiver<Arc<Assignment>>,
     /// The checks that the service's releases define.
     pub checks: DefinedChecks,
-    /// Used to check a release's definition before a change.
+    /// The settings against which a release's definition is checked.
     pub read_settings: Option<ReadSettings>,
 }
 

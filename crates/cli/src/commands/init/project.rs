@@ -13,7 +13,7 @@ type Words = Vec<String>;
 #[derive(Debug, Default)]
 pub(super) struct Project {
     pub(super) kind: String,
-    /// What the user has to do before the first push.
+    /// Manual steps before the first push.
     pub(super) notes: Vec<String>,
     migrate: Option<Words>,
     environment: Vec<(&'static str, String)>,

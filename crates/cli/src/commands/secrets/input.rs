@@ -17,12 +17,17 @@ const CTRL_C: u8 = 3;
 const CTRL_D: u8 = 4;
 const CTRL_U: u8 = 21;
 
+fn value_in_arguments() -> Failure {
+    let text = "a value cannot be an argument, because shell histories and process lists show those";
+    let next =
+        "give only the name, and type the value at the prompt or pipe it in. Name a service with --service";
+    Failure::new(Exit::Usage, text, Some(next))
+}
+
 /// Refuses a value in the arguments, without repeating it.
 pub(super) fn check_arguments(name: &str, rest: &[String]) -> Result<(), Failure> {
     if name.contains('=') || !rest.is_empty() {
-        let text = "a value cannot be an argument, because shell histories and process lists show those";
-        let next = "give only the name, and type the value at the prompt or pipe it in. Name a service with --service";
-        return Err(Failure::new(Exit::Usage, text, Some(next)));
+        return Err(value_in_arguments());
     }
     secrets::check_name(name)
         .map_err(|problem| Failure::new(Exit::Usage, problem, Some("choose another name")))
@@ -52,7 +57,7 @@ pub(super) fn value(name: &str) -> Result<BTreeMap<String, String>, Failure> {
 /// The values of a `.env` file.
 pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
     if !path.exists() && path.to_string_lossy().contains('=') {
-        check_arguments("=", &[])?;
+        return Err(value_in_arguments());
     }
     let source = if input::is_stdin(path) { "standard input".to_owned() } else { path.display().to_string() };
     if input::is_stdin(path) && io::stdin().is_terminal() {
