@@ -15,7 +15,7 @@ use crate::{
         Denied, Effect, FaultKind, Host, Observation, ObservedFault, Side, Step, TargetHealth,
         change::{DRAIN_MARGIN, REPEAT_AFTER},
         format_duration,
-        observation::{MIN_POLL_INTERVAL, Wait},
+        observation::{Liveness, MIN_POLL_INTERVAL, Wait},
         retries::{BALANCER_BACKOFF, KEEPER_BACKOFF},
     },
 };
@@ -126,10 +126,22 @@ impl Host {
     }
 
     /// Whether the old release has failed to return beside the new one, in a service that may be unable to run twice.
-    fn may_be_locked_out(&self) -> bool {
+    fn may_be_locked_out(&self, now: Timestamp) -> bool {
         self.ledger.change.as_ref().is_some_and(|change| {
             change.order == Order::Trial && change.is_stuck() && self.way_back(change).restores()
         }) && self.ledger.other().is_some_and(|other| !other.warm)
+            && self.front_is_failing(now)
+    }
+
+    /// Whether the front side's process has exited, or fails its checks past their deadline. A start that is refused,
+    /// or a probe that cannot run, would not succeed without the other side either.
+    fn front_is_failing(&self, now: Timestamp) -> bool {
+        let Some((release, fence)) = self.expected() else { return false };
+        let deadlines = &self.policy().deadlines;
+        let is_unhealthy = matches!(self.seen.standing, Some(TargetHealth::Unhealthy { .. }));
+        matches!(self.liveness(&release, fence), Liveness::Exited(_))
+            || (0 < self.wait.probe_failures && self.has_elapsed(deadlines.healthy, now))
+            || (is_unhealthy && self.has_elapsed(deadlines.join, now))
     }
 
     /// Whether the current change may still roll back to the other side.
@@ -163,7 +175,7 @@ impl Host {
             Retirement::Serving if self.other_is_dead() && !self.may_reverse_overlap() => {
                 Some(Retirement::Leaving)
             }
-            Retirement::Serving if self.may_be_locked_out() => Some(Retirement::Leaving),
+            Retirement::Serving if self.may_be_locked_out(now) => Some(Retirement::Leaving),
             // The balancer has been removed from the configuration.
             Retirement::Leaving | Retirement::Draining if !self.setup.headful => Some(Retirement::Idle),
             Retirement::Idle if settled && (!self.may_reverse_overlap() || self.awaits_old_end(now)) => {

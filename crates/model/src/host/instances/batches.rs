@@ -117,7 +117,9 @@ impl Host {
     pub(crate) fn plan_batches(&mut self, grant: &ChangeGrant) -> Option<Batches> {
         let (size, from) = self.setup.instances_at_once.zip(grant.from.as_ref())?;
         let count = u32::try_from(self.processes().count()).ok()?;
-        if !self.would_batch() || grant.to.is_none() || grant.park || self.is_all_down() {
+        // After a boot, the last observation may predate the start of the instances.
+        let stays_down = self.is_all_down() && !self.calls.act.is_in_flight();
+        if !self.would_batch() || grant.to.is_none() || grant.park || stays_down {
             return None;
         }
         if count != self.setup.instances {

@@ -31,6 +31,18 @@ fn a_drain_is_not_given_up_before_it_is_over_by_the_balancers_own_account() {
 }
 
 #[test]
+fn a_host_rejoins_after_an_abandoned_drain_whose_grant_names_no_old_release() {
+    // After `locks break`, the fleet may not know which release the host runs.
+    let mut world = serving(HEADFUL, Some("a"));
+    let mut given = grant(5, None, Some("b"));
+    given.fallback = false;
+    world.drain = secs(36_000);
+    world.grant(given);
+    assert!(world.run_until(secs(1800), |world| world.acts == ["leave", "join"]), "{:?}", world.acts);
+    assert_eq!(world.running(), Some("a"));
+}
+
+#[test]
 fn what_was_told_of_a_drain_holds_through_restarts_and_is_not_told_again() {
     let deadline = Policy::default().deadlines.drain;
     let long = deadline + secs(180);
