@@ -17,7 +17,8 @@
 //!   no other scenario proves anything. Scenarios of which that is not enough have a control of their own.
 //! - **A real systemd** is the first process of a host where a scenario asks for it, in a container without an image.
 //! - **Userdata** sets hosts up that have nothing of ours: Terraform fills it in, and Debian's cloud-init runs it.
-//! - **A real sshd** runs on the hosts that `deployinator setup` installs. These scenarios have no AWS.
+//! - **A real sshd** runs on the hosts that `deployinator setup` installs. These scenarios have no AWS. For HTTPS, hosts install
+//!   Debian's Caddy from a local repository, and get certificates from pebble.
 //! - **System releases** have their own hosts, which reboot by themselves: see [`system`].
 //!
 //! It needs root, and a kernel with `macvtap` and with `nft` for bridges. Absent on purpose: virtual machines, which
@@ -29,6 +30,7 @@ mod cache;
 mod fleet;
 mod github;
 mod haproxy;
+mod https;
 mod layout;
 mod machine;
 mod net;

@@ -5,19 +5,22 @@ use std::{
     io::Write as _,
     path::{Path, PathBuf},
     process::Stdio,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use anyhow::{Context, Result, ensure};
-use demo::programs::Programs;
+use demo::{failure::panics, programs::Programs};
 use tokio::{net::TcpStream, process::Command, time::timeout};
 
 use crate::{
+    fleet::log_tails,
     machine::{Machine, Make},
     net::{self, Net},
 };
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(300);
+const SNAPSHOT: &str = "find /usr/local/bin /etc/deployinator /etc/systemd/system -mindepth 1 -printf '%p %i %T@\\n'; \
+                        cat /etc/passwd; systemctl show -p MainPID deployinatord";
 
 /// Runs in the host's disk folder. `lab-ann` has passwordless sudo, and `lab-bob` has none.
 const PREPARE_HOST: &str = r#"
@@ -96,22 +99,67 @@ impl Workstation {
         Ok(String::from_utf8(output.stdout)?)
     }
 
+    /// The lab's folder, which all hosts can read.
+    pub(crate) fn shared(&self) -> &Path {
+        self.dir.path()
+    }
+
     /// Runs the CLI, checks its exit code, and returns all of its output.
     pub(crate) async fn cli(&self, arguments: &str, code: i32) -> Result<String> {
-        let mut command = Command::new(&self.programs.cli);
+        self.run(&self.programs.cli, "ann", arguments, code).await
+    }
+
+    /// Like [`Self::cli`], for a user on another machine.
+    pub(crate) async fn cli_of(&self, user: &str, arguments: &str, code: i32) -> Result<String> {
+        self.run(&self.programs.cli, user, arguments, code).await
+    }
+
+    /// Runs a CLI. Users other than ann have a home of their own, below hers.
+    pub(crate) async fn run(&self, cli: &Path, user: &str, arguments: &str, code: i32) -> Result<String> {
+        let home = if user == "ann" { self.home.clone() } else { self.home.join(user) };
+        let mut command = Command::new(cli);
         command.args(arguments.split(' ')).current_dir(&self.home).stdin(Stdio::null()).kill_on_drop(true);
-        command.env_clear().env("PATH", "/usr/bin").env("HOME", &self.home).env("USER", "ann");
+        command.env_clear().env("PATH", "/usr/bin").env("HOME", home).env("USER", user);
+        let started = Instant::now();
         let output = timeout(COMMAND_TIMEOUT, command.output()).await.context(arguments.to_owned())??;
         let text = String::from_utf8([output.stdout, output.stderr].concat())?;
-        println!("$ deployinator {arguments}\n{text}");
+        println!("{user}$ deployinator {arguments}    # {} s\n{text}", started.elapsed().as_secs());
         ensure!(output.status.code() == Some(code), "{arguments}: {} instead of {code}", output.status);
         Ok(text)
     }
 
-    /// Runs `setup`. OpenSSH ignores `HOME`, so it needs the path of its configuration.
-    pub(crate) async fn setup(&self, arguments: &str, code: i32) -> Result<String> {
-        self.cli(&format!("setup {arguments} --ssh-config ssh_config"), code).await
+    /// Runs a command that uses SSH. OpenSSH ignores `HOME`, so it needs the path of its configuration.
+    pub(crate) async fn over_ssh(&self, arguments: &str, code: i32) -> Result<String> {
+        self.cli(&format!("{arguments} --ssh-config ssh_config"), code).await
     }
+
+    pub(crate) async fn setup(&self, arguments: &str, code: i32) -> Result<String> {
+        self.over_ssh(&format!("setup {arguments}"), code).await
+    }
+
+    /// Lists, for each host, everything that a command over SSH could change.
+    pub(crate) fn snapshot(&self) -> Result<Vec<String>> {
+        (0..self.hosts.len()).map(|host| self.shell(host, SNAPSHOT)).collect()
+    }
+}
+
+/// Boots the hosts, and runs the scenario. Fails if an agent has panicked.
+pub(crate) async fn play(
+    hosts: usize,
+    scenario: impl AsyncFnOnce(&mut Workstation) -> Result<()>,
+) -> Result<()> {
+    let mut user = Workstation::new()?;
+    for _ in 0..hosts {
+        let host = user.boot("env").await?;
+        user.trust(host)?;
+    }
+    let outcome = scenario(&mut user).await;
+    if outcome.is_err() {
+        eprintln!("{}", log_tails(&user.hosts));
+    }
+    let panics: Vec<_> = user.hosts.iter().flat_map(|it| panics(&it.log(), &it.disk.join("state"))).collect();
+    ensure!(panics.is_empty(), "{}", panics.join("\n"));
+    outcome
 }
 
 fn generate_key(file: &Path) -> Result<()> {

@@ -50,6 +50,11 @@ impl Fleets {
         self.folder.join("setup").join(fleet)
     }
 
+    /// The folder of the keys and certificates from `people join`.
+    pub(crate) fn credentials(&self) -> PathBuf {
+        self.folder.join("credentials")
+    }
+
     pub(crate) fn at(base: &Path) -> Self {
         Self { folder: base.join("deployinator") }
     }
@@ -128,6 +133,37 @@ impl Fleets {
             // Service accounts often have no accessible home directory.
             Err(error) if MISSING_FILE_ERRORS.contains(&error.kind()) => Ok(None),
             Err(error) => Err(failed("read", &file)(error)),
+        }
+    }
+
+    /// The saved fleet of this name, if there is one. Fails if it does not trust the first CA in `ca`, and so is another fleet.
+    pub(crate) fn replaceable(
+        &self,
+        name: &str,
+        ca: &str,
+        rename: &str,
+    ) -> Result<Option<SavedFleet>, Failure> {
+        if !self.names()?.iter().any(|known| known == name) {
+            return Ok(None);
+        }
+        let saved = self.get(name)?;
+        let trusted =
+            saved.tls.as_ref().and_then(|folder| fs::read_to_string(Path::new(folder).join("ca.crt")).ok());
+        let first = ca.split_inclusive("-----END CERTIFICATE-----").next().unwrap_or(ca);
+        if trusted.is_some_and(|trusted| trusted.contains(first)) {
+            return Ok(Some(saved));
+        }
+        let next = format!(
+            "to save this one under another name, {rename}; or remove the other: `deployinator fleets remove {name}`"
+        );
+        Err(Failure::new(Exit::Rejected, format!("you have another fleet named {name}"), Some(&next)))
+    }
+
+    /// Makes a fleet the default, unless there is one. Returns whether it is the default.
+    pub(crate) fn offer_as_default(&self, name: &str) -> Result<bool, Failure> {
+        match self.default_name()? {
+            Some(default) => Ok(default == name),
+            None => self.set_default(name).map(|()| true),
         }
     }
 

@@ -9,7 +9,22 @@ use std::{
 
 use crate::{Instance, Loaded, Problem, Settings, instance, problem::Sink, tree};
 
-const FILE_LIMIT_BYTES: u64 = 1024 * 1024;
+/// The largest size of a configuration file.
+pub const FILE_LIMIT_BYTES: u64 = 1024 * 1024;
+
+/// The name of the file that `deployinator setup --domain` keeps for a service.
+#[must_use]
+pub fn https_file(service: &str) -> String {
+    format!("45-https-{service}.toml")
+}
+
+/// Every key that these (file name, text) pairs set, by its dotted name, with its value as TOML.
+#[must_use]
+pub fn keys(sources: &[(String, String)]) -> BTreeMap<String, String> {
+    let mut keys = BTreeMap::new();
+    tree::merge("", sources, &Sink::default()).flatten("", &mut keys);
+    keys
+}
 
 /// Reads the configuration at `path`: one file, or a directory whose `*.toml` files are merged in name order. Hidden
 /// files, such as editors' temporary files, are skipped.
@@ -66,12 +81,10 @@ impl Files {
         crate::parse_with(&self.origin, &self.sources, Some(instance))
     }
 
-    /// Every key that is set, by its dotted name, with its value as TOML.
+    /// See [`keys`].
     #[must_use]
     pub fn keys(&self) -> BTreeMap<String, String> {
-        let mut keys = BTreeMap::new();
-        tree::merge(&self.origin, &self.sources, &Sink::default()).flatten("", &mut keys);
-        keys
+        keys(&self.sources)
     }
 }
 

@@ -31,6 +31,7 @@ mod policy;
 mod principal;
 mod problem;
 mod reference;
+mod reload;
 mod resolve;
 mod section;
 mod settings;
@@ -42,7 +43,7 @@ pub use access::{Access, HeaderFile};
 pub use alarms::{Alarms, AllowedSource, lasting_warnings};
 pub use application::{Application, Tasks};
 pub use definition::{Definition, PLACEMENT_KEYS};
-pub use files::{Files, load};
+pub use files::{FILE_LIMIT_BYTES, Files, https_file, keys, load};
 pub use instance::{Instance, Loaded, Partial};
 pub use log_filter::unknown_levels;
 pub use monitoring::{Metrics, Notify, NotifyEvent, NotifyFormat};
@@ -54,6 +55,7 @@ pub use policy::{
 pub use principal::Principal;
 pub use problem::Problem;
 pub use reference::{EXAMPLE, POLICY_EXAMPLE, reference};
+pub use reload::{S3_KEY, is_reloadable, keys_needing_aws};
 pub use settings::{
     AddressKind, Agent, Balancer, Channel, CheckBalancer, Cluster, DEFAULTS, Defaults, Ec2, Inventory,
     LogFormat, NixStore, Program, Programs, Service, Settings, Signatures, Store, TargetGroup, Timers, Tls,

@@ -7,6 +7,8 @@ mod beside;
 mod control;
 mod first_boot;
 mod good_releases;
+mod https;
+mod lifecycle;
 mod lost_hosts;
 mod network_balancer;
 mod partitions;

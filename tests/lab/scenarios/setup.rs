@@ -3,38 +3,19 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, time::Instant};
 
 use anyhow::{Result, ensure};
-use demo::failure::panics;
 use serde_json::Value;
 use tests::within;
 
-use crate::{fleet::log_tails, net, system::contains, workstation::Workstation};
+use crate::{
+    net,
+    system::contains,
+    workstation::{Workstation, play},
+};
 
 const WEB: &str = "--service web --port 8080 --probe /healthz";
 const WEB_FILE: &str = "/etc/deployinator/40-service-web.toml";
 const LOCAL_STATE: &str = ".config/deployinator/setup/prod";
 const PAGE: &str = "only the client had this";
-/// Prints everything that `setup` could change on a host.
-const SNAPSHOT: &str = "find /usr/local/bin /etc/deployinator /etc/systemd/system -mindepth 1 -printf '%p %i %T@\\n'; \
-                        cat /etc/passwd; systemctl show -p MainPID deployinatord";
-
-async fn play(hosts: usize, scenario: impl AsyncFnOnce(&mut Workstation) -> Result<()>) -> Result<()> {
-    let mut user = Workstation::new()?;
-    for _ in 0..hosts {
-        let host = user.boot("env").await?;
-        user.trust(host)?;
-    }
-    let outcome = scenario(&mut user).await;
-    if outcome.is_err() {
-        eprintln!("{}", log_tails(&user.hosts));
-    }
-    let panics: Vec<_> = user.hosts.iter().flat_map(|it| panics(&it.log(), &it.disk.join("state"))).collect();
-    ensure!(panics.is_empty(), "{}", panics.join("\n"));
-    outcome
-}
-
-fn snapshot(user: &Workstation) -> Result<Vec<String>> {
-    (0..user.hosts.len()).map(|host| user.shell(host, SNAPSHOT)).collect()
-}
 
 fn page(user: &Workstation, host: usize) -> Result<String> {
     net::run(&[
@@ -70,10 +51,10 @@ async fn push(user: &Workstation) -> Result<()> {
 async fn s20_bare_hosts_serve_a_local_folder_after_setup_and_push() -> Result<()> {
     play(4, async |user: &mut Workstation| {
         let command = format!("root@h1 root@h2 h3 {WEB}");
-        let bare = snapshot(user)?;
+        let bare = user.snapshot()?;
         let plan = user.setup(&format!("{command} --dry-run"), 0).await?;
         contains(&plan, &["create a CA", "create the account web", WEB_FILE])?;
-        ensure!(snapshot(user)? == bare && !user.home.join(".config").exists(), "the dry run made changes");
+        ensure!(user.snapshot()? == bare && !user.home.join(".config").exists(), "the dry run made changes");
 
         let started = Instant::now();
         let output = user.setup(&command, 0).await?;
@@ -85,6 +66,11 @@ async fn s20_bare_hosts_serve_a_local_folder_after_setup_and_push() -> Result<()
             ensure!(page(user, host)? == PAGE);
             let files = user.shell(host, "cd /etc/deployinator/tls; stat -c '%n %a' *")?;
             ensure!(files == "ca.crt 600\ntls.crt 600\ntls.key 600\n", "{files}");
+            let stored = user.home.join(LOCAL_STATE).join(format!("hosts/h{}", host + 1));
+            ensure!(
+                stored.join("tls.crt").exists() && !stored.join("tls.key").exists(),
+                "a key has left its host"
+            );
             user.shell(host, "systemctl is-enabled deployinatord")?;
             ensure!(
                 !user.shell(host, "find /proc -maxdepth 1 -user web || true")?.is_empty(),
@@ -92,9 +78,9 @@ async fn s20_bare_hosts_serve_a_local_folder_after_setup_and_push() -> Result<()
             );
         }
 
-        let installed = snapshot(user)?;
+        let installed = user.snapshot()?;
         user.setup(&command, 0).await?;
-        ensure!(snapshot(user)? == installed, "a repeated run made changes");
+        ensure!(user.snapshot()? == installed, "a repeated run made changes");
         add_host_after_edits(user).await
     })
     .await
@@ -106,10 +92,10 @@ async fn add_host_after_edits(user: &Workstation) -> Result<()> {
         user.shell(host, &format!("echo '{EDIT}' >> {WEB_FILE}"))?;
     }
     user.shell(1, "echo '# mine' | tee -a /etc/deployinator/30-inventory.toml /etc/systemd/system/deployinatord.service")?;
-    let (edited, service) = (user.shell(1, SNAPSHOT)?, user.hosts[0].pids_of("http.server")?);
+    let (edited, service) = (user.snapshot()?.remove(1), user.hosts[0].pids_of("http.server")?);
 
     contains(&user.setup("root@h4", 0).await?, &["h1, h2, h3, h4", "h2: your edited inventory is kept"])?;
-    ensure!(user.shell(1, SNAPSHOT)? == edited, "an edit was overwritten");
+    ensure!(user.snapshot()?[1] == edited, "an edit was overwritten");
     ensure!(user.hosts[0].pids_of("http.server")? == service, "the service was restarted");
     for host in [0, 3] {
         contains(&user.shell(host, "cat /etc/deployinator/*.toml")?, &[EDIT, "\"h4\""])?;
@@ -129,10 +115,10 @@ async fn s21_setup_refuses_an_unsuitable_host_before_it_changes_any() -> Result<
         user.trust(other_processor)?;
         write_programs_for_a_newer_glibc(user)?;
         user.shell(unknown, "mount -t tmpfs -o size=1m tmpfs /usr/local/bin")?;
-        let (user, bare) = (&*user, snapshot(user)?);
+        let (user, bare) = (&*user, user.snapshot()?);
         let refused = async |arguments: &str, code, parts: &[&str]| {
             let output = user.setup(&format!("root@h1 {arguments} {WEB}"), code).await?;
-            ensure!(snapshot(user)? == bare, "{arguments}: a host was changed");
+            ensure!(user.snapshot()? == bare, "{arguments}: a host was changed");
             contains(&output, &[parts, &["no host was changed"]].concat())
         };
         refused("root@h9 root@h2", 69, &["root@h9: log in", "Host key verification failed", "fingerprint"])
@@ -143,9 +129,22 @@ async fn s21_setup_refuses_an_unsuitable_host_before_it_changes_any() -> Result<
         refused(&format!("root@{}", net::address(1)), 5, &["the same address"]).await?;
         refused("--programs newer", 5, &["GLIBC_9", "--programs"]).await?;
         user.trust(unknown)?;
+        refuses_hosts_behind_a_jump_host(user).await?;
         refused("root@h2", 5, &["No space left", "free space"]).await
     })
     .await
+}
+
+/// h1 is the jump host, and this machine has no route to the address of h2's agent.
+async fn refuses_hosts_behind_a_jump_host(user: &Workstation) -> Result<()> {
+    user.shell(1, "ip address add 10.78.0.2/32 dev eth0")?;
+    let config = fs::read_to_string(user.home.join("ssh_config"))?;
+    fs::write(user.home.join("jump_config"), format!("{config}Host h2\nProxyJump h1\n"))?;
+    let command = format!("setup h2 {WEB} --address 10.78.0.2 --ssh-config jump_config");
+    let advice =
+        ["jump host", "ssh -N -L 7100:10.78.0.2:7100 h2", "--agent 127.0.0.1:7100", "no host was changed"];
+    contains(&user.cli(&command, 69).await?, &advice)?;
+    user.cli(&format!("{command} --agent 127.0.0.1:7100 --dry-run"), 0).await.map(drop)
 }
 
 fn write_programs_for_a_newer_glibc(user: &Workstation) -> Result<()> {

@@ -11,7 +11,7 @@ use std::{
 use model::HostId;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType,
+    KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
 };
 use tokio_rustls::rustls::pki_types::{CertificateDer, ServerName, pem::PemObject as _};
 use webpki::EndEntityCert;
@@ -134,7 +134,7 @@ impl Authority {
     /// The CA's expiry, which also invalidates all its certificates.
     #[must_use]
     pub fn expiry(&self) -> Option<Expiry> {
-        Expiry::of(&CertificateDer::from_pem_slice(self.certificate.as_bytes()).ok()?)
+        Expiry::of_pem(&self.certificate)
     }
 
     /// Issues a certificate, and writes `tls.crt`, `tls.key` and `ca.crt` to `folder`. Reuses an existing key.
@@ -148,11 +148,30 @@ impl Authority {
         days: u32,
         folder: &Path,
     ) -> Result<Issued, AuthorityError> {
-        let name = Name { fleet: self.fleet.clone(), kind, own: own.to_string() };
         let key_file = folder.join("tls.key");
         let renewed = key_file.exists();
         let key = if renewed { KeyPair::from_pem(&read(&key_file)?)? } else { KeyPair::generate()? };
-        let mut params = params(own.as_str(), name.to_string(), days)?;
+        let certificate = self.certify(kind, own, days, &key)?;
+        if !renewed {
+            create_dir(folder)?;
+            write_new(&key_file, &key.serialize_pem(), 0o600)?;
+        }
+        self.store(&certificate, folder)?;
+        Ok(Issued { name: self.name(kind, own), folder: folder.to_owned(), renewed })
+    }
+
+    /// Returns a certificate for a public key, as PEM.
+    ///
+    /// # Errors
+    /// See [`AuthorityError`].
+    pub fn certify(
+        &self,
+        kind: Kind,
+        own: &HostId,
+        days: u32,
+        key: &impl PublicKeyData,
+    ) -> Result<String, AuthorityError> {
+        let mut params = params(own.as_str(), self.name(kind, own).to_string(), days)?;
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -163,14 +182,29 @@ impl Authority {
         }
         let mut issuer = CertificateParams::default();
         issuer.distinguished_name = distinguished_name(&self.fleet);
-        let certificate = params.signed_by(&key, &Issuer::new(issuer, &self.key))?.pem();
+        Ok(params.signed_by(key, &Issuer::new(issuer, &self.key))?.pem())
+    }
+
+    /// Writes a certificate of this CA to `folder` as `tls.crt`, together with `ca.crt`.
+    ///
+    /// # Errors
+    /// See [`AuthorityError`].
+    pub fn store(&self, certificate: &str, folder: &Path) -> Result<(), AuthorityError> {
         create_dir(folder)?;
-        if !renewed {
-            write_new(&key_file, &key.serialize_pem(), 0o600)?;
-        }
         replace(&folder.join("ca.crt"), &self.certificate)?;
-        replace(&folder.join("tls.crt"), &certificate)?;
-        Ok(Issued { name, folder: folder.to_owned(), renewed })
+        replace(&folder.join("tls.crt"), certificate)
+    }
+
+    /// The content of `ca.crt`.
+    #[must_use]
+    pub fn certificate(&self) -> &str {
+        &self.certificate
+    }
+
+    /// The name in a certificate of this CA.
+    #[must_use]
+    pub fn name(&self, kind: Kind, own: &HostId) -> Name {
+        Name { fleet: self.fleet.clone(), kind, own: own.to_string() }
     }
 }
 

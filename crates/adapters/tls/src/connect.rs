@@ -244,6 +244,15 @@ pub async fn key_at(address: SocketAddr) -> io::Result<Option<KeyId>> {
     Ok(chain(&stream).first().and_then(key_of))
 }
 
+/// Reads the key in the certificate of the agent at `address`, without verifying its owner.
+///
+/// # Errors
+/// The connection or the handshake failed.
+pub async fn certified_key_at(address: &str) -> io::Result<Option<KeyId>> {
+    let stream = tls_connect(TcpStream::connect(address).await?, None, HTTP2).await?;
+    Ok(chain(&stream).first().and_then(key_of))
+}
+
 /// Detects whether a handshake failed because the peer speaks plaintext.
 fn classify_handshake_error(error: io::Error) -> ConnectError {
     match error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) {

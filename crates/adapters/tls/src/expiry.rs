@@ -5,7 +5,7 @@ use std::{
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
-use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime};
+use tokio_rustls::rustls::pki_types::{CertificateDer, UnixTime, pem::PemObject as _};
 use webpki::{ALL_VERIFICATION_ALGS, EndEntityCert, Error, KeyUsage};
 
 /// How long before an expiry the warnings begin.
@@ -25,6 +25,12 @@ pub struct Expiries {
 }
 
 impl Expiry {
+    /// The expiry of the first certificate in `pem`.
+    #[must_use]
+    pub fn of_pem(pem: &str) -> Option<Self> {
+        Self::of(&CertificateDer::from_pem_slice(pem.as_bytes()).ok()?)
+    }
+
     pub(crate) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         // webpki exposes `notAfter` only through the `CertExpired` error.
         let never = UnixTime::since_unix_epoch(Duration::MAX);

@@ -6,7 +6,7 @@ use ports::{
 };
 
 use super::{AdapterError, Adapters, web};
-use crate::configuration::{Configuration, features::S3_KEY};
+use crate::configuration::Configuration;
 
 impl Adapters {
     /// The channel at `address`, which another host may have declared.
@@ -22,7 +22,7 @@ impl Adapters {
             Address::File(path) => Ok(Box::new(channel::File::new(path))),
             Address::Http(web) => Ok(on_web(channel::Http::plain(web))),
             Address::Https(web) => Ok(on_web(channel::Http::tls(web))),
-            Address::S3 { .. } => self.aws_for_buckets(S3_KEY).await?.channel(address),
+            Address::S3 { .. } => self.aws_for_buckets(config::S3_KEY).await?.channel(address),
         }
     }
 }

@@ -1,9 +1,6 @@
 //! Checks the settings against the Cargo features of this build.
 
-use config::{Inventory, Settings};
-use ports::channel::Address;
-
-pub(crate) const S3_KEY: &str = "channel.url = \"s3://…\"";
+use config::{Settings, keys_needing_aws};
 
 /// A setting that needs the `aws` feature.
 #[derive(Debug, thiserror::Error)]
@@ -26,23 +23,4 @@ pub(crate) fn check_settings(settings: &Settings) -> Result<(), Unsupported> {
 /// The first key of the configuration that needs AWS.
 pub(crate) fn key_needing_aws(settings: &Settings) -> Option<&'static str> {
     keys_needing_aws(settings).next()
-}
-
-fn keys_needing_aws(settings: &Settings) -> impl Iterator<Item = &'static str> {
-    let any = |test: fn(&config::Service) -> bool| settings.services.values().any(test);
-    let channels =
-        settings.services.values().map(|it| &it.channel).chain(settings.system.iter().map(|it| &it.channel));
-    let in_bucket = channels.flatten().any(|channel| matches!(channel.url, Address::S3 { .. }));
-    [
-        ("inventory.kind = \"ec2\"", matches!(settings.inventory, Inventory::Ec2(_))),
-        (
-            "balancer.kind = \"aws\"",
-            any(|service| matches!(service.balancer, Some(config::Balancer::Aws { .. }))),
-        ),
-        (S3_KEY, in_bucket),
-        ("service.NAME.secrets", any(|service| !service.secrets.is_empty())),
-        ("alarms.cloudwatch", settings.alarms.cloudwatch),
-    ]
-    .into_iter()
-    .filter_map(|(key, is_used)| is_used.then_some(key))
 }

@@ -11,13 +11,9 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use config::{Files, Instance, Inventory, Settings};
+use config::{Files, Instance, Inventory, Settings, is_reloadable};
 use tokio::sync::watch;
 use tracing::{error, info};
-
-/// Prefixes of the keys that a reload applies. All others need a restart of the agent.
-const RELOADABLE_PREFIXES: [&str; 6] =
-    ["service.", "people.", "access.", "notify.", "alarms.", "inventory.hosts"];
 
 /// Values by dotted key name.
 pub(crate) type Keys = BTreeMap<String, String>;
@@ -145,7 +141,6 @@ impl Configuration {
     pub(crate) fn notices(&self) -> Vec<String> {
         let (disk, problem) = self.on_disk();
         let loaded = self.0.loaded.borrow().clone();
-        let is_reloadable = |key: &&str| RELOADABLE_PREFIXES.iter().any(|start| key.starts_with(start));
         let restart: Vec<&str> =
             changed(&self.0.started.keys, &disk.keys).filter(|key| !is_reloadable(key)).collect();
         let keys = changed(&loaded.keys, &disk.keys)

@@ -16,8 +16,8 @@ use crate::{
     leader::CHANNEL_TASK_PREFIX,
     notifications,
     services::{self, Running, RunningServices},
-    tasks::{Task, Tasks},
-    trust::roles,
+    tasks::{Periodic as _, Task, Tasks},
+    trust::{certificates::CertificateReload, roles},
 };
 use host::clock;
 
@@ -31,8 +31,9 @@ const FAILING_NOTICE_AFTER: Duration = Duration::from_secs(300);
 /// Notices about background tasks that keep failing. `status` shows the errors of channels elsewhere.
 fn task_notices(tasks: &Tasks) -> impl Iterator<Item = String> + use<> {
     let failing = tasks.statuses().into_iter().filter(|task| {
-        // A failing receiver appears at once, because no notification can report it.
+        // A failing receiver appears at once, because no notification can report it. So do unusable certificates.
         task.name.starts_with(notifications::TASK_PREFIX)
+            || task.name == CertificateReload::NAME
             || (FAILING_NOTICE_AFTER <= task.failing_for() && !task.name.starts_with(CHANNEL_TASK_PREFIX))
     });
     failing.filter_map(|task| {

@@ -157,8 +157,12 @@ impl Periodic for CertificateReload {
                 warn!("{warning}");
             }
         }
-        reloaded
-            .map(drop)
-            .map_err(|error| format!("{}; the previous certificate stays in use", Chain(&error)))
+        reloaded.map(drop).map_err(|error| {
+            format!(
+                "{}. The previous certificate stays in use, but the agent cannot restart. Restore the files, or in a \
+                 fleet from setup run `deployinator ca renew`",
+                Chain(&error)
+            )
+        })
     }
 }

@@ -12,6 +12,9 @@ use model::{
 use sha2::{Digest as _, Sha256};
 use tls::{Identity, Kind};
 
+/// The end of the refusal of a caller who has valid credentials, but no role.
+pub(crate) const UNLISTED: &str = "is not in `people`, and access.unlisted is \"none\"";
+
 /// An authenticated person or CI job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Person {
@@ -63,7 +66,7 @@ impl Person {
             }
         };
         if listed.is_none() && settings.access.unlisted_may_view == Some(false) {
-            return Err(format!("{identity} is not in `people`, and access.unlisted is \"none\""));
+            return Err(format!("{identity} {UNLISTED}"));
         }
         let (role, services) =
             listed.map_or((Role::Viewer, BTreeSet::new()), |it| (it.role, it.services.clone()));

@@ -104,7 +104,7 @@ impl ClientError {
 
 /// The suggested next step after failed authentication.
 pub const AUTHENTICATION_HINT: &str = "authenticate with `--tls FOLDER` or `--tls aws:CLUSTER`; to create the folder: \
-     `deployinator ca person NAME`";
+     `deployinator ca person NAME`. To join a fleet from setup: `deployinator people join`";
 
 fn list(attempts: &[Attempt]) -> String {
     if attempts.is_empty() {

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use clap::{Args, Subcommand};
 use model::HostId;
 
+use super::{HostFilter, SshArgs};
+
 #[derive(Debug, Subcommand)]
 pub(crate) enum Ca {
     /// Create a CA for a fleet. Keep its key offline: it can impersonate any host or person.
@@ -14,6 +16,16 @@ pub(crate) enum Ca {
     /// Issue or renew certificates for people and CI jobs, for use with `--tls`. Their roles are set in the hosts'
     /// configuration.
     Person(Issue),
+    /// Renew all certificates of a fleet from `setup`. Each host creates a new key. Uses SSH.
+    Renew(Renew),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Renew {
+    #[command(flatten)]
+    pub(crate) filter: HostFilter,
+    #[command(flatten)]
+    pub(crate) ssh: SshArgs,
 }
 
 #[derive(Debug, Args)]
@@ -31,12 +43,12 @@ pub(crate) struct Issue {
     /// Names to issue certificates for. A host's name must match agent.host.
     #[arg(value_name = "NAME", required = true)]
     pub(crate) names: Vec<HostId>,
-    /// Folder of the CA.
-    #[arg(long, value_name = "FOLDER", default_value = "ca")]
-    pub(crate) ca: PathBuf,
-    /// Folder in which to create the certificate folders.
-    #[arg(long, value_name = "FOLDER", default_value = ".")]
-    pub(crate) into: PathBuf,
+    /// Folder of the CA. Default: ./ca, or if that does not exist, the CA that `setup` keeps for the fleet.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) ca: Option<PathBuf>,
+    /// Folder in which to create the certificate folders. Default: the current one, or with the CA of `setup` its own.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) into: Option<PathBuf>,
     /// Validity period in days.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=3650))]
     pub(crate) days: u32,

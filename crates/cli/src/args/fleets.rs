@@ -1,11 +1,13 @@
 //! Arguments of `fleets`.
 
+use std::path::PathBuf;
+
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Fleets {
     /// Save the given `--agent` and `--tls` under a name, for use with `--fleet`.
-    Add(FleetName),
+    Add(AddFleet),
     /// List saved fleets, and show the default.
     #[command(alias = "ls")]
     List,
@@ -21,6 +23,15 @@ pub(crate) struct FleetName {
     /// Your name for the fleet.
     #[arg(value_name = "FLEET", value_parser = fleet)]
     pub(crate) fleet: String,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct AddFleet {
+    #[command(flatten)]
+    pub(crate) name: FleetName,
+    /// Take over a fleet from a copy of the folder that `setup` keeps on another machine.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) from: Option<PathBuf>,
 }
 
 /// Validates a fleet name, which is also used as a file name.

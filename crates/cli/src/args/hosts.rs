@@ -1,9 +1,11 @@
 //! Arguments of `hosts`.
 
+use std::{path::PathBuf, time::Duration};
+
 use clap::{Args, Subcommand};
 use model::{HostId, ServiceName};
 
-use super::{OperatorArgs, OverrideArgs, WaitFor};
+use super::{Destination, HostFilter, OperatorArgs, OverrideArgs, SshArgs, WaitFor};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Hosts {
@@ -21,6 +23,71 @@ pub(crate) enum Hosts {
     Include(HostInclude),
     /// Remove a dead host permanently. Releases its locks, and frees its name for another machine.
     Remove(Remove),
+    /// Put a configuration file on the hosts, or remove it. Uses SSH.
+    Configure(Configure),
+    /// Upgrade the agents, one at a time. Services keep running. Uses SSH.
+    Upgrade(Upgrade),
+    /// Drain hosts, remove them from the fleet, and delete the agent there. Uses SSH.
+    Uninstall(Uninstall),
+}
+
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Examples:
+  deployinator hosts configure alerts.toml
+  deployinator hosts configure limits.toml --service web
+  deployinator hosts configure alerts.toml --remove")]
+pub(crate) struct Configure {
+    /// TOML file to copy to /etc/deployinator, under the same name. Files are merged in the order of their names.
+    #[arg(value_name = "FILE")]
+    pub(crate) file: PathBuf,
+    /// Remove the file of that name from the hosts.
+    #[arg(long)]
+    pub(crate) remove: bool,
+    /// Only on the hosts of this service.
+    #[arg(long, value_name = "SERVICE")]
+    pub(crate) service: Option<ServiceName>,
+    #[command(flatten)]
+    pub(crate) filter: HostFilter,
+    #[command(flatten)]
+    pub(crate) ssh: SshArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Upgrade {
+    /// Folder with the Linux builds of deployinatord, deployinatord-keeper and deployinator. Default: the folder of
+    /// this program.
+    #[arg(long, value_name = "FOLDER")]
+    pub(crate) programs: Option<PathBuf>,
+    /// Allow programs that are older than those on the hosts.
+    #[arg(long)]
+    pub(crate) downgrade: bool,
+    #[command(flatten)]
+    pub(crate) filter: HostFilter,
+    #[command(flatten)]
+    pub(crate) ssh: SshArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Uninstall {
+    /// Host names. For a machine that has already left the fleet, its SSH destination.
+    #[arg(value_name = "HOST", required_unless_present = "all")]
+    pub(crate) hosts: Vec<Destination>,
+    /// Stop all services, uninstall all hosts, and delete the fleet's CA from this machine.
+    #[arg(long, conflicts_with = "hosts")]
+    pub(crate) all: bool,
+    /// Also delete the applications' persistent folders, the accounts that setup created with their homes, and all of
+    /// /etc/deployinator.
+    #[arg(long)]
+    pub(crate) delete_data: bool,
+    /// Skip the confirmation prompt.
+    #[arg(long)]
+    pub(crate) yes: bool,
+    /// How long to wait for each drain.
+    #[arg(long, value_name = "DURATION", default_value = "10m", value_parser = humantime::parse_duration)]
+    pub(crate) timeout: Duration,
+    #[command(flatten)]
+    pub(crate) ssh: SshArgs,
 }
 
 #[derive(Debug, Args)]

@@ -25,6 +25,7 @@ mod logs;
 mod man;
 mod migration;
 mod pack;
+mod people;
 mod policy;
 mod push;
 mod quarantine;
@@ -50,8 +51,8 @@ use clap::{Args, Parser, Subcommand, ValueEnum};
 pub(crate) use self::{
     abort::*, agents::*, approve::*, ban::*, ca::*, cluster::*, completions::*, contract::*, events::*,
     explain::*, fleets::*, freeze::*, gate::*, history::*, hosts::*, init::*, locks::*, logs::*, man::*,
-    migration::*, pack::*, policy::*, push::*, quarantine::*, restart::*, rollback::*, run::*, runs::*,
-    schema::*, secrets::*, setup::*, shared::*, sign::*, start::*, status::*, stop::*,
+    migration::*, pack::*, people::*, policy::*, push::*, quarantine::*, restart::*, rollback::*, run::*,
+    runs::*, schema::*, secrets::*, setup::*, shared::*, sign::*, start::*, status::*, stop::*,
     suggestions::add_suggestions, system::*, ui::*, watch::*,
 };
 
@@ -148,8 +149,8 @@ pub(crate) enum Color {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Install a fleet over SSH, or add hosts to it.
-    Setup(Setup),
+    /// Install a fleet over SSH, add hosts to it, or serve it over HTTPS.
+    Setup(Box<Setup>),
     /// Write a deployinator.toml for the project in the current folder.
     Init(Init),
     /// Deploy a release to one or more services.
@@ -213,7 +214,7 @@ pub(crate) enum Command {
     /// List or force-release slots and migration locks.
     #[command(subcommand)]
     Locks(Locks),
-    /// List, drain, admit, exclude or remove hosts.
+    /// List, drain, remove, configure, upgrade or uninstall hosts.
     #[command(subcommand)]
     Hosts(Hosts),
     /// Show migrations, and resolve interrupted ones.
@@ -236,7 +237,10 @@ pub(crate) enum Command {
     /// Save agent addresses and credentials under a fleet name.
     #[command(subcommand)]
     Fleets(Fleets),
-    /// Create a CA, and issue certificates for hosts and people.
+    /// Add or remove a person, or join a fleet.
+    #[command(subcommand)]
+    People(People),
+    /// Create a CA, and issue or renew certificates of hosts and people.
     #[command(subcommand)]
     Ca(Ca),
     /// Revoke the access of a person, a host or a key.

@@ -6,12 +6,14 @@ use clap::Args;
 use model::{HostId, ServiceName};
 use serde::{Deserialize, Serialize};
 
-#[derive(Debug, Args)]
+use super::SshArgs;
+
+#[derive(Debug, Default, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Setup {
     /// Hosts, as you pass them to ssh: USER@HOST, an alias, or ssh://USER@HOST:PORT. The user must be root or have
-    /// passwordless sudo.
-    #[arg(value_name = "HOST", required = true)]
+    /// passwordless sudo. Required for a new fleet.
+    #[arg(value_name = "HOST")]
     pub(crate) hosts: Vec<Destination>,
     /// Service to add to these hosts, with the settings that other hosts have for it. Can be repeated. Required for a
     /// new fleet.
@@ -20,11 +22,12 @@ pub(crate) struct Setup {
     /// Give new hosts only the services named with --service. By default they also get those of the oldest host.
     #[arg(long, requires = "service")]
     pub(crate) only: bool,
-    /// Port that the service listens on. Omit it for a worker, or if deployinator.toml sets it.
-    #[arg(long, requires = "service", value_parser = clap::value_parser!(u16).range(1..))]
+    /// Port that the service listens on. Omit it for a worker, or if deployinator.toml sets it. For a service with a
+    /// domain, it changes the port.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) port: Option<u16>,
     /// Path of the service's HTTP health check. Default: check that the port accepts connections.
-    #[arg(long, value_name = "PATH", requires = "port")]
+    #[arg(long, value_name = "PATH", requires = "port", requires = "service")]
     pub(crate) probe: Option<String>,
     /// Account that runs the service; it is created if missing. Default: the service's name.
     #[arg(long, value_name = "ACCOUNT", requires = "service")]
@@ -40,24 +43,98 @@ pub(crate) struct Setup {
     /// this program.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) programs: Option<PathBuf>,
-    /// SSH configuration file to use instead of ~/.ssh/config.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) ssh_config: Option<PathBuf>,
-    /// How long to wait for all hosts to join the cluster.
+    /// How long to wait for all hosts to join the cluster, and for a certificate.
     #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
     pub(crate) timeout: Duration,
-    /// Check the hosts and show the plan, without changing anything.
+    #[command(flatten)]
+    pub(crate) ssh: SshArgs,
+    #[command(flatten)]
+    pub(crate) https: Https,
+}
+
+#[derive(Debug, Default, Args)]
+#[command(next_help_heading = "HTTPS")]
+pub(crate) struct Https {
+    /// Serve the service at https://DOMAIN, through Caddy on one of the hosts. Can be repeated. Replaces the service's
+    /// earlier domains and ACME options.
+    #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
+    pub(crate) domains: Vec<Domain>,
+    /// Host that runs Caddy. Default: the one that does already, or the one that the domain points to, or the first.
+    #[arg(long, value_name = "NAME", requires = "domains")]
+    pub(crate) front: Option<HostId>,
+    /// Install Caddy from the host's distribution if it is missing.
     #[arg(long)]
-    pub(crate) dry_run: bool,
+    pub(crate) install: bool,
+    /// HTML file that visitors get, with status 503, while no host serves.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) maintenance_page: Option<PathBuf>,
+    /// Directory URL of the CA that issues the domain's certificate. Default: Caddy's, which is Let's Encrypt.
+    #[arg(long, value_name = "URL", requires = "domains", value_parser = acme_directory)]
+    pub(crate) acme_directory: Option<String>,
+    /// PEM file with the root certificate that verifies the server of --acme-directory.
+    #[arg(long, value_name = "FILE", requires = "acme_directory")]
+    pub(crate) acme_root: Option<PathBuf>,
+    /// Remove the service's domains from Caddy, and its balancer from the hosts.
+    #[arg(long, conflicts_with_all = ["domains", "maintenance_page"])]
+    pub(crate) no_domain: bool,
 }
 
 const AFTER_HELP: &str = "\
 Examples:
   deployinator setup root@h1 root@h2 root@h3 --service web --port 8080 --probe /healthz
   deployinator setup root@h4 --only --service worker
+  deployinator setup --service web --domain shop.example.com --install
 
 The hosts join the fleet named by --fleet, or the default fleet, or a new fleet named prod.
 Run it again to add hosts or to resume. Files that you have edited are kept.";
+
+/// A DNS name that is safe to write into a Caddyfile, and to pass to a script.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub(crate) struct Domain(String);
+
+impl FromStr for Domain {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let name = text.trim().trim_end_matches('.').to_ascii_lowercase();
+        let is_label = |label: &str| {
+            (1..=63).contains(&label.len())
+                && !label.starts_with('-')
+                && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+        };
+        if name.contains('*') {
+            Err(
+                "a wildcard needs ACME's DNS challenge, which the distributions' Caddy lacks; list each domain",
+            )
+        } else if !name.is_ascii() {
+            Err("write an international name in its xn-- form")
+        } else if name.parse::<IpAddr>().is_ok() || !name.contains('.') || !name.split('.').all(is_label) {
+            Err("must be a DNS name such as shop.example.com, without https:// or a port")
+        } else {
+            Ok(Self(name))
+        }
+    }
+}
+
+impl TryFrom<String> for Domain {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+impl fmt::Display for Domain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+fn acme_directory(url: &str) -> Result<String, &'static str> {
+    let is_plain = url.chars().all(|c| c.is_ascii_graphic() && !"\"`{}\\#".contains(c));
+    if url.starts_with("https://") && is_plain { Ok(url.to_owned()) } else { Err("must be an https:// URL") }
+}
 
 /// An SSH destination that is safe to pass to `ssh`, which may expand it in a `ProxyCommand`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -122,6 +199,16 @@ mod tests {
             ("ssh://root@gateway:2201", "gateway-2201"),
         ] {
             assert_eq!(text.parse::<Destination>().unwrap().name.as_str(), name);
+        }
+    }
+
+    #[test]
+    fn a_domain_is_a_plain_dns_name() {
+        assert_eq!("Shop.Example.com.".parse::<Domain>().unwrap().to_string(), "shop.example.com");
+        for text in
+            ["shop", "https://a.b", "a.b:443", "*.a.b", "10.0.0.1", "a..b", "a.b {", "-a.b", "bücher.de"]
+        {
+            assert!(text.parse::<Domain>().is_err(), "{text}");
         }
     }
 

@@ -1,9 +1,9 @@
 //! Arguments that several commands share.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Arg, ArgGroup, Args, ValueEnum};
-use model::ServiceName;
+use model::{HostId, ServiceName};
 
 /// The service, as the last argument or as `--service`.
 #[derive(Debug, Clone, Default, Args)]
@@ -154,4 +154,23 @@ pub(crate) struct WaitFor {
     /// stays in effect. Default: no limit, or one minute without a majority.
     #[arg(long, value_parser = humantime::parse_duration, requires = "wait")]
     pub(crate) timeout: Option<Duration>,
+}
+
+/// Options of the commands that reach hosts by SSH.
+#[derive(Debug, Clone, Default, Args)]
+pub(crate) struct SshArgs {
+    /// SSH configuration file to use instead of ~/.ssh/config.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) ssh_config: Option<PathBuf>,
+    /// Check the hosts and show the plan, without changing anything.
+    #[arg(long)]
+    pub(crate) dry_run: bool,
+}
+
+/// All hosts of a fleet, or some of them.
+#[derive(Debug, Args)]
+pub(crate) struct HostFilter {
+    /// Only on this host. Can be repeated. Default: all hosts.
+    #[arg(long = "host", value_name = "NAME", value_delimiter = ',')]
+    pub(crate) hosts: Vec<HostId>,
 }

@@ -1,21 +1,33 @@
 //! `ca`: creates a CA and issues certificates, for fleets without their own PKI.
 
+mod renew;
+
 use std::{
     fmt::Display,
+    path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
 
 use api::Exit;
 use ports::fault::Chain;
-use tls::{Authority, AuthorityError, Issued, Kind};
+use tls::{Authority, AuthorityError, Kind};
 
+use super::{
+    Context,
+    shared::provision::{
+        certificates::{stored, stored_key},
+        local::{self, RECORD_FILE},
+    },
+};
 use crate::{
-    args,
+    args::{self, GlobalOptions},
     failure::Failure,
-    render::{Done, Printer},
+    render::{Done, warn},
 };
 
-pub(super) fn run(printer: &mut Printer, args: args::Ca) -> Result<u8, Failure> {
+const DEFAULT_CA: &str = "ca";
+
+pub(super) async fn run(context: &mut Context, args: args::Ca) -> Result<u8, Failure> {
     let done = match args {
         args::Ca::New(args::NewCa { name, ca }) => {
             let made = Authority::new(&name).and_then(|authority| authority.write(&ca));
@@ -33,35 +45,45 @@ pub(super) fn run(printer: &mut Printer, args: args::Ca) -> Result<u8, Failure> 
                  `deployinator ca person NAME`",
                 )
         }
-        args::Ca::Host(args) => {
-            let done = issue("ca host", Kind::Host, &args.issue, args.addresses)?;
-            done.next("copy each folder to its host, and set transport.tls to its path")
-        }
-        args::Ca::Person(args) => {
-            let done = issue("ca person", Kind::Person, &args, Vec::new())?;
-            done.next(
-                "give each folder to its owner, to use with `--tls FOLDER`; set their permissions with \
-                 people.NAME.role on the hosts",
-            )
-        }
+        args::Ca::Host(args) => issue(Kind::Host, &args.issue, args.addresses, &context.options)?,
+        args::Ca::Person(args) => issue(Kind::Person, &args, Vec::new(), &context.options)?,
+        args::Ca::Renew(args) => return renew::run(context, &args).await,
     };
-    printer.done(&done);
+    context.printer.done(&done);
     Ok(Exit::Done.code())
 }
 
+/// The folder of the CA, and the one for the certificates.
+fn folders(kind: Kind, args: &args::Issue, options: &GlobalOptions) -> (PathBuf, PathBuf) {
+    let of_setup = local::folder_of(options).filter(|_| args.ca.is_none() && !Path::new(DEFAULT_CA).exists());
+    let (ca, into) = match of_setup {
+        Some(folder) => (folder.join(DEFAULT_CA), folder.join(local::certificates_folder(kind))),
+        None => (DEFAULT_CA.into(), ".".into()),
+    };
+    (args.ca.clone().unwrap_or(ca), args.into.clone().unwrap_or(into))
+}
+
 fn issue(
-    command: &'static str,
     kind: Kind,
     args: &args::Issue,
     addresses: Vec<tls::Address>,
+    options: &GlobalOptions,
 ) -> Result<Done, Failure> {
-    let next = format!("create a CA: `deployinator ca new FLEET --ca {}`", args.ca.display());
-    let authority =
-        Authority::open(&args.ca).map_err(|error| failed(&error, &next))?.with_addresses(addresses);
+    let (ca, into) = folders(kind, args, options);
+    let next = format!(
+        "name your fleet's CA with `--ca FOLDER`, or a fleet from setup with `--fleet NAME`. For a new fleet, create one: \
+         `deployinator ca new FLEET --ca {}`",
+        ca.display()
+    );
+    let authority = Authority::open(&ca).map_err(|error| failed(&error, &next))?.with_addresses(addresses);
+    // Hosts and people of a fleet from `setup` keep their keys to themselves.
+    let is_from_setup =
+        [ca.join(".."), into.join("..")].iter().any(|folder| folder.join(RECORD_FILE).exists());
+    let command = if kind == Kind::Host { "ca host" } else { "ca person" };
     let (mut done, until) =
         (Done::plain(command), SystemTime::now() + Duration::from_secs(24 * 60 * 60) * args.days);
     if let Some(expiry) = authority.expiry().filter(|expiry| expiry.has_passed()) {
-        let text = format!("the CA in {} {expiry}", args.ca.display());
+        let text = format!("the CA in {} {expiry}", ca.display());
         return Err(Failure::new(
             Exit::Usage,
             text,
@@ -69,9 +91,23 @@ fn issue(
         ));
     }
     for name in &args.names {
-        let issued = authority.issue(kind, name, args.days, &args.into.join(name.as_str()));
-        let Issued { name, folder, renewed } =
-            issued.map_err(|error| failed(&error, "choose another folder with `--into FOLDER`"))?;
+        let folder = into.join(name.as_str());
+        let issued = match stored_key(&folder).filter(|_| is_from_setup && !folder.join("tls.key").exists()) {
+            Some(key) => authority
+                .certify(kind, name, args.days, &key)
+                .and_then(|pem| authority.store(&pem, &folder))
+                .map(|()| true),
+            None => authority.issue(kind, name, args.days, &folder).map(|issued| issued.renewed),
+        };
+        let renewed = issued.map_err(|error| failed(&error, "choose another folder with `--into FOLDER`"))?;
+        let usual = ca.with_file_name(local::certificates_folder(kind));
+        if !renewed && usual != into && stored(&usual.join(name.as_str())).is_some() {
+            warn(&format!(
+                "this is a second key for {name}, so its tls.crt does not fit the key in use. To renew that one, add `--into {}`",
+                usual.display()
+            ));
+        }
+        let name = authority.name(kind, name);
         let action =
             if renewed { "has a new certificate for its key" } else { "has a key and a certificate" };
         done = done.line(format!("{name} {action} in {}, valid for {} days", folder.display(), args.days));
@@ -82,7 +118,14 @@ fn issue(
             expiry.date()
         ));
     }
-    Ok(done)
+    Ok(done.next(match (kind, is_from_setup) {
+        (Kind::Host, true) => "copy each tls.crt to /etc/deployinator/tls on its host; or do all of this with `deployinator ca renew`",
+        (Kind::Host, false) => "copy each folder to its host, and set transport.tls to its path",
+        (Kind::Person, true) => "give each folder to its owner, to use with `--tls FOLDER`; set a role with `deployinator people add NAME --role deployer`",
+        (Kind::Person, false) => {
+            "give each folder to its owner, to use with `--tls FOLDER`; set their permissions with people.NAME.role on the hosts"
+        }
+    }))
 }
 
 fn failed(error: &AuthorityError, next: &(impl Display + ?Sized)) -> Failure {

@@ -1,10 +1,12 @@
 //! `fleets`: manages the saved fleets.
 
+mod takeover;
+
 use api::Exit;
 
 use super::shared::connection::{invalid_agents, saved_fleets, tls_source, token};
 use crate::{
-    args::{self, FleetName, GlobalOptions},
+    args::{self, AddFleet, FleetName, GlobalOptions},
     credentials::{TlsSource, login},
     failure::Failure,
     render::{Done, Printer},
@@ -21,7 +23,10 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
             printer.fleets(&known, used.as_deref());
             return Ok(Exit::Done.code());
         }
-        args::Fleets::Add(FleetName { fleet }) => {
+        args::Fleets::Add(AddFleet { name, from: Some(copy) }) => {
+            takeover::run(fleets, &name.fleet, &copy, common)?
+        }
+        args::Fleets::Add(AddFleet { name: FleetName { fleet }, from: None }) => {
             let agents = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
             if agents.is_empty() {
                 let next =

@@ -1,6 +1,9 @@
-//! `hosts`: lists, drains, admits, excludes, includes and removes hosts.
+//! `hosts`: lists, drains, admits and includes hosts. Its other commands have their own modules.
 
+mod configure;
 mod overrides;
+mod uninstall;
+mod upgrade;
 
 use api::{
     ClientError, Exit, Operation,
@@ -30,6 +33,9 @@ pub(super) async fn run(context: &mut Context, args: Hosts) -> Result<u8, Failur
         Hosts::Exclude(args) => overrides::exclude(context, args).await,
         Hosts::Include(args) => include(context, args).await,
         Hosts::Remove(args) => overrides::remove(context, args).await,
+        Hosts::Configure(args) => configure::run(context, &args).await,
+        Hosts::Upgrade(args) => upgrade::run(context, &args).await,
+        Hosts::Uninstall(args) => uninstall::run(context, &args).await,
     }
 }
 

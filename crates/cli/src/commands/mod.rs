@@ -21,6 +21,7 @@ mod man;
 mod migration;
 mod pack;
 mod pause;
+mod people;
 mod policy;
 mod push;
 mod quarantine;
@@ -55,7 +56,7 @@ use model::{
 use self::shared::connection;
 pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
-    args::{Arguments, Command, Gate, GlobalOptions, OperatorArgs, OverrideArgs, Policy, System},
+    args::{Arguments, Command, Gate, GlobalOptions, Hosts, OperatorArgs, OverrideArgs, Policy, System},
     failure::Failure,
     render::Printer,
 };
@@ -80,6 +81,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
             | Command::Init(_)
             | Command::Fleets(_)
             | Command::Ca(_)
+            | Command::People(_)
+            | Command::Hosts(Hosts::Configure(_) | Hosts::Upgrade(_) | Hosts::Uninstall(_))
             | Command::Explain(_)
             | Command::Completions(_)
             | Command::Man(_)
@@ -92,7 +95,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Context { client, printer: Printer::new(common.output, common.color), json, options: common.clone() };
     let context = &mut context;
     match command {
-        Command::Setup(args) => setup::run(&mut context.printer, &args, &common).await,
+        Command::Setup(args) => setup::run(context, &args).await,
         Command::Init(args) => init::run(&mut context.printer, &args),
         Command::Push(args) => push::run(context, args).await,
         Command::Pack(args) => pack::run(context, &args).await,
@@ -127,7 +130,8 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Policy(args) => policy::run(context, args).await,
         Command::Cluster(args) => cluster::run(context, args).await,
         Command::Fleets(args) => fleets::run(&mut context.printer, args, &common),
-        Command::Ca(args) => ca::run(&mut context.printer, args),
+        Command::People(args) => people::run(context, args).await,
+        Command::Ca(args) => ca::run(context, args).await,
         Command::Ban(args) => ban::run(context, args).await,
         Command::Whoami => whoami::run(context).await,
         Command::Explain(args) => explain::run(context, &args),

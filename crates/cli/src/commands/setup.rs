@@ -1,53 +1,41 @@
-//! `setup`: turns hosts with SSH and systemd into a fleet, or adds them to one.
+//! `setup`: turns hosts with SSH and systemd into a fleet, adds them to one, or puts Caddy in front of a service.
 //!
-//! Before changing any host, it inspects all hosts and test-runs the programs there. The plan is derived from the hosts'
-//! state, so an interrupted run can be repeated. It does not upgrade agents or renew certificates.
+//! Before changing any host, it inspects all hosts and test-runs the programs there.
 
 mod apply;
-mod cluster;
-mod facts;
-mod files;
-mod local;
+mod https;
 mod plan;
-mod programs;
-mod ssh;
 mod summary;
 
-use std::net::{IpAddr, SocketAddr};
+use std::{io::ErrorKind, time::Duration};
 
-use api::Exit;
-use model::HostId;
+use api::{Exit, v1::StatusResponse};
+use tokio::{net::TcpStream, time::timeout};
 
-use self::{
-    facts::Facts,
-    local::{LocalState, RecordedHost, TlsFiles},
-    plan::{Host, HostPlan, Planner},
-    programs::Program,
-    ssh::{Requests, Ssh},
+use self::plan::{HostPlan, Plan, Planner};
+use super::{
+    Context,
+    shared::provision::{
+        Session, cluster, collect_all,
+        facts::Host,
+        incomplete,
+        local::RecordedHost,
+        programs::{self, Program},
+        unchanged,
+    },
 };
-use super::shared::connection;
 use crate::{
-    args::{self, Destination, GlobalOptions, Setup},
+    args::Setup,
     failure::Failure,
-    render::{Printer, set_fleet_options, warn},
+    render::{Done, warn},
 };
 
-struct Run<'a> {
-    printer: &'a mut Printer,
-    args: &'a Setup,
-    ssh: Ssh,
-    local: LocalState,
-    /// From `--agent`.
-    extra_agents: Vec<String>,
-    /// The hosts of the cluster before this run, if it answered.
-    members: Option<Vec<(HostId, SocketAddr)>>,
-}
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The `--timeout` of [`update`].
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(120);
 
-pub(super) async fn run(printer: &mut Printer, args: &Setup, common: &GlobalOptions) -> Result<u8, Failure> {
+pub(super) async fn run(context: &mut Context, args: &Setup) -> Result<u8, Failure> {
     let usage = |text: &str, next| Err(Failure::new(Exit::Usage, text, Some(next)));
-    if common.tls.is_some() || common.oidc.is_some() {
-        return usage("setup creates and uses its own certificates", "omit --tls and --oidc");
-    }
     if !args.addresses.is_empty() && args.addresses.len() != args.hosts.len() {
         return usage("--address needs one address for each host", "list them in the order of the hosts");
     }
@@ -57,190 +45,176 @@ pub(super) async fn run(printer: &mut Printer, args: &Setup, common: &GlobalOpti
             "set the ports in deployinator.toml, or run setup once for each service",
         );
     }
-    let extra_agents = args::agents_from_option(&common.agents).map_err(connection::invalid_agents)?;
-    let extra_agents: Vec<String> = extra_agents.iter().map(ToString::to_string).collect();
-    let mut local = LocalState::open(connection::saved_fleets()?, common.fleet.as_deref(), args.dry_run)?;
-    if args.service.is_empty() && local.record.hosts.is_empty() {
+    let mut session = Session::open(context, &args.ssh).await?;
+    let is_new = session.local.record.hosts.is_empty();
+    if is_new && args.hosts.is_empty() {
+        return usage(
+            "a new fleet needs hosts",
+            "name them: `deployinator setup root@h1 root@h2 --service web`",
+        );
+    }
+    if is_new && args.service.is_empty() {
         return usage("a new fleet needs a service", "add `--service web --port 8080 --probe /healthz`");
     }
-    if !local.is_default()? {
-        set_fleet_options(format!("--fleet {}", local.fleet));
-    }
-    let kind = if local.record.hosts.is_empty() { "new" } else { "existing" };
-    printer.progress(&format!("checking the hosts for the {kind} fleet {}", local.fleet));
-    let members = cluster::members(&local, &extra_agents).await?;
-    local.record.formed |= members.is_some();
-
-    let ssh = Ssh { config: args.ssh_config.clone() };
-    let mut run = Run { printer, args, ssh, local, extra_agents, members };
-    let (plans, programs) = run.plan().map_err(unchanged)?;
-    let done = if args.dry_run {
-        summary::dry_run(&run.local, &plans)
-    } else {
-        let certificates = run.prepare(&plans, &programs).map_err(unchanged)?;
-        run.apply(&plans, &certificates).await?;
-        summary::ready(&run.local, &plans, args.service.first())
-    };
-    printer.done(&done);
-    Ok(Exit::Done.code())
+    let kind = if is_new { "new" } else { "existing" };
+    session.progress(&format!("checking the hosts for the {kind} fleet {}", session.local.fleet));
+    let done = converge(&mut session, args).await?;
+    session.finish(&done)
 }
 
-impl Run<'_> {
-    fn plan(&mut self) -> Result<(Vec<HostPlan>, Vec<Program>), Failure> {
-        let hosts = self.inspect_all()?;
-        let needs_programs = hosts.iter().any(Host::needs_programs);
-        let programs =
-            if needs_programs { programs::load(self.args.programs.as_deref())? } else { Vec::new() };
-        let ca = self.local.ca_certificate()?;
-        if ca.is_some() && hosts.iter().any(Host::is_new) {
-            // A dry run must also report a CA that cannot issue certificates.
-            self.local.authority()?;
-        }
-        let planner = Planner {
-            args: self.args,
-            fleet: &self.local.fleet,
-            record: &self.local.record,
-            ca: ca.as_deref(),
-            members: self.members.as_deref(),
-            programs: &programs,
-            hosts: &hosts,
-        };
-        let plans = planner.plan()?;
-        for plan in &plans {
-            for warning in &plan.warnings {
-                warn(&format!("{}: {warning}", plan.host.name()));
-            }
-        }
-        Ok((plans, programs))
-    }
-
-    /// Inspects the named hosts, and those of earlier runs unless they have left the cluster.
-    fn inspect_all(&mut self) -> Result<Vec<Host>, Failure> {
-        let (args, recorded) = (self.args, self.local.record.hosts.clone());
-        let named = args.hosts.iter().enumerate();
-        let mut hosts =
-            collect_all(named.map(|(index, ssh)| self.inspect(ssh, args.addresses.get(index).copied())))?;
-        let names: Vec<HostId> = hosts.iter().map(Host::name).collect();
-        let mut others = recorded.clone();
-        others.retain(|host| {
-            !names.contains(&host.name) && (self.members.is_none() || self.is_member(&host.name))
-        });
-        hosts.extend(collect_all(others.iter().map(|RecordedHost { name, ssh, .. }| {
-            self.inspect(ssh, None).map_err(|failure| {
-                let remedy = if self.members.is_some() {
-                    format!("if it is gone: `deployinator hosts remove {name} --reason WHY`")
-                } else {
-                    "if the whole fleet is gone, create another: `--fleet NAME`".to_owned()
-                };
-                let next = failure.next.into_iter().chain([remedy]).collect::<Vec<_>>().join("; ");
-                Failure { next: Some(next), ..failure }
-            })
-        }))?);
-        // The user may have stopped the agent on purpose, so do not start it implicitly.
-        if let Some(host) =
-            hosts[names.len()..].iter().find(|host| !host.facts.is_running && self.is_member(&host.name()))
-        {
-            let text = format!("{}: its agent is stopped", host.ssh);
-            return Err(Failure::new(
-                Exit::Rejected,
-                text,
-                Some("start it, or name this host too and setup will start it"),
-            ));
-        }
-        hosts.sort_by_cached_key(|host| {
-            let name = host.name();
-            (host.is_new(), recorded.iter().position(|it| it.name == name).unwrap_or(usize::MAX))
-        });
-        Ok(hosts)
-    }
-
-    fn inspect(&mut self, ssh: &Destination, requested_address: Option<IpAddr>) -> Result<Host, Failure> {
-        self.printer.progress(&format!("{ssh}: connecting"));
-        let report = self.ssh.run(ssh, "log in", &Requests::single("inspect", ""))?;
-        let facts = Facts::parse(&report).map_err(|cause| {
-            Failure::new(Exit::Rejected, format!("{ssh}: {cause}"), Some("replace or delete that file"))
-        })?;
-        Ok(Host { ssh: ssh.clone(), requested_address, facts })
-    }
-
-    fn is_member(&self, name: &HostId) -> bool {
-        self.members.iter().flatten().any(|(member, _)| member == name)
-    }
-
-    /// Runs the fallible steps that leave the hosts unchanged. Returns the TLS files of each host.
-    fn prepare(&mut self, plans: &[HostPlan], programs: &[Program]) -> Result<Vec<TlsFiles>, Failure> {
-        self.local.initialize()?;
-        let issue = |plan: &HostPlan| {
-            let agent = &plan.settings.agent;
-            if plan.host.is_new() {
-                self.local.issue(&agent.host, agent.advertise.ip())
-            } else {
-                Ok(Vec::new())
-            }
-        };
-        let certificates = plans.iter().map(issue).collect::<Result<_, _>>()?;
-        apply::stage(self.printer, &self.ssh, plans, programs)?;
-        Ok(certificates)
-    }
-
-    async fn apply(&mut self, plans: &[HostPlan], certificates: &[TlsFiles]) -> Result<(), Failure> {
-        for (plan, tls) in plans.iter().zip(certificates) {
-            self.printer.progress(&summary::installing(plan));
-            apply::install(&self.ssh, plan, tls)?;
-        }
-        // Record the hosts before any agent starts, because a later run must know every host that may be in a cluster.
-        let hosts = plans.iter().map(|plan| self.recorded_host(plan)).collect();
-        self.local.save_hosts(hosts, &self.extra_agents).map_err(apply::incomplete)?;
-        for plan in plans {
-            if let Some(text) = summary::activating(plan) {
-                self.printer.progress(&text);
-            }
-            apply::activate(&self.ssh, plan, self.is_member(&plan.host.name()))?;
-        }
-        cluster::wait(self.printer, &self.local, plans, self.args.timeout).await?;
-        self.local.record.formed = true;
-        self.local.save().map_err(apply::incomplete)?;
-        let named: Vec<_> = plans.iter().filter(|plan| self.args.hosts.contains(&plan.host.ssh)).collect();
-        cluster::grant_secrets(self.printer, &self.local, &named, &self.args.service).await
-    }
-
-    fn recorded_host(&self, HostPlan { host, settings, .. }: &HostPlan) -> RecordedHost {
-        let address = settings.agent.advertise;
-        // Behind NAT, this machine reaches the host's address only by the name that SSH uses.
-        let shares_ssh_address = host.facts.ssh_address == Some(address.ip());
-        let hostname = shares_ssh_address.then(|| self.ssh.hostname(&host.ssh)).flatten();
-        let agent = match hostname {
-            Some(ipv6) if ipv6.contains(':') => format!("[{ipv6}]:{}", address.port()),
-            Some(hostname) => format!("{hostname}:{}", address.port()),
-            None => address.to_string(),
-        };
-        RecordedHost { name: host.name(), ssh: host.ssh.clone(), agent }
-    }
-}
-
-fn unchanged(failure: Failure) -> Failure {
-    Failure { text: format!("{}\n  no host was changed", failure.text), ..failure }
-}
-
-/// Like `collect`, but reports every failure, so that the user can fix all hosts at once.
-fn collect_all<T>(results: impl Iterator<Item = Result<T, Failure>>) -> Result<Vec<T>, Failure> {
-    let (mut values, mut causes, mut remedies, mut exit) = (Vec::new(), Vec::new(), Vec::new(), None);
-    for result in results {
-        match result {
-            Ok(value) => values.push(value),
-            Err(failure) => {
-                exit.get_or_insert(failure.exit);
-                causes.push(failure.text);
-                remedies.extend(failure.next);
-            }
-        }
-    }
-    let Some(exit) = exit else { return Ok(values) };
-    causes.dedup();
-    remedies.dedup();
-    Err(Failure {
-        exit,
-        text: causes.join("\n  "),
-        next: (!remedies.is_empty()).then(|| remedies.join("\n        ")),
+/// Brings the hosts' inventories and Caddy's sites up to date, after another command has changed the fleet.
+pub(super) async fn update(session: &mut Session<'_>) -> Result<(), Failure> {
+    session.progress("updating the lists of hosts");
+    let updated = converge(session, &Setup { timeout: UPDATE_TIMEOUT, ..Setup::default() }).await;
+    updated.map(drop).map_err(|failure| {
+        let text = failure.text.replace("\n  no host was changed", "");
+        Failure::new(
+            Exit::Failed,
+            text,
+            Some("fix the cause; then update the lists of hosts: `deployinator setup`"),
+        )
     })
+}
+
+async fn converge(session: &mut Session<'_>, args: &Setup) -> Result<Done, Failure> {
+    let (plan, programs) = plan(session, args).await.map_err(unchanged)?;
+    if args.ssh.dry_run {
+        return Ok(summary::dry_run(&session.local, &plan));
+    }
+    let bare: Vec<&Host> =
+        plan.hosts.iter().map(|it| &it.host).filter(|host| host.needs_programs()).collect();
+    session
+        .local
+        .initialize()
+        .and_then(|()| programs::stage(session, &bare, &programs))
+        .map_err(unchanged)?;
+    // Caddy goes first: if it rejects a site, no host waits for its health checks.
+    for front in &plan.fronts {
+        https::apply(session, front).map_err(incomplete)?;
+    }
+    apply_to_hosts(session, args, &plan.hosts).await?;
+    let mut sites = Vec::new();
+    for front in &plan.fronts {
+        sites.extend(https::verify(session, front, args.timeout).await?);
+    }
+    Ok(summary::ready(&session.local, &plan, sites, args.service.first()))
+}
+
+async fn plan(session: &mut Session<'_>, args: &Setup) -> Result<(Plan, Vec<Program>), Failure> {
+    let hosts = inspect_all(session, args)?;
+    let needs_programs = hosts.iter().any(Host::needs_programs);
+    let programs = if needs_programs { programs::load(args.programs.as_deref())? } else { Vec::new() };
+    let ca = session.local.ca_certificate()?;
+    if ca.is_some() && hosts.iter().any(Host::is_new) {
+        // A dry run must also report a CA that cannot issue certificates.
+        session.local.authority()?;
+    }
+    let request = https::Request::prepare(session, args, &hosts).await?;
+    let status = match session.members {
+        Ok(_) => session.context.client.status(None).await?,
+        Err(_) => StatusResponse::default(),
+    };
+    let planner = Planner {
+        args,
+        fleet: &session.local.fleet,
+        record: &session.local.record,
+        ca: ca.as_deref(),
+        members: session.members.as_deref().ok(),
+        programs: &programs,
+        hosts: &hosts,
+        https: &request,
+        status: &status,
+    };
+    let plan = planner.plan()?;
+    check_jump_host(session, &plan.hosts).await?;
+    let of_hosts = plan.hosts.iter().map(|it| (&it.host, &it.warnings));
+    for (host, warnings) in of_hosts.chain(plan.fronts.iter().map(|it| (&it.host, &it.warnings))) {
+        warnings.iter().for_each(|warning| warn(&format!("{}: {warning}", host.name())));
+    }
+    Ok((plan, programs))
+}
+
+/// Inspects the named hosts, and those of earlier runs unless they have left the cluster.
+fn inspect_all(session: &mut Session<'_>, args: &Setup) -> Result<Vec<Host>, Failure> {
+    let named = args.hosts.iter().enumerate();
+    let mut hosts =
+        collect_all(named.map(|(index, ssh)| session.inspect(ssh, args.addresses.get(index).copied())))?;
+    let mut others = session.current_hosts();
+    others.retain(|other| hosts.iter().all(|host| host.name() != other.name));
+    let others = session.inspect_recorded(&others)?;
+    // The user may have stopped the agent on purpose, so do not start it implicitly.
+    if let Some(host) = others.iter().find(|host| !host.facts.is_running && session.is_member(&host.name())) {
+        return Err(
+            host.refusal("its agent is stopped", "start it, or name this host too and setup will start it")
+        );
+    }
+    hosts.extend(others);
+    hosts.sort_by_cached_key(|host| {
+        let (name, recorded) = (host.name(), &session.local.record.hosts);
+        (host.is_new(), recorded.iter().position(|it| it.name == name).unwrap_or(usize::MAX))
+    });
+    Ok(hosts)
+}
+
+/// Refuses a new fleet whose agents this machine could not reach, because only SSH gets through its jump host.
+async fn check_jump_host(session: &Session<'_>, plans: &[HostPlan]) -> Result<(), Failure> {
+    let is_new = session.local.record.hosts.is_empty() && session.extra_agents.is_empty();
+    let Some(first) = plans.first().filter(|_| is_new) else { return Ok(()) };
+    for plan in plans {
+        if !session.ssh.uses_proxy(&plan.host.ssh) || is_reachable(&recorded_host(session, plan).agent).await
+        {
+            return Ok(());
+        }
+    }
+    let (address, ssh) = (first.settings.agent.advertise, &first.host.ssh);
+    let port = address.port();
+    let text =
+        format!("SSH reaches the hosts through a jump host, and this machine cannot reach their port {port}");
+    let next = format!(
+        "open that port to this machine; or keep a tunnel running, `ssh -N -L {port}:{address} {ssh}`, and add \
+         `--agent 127.0.0.1:{port}` to this command"
+    );
+    Err(Failure::new(Exit::Unavailable, text, Some(&next)))
+}
+
+/// Whether packets get to this port. Nothing has to listen there yet.
+async fn is_reachable(address: &str) -> bool {
+    let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await;
+    connected.is_ok_and(|it| it.err().is_none_or(|error| error.kind() == ErrorKind::ConnectionRefused))
+}
+
+async fn apply_to_hosts(session: &mut Session<'_>, args: &Setup, plans: &[HostPlan]) -> Result<(), Failure> {
+    for plan in plans {
+        session.progress(&summary::installing(plan));
+        apply::install(session, plan).map_err(incomplete)?;
+    }
+    // Record the hosts before any agent starts, because a later run must know every host that may be in a cluster.
+    let hosts = plans.iter().map(|plan| recorded_host(session, plan)).collect();
+    session.local.save_hosts(hosts, &session.extra_agents).map_err(incomplete)?;
+    for plan in plans {
+        if let Some(text) = summary::activating(plan) {
+            session.progress(&text);
+        }
+        apply::activate(session, plan).map_err(incomplete)?;
+    }
+    session.connect().await?;
+    cluster::wait(session, &plans.iter().map(|plan| &plan.settings).collect::<Vec<_>>(), args.timeout)
+        .await?;
+    session.local.record.formed = true;
+    session.local.save().map_err(incomplete)?;
+    let named: Vec<_> = plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh)).collect();
+    apply::grant_secrets(session, &named, &args.service).await
+}
+
+fn recorded_host(session: &Session<'_>, HostPlan { host, settings, .. }: &HostPlan) -> RecordedHost {
+    let (name, address) = (host.name(), settings.agent.advertise);
+    // Behind NAT, this machine reaches the host's address only by the name that SSH uses.
+    let shares_ssh_address = host.facts.ssh_address == Some(address.ip());
+    let hostname = shares_ssh_address.then(|| session.ssh.hostname(&host.ssh)).flatten();
+    let agent = match hostname {
+        Some(ipv6) if ipv6.contains(':') => format!("[{ipv6}]:{}", address.port()),
+        Some(hostname) => format!("{hostname}:{}", address.port()),
+        None => address.to_string(),
+    };
+    RecordedHost { name, ssh: host.ssh.clone(), agent }
 }

@@ -18,10 +18,10 @@ pub(super) fn with_fleet_options(text: &str) -> Cow<'_, str> {
     FLEET_OPTIONS.get().map_or(Cow::Borrowed(text), |options| insert_options(text, options).into())
 }
 
-/// Inserts `options` into each suggested command, except `ca` and `fleets`, which work offline.
+/// Inserts `options` into each suggested command, except those that need no fleet.
 fn insert_options(text: &str, options: &str) -> String {
     let named = text.replace(&format!("{PROGRAM} "), &format!("{PROGRAM} {options} "));
-    ["ca", "fleets"].iter().fold(named, |named, verb| {
+    ["ca new", "fleets"].iter().fold(named, |named, verb| {
         named.replace(&format!("{PROGRAM} {options} {verb} "), &format!("{PROGRAM} {verb} "))
     })
 }

@@ -16,7 +16,9 @@ use clap::Args;
 
 use self::cgroups::Cgroups;
 use crate::{
-    build, setup,
+    build,
+    metadata::Metadata,
+    proxies, released, setup,
     shell::Shell,
     terraform,
     testing::{
@@ -28,6 +30,8 @@ use crate::{
 
 /// Scenarios whose hosts boot from what Terraform has made.
 const USERDATA: &str = "userdata::";
+/// Scenarios that need Caddy, or the programs of the last release.
+const WITH_CADDY: [&str; 2] = ["https::", "lifecycle::"];
 /// The scenario in which requests must fail. Without it, the others prove nothing.
 const CONTROL: &str = "control::";
 /// Longest time of a scenario; four times that with `--full`.
@@ -140,7 +144,17 @@ fn runner(keep_going: bool) -> Runner {
 
 fn play(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<StepResult> {
     // These take longest, and would run alone at the end.
-    scenarios.sort_by_key(|scenario| !scenario.name.contains(USERDATA));
+    let needs_caddy = |scenario: &Test| WITH_CADDY.iter().any(|part| scenario.name.contains(part));
+    scenarios.sort_by_key(|scenario| !(scenario.name.contains(USERDATA) || needs_caddy(scenario)));
+    if scenarios.iter().any(needs_caddy) {
+        released::build(shell, released::needed_by(&Tier::Default))?;
+        let packages = Metadata::of_workspace(shell)?.target_directory.join("lab-packages");
+        if !packages.read_dir().is_ok_and(|mut files| files.next().is_some()) {
+            setup::download("caddy", &packages)?;
+        }
+        runner.environment.push(("LAB_PACKAGES", packages.into()));
+        runner.environment.push(("LAB_PATH_WITH_CADDY", proxies::path_with_caddy(shell)?));
+    }
     if scenarios.iter().any(|scenario| scenario.name.contains(USERDATA)) {
         runner.environment.push(("PATH", terraform::path(shell)?));
     }

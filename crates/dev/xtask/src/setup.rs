@@ -130,7 +130,7 @@ const PARTS: [Part; 12] = [
     },
     Part {
         name: "lab",
-        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, grub-editenv, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
+        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, pebble, grub-editenv, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
         packages: &[
             "nix-bin",
             "haproxy",
@@ -148,8 +148,16 @@ const PARTS: [Part; 12] = [
             "sudo",
             "dbus",
             "grub-common",
+            "pebble",
+            "openssl",
+            // Caddy's package needs these two, and the lab's hosts cannot download them.
+            "libnss3-tools",
+            "media-types",
         ],
         programs: &[
+            "pebble",
+            "openssl",
+            "certutil",
             "nix",
             "nix-store",
             "nix-build",
@@ -324,20 +332,26 @@ fn apt_install(packages: &[&str]) -> Result<()> {
     Ok(())
 }
 
+/// Downloads a Debian package into `folder`, without its dependencies.
+pub(crate) fn download(package: &str, folder: &Path) -> Result<()> {
+    fs::create_dir_all(folder).with_context(|| format!("create {}", folder.display()))?;
+    let attempt = || {
+        let status =
+            Command::new("apt-get").args(["download", "--quiet", package]).current_dir(folder).status();
+        status.context("run apt-get").map(|status| status.success())
+    };
+    ensure!(
+        attempt()? || apt_get(&["update", "--quiet"])? && attempt()?,
+        "apt-get cannot download {package}"
+    );
+    Ok(())
+}
+
 /// Extracts a Debian package into `folder`, without its dependencies and without running its scripts.
 pub(crate) fn unpack(package: &str, folder: &Path) -> Result<()> {
     println!("unpacking the Debian package {package} in {}", folder.display());
     let downloads = folder.join("downloads");
-    fs::create_dir_all(&downloads).with_context(|| format!("create {}", downloads.display()))?;
-    let download = || {
-        let status =
-            Command::new("apt-get").args(["download", "--quiet", package]).current_dir(&downloads).status();
-        status.context("run apt-get").map(|status| status.success())
-    };
-    ensure!(
-        download()? || apt_get(&["update", "--quiet"])? && download()?,
-        "apt-get cannot download {package}"
-    );
+    download(package, &downloads)?;
     for file in fs::read_dir(&downloads).with_context(|| format!("list {}", downloads.display()))? {
         let status = Command::new("dpkg-deb").arg("--extract").arg(file?.path()).arg(folder).status();
         ensure!(

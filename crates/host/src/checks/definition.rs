@@ -1,6 +1,10 @@
 //! Checks a release's definition of a service against this host's settings, its balancer and its other services.
 
-use std::{collections::BTreeMap, net::SocketAddr};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+    path::Path,
+};
 
 use config::{Balancer, Definition, Service, Settings};
 use model::{Release, ServiceName, host::Ledger};
@@ -54,6 +58,26 @@ pub fn obstacle(
     Some(match release.service(name) {
         Some(service) => format!("{}: line {}: service.{name}: {problem}", manifest::FILE, service.line),
         None => format!("the release does not define {name}, and {problem}"),
+    })
+}
+
+/// Refuses a port other than the one that `setup --domain` has configured Caddy for. Only a push is checked: a rollback
+/// must work after the port has moved.
+#[must_use]
+pub fn https_port_obstacle(
+    config_dir: &Path,
+    settings: &Settings,
+    name: &ServiceName,
+    release: &Release,
+) -> Option<String> {
+    let current = settings.services.get(name)?.port()?;
+    let wanted = Definition::of(release, name, &BTreeSet::new()).ok()?.port?;
+    (wanted != current && config_dir.join(config::https_file(name.as_str())).exists()).then(|| {
+        format!(
+            "{} sets port {wanted} for {name}, but Caddy sends its requests to port {current}. Set port = {current}, \
+             or first move the service: `deployinator setup --service {name} --port {wanted}`",
+            manifest::FILE
+        )
     })
 }
 

@@ -126,7 +126,12 @@ fn identify(source: IpAddr, listed: bool, headers: &HeaderMap) -> (Origin, Optio
     let haproxy = header("x-haproxy-server-state").unwrap_or_default();
     let field = |key: &str| haproxy.split(';').find_map(|field| field.trim().strip_prefix(key));
     let target = header("target").and_then(|target| target.rsplit(':').next());
-    let port = target.or_else(|| field("port=")).and_then(|port| port.trim().parse().ok());
+    // Caddy before 2.9 sends the same headers to all targets, except for `Host`. `Targets` gives the port for each value of that.
+    let by_host = || {
+        let (host, _) = header("host")?.rsplit_once(':')?;
+        header("targets")?.split(' ').find_map(|entry| entry.strip_prefix(host)?.strip_prefix('='))
+    };
+    let port = target.or_else(by_host).or_else(|| field("port=")).and_then(|port| port.trim().parse().ok());
     let says_up = [("UP", true), ("DOWN", false)].into_iter().find(|(word, _)| haproxy.starts_with(word));
     let name = field("name=").unwrap_or_default().chars().take(NAME_LIMIT).collect();
     (Origin { source, listed, name, port }, says_up.map(|(_, up)| up))
@@ -135,6 +140,21 @@ fn identify(source: IpAddr, listed: bool, headers: &HeaderMap) -> (Origin, Optio
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_target_is_looked_up_by_the_host_header() {
+        let targets = "10.0.0.11=1 10.0.0.1=8080 [0:0:0:0:0:ffff:a00:1]=8180";
+        for (host, port) in [
+            ("10.0.0.1:8079", Some(8080)),
+            ("[0:0:0:0:0:ffff:a00:1]:8079", Some(8180)),
+            ("10.0.0.2:8079", None),
+        ] {
+            let headers = [("host", host), ("targets", targets)];
+            let headers =
+                HeaderMap::from_iter(headers.map(|(name, it)| (name.parse().unwrap(), it.parse().unwrap())));
+            assert_eq!(identify([10, 0, 0, 9].into(), true, &headers).0.port, port, "{host}");
+        }
+    }
 
     #[test]
     fn the_target_is_read_from_either_header() {

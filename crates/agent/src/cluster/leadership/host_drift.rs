@@ -14,6 +14,9 @@ use tls::{Expiries, Expiry};
 /// The reason why a fleet with older agents gets no notifications.
 pub(crate) const LEVEL_NOTICE: &str = "sends no notifications below fleet level 3: upgrade all agents";
 
+const RENEW_CERTIFICATE: &str =
+    "renew it with `deployinator ca renew` in a fleet from setup, or else with `deployinator ca host HOST`";
+
 /// A clock that is off by more than this is reported. At five minutes of skew, new identity proofs are rejected.
 const MAX_CLOCK_SKEW_MS: u64 = 120_000;
 
@@ -141,8 +144,7 @@ impl HostProfiles {
             let profile = self.0.get(host);
             let expiries = profile.map(|profile| profile.expiries).unwrap_or_default();
             let certificate = expired.get(host).copied().or(expiries.certificate);
-            let certificate = certificate
-                .map(|it| expiring("certificate", it, "renew it with `deployinator ca host HOST`"));
+            let certificate = certificate.map(|it| expiring("certificate", it, RENEW_CERTIFICATE));
             let ca = expiries
                 .ca
                 .map(|it| expiring("CA", it, "replace it, as the guide's page on certificates describes"));

@@ -7,7 +7,7 @@ use model::{HostId, Role, key::KeyId};
 use tls::{ClientCertificate, Credentials};
 use tonic::{Code, Request, Status, codegen::http::Extensions, transport::server::TcpConnectInfo};
 
-use crate::trust::roles::Person;
+use crate::trust::roles::{self, Person};
 use host::clock;
 
 const PLAINTEXT_REFUSED: &str = "the connection is plaintext, and this agent accepts only TLS";
@@ -137,7 +137,8 @@ impl Principal {
                 let scope = if service == Some(api::SYSTEM) { " for \"@system\"" } else { "" };
                 let next = format!(
                     "on each host, grant the role \"{needs}\"{scope} under `people` in the agent's \
-                     configuration, and reload the agent"
+                     configuration, and reload the agent. In a fleet from setup, an admin does that with \
+                     `deployinator people add NAME --role {needs}`"
                 );
                 denied(text, &next)
             }),
@@ -217,8 +218,11 @@ pub(crate) fn require_authenticated(mut request: Request<()>) -> Result<Request<
 }
 
 fn unauthenticated(why: &str) -> Status {
-    api::refusal::unauthenticated(
-        format!("this agent cannot authenticate the caller: {why}"),
-        api::AUTHENTICATION_HINT,
-    )
+    let next = match why.ends_with(roles::UNLISTED) {
+        true => {
+            "ask an admin to add you to `people` on each host. In a fleet from setup: `deployinator people add NAME --role viewer`"
+        }
+        false => api::AUTHENTICATION_HINT,
+    };
+    api::refusal::unauthenticated(format!("this agent cannot authenticate the caller: {why}"), next)
 }

@@ -14,7 +14,10 @@ use tonic::Status;
 
 use super::dispatch::{Dispatcher, Incoming};
 use crate::{distribution::refusal::not_a_release, membership::handle::Membership};
-use host::store::{HostStore, sources};
+use host::{
+    checks::definition,
+    store::{HostStore, sources},
+};
 
 /// How long to wait for an archive before reporting progress to the caller.
 const FETCH_WAIT: Duration = Duration::from_secs(1);
@@ -79,10 +82,12 @@ impl Dispatcher {
         let (settings, release) =
             (self.context().configuration.on_disk().0.settings.clone(), release.clone());
         let beside = push.policy.as_ref().map(|policy| policy.beside);
+        let folder = self.context().configuration.path().to_owned();
         let check = move || {
-            services
-                .iter()
-                .find_map(|name| host::checks::definition::obstacle(&settings, name, &release, beside))
+            services.iter().find_map(|name| {
+                definition::https_port_obstacle(&folder, &settings, name, &release)
+                    .or_else(|| definition::obstacle(&settings, name, &release, beside))
+            })
         };
         match tokio::task::spawn_blocking(check).await {
             Ok(Some(why)) => Err(refusal::rejected(

@@ -1,66 +1,46 @@
-//! Carries out the plan. Hosts are handled one at a time, so that SSH prompts do not mix and a majority of the
-//! agents keeps running.
+//! Carries out the plan of each host.
 
-use api::Exit;
+use api::{Operation, v1::GrantSecretsRequest};
 use atomicfile::{PRIVATE, PUBLIC};
-
-use super::{
-    files::{CONFIG_DIR, UNIT_DIR},
-    local::TlsFiles,
-    plan::{HostPlan, Refresh},
-    programs::Program,
-    ssh::{Requests, Ssh},
+use model::{
+    ServiceName,
+    fleet::{LEVEL_4, Operator},
 };
+
+use super::plan::{HostPlan, Refresh};
 use crate::{
+    commands::{
+        Context, operator_name,
+        shared::provision::{
+            Session,
+            certificates::NewKey,
+            files::{CONFIG_DIR, UNIT_DIR},
+            ssh::Requests,
+        },
+    },
     failure::Failure,
-    render::{Printer, warn},
+    render::warn,
 };
-
-/// Copies the programs to a temporary folder on each host, and runs them there. A failure removes all copies.
-pub(super) fn stage(
-    printer: &mut Printer,
-    ssh: &Ssh,
-    plans: &[HostPlan],
-    programs: &[Program],
-) -> Result<(), Failure> {
-    let mut requests = Requests::default();
-    for program in programs {
-        requests.push_file("stage", program.name, 0o755, &program.content);
-    }
-    requests.push("try-programs", "");
-    let hosts: Vec<_> = plans.iter().map(|plan| &plan.host).filter(|host| host.needs_programs()).collect();
-    for (index, host) in hosts.iter().enumerate() {
-        printer.progress(&format!(
-            "{}: copying the programs (host {} of {})",
-            host.name(),
-            index + 1,
-            hosts.len()
-        ));
-        let Err(mut failure) = ssh.run(&host.ssh, "copy and run the programs", &requests) else { continue };
-        for host in &hosts[..=index] {
-            if let Err(failure) =
-                ssh.run(&host.ssh, "remove the temporary copies", &Requests::single("discard-programs", ""))
-            {
-                warn(&failure.text);
-            }
-        }
-        let next = if failure.text.contains("cannot write") || failure.text.contains("mkdir") {
-            "make sure that /usr/local/bin is writable and has free space"
-        } else {
-            "name a folder with builds that run there: `--programs FOLDER`; those of `cargo xtask package` need only glibc 2.34"
-        };
-        failure.next.get_or_insert_with(|| next.to_owned());
-        return Err(failure);
-    }
-    Ok(())
-}
 
 /// Installs everything, but starts nothing.
-pub(super) fn install(ssh: &Ssh, plan: &HostPlan, tls: &TlsFiles) -> Result<(), Failure> {
-    let mut requests = Requests::default();
-    if plan.host.needs_programs() {
-        requests.push("install-programs", "");
+pub(super) fn install(session: &Session<'_>, plan: &HostPlan) -> Result<(), Failure> {
+    let (host, tls) = (&plan.host, format!("{CONFIG_DIR}/tls"));
+    let mut programs = Requests::default();
+    if host.needs_programs() {
+        programs.push("install-programs", "");
     }
+    let (new_key, ca);
+    let mut requests = if host.is_new() {
+        new_key = NewKey::create(session, host, (&tls, plan.settings.agent.advertise.ip()), programs)?;
+        new_key.record(&session.local, &host.name())?;
+        ca = session.local.authority()?;
+        let mut requests = Requests::default();
+        requests.push_file("write", &format!("{tls}/ca.crt"), PRIVATE, ca.certificate().as_bytes());
+        new_key.install(&mut requests);
+        requests
+    } else {
+        programs
+    };
     for account in &plan.accounts {
         requests.push("add-account", account);
     }
@@ -72,33 +52,57 @@ pub(super) fn install(ssh: &Ssh, plan: &HostPlan, tls: &TlsFiles) -> Result<(), 
     for (name, text) in &plan.units {
         requests.push_file("write", &format!("{UNIT_DIR}/{name}"), PUBLIC, text.as_bytes());
     }
-    for (name, content) in tls {
-        requests.push_file("write", &format!("{CONFIG_DIR}/tls/{name}"), PRIVATE, content);
-    }
     for (name, text) in &plan.files {
         // A service's `environment` may contain secrets.
         requests.push_file("write", &format!("{CONFIG_DIR}/{name}"), PRIVATE, text.as_bytes());
     }
-    requests.push("check", "");
-    let report = ssh.run(&plan.host.ssh, "install", &requests).map_err(incomplete)?;
-    for warning in report.all("warning") {
-        warn(&format!("{}: {warning}", plan.host.name()));
+    for name in &plan.removed {
+        requests.push("remove", &format!("{CONFIG_DIR}/{name}"));
     }
+    requests.push("check", "");
+    let report = session.ssh.run(&host.ssh, "install", &requests)?;
+    report.all("warning").for_each(|warning| warn(&format!("{}: {warning}", host.name())));
     Ok(())
 }
 
 /// Starts, reloads or restarts the agent, as needed. Waits for a restarted cluster member to rejoin.
-pub(super) fn activate(ssh: &Ssh, plan: &HostPlan, is_member: bool) -> Result<(), Failure> {
-    let socket = plan.settings.agent.state_dir.join("agent.sock").display().to_string();
-    let requests = Requests::single("activate", if is_member { &socket } else { "" });
-    ssh.run(&plan.host.ssh, "start the agent", &requests).map(drop).map_err(incomplete)
+pub(super) fn activate(session: &Session<'_>, HostPlan { host, .. }: &HostPlan) -> Result<(), Failure> {
+    let requests = Requests::single("activate", &session.rejoin_socket(host));
+    let report = session.ssh.run(&host.ssh, "start the agent", &requests)?;
+    report.all("warning").for_each(|warning| warn(&format!("{}: {warning}", host.name())));
+    Ok(())
 }
 
-/// A failure after the first change to a host.
-pub(super) fn incomplete(failure: Failure) -> Failure {
-    let next = format!(
-        "{}; then run the same command again to resume",
-        failure.next.as_deref().unwrap_or("fix the cause")
-    );
-    Failure::new(Exit::Failed, failure.text, Some(&next))
+/// Grants secrets to the `named` hosts: those of all its services to a new host, and otherwise those of the `added`
+/// ones. An existing host could have declared any other service by itself.
+pub(super) async fn grant_secrets(
+    session: &mut Session<'_>,
+    named: &[&HostPlan],
+    added: &[ServiceName],
+) -> Result<(), Failure> {
+    let Context { client, printer, .. } = &mut *session.context;
+    if client.status(None).await?.fleet_level < LEVEL_4 {
+        return Ok(());
+    }
+    let services = client.secrets(None).await?.services;
+    for service in &services {
+        let Ok(name) = service.service.parse::<ServiceName>() else { continue };
+        let own = named.iter().filter(|plan| plan.host.is_new() || added.contains(&name));
+        let mut hosts: Vec<String> = own.map(|plan| plan.host.name().to_string()).collect();
+        hosts.retain(|host| service.hosts.iter().any(|it| it.host == *host && !it.granted));
+        if hosts.is_empty() {
+            continue;
+        }
+        if service.in_use {
+            printer.progress(&format!("{}: granting the secrets of {name}", hosts.join(", ")));
+            let by = Some(Operator::new(operator_name(None), "setup").into());
+            let request = GrantSecretsRequest { service: name.to_string(), by, hosts, ..Default::default() };
+            client.operate(Operation::GrantSecrets(request)).await?;
+        } else if services.iter().any(|other| !other.secrets.is_empty()) {
+            warn(&format!(
+                "{name} has no secrets, unlike other services. If it needs some: `deployinator secrets import FILE --service {name}`"
+            ));
+        }
+    }
+    Ok(())
 }

@@ -5,61 +5,43 @@
 
 mod checks;
 mod services;
+mod sites;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::BTreeSet,
-    net::{IpAddr, SocketAddr},
-};
+use std::{collections::BTreeSet, net::SocketAddr};
 
+use api::v1::StatusResponse;
 use config::Settings;
 use model::{HostId, ServiceName};
 
-use super::{
-    collect_all,
-    facts::Facts,
-    files::{self, CONFIG_DIR, ConfigFiles, FLEET_FILE, HOST_FILE, INVENTORY_FILE, UNITS},
-    local::Record,
-    programs::Program,
-};
+use super::https::{self, Front};
 use crate::{
-    args::{Destination, Setup},
+    args::Setup,
+    commands::shared::provision::{
+        collect_all,
+        facts::Host,
+        files::{self, CONFIG_DIR, ConfigFiles, FLEET_FILE, HOST_FILE, INVENTORY_FILE, UNITS},
+        local::Record,
+        programs::Program,
+    },
     failure::Failure,
 };
 
 /// Names and agent addresses.
 pub(super) type Inventory = [(HostId, SocketAddr)];
 
-/// An inspected host.
-#[derive(Debug, Clone)]
-pub(super) struct Host {
-    pub(super) ssh: Destination,
-    /// From `--address`.
-    pub(super) requested_address: Option<IpAddr>,
-    pub(super) facts: Facts,
-}
-
-impl Host {
-    pub(super) fn name(&self) -> HostId {
-        self.facts.files.host().unwrap_or_else(|| self.ssh.name.clone())
-    }
-
-    /// The host file is written last, so a host stays new until its installation is complete.
-    pub(super) fn is_new(&self) -> bool {
-        !self.facts.files.0.contains_key(HOST_FILE) && self.facts.files.host().is_none()
-    }
-
-    pub(super) fn needs_programs(&self) -> bool {
-        self.facts.version.is_none()
-    }
-}
-
 /// How a running agent picks up its changed files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Refresh {
     Reload,
     Restart,
+}
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) hosts: Vec<HostPlan>,
+    pub(super) fronts: Vec<Front>,
 }
 
 #[derive(Debug)]
@@ -71,6 +53,7 @@ pub(super) struct HostPlan {
     pub(super) accounts: BTreeSet<String>,
     /// Configuration files to write, in order.
     pub(super) files: Vec<(String, String)>,
+    pub(super) removed: Vec<String>,
     /// The host from which the shared files are copied.
     pub(super) copied_from: Option<HostId>,
     pub(super) refresh: Option<Refresh>,
@@ -88,10 +71,22 @@ pub(super) struct Planner<'a> {
     pub(super) programs: &'a [Program],
     /// Oldest first.
     pub(super) hosts: &'a [Host],
+    pub(super) https: &'a https::Request,
+    /// Empty if the cluster does not answer.
+    pub(super) status: &'a StatusResponse,
+}
+
+/// A host's new configuration, before it is validated.
+struct Draft<'a> {
+    host: &'a Host,
+    address: SocketAddr,
+    files: ConfigFiles,
+    copied_from: Option<HostId>,
+    warnings: Vec<String>,
 }
 
 impl Planner<'_> {
-    pub(super) fn plan(&self) -> Result<Vec<HostPlan>, Failure> {
+    pub(super) fn plan(&self) -> Result<Plan, Failure> {
         let mut inventory = collect_all(self.hosts.iter().map(|host| {
             checks::platform(host, self.programs)?;
             checks::membership(host, self)?;
@@ -105,42 +100,56 @@ impl Planner<'_> {
         }
         checks::inventory(&inventory)?;
         let hosts = self.hosts.iter().zip(&inventory);
-        collect_all(hosts.map(|(host, (_, address))| self.plan_host(host, *address, &inventory)))
+        let mut drafts =
+            collect_all(hosts.map(|(host, (_, address))| self.draft(host, *address, &inventory)))?;
+        let sites = self.sites()?;
+        self.add_balancers(&sites, &mut drafts)?;
+        let hosts = collect_all(drafts.into_iter().map(|draft| self.plan_host(draft, &inventory)))?;
+        Ok(Plan { fronts: self.plan_fronts(&sites, &hosts)?, hosts })
     }
 
-    fn plan_host(
+    fn draft<'h>(
         &self,
-        host: &Host,
+        host: &'h Host,
         address: SocketAddr,
         inventory: &Inventory,
-    ) -> Result<HostPlan, Failure> {
-        let before = &host.facts.files;
-        let (mut after, mut warnings, mut copied_from) = (before.clone(), Vec::new(), None);
+    ) -> Result<Draft<'h>, Failure> {
+        let (mut files, mut warnings, mut copied_from) = (host.facts.files.clone(), Vec::new(), None);
         if host.is_new() {
-            copied_from = self.add_shared_files(&mut after, &mut warnings);
-            after.0.insert(HOST_FILE.to_owned(), files::host(&host.name(), address));
+            copied_from = self.add_shared_files(&mut files, &mut warnings);
+            files.0.insert(HOST_FILE.to_owned(), files::host(&host.name(), address));
         }
         if host.is_new() || self.args.hosts.contains(&host.ssh) {
-            self.add_services(host, &mut after, &mut warnings)?;
+            self.add_services(host, &mut files, &mut warnings)?;
         }
-        if before.0.get(INVENTORY_FILE).map_or(host.is_new(), |text| files::is_unedited(text)) {
+        if files.0.get(INVENTORY_FILE).map_or(host.is_new(), |text| files::is_unedited(text)) {
             let expect = self.bootstrap_expect(host, inventory.len());
-            after.0.insert(INVENTORY_FILE.to_owned(), files::inventory(inventory, expect));
+            files.0.insert(INVENTORY_FILE.to_owned(), files::inventory(inventory, expect));
         }
+        Ok(Draft { host, address, files, copied_from, warnings })
+    }
+
+    fn plan_host(&self, draft: Draft<'_>, inventory: &Inventory) -> Result<HostPlan, Failure> {
+        let Draft { host, address, files: after, copied_from, warnings } = draft;
+        let before = &host.facts.files;
         let settings = checks::settings(host, &after, address, inventory.len())?;
         let accounts = checks::missing_accounts(host, &settings)?;
-        warnings.extend(checks::warnings(host, &settings, inventory));
+        let warnings =
+            [self.ignored_options(host, &after), warnings, checks::warnings(host, &settings, inventory)]
+                .concat();
 
-        // A reload does not apply `bootstrap_expect`, and an agent that is still forming never forgets a host.
-        let needs_restart = !self.record.formed || configured_expect(before) != configured_expect(&after);
+        // An agent that is still forming never forgets a host.
+        let needs_restart = !self.record.formed || before.needs_restart(&after);
+        let removed: Vec<_> = before.0.keys().filter(|name| !after.0.contains_key(*name)).cloned().collect();
         let mut files: Vec<_> =
             after.0.into_iter().filter(|(name, text)| before.0.get(name) != Some(text)).collect();
         files.sort_by_key(|(name, _)| name == HOST_FILE);
         let refresh = if needs_restart { Refresh::Restart } else { Refresh::Reload };
-        let refresh = (host.facts.is_running && !files.is_empty()).then_some(refresh);
+        let refresh = (host.facts.is_running && !(files.is_empty() && removed.is_empty())).then_some(refresh);
         let units =
             UNITS.into_iter().filter(|(name, _)| !host.facts.units.iter().any(|unit| unit == name)).collect();
-        Ok(HostPlan { host: host.clone(), settings, units, accounts, files, copied_from, refresh, warnings })
+        let host = host.clone();
+        Ok(HostPlan { host, settings, units, accounts, files, removed, copied_from, refresh, warnings })
     }
 
     /// Copies the oldest host's files, so that a new host has the roles, balancer and signers that the user has added.

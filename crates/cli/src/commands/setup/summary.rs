@@ -5,13 +5,21 @@ use std::collections::BTreeSet;
 use model::ServiceName;
 
 use super::{
-    files::{CONFIG_DIR, HOST_FILE, INVENTORY_FILE, UNIT_DIR, service_file},
-    local::{CERTIFICATE_DAYS, LocalState},
-    plan::{HostPlan, Refresh},
+    https::Front,
+    plan::{HostPlan, Plan, Refresh},
 };
-use crate::render::Done;
+use crate::{
+    commands::shared::provision::{
+        self,
+        caddy::{CADDYFILE, SITES_DIR},
+        files::{CONFIG_DIR, UNIT_DIR, is_generated},
+        join,
+        local::{CERTIFICATE_DAYS, LocalState},
+    },
+    render::Done,
+};
 
-pub(super) fn dry_run(local: &LocalState, plans: &[HostPlan]) -> Done {
+pub(super) fn dry_run(local: &LocalState, Plan { hosts: plans, fronts }: &Plan) -> Done {
     let mut done = Done { services: services(plans), ..Done::plain("setup --dry-run") }
         .line(format!("plan for fleet {}", local.fleet));
     if !local.ca_folder().exists() {
@@ -27,9 +35,33 @@ pub(super) fn dry_run(local: &LocalState, plans: &[HostPlan]) -> Done {
     for plan in plans {
         let agent = &plan.settings.agent;
         done = done.line(format!("{} ({}, agent at {}):", agent.host, plan.host.ssh, agent.advertise));
-        done.details.extend(steps(plan).iter().map(|step| format!("  {step}")));
+        let caddy = fronts.iter().filter(|front| front.host.name() == agent.host).flat_map(caddy_steps);
+        done.details.extend(caddy.chain(steps(plan)).map(|step| format!("  {step}")));
     }
-    done.line("nothing was changed (dry run)").next("run the same command without --dry-run")
+    provision::dry_run(done)
+}
+
+fn caddy_steps(front: &Front) -> Vec<String> {
+    let caddy = &front.host.facts.caddy;
+    if front.sites.is_empty() {
+        return vec![
+            if caddy.is_ours() { "uninstall Caddy" } else { "remove the site from Caddy" }.to_owned(),
+        ];
+    }
+    let mut steps: Vec<_> =
+        front.packages().iter().map(|name| format!("install the package {name}")).collect();
+    if !caddy.imports_sites() {
+        steps.push(format!("import {SITES_DIR} in {CADDYFILE}"));
+    }
+    let files = front.files(caddy.is_recent());
+    let written = files.iter().filter(|(name, text)| caddy.files.get(*name) != Some(text));
+    steps.extend(written.map(|(name, _)| format!("write {SITES_DIR}/{name}")));
+    let removed = caddy.files.keys().filter(|name| !files.contains_key(*name));
+    steps.extend(removed.map(|name| format!("remove {SITES_DIR}/{name}")));
+    steps.extend(front.needs_reload(&files).then(|| "reload or start Caddy".to_owned()));
+    let hosts = |site: &super::https::FrontSite| join(site.backends.iter().map(|it| &it.host));
+    steps.extend(front.sites.iter().map(|site| format!("serve {} from {}", site.site.urls(), hosts(site))));
+    steps
 }
 
 fn steps(plan: &HostPlan) -> Vec<String> {
@@ -40,13 +72,14 @@ fn steps(plan: &HostPlan) -> Vec<String> {
     steps.extend(plan.accounts.iter().map(|account| format!("create the account {account}")));
     steps.extend(plan.units.iter().map(|(name, _)| format!("write {UNIT_DIR}/{name}")));
     if plan.host.is_new() {
-        steps.push(format!("install its key and certificate in {CONFIG_DIR}/tls"));
+        steps.push(format!("create its key, and install its certificate in {CONFIG_DIR}/tls"));
     }
     steps.extend(plan.copied_from.iter().map(|host| format!("use the configuration of {host}")));
     if plan.host.is_new() {
         steps.push(format!("run {}", service_names(plan)));
     }
     steps.extend(plan.files.iter().map(|(name, _)| format!("write {CONFIG_DIR}/{name}")));
+    steps.extend(plan.removed.iter().map(|name| format!("remove {CONFIG_DIR}/{name}")));
     let last = match plan.refresh {
         Some(Refresh::Reload) => "reload the agent",
         Some(Refresh::Restart) => "restart the agent; services keep running",
@@ -66,8 +99,7 @@ pub(super) fn installing(plan: &HostPlan) -> String {
     let files: Vec<&str> = plan.files.iter().map(|(name, _)| name.as_str()).collect();
     let action = match &plan.copied_from {
         Some(host) => {
-            let copied: Vec<&str> =
-                files.into_iter().filter(|name| ![HOST_FILE, INVENTORY_FILE].contains(name)).collect();
+            let copied: Vec<&str> = files.into_iter().filter(|name| !is_generated(name)).collect();
             format!(
                 "installing, with the configuration of {host} ({}); it will run {}",
                 copied.join(", "),
@@ -75,6 +107,7 @@ pub(super) fn installing(plan: &HostPlan) -> String {
             )
         }
         None if plan.host.is_new() => "installing".to_owned(),
+        None if !plan.removed.is_empty() => format!("removing {}", plan.removed.join(", ")),
         None if files.is_empty() => "keeping its configuration".to_owned(),
         None => format!("writing {}", files.join(", ")),
     };
@@ -91,31 +124,59 @@ pub(super) fn activating(plan: &HostPlan) -> Option<String> {
     Some(format!("{}: {action}", plan.host.name()))
 }
 
-pub(super) fn ready(local: &LocalState, plans: &[HostPlan], service: Option<&ServiceName>) -> Done {
+pub(super) fn ready(
+    local: &LocalState,
+    plan: &Plan,
+    sites: Vec<String>,
+    service: Option<&ServiceName>,
+) -> Done {
+    let plans = &plan.hosts;
     let hosts: Vec<&str> = plans.iter().map(|plan| plan.settings.agent.host.as_str()).collect();
     let services = services(plans);
     let mut done = Done::plain("setup").line(format!("fleet {} is ready: {}", local.fleet, hosts.join(", ")));
+    done.details.extend(sites);
     if plans.iter().any(|plan| plan.host.is_new()) {
-        done = done.line(format!("the new certificates are valid for {CERTIFICATE_DAYS} days"));
+        done = done
+            .line(format!("the hosts' certificates are valid for {CERTIFICATE_DAYS} days; to renew them: `deployinator ca renew`"))
+            .line(format!("back up {}, and keep it secret: it has the fleet's CA", local.folder.display()));
     }
-    done =
-        done.line(format!("back up {}, and keep it secret: it has the fleet's CA", local.folder.display()));
     for name in &services {
         let mut configured = plans.iter().filter_map(|plan| plan.settings.services.get(name));
         if configured.any(|it| it.port().is_some() && it.balancer.is_none() && !it.programs.holds_socket) {
             let single_host =
                 if plans.len() == 1 { ", and with only one host also beside = PORT" } else { "" };
             done = done
-                .line(format!("requests to {name} can fail while a host restarts it"))
                 .line(format!(
-                    "to drop none, enable one line in {CONFIG_DIR}/{} on each host:",
-                    service_file(name)
+                    "requests to {name} can fail while a host restarts it. To drop none, choose one:"
                 ))
                 .line(format!(
-                    "  behind a load balancer: balancer = {{ kind = \"check\", ... }}{single_host}"
+                    "  with HTTPS: `deployinator setup --service {name} --domain DOMAIN --install`"
                 ))
-                .line("  without one, if the service supports socket activation: socket = \"held\"");
+                .line(format!(
+                    "  behind your load balancer: balancer = {{ kind = \"check\", ... }}{single_host}"
+                ))
+                .line("  if the service supports socket activation: socket = \"held\"")
+                .line(format!(
+                    "  apply such a key with `deployinator hosts configure FILE --service {name}`"
+                ));
         }
+    }
+    let is_moving = |plan: &HostPlan, name: &ServiceName| {
+        let before =
+            plan.host.facts.files.value(&["service", name.as_str(), "port"]).and_then(|it| it.as_integer());
+        let after = plan.settings.services.get(name).and_then(config::Service::port);
+        before.zip(after).is_some_and(|(before, after)| before != i64::from(after))
+    };
+    for name in services.iter().filter(|name| plans.iter().any(|plan| is_moving(plan, name))) {
+        let has_beside =
+            plans.iter().any(|plan| plan.settings.services.get(name).is_some_and(|it| it.beside.is_some()));
+        let when = if has_beside {
+            "next push with a policy that has beside = false"
+        } else {
+            "next push or restart"
+        };
+        done = done
+            .line(format!("{name} moves to its new port at its {when}; until then it serves on the old one"));
     }
     let is_bare = |it: &config::Service| it.port().is_none() && it.programs.command.is_none();
     let next = match service.or(services.first()).filter(|_| 1 < services.len()) {

@@ -45,7 +45,9 @@ async fn connect(SavedFleet { agents, tls }: SavedFleet, common: &GlobalOptions)
 
 fn warn_of_expiry(expiries: tls::Expiries) {
     if let Some(expiry) = expiries.certificate {
-        warn(&format!("your certificate {expiry}; renew it: `deployinator ca person NAME`"));
+        warn(&format!(
+            "your certificate {expiry}; ask an admin to renew it: `deployinator ca renew` in a fleet from setup, or else `deployinator ca person NAME`"
+        ));
     }
     if let Some(expiry) = expiries.ca {
         warn(&format!(

@@ -10,6 +10,7 @@ pub(super) mod gates;
 pub(super) mod host_counts;
 pub(super) mod input;
 pub(super) mod lookup;
+pub(super) mod provision;
 pub(super) mod reader;
 pub(super) mod run_console;
 pub(super) mod run_hosts;

@@ -7,77 +7,60 @@ use config::{Service, Settings};
 use model::ServiceName;
 
 use super::{CONFIG_DIR, ConfigFiles, HOST_FILE, Host, Inventory, Planner, Program};
-use crate::failure::Failure;
+use crate::{commands::shared::provision::programs, failure::Failure};
 
 const FIRST_LOGIN_UID: u32 = 1000;
 const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 const CHOOSE_ADDRESSES: &str =
     "name the addresses at which the hosts reach each other, in order: `--address IP,IP`";
 
-pub(super) fn refusal(host: &Host, cause: &str, next: &str) -> Failure {
-    Failure::new(Exit::Rejected, format!("{}: {cause}", host.ssh), Some(next))
-}
-
 pub(super) fn platform(host: &Host, programs: &[Program]) -> Result<(), Failure> {
     let facts = &host.facts;
     if facts.system != "Linux" {
-        return Err(refusal(host, &format!("it runs {}", facts.system), "use a Linux host"));
+        return Err(host.refusal(&format!("it runs {}", facts.system), "use a Linux host"));
     }
     if !facts.has_systemd {
         let next =
             "use a host with systemd, or install by hand and start `deployinatord run` from its init system";
-        return Err(refusal(host, "it does not run systemd", next));
+        return Err(host.refusal("it does not run systemd", next));
     }
     if facts.is_read_only {
-        return Err(refusal(
-            host,
+        return Err(host.refusal(
             "/etc/systemd/system is read-only",
             "make it writable; on NixOS, use the NixOS module",
         ));
     }
     // These versions would reject the configuration that setup writes.
     if let Some(version) = facts.version.as_ref().filter(|it| it.contains(" 0.1.") || it.contains(" 0.2.")) {
-        return Err(refusal(
-            host,
-            &format!("it has {version}"),
-            "install 0.3.0 or later there, or uninstall it",
-        ));
-    }
-    let processor = &facts.processor;
-    let other = programs.iter().filter_map(|program| program.processor).find(|built| built != processor);
-    if let Some(built) = other.filter(|_| host.needs_programs()) {
-        let cause = format!("its processor is {processor}, but the programs are built for {built}");
-        let next = format!(
-            "install the package for {processor} on it first, or name a folder with builds for it: `--programs FOLDER`"
+        return Err(
+            host.refusal(&format!("it has {version}"), "install 0.3.0 or later there, or uninstall it")
         );
-        return Err(refusal(host, &cause, &next));
     }
-    Ok(())
+    if host.needs_programs() { programs::check_processor(host, programs) } else { Ok(()) }
 }
 
 pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failure> {
     let (facts, fleet, name) = (&host.facts, planner.fleet, host.name());
-    let is_ours = facts.ca.as_ref().zip(planner.ca).is_some_and(|(trusted, ours)| trusted.contains(ours));
-    let has_agent = facts.ca.is_some() || facts.has_state || facts.is_running || !host.is_new();
-    if has_agent && !is_ours {
+    if host.is_foreign(planner.ca) {
         let cause = format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
         let next = format!(
-            "select its fleet with `--fleet NAME`; or to reuse the host, stop its services and its agent, and delete \
-             {CONFIG_DIR} and /var/lib/deployinator"
+            "select its fleet with `--fleet NAME`. To reuse the host, first remove it from that fleet with \
+             `deployinator hosts uninstall HOST`; or stop its services and its agent, and delete {CONFIG_DIR} and \
+             /var/lib/deployinator"
         );
-        return Err(refusal(host, &cause, &next));
+        return Err(host.refusal(&cause, &next));
     }
     if host.is_new() && planner.is_member(host) {
         let cause = format!("it is not set up, but fleet {fleet} already has a host named {name}");
         let next =
             format!("if this machine replaces it: `deployinator hosts remove {name} --reason replaced`");
-        return Err(refusal(host, &cause, &next));
+        return Err(host.refusal(&cause, &next));
     }
     let has_lost_state = !facts.has_state && facts.files.value(&["agent", "state_dir"]).is_none();
     if (host.is_new() || has_lost_state) && planner.record.formed && planner.members.is_none() {
         let cause = format!("it cannot join fleet {fleet}, whose cluster does not answer");
         let next = "find the cause: `deployinator cluster show`; or create a separate fleet: `--fleet NAME`";
-        return Err(Failure { exit: Exit::Unavailable, ..refusal(host, &cause, next) });
+        return Err(Failure { exit: Exit::Unavailable, ..host.refusal(&cause, next) });
     }
     Ok(())
 }
@@ -92,26 +75,21 @@ pub(super) fn address(host: &Host, port: u16) -> Result<SocketAddr, Failure> {
         if host.requested_address.is_some_and(|requested| requested != address.ip()) {
             let next =
                 format!("to move it, edit agent.listen in {CONFIG_DIR}/{HOST_FILE} and stop its agent first");
-            return Err(refusal(host, &format!("its agent is already configured for {address}"), &next));
+            return Err(host.refusal(&format!("its agent is already configured for {address}"), &next));
         }
         return Ok(address);
     }
     let Some(ip) = host.requested_address.or(facts.ssh_address.filter(|ip| !ip.is_loopback())) else {
-        return Err(refusal(
-            host,
-            "SSH reaches it at an address that other hosts cannot use",
-            CHOOSE_ADDRESSES,
-        ));
+        return Err(
+            host.refusal("SSH reaches it at an address that other hosts cannot use", CHOOSE_ADDRESSES)
+        );
     };
     if !facts.addresses.is_empty() && !facts.addresses.contains(&ip) {
-        return Err(refusal(host, &format!("none of its interfaces has the address {ip}"), CHOOSE_ADDRESSES));
+        return Err(host.refusal(&format!("none of its interfaces has the address {ip}"), CHOOSE_ADDRESSES));
     }
     if facts.ports_in_use.contains(&port) {
-        return Err(refusal(
-            host,
-            &format!("port {port} is in use"),
-            "free it, or choose another: `--agent-port PORT`",
-        ));
+        return Err(host
+            .refusal(&format!("port {port} is in use"), "free it, or choose another: `--agent-port PORT`"));
     }
     Ok(SocketAddr::new(ip, port))
 }
@@ -153,14 +131,13 @@ pub(super) fn settings(
         let cause = "one of your files would override its name, its address or cluster.bootstrap_expect";
         let next =
             format!("keep the name and address in {HOST_FILE}, and remove your cluster.bootstrap_expect");
-        return Err(refusal(host, cause, &next));
+        return Err(host.refusal(cause, &next));
     }
     Ok(settings)
 }
 
 fn invalid(host: &Host, problems: &str) -> Failure {
-    refusal(
-        host,
+    host.refusal(
         &format!("invalid configuration: {problems}"),
         &format!("correct the option, or the file in {CONFIG_DIR}"),
     )
@@ -195,7 +172,7 @@ pub(super) fn missing_accounts(host: &Host, settings: &Settings) -> Result<BTree
             continue;
         };
         let next = "create it yourself, or choose another: `--user ACCOUNT`";
-        return Err(refusal(host, &format!("cannot create the account {user:?}: {cause}"), next));
+        return Err(host.refusal(&format!("cannot create the account {user:?}: {cause}"), next));
     }
     Ok(missing)
 }
@@ -205,7 +182,7 @@ pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) 
     let own_version = env!("CARGO_PKG_VERSION");
     if let Some(version) = facts.version.as_ref().filter(|text| text.split(' ').nth(1) != Some(own_version)) {
         warnings.push(format!(
-            "it keeps {version}, while this CLI is {own_version}; setup does not upgrade agents"
+            "it keeps {version}, while this CLI is {own_version}; to upgrade it: `deployinator hosts upgrade`"
         ));
     }
     if let config::Inventory::Static { hosts } = &settings.inventory {

@@ -3,10 +3,10 @@
 use model::ServiceName;
 use toml::Value;
 
-use super::{Host, Planner, checks};
+use super::{Host, Planner};
 use crate::{
     args::Setup,
-    commands::setup::files::{self, CONFIG_DIR, ConfigFiles},
+    commands::shared::provision::files::{self, CONFIG_DIR, ConfigFiles},
     failure::Failure,
 };
 
@@ -19,13 +19,6 @@ impl Planner<'_> {
     ) -> Result<(), Failure> {
         for name in &self.args.service {
             self.add_service(host, name, files)?;
-            for (option, keys, requested) in self.options() {
-                let path = [&["service", name.as_str()], keys].concat();
-                if files.value(&path).as_ref() != Some(&requested) {
-                    let path = path.join(".");
-                    warnings.push(format!("{option} is ignored, because {name} is already configured; edit {path} in {CONFIG_DIR}"));
-                }
-            }
         }
         let is_unnamed =
             |name: &String| self.args.only && self.args.service.iter().all(|named| named.as_str() != name);
@@ -37,6 +30,27 @@ impl Planner<'_> {
             ));
         }
         Ok(())
+    }
+
+    /// Warnings about options that the host's files contradict.
+    pub(super) fn ignored_options(&self, host: &Host, files: &ConfigFiles) -> Vec<String> {
+        let is_named = host.is_new() || self.args.hosts.is_empty() || self.args.hosts.contains(&host.ssh);
+        let (declared, mut warnings) = (files.services(), Vec::new());
+        let services =
+            if self.args.service.is_empty() { self.https.service.as_slice() } else { &self.args.service };
+        for name in services.iter().filter(|name| is_named && declared.contains(name.as_str())) {
+            for (option, keys, requested) in self.options() {
+                let path = [&["service", name.as_str()], keys].concat();
+                if files.value(&path).as_ref() != Some(&requested) {
+                    warnings.push(format!(
+                        "{option} is ignored, because {name} is already configured; set {} in a file, and apply that \
+                         with `deployinator hosts configure FILE --service {name}`",
+                        path.join(".")
+                    ));
+                }
+            }
+        }
+        warnings
     }
 
     fn add_service(&self, host: &Host, name: &ServiceName, files: &mut ConfigFiles) -> Result<(), Failure> {
@@ -56,7 +70,7 @@ impl Planner<'_> {
         }
         if files.value(&["service", name.as_str()]).is_none() {
             let text = format!("{CONFIG_DIR}/{} does not define {name}", files::service_file(name));
-            return Err(checks::refusal(host, &text, "correct or delete that file"));
+            return Err(host.refusal(&text, "correct or delete that file"));
         }
         Ok(())
     }

@@ -2,7 +2,12 @@ use api::Exit;
 use clap::Parser as _;
 
 use super::*;
-use crate::args::{Arguments, Command};
+use crate::{
+    args::{Arguments, Command},
+    commands::shared::provision::facts::Facts,
+};
+
+mod sites;
 
 const WEB: &str = "--service web --port 8080 --probe /healthz";
 const WEB_FILE: &str = "40-service-web.toml";
@@ -13,6 +18,7 @@ struct Fleet {
     hosts: Vec<Host>,
     members: Option<Vec<(HostId, SocketAddr)>>,
     formed: bool,
+    status: StatusResponse,
 }
 
 impl Fleet {
@@ -43,12 +49,27 @@ impl Fleet {
     }
 
     fn plan(&self, options: &str) -> Result<Vec<HostPlan>, Failure> {
+        self.whole_plan(options).map(|plan| plan.hosts)
+    }
+
+    fn whole_plan(&self, options: &str) -> Result<Plan, Failure> {
         let hosts: Vec<String> = self.hosts.iter().map(|host| host.ssh.to_string()).collect();
         let line = format!("deployinator setup {} {options}", hosts.join(" "));
         let Command::Setup(args) = Arguments::parse_from(line.split_whitespace()).command else {
             panic!("{line}")
         };
+        let https = https::Request {
+            service: args.service.first().cloned(),
+            front: args
+                .https
+                .domains
+                .first()
+                .map(|_| args.https.front.clone().unwrap_or(self.hosts[0].name())),
+            ..https::Request::default()
+        };
         Planner {
+            https: &https,
+            status: &self.status,
             args: &args,
             fleet: &"prod".parse().unwrap(),
             record: &Record { admin: "ann.lee".parse().unwrap(), hosts: Vec::new(), formed: self.formed },
@@ -61,12 +82,21 @@ impl Fleet {
     }
 
     fn apply(&mut self) {
-        let plans = self.plan(WEB).unwrap();
+        self.apply_with(WEB);
+    }
+
+    fn apply_with(&mut self, options: &str) {
+        let Plan { hosts: plans, fronts } = self.whole_plan(options).unwrap();
+        for front in fronts {
+            let host = self.hosts.iter_mut().find(|host| host.name() == front.host.name()).unwrap();
+            host.facts.caddy.files = front.files(host.facts.caddy.is_recent());
+        }
         self.members =
             Some(plans.iter().map(|plan| (plan.host.name(), plan.settings.agent.advertise)).collect());
         self.formed = true;
         for (Host { facts, .. }, plan) in self.hosts.iter_mut().zip(plans) {
             facts.files.0.extend(plan.files);
+            facts.files.0.retain(|name, _| !plan.removed.contains(name));
             facts.units.extend(plan.units.iter().map(|(name, _)| (*name).to_owned()));
             facts.ca = Some("our CA".into());
             (facts.has_state, facts.is_running) = (true, true);
@@ -236,7 +266,7 @@ fn installed_programs_are_kept_whatever_the_processor() {
     let mut fleet = Fleet::default().with_new(1);
     fleet.hosts[0].facts.processor = "aarch64".into();
     fleet.hosts[0].facts.version = Some("deployinatord 9.0.0".into());
-    assert!(fleet.plan(WEB).unwrap()[0].warnings[0].contains("does not upgrade"));
+    assert!(fleet.plan(WEB).unwrap()[0].warnings[0].contains("hosts upgrade"));
 }
 
 #[test]

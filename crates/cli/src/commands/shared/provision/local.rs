@@ -1,11 +1,10 @@
-//! The files that `setup` keeps on the user's machine: the CA, the certificates and the list of hosts.
+//! The fleet's folder on the user's machine: the CA, the certificates and the list of hosts.
 
 use std::{
     env,
     error::Error,
     fs::{self, DirBuilder, File, TryLockError},
     io::ErrorKind,
-    net::IpAddr,
     os::unix::fs::DirBuilderExt as _,
     path::{Path, PathBuf},
 };
@@ -17,49 +16,45 @@ use serde::{Deserialize, Serialize};
 use tls::{Authority, Kind};
 
 use crate::{
-    args::Destination,
+    args::{Destination, GlobalOptions, agents_env_var},
     failure::Failure,
     saved_fleets::{Fleets, SavedFleet},
 };
 
 const DEFAULT_FLEET: &str = "prod";
-const RECORD_FILE: &str = "setup.json";
-pub(super) const CERTIFICATE_DAYS: u32 = 365;
+pub(crate) const RECORD_FILE: &str = "setup.json";
+pub(crate) const CERTIFICATE_DAYS: u32 = 365;
 
 /// The result of earlier runs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct Record {
-    pub(super) admin: HostId,
+pub(crate) struct Record {
+    pub(crate) admin: HostId,
     /// Hosts whose agents may have been started, oldest first.
-    pub(super) hosts: Vec<RecordedHost>,
+    pub(crate) hosts: Vec<RecordedHost>,
     /// The cluster has answered at least once.
-    pub(super) formed: bool,
+    pub(crate) formed: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub(super) struct RecordedHost {
-    pub(super) name: HostId,
-    pub(super) ssh: Destination,
+pub(crate) struct RecordedHost {
+    pub(crate) name: HostId,
+    pub(crate) ssh: Destination,
     /// The address at which this machine reaches the agent.
-    pub(super) agent: String,
+    pub(crate) agent: String,
 }
 
-/// A host's TLS files, as names and contents.
-pub(super) type TlsFiles = Vec<(&'static str, Vec<u8>)>;
-
-pub(super) struct LocalState {
-    pub(super) fleet: HostId,
-    pub(super) folder: PathBuf,
-    pub(super) record: Record,
+pub(crate) struct LocalState {
+    pub(crate) fleet: HostId,
+    pub(crate) folder: PathBuf,
+    pub(crate) record: Record,
     fleets: Fleets,
     _lock: Option<File>,
 }
 
 impl LocalState {
     /// Opens the named fleet, or the default one. With `read_only`, nothing is created.
-    pub(super) fn open(fleets: Fleets, name: Option<&str>, read_only: bool) -> Result<Self, Failure> {
-        let name =
-            name.map(str::to_owned).or(fleets.default_name()?).unwrap_or_else(|| DEFAULT_FLEET.to_owned());
+    pub(crate) fn open(fleets: Fleets, name: Option<&str>, read_only: bool) -> Result<Self, Failure> {
+        let name = fleet_name(&fleets, name)?;
         let next = "to create a new fleet, give it another name: `--fleet NAME`";
         let fleet = name
             .parse()
@@ -67,9 +62,7 @@ impl LocalState {
         let folder = fleets.setup_folder(&name);
         let file = folder.join(RECORD_FILE);
         if !file.exists() && fleets.names()?.contains(&name) {
-            let text =
-                format!("fleet {name} was not set up from this machine: {} is missing", file.display());
-            return Err(Failure::new(Exit::Rejected, text, Some(next)));
+            return Err(missing(&name, &file, next));
         }
         let lock = (!read_only).then(|| lock(&folder)).transpose()?;
         let record = match fs::read(&file) {
@@ -82,21 +75,44 @@ impl LocalState {
         Ok(Self { fleet, folder, record, fleets, _lock: lock })
     }
 
-    pub(super) fn save(&self) -> Result<(), Failure> {
+    /// Like [`Self::open`], for a fleet that `setup` has created. `otherwise` is the advice for any other fleet.
+    pub(crate) fn open_existing(
+        fleets: Fleets,
+        name: Option<&str>,
+        read_only: bool,
+        otherwise: &str,
+    ) -> Result<Self, Failure> {
+        let name = fleet_name(&fleets, name)?;
+        let file = fleets.setup_folder(&name).join(RECORD_FILE);
+        if !file.exists() {
+            return Err(missing(&name, &file, otherwise));
+        }
+        Self::open(fleets, Some(&name), read_only)
+    }
+
+    /// Deletes the folder and the saved fleet.
+    pub(crate) fn delete(&self) -> Result<(), Failure> {
+        if self.fleets.names()?.contains(&self.fleet.to_string()) {
+            self.fleets.remove(self.fleet.as_str())?;
+        }
+        fs::remove_dir_all(&self.folder).map_err(failed("remove", &self.folder))
+    }
+
+    pub(crate) fn save(&self) -> Result<(), Failure> {
         let file = self.folder.join(RECORD_FILE);
         let text = serde_json::to_vec_pretty(&self.record).map_err(failed("write", &file))?;
         atomicfile::replace(&file, &text, atomicfile::PRIVATE).map_err(failed("write", &file))
     }
 
     /// Whether commands without `--fleet` will reach this fleet, once it is saved.
-    pub(super) fn is_default(&self) -> Result<bool, Failure> {
+    pub(crate) fn is_default(&self) -> Result<bool, Failure> {
         let is_set = |name| env::var_os(name).is_some_and(|value| !value.is_empty());
         let is_overridden = is_set("DEPLOYINATOR_AGENTS") || is_set("DEPLOYINATOR_TLS");
         Ok(!is_overridden && self.fleets.default_name()?.is_none_or(|used| used == self.fleet.as_str()))
     }
 
     /// The saved fleet, which the user may have changed, or else one with the recorded hosts.
-    pub(super) fn saved_fleet(&self) -> Result<SavedFleet, Failure> {
+    pub(crate) fn saved_fleet(&self) -> Result<SavedFleet, Failure> {
         if self.fleets.names()?.contains(&self.fleet.to_string()) {
             return self.fleets.get(self.fleet.as_str());
         }
@@ -105,7 +121,7 @@ impl LocalState {
     }
 
     /// Records the hosts, and applies only the difference to the saved fleet. `extra_agents` are tried first.
-    pub(super) fn save_hosts(
+    pub(crate) fn save_hosts(
         &mut self,
         hosts: Vec<RecordedHost>,
         extra_agents: &[String],
@@ -124,23 +140,40 @@ impl LocalState {
             }
         }
         self.fleets.add(self.fleet.as_str(), &SavedFleet { agents, tls })?;
-        if self.fleets.default_name()?.is_none() {
-            self.fleets.set_default(self.fleet.as_str())?;
-        }
+        self.fleets.offer_as_default(self.fleet.as_str())?;
         self.record.hosts = hosts;
         self.save()
     }
 
-    pub(super) fn ca_folder(&self) -> PathBuf {
+    pub(crate) fn ca_folder(&self) -> PathBuf {
         self.folder.join("ca")
     }
 
-    fn admin_folder(&self) -> PathBuf {
-        self.folder.join("people").join(self.record.admin.as_str())
+    /// The folder with the certificates of all hosts, or of all people.
+    pub(crate) fn certificates(&self, kind: Kind) -> PathBuf {
+        self.folder.join(certificates_folder(kind))
+    }
+
+    pub(crate) fn admin_folder(&self) -> PathBuf {
+        self.certificates(Kind::Person).join(self.record.admin.as_str())
+    }
+
+    /// The name in the certificate that this machine uses.
+    pub(crate) fn own_name(&self) -> Option<String> {
+        Some(tls::Credentials::open(Path::new(&self.saved_fleet().ok()?.tls?)).ok()?.name().own)
+    }
+
+    /// Deletes a certificate, and its key if that is here.
+    pub(crate) fn forget(&self, kind: Kind, name: &HostId) -> Result<(), Failure> {
+        let folder = self.certificates(kind).join(name.as_str());
+        match fs::remove_dir_all(&folder) {
+            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+            removed => removed.map_err(failed("remove", &folder)),
+        }
     }
 
     /// The CA's own certificate. While a CA is being replaced, the old one follows it in the file.
-    pub(super) fn ca_certificate(&self) -> Result<Option<String>, Failure> {
+    pub(crate) fn ca_certificate(&self) -> Result<Option<String>, Failure> {
         let file = self.ca_folder().join("ca.crt");
         if self.record.hosts.is_empty() && !self.ca_folder().exists() {
             return Ok(None);
@@ -149,10 +182,10 @@ impl LocalState {
         Ok(text.split_inclusive("-----END CERTIFICATE-----").next().map(str::to_owned))
     }
 
-    pub(super) fn authority(&self) -> Result<Authority, Failure> {
+    pub(crate) fn authority(&self) -> Result<Authority, Failure> {
         let folder = self.ca_folder();
         let authority = Authority::open(&folder).map_err(|error| {
-            let next = "new hosts need certificates: if you keep ca.key offline, put it back for this run";
+            let next = "certificates need the CA's key: if you keep ca.key offline, put it back for this run";
             Failure::new(Exit::Usage, Chain(&error).to_string(), Some(next))
         })?;
         if let Some(expiry) = authority.expiry().filter(|expiry| expiry.has_passed()) {
@@ -167,7 +200,7 @@ impl LocalState {
     }
 
     /// Creates the CA and the user's certificate, unless they exist.
-    pub(super) fn initialize(&self) -> Result<(), Failure> {
+    pub(crate) fn initialize(&self) -> Result<(), Failure> {
         self.save()?;
         let (ca, admin) = (self.ca_folder(), self.admin_folder());
         if !ca.exists() {
@@ -186,18 +219,32 @@ impl LocalState {
         }
         Ok(())
     }
+}
 
-    pub(super) fn issue(&self, host: &HostId, address: IpAddr) -> Result<TlsFiles, Failure> {
-        let authority = self.authority()?.with_addresses(address.to_string().parse().into_iter().collect());
-        let folder = self.folder.join("hosts").join(host.as_str());
-        // A machine that takes over a name must not inherit the old machine's key.
-        if folder.exists() {
-            fs::remove_dir_all(&folder).map_err(failed("remove", &folder))?;
-        }
-        authority.issue(Kind::Host, host, CERTIFICATE_DAYS, &folder).map_err(failed("create", &folder))?;
-        let read = |name| Ok((name, fs::read(folder.join(name)).map_err(failed("read", &folder))?));
-        ["ca.crt", "tls.crt", "tls.key"].into_iter().map(read).collect()
-    }
+/// The folder of the selected fleet, if `setup` has created that fleet.
+pub(crate) fn folder_of(options: &GlobalOptions) -> Option<PathBuf> {
+    let fleets = Fleets::for_current_user()?;
+    let folder = fleets.setup_folder(&fleet_name(&fleets, options.fleet.as_deref()).ok()?);
+    // These select agents that may belong to any fleet.
+    let is_other = options.fleet.is_none()
+        && (!options.agents.is_empty() || agents_env_var().is_some_and(|it| !it.is_empty()));
+    (!is_other && folder.join(RECORD_FILE).exists()).then_some(folder)
+}
+
+pub(crate) fn certificates_folder(kind: Kind) -> &'static str {
+    if kind == Kind::Host { "hosts" } else { "people" }
+}
+
+fn fleet_name(fleets: &Fleets, name: Option<&str>) -> Result<String, Failure> {
+    Ok(name.map(str::to_owned).or(fleets.default_name()?).unwrap_or_else(|| DEFAULT_FLEET.to_owned()))
+}
+
+fn missing(name: &str, file: &Path, otherwise: &str) -> Failure {
+    let text = format!("fleet {name} was not set up from this machine: {} is missing", file.display());
+    let next = format!(
+        "if another machine has set it up, take over with a copy of that folder: `deployinator fleets add {name} --from FOLDER`; {otherwise}"
+    );
+    Failure::new(Exit::Rejected, text, Some(&next))
 }
 
 /// Prevents concurrent runs, which could each form a cluster.
@@ -208,19 +255,19 @@ fn lock(folder: &Path) -> Result<File, Failure> {
         Ok(()) => Ok(file),
         Err(TryLockError::WouldBlock) => Err(Failure::new(
             Exit::Rejected,
-            "another setup of this fleet is running",
+            "another command is changing the hosts of this fleet",
             Some("wait until it has finished"),
         )),
         Err(TryLockError::Error(error)) => Err(failed("lock", folder)(error)),
     }
 }
 
-fn user_name() -> HostId {
+pub(crate) fn user_name() -> HostId {
     let name = env::var("USER").ok().and_then(|name| name.to_ascii_lowercase().parse().ok());
     name.unwrap_or_else(|| "admin".parse().expect("a valid name"))
 }
 
-fn failed<E: Error + 'static>(action: &str, path: &Path) -> impl Fn(E) -> Failure {
+pub(crate) fn failed<E: Error + 'static>(action: &str, path: &Path) -> impl Fn(E) -> Failure {
     let next = "check its permissions and the free space, or restore it from your backup";
     move |error| {
         Failure::new(Exit::Usage, format!("{action} {}: {}", path.display(), Chain(&error)), Some(next))
@@ -275,16 +322,14 @@ mod tests {
     }
 
     #[test]
-    fn the_ca_key_is_needed_only_for_new_hosts() {
+    fn the_ca_key_is_needed_only_to_issue_certificates() {
         let home = tempfile::tempdir().unwrap();
         let local = LocalState::open(Fleets::at(home.path()), None, false).unwrap();
         local.initialize().unwrap();
-        let issue = || local.issue(&"h1".parse().unwrap(), [10, 0, 0, 1].into());
-        assert_ne!(issue().unwrap()[2], issue().unwrap()[2], "a replacement gets a new key");
         let certificate = local.ca_certificate();
         fs::remove_file(local.ca_folder().join("ca.key")).unwrap();
         local.initialize().unwrap();
         assert_eq!(local.ca_certificate(), certificate);
-        assert!(issue().unwrap_err().next.unwrap().contains("offline"));
+        assert!(local.authority().err().unwrap().next.unwrap().contains("offline"));
     }
 }

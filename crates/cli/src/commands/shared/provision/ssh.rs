@@ -13,7 +13,11 @@ use model::StageProgress;
 
 use crate::{args::Destination, failure::Failure, render::ProgressMeter};
 
-const SCRIPT: &str = include_str!("host.sh");
+const SCRIPT: &str = concat!(
+    include_str!("scripts/programs.sh"),
+    include_str!("scripts/caddy.sh"),
+    include_str!("scripts/host.sh")
+);
 const REPORT_PREFIX: &str = "deployinator-setup ";
 /// The exit code of `ssh` for its own errors.
 const SSH_ERROR: i32 = 255;
@@ -31,43 +35,43 @@ const OPTIONS: [&str; 7] = [
 
 /// The requests of one connection.
 #[derive(Default)]
-pub(super) struct Requests<'a>(Vec<Cow<'a, [u8]>>);
+pub(crate) struct Requests<'a>(Vec<Cow<'a, [u8]>>);
 
 impl<'a> Requests<'a> {
-    pub(super) fn single(request: &str, argument: &str) -> Self {
+    pub(crate) fn single(request: &str, argument: &str) -> Self {
         let mut requests = Self::default();
         requests.push(request, argument);
         requests
     }
 
-    pub(super) fn push(&mut self, request: &str, argument: &str) {
+    pub(crate) fn push(&mut self, request: &str, argument: &str) {
         // A line break would start another request.
         self.0.push(format!("{request} {}\n", argument.replace('\n', " ")).into_bytes().into());
     }
 
-    pub(super) fn push_file(&mut self, request: &str, path: &str, mode: u32, content: &'a [u8]) {
+    pub(crate) fn push_file(&mut self, request: &str, path: &str, mode: u32, content: &'a [u8]) {
         self.push(request, path);
         self.0.extend([format!("{mode:o} {}\n", content.len()).into_bytes().into(), content.into()]);
     }
 }
 
 /// The keys and values that the script printed.
-pub(super) struct Report(pub(super) String);
+pub(crate) struct Report(pub(crate) String);
 
 impl Report {
-    pub(super) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
+    pub(crate) fn all(&self, key: &str) -> impl Iterator<Item = &str> {
         self.0
             .lines()
             .filter_map(move |line| line.strip_prefix(REPORT_PREFIX)?.strip_prefix(key)?.strip_prefix(' '))
     }
 
-    pub(super) fn get(&self, key: &str) -> Option<&str> {
+    pub(crate) fn get(&self, key: &str) -> Option<&str> {
         self.all(key).next()
     }
 }
 
-pub(super) struct Ssh {
-    pub(super) config: Option<PathBuf>,
+pub(crate) struct Ssh {
+    pub(crate) config: Option<PathBuf>,
 }
 
 impl Ssh {
@@ -84,14 +88,25 @@ impl Ssh {
     }
 
     /// Resolves an SSH alias to its DNS name or address.
-    pub(super) fn hostname(&self, host: &Destination) -> Option<String> {
+    pub(crate) fn hostname(&self, host: &Destination) -> Option<String> {
+        self.setting(host, &["hostname"])
+    }
+
+    /// Whether `ssh` reaches the host through a jump host or another proxy.
+    pub(crate) fn uses_proxy(&self, host: &Destination) -> bool {
+        self.setting(host, &["proxyjump", "proxycommand"]).is_some_and(|proxy| proxy != "none")
+    }
+
+    fn setting(&self, host: &Destination, keys: &[&str]) -> Option<String> {
         let output = self.command().args(["-G", "--", &host.to_string()]).output().ok()?;
         let settings = String::from_utf8_lossy(&output.stdout);
-        settings.lines().find_map(|line| line.strip_prefix("hostname ")).map(str::to_owned)
+        let found =
+            settings.lines().filter_map(|line| line.split_once(' ')).find(|(key, _)| keys.contains(key));
+        found.map(|(_, value)| value.to_owned())
     }
 
     /// Runs the requests as root. `action` names them in an error.
-    pub(super) fn run(
+    pub(crate) fn run(
         &self,
         host: &Destination,
         action: &str,
@@ -101,6 +116,8 @@ impl Ssh {
         let script = format!("{{\n{SCRIPT}}}\n");
         let mut command = self.command();
         command.args(["--", &host.to_string(), &login_command(script.len())]);
+        // `ssh` prints sign-in links there, and asks for the touch of a hardware key only if it is a terminal.
+        command.stderr(if io::stderr().is_terminal() { Stdio::inherit() } else { Stdio::piped() });
         let output = exchange(command, &script, requests).map_err(|error| {
             Failure::new(Exit::Usage, format!("run ssh: {error}"), Some("install the OpenSSH client"))
         })?;
@@ -115,16 +132,16 @@ impl Ssh {
 }
 
 /// The remote command, which reads the script from standard input. It is one single-quoted line, so that any login
-/// shell accepts it.
+/// shell accepts it. Its errors go to standard output, apart from those of `ssh`.
 fn login_command(script_bytes: usize) -> String {
     let load = format!(r#"eval \"\$(dd bs=1 count={script_bytes} 2>/dev/null)\""#);
     format!(
-        r#"sh -c 'as=; [ "$(id -u)" = 0 ] || as="sudo -n"; exec $as sh -c "{load}" sh "$SSH_CONNECTION"'"#
+        r#"sh -c 'as=; [ "$(id -u)" = 0 ] || as="sudo -n"; exec $as sh -c "{load}" sh "$SSH_CONNECTION" 2>&1'"#
     )
 }
 
 fn exchange(mut command: Command, script: &str, requests: &Requests<'_>) -> io::Result<Output> {
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let input = child.stdin.take().expect("standard input is piped");
     thread::scope(|scope| {
         // Ignore write errors: they mean that `ssh` has exited, and its output then gives the cause.
@@ -146,18 +163,27 @@ fn send(mut input: ChildStdin, script: &str, requests: &Requests<'_>) -> io::Res
 }
 
 fn failure(host: &Destination, action: &str, output: &Output) -> Failure {
-    let text =
-        String::from_utf8_lossy(if output.stderr.is_empty() { &output.stdout } else { &output.stderr });
+    let (remote, own) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
+    let is_own_error = output.status.code() == Some(SSH_ERROR);
+    // Login scripts print before the marker.
+    let remote = remote.rsplit(&format!("{REPORT_PREFIX}begin")).next().unwrap_or_default();
+    let text = if is_own_error || remote.trim().is_empty() { &own } else { remote };
     // The output of an inspection may contain secrets from configuration files.
     let is_message = |line: &&str| !line.is_empty() && !line.starts_with(REPORT_PREFIX);
     let lines: Vec<&str> = text.lines().map(str::trim).filter(is_message).collect();
     let cause = match &lines[lines.len().saturating_sub(5)..] {
+        [] if is_own_error && io::stderr().is_terminal() => "ssh failed; see its message above".to_owned(),
         [] => format!("the command ended early ({})", output.status),
         last => last.join("; "),
     };
-    if output.status.code() != Some(SSH_ERROR) {
-        let needs_sudo = lines.last().is_some_and(|line| line.contains("sudo"));
-        let next = needs_sudo.then_some("log in as root, or give this user passwordless sudo");
+    if !is_own_error {
+        let next = match lines.last().filter(|line| line.contains("sudo")) {
+            Some(line) if line.contains("must have a tty") => {
+                Some("log in as root, or add `Defaults:USER !requiretty` to its sudoers")
+            }
+            Some(_) => Some("log in as root, or give this user passwordless sudo"),
+            None => None,
+        };
         return Failure::new(Exit::Rejected, format!("{host}: {action}: {cause}"), next);
     }
     let next = if text.contains("IDENTIFICATION HAS CHANGED") {
@@ -180,7 +206,7 @@ mod tests {
 
     fn run_locally(requests: &Requests<'_>) -> Output {
         let mut command = Command::new("sh");
-        command.args(["-c", SCRIPT]);
+        command.args(["-c", &format!("exec 2>&1\n{SCRIPT}")]);
         exchange(command, "", requests).unwrap()
     }
 

@@ -9,40 +9,42 @@ use config::Settings;
 use model::{HostId, ServiceName};
 use toml::{Table, Value};
 
-pub(super) const CONFIG_DIR: &str = "/etc/deployinator";
-pub(super) const HOST_FILE: &str = "10-host.toml";
-pub(super) const FLEET_FILE: &str = "20-fleet.toml";
-pub(super) const INVENTORY_FILE: &str = "30-inventory.toml";
+pub(crate) const CONFIG_DIR: &str = "/etc/deployinator";
+pub(crate) const HOST_FILE: &str = "10-host.toml";
+pub(crate) const FLEET_FILE: &str = "20-fleet.toml";
+pub(crate) const INVENTORY_FILE: &str = "30-inventory.toml";
+
+pub(crate) const DEFAULT_STATE_DIR: &str = "/var/lib/deployinator";
 
 const EDIT_ADVICE: &str = "# After an edit, run: deployinatord check && systemctl reload deployinatord";
 
-pub(super) const UNIT_DIR: &str = "/etc/systemd/system";
-pub(super) const UNITS: [(&str, &str); 2] = [
+pub(crate) const UNIT_DIR: &str = "/etc/systemd/system";
+pub(crate) const UNITS: [(&str, &str); 2] = [
     (
         "deployinator-services.service",
-        include_str!("../../../../../packaging/systemd/deployinator-services.service"),
+        include_str!("../../../../../../packaging/systemd/deployinator-services.service"),
     ),
-    ("deployinatord.service", include_str!("../../../../../packaging/systemd/deployinatord.service")),
+    ("deployinatord.service", include_str!("../../../../../../packaging/systemd/deployinatord.service")),
 ];
 
 /// A host's configuration files, by name.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ConfigFiles(pub(super) BTreeMap<String, String>);
+pub(crate) struct ConfigFiles(pub(crate) BTreeMap<String, String>);
 
 impl ConfigFiles {
     /// The value of a key in the last file that sets it. Works on an incomplete configuration too.
-    pub(super) fn value(&self, path: &[&str]) -> Option<Value> {
+    pub(crate) fn value(&self, path: &[&str]) -> Option<Value> {
         self.0.values().rev().find_map(|text| {
             let root = Value::Table(parse(text)?);
             path.iter().try_fold(&root, |value, key| value.get(key)).cloned()
         })
     }
 
-    pub(super) fn host(&self) -> Option<HostId> {
+    pub(crate) fn host(&self) -> Option<HostId> {
         self.value(&["agent", "host"])?.as_str()?.parse().ok()
     }
 
-    pub(super) fn address(&self) -> Option<SocketAddr> {
+    pub(crate) fn address(&self) -> Option<SocketAddr> {
         self.value(&["agent", "advertise"])
             .or_else(|| self.value(&["agent", "listen"]))?
             .as_str()?
@@ -50,14 +52,51 @@ impl ConfigFiles {
             .ok()
     }
 
-    /// The files that are not specific to one host.
-    pub(super) fn shared(&self) -> Self {
+    pub(crate) fn state_dir(&self) -> String {
+        let configured = self.value(&["agent", "state_dir"]);
+        configured.as_ref().and_then(Value::as_str).unwrap_or(DEFAULT_STATE_DIR).to_owned()
+    }
+
+    /// The files that a new host gets copies of.
+    pub(crate) fn shared(&self) -> Self {
         let mut shared = self.clone();
-        shared.0.retain(|name, _| ![HOST_FILE, INVENTORY_FILE].contains(&name.as_str()));
+        shared.0.retain(|name, _| !is_generated(name));
         shared
     }
 
-    pub(super) fn services(&self) -> BTreeSet<String> {
+    /// One of the files alone. Empty if there is none of that name.
+    pub(crate) fn only(&self, name: &str) -> Self {
+        Self(
+            self.0.get_key_value(name).map(|(name, text)| (name.clone(), text.clone())).into_iter().collect(),
+        )
+    }
+
+    /// Every key that is set, by its dotted name, with its value as TOML.
+    pub(crate) fn keys(&self) -> BTreeMap<String, String> {
+        config::keys(&self.sources())
+    }
+
+    /// The keys that `after` adds, removes or changes.
+    pub(crate) fn changed_keys(&self, after: &Self) -> BTreeSet<String> {
+        let (old, new) = (self.keys(), after.keys());
+        old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).cloned().collect()
+    }
+
+    /// Whether an agent with these files needs more than a reload to apply `after`.
+    pub(crate) fn needs_restart(&self, after: &Self) -> bool {
+        let uses_aws = |files: &Self| {
+            files.settings().is_ok_and(|settings| config::keys_needing_aws(&settings).next().is_some())
+        };
+        // An agent sets up the second side of a service only when it starts.
+        self.changed_keys(after).iter().any(|key| !config::is_reloadable(key) || key.ends_with(".beside"))
+            || (uses_aws(after) && !uses_aws(self))
+    }
+
+    fn sources(&self) -> Vec<(String, String)> {
+        self.0.clone().into_iter().collect()
+    }
+
+    pub(crate) fn services(&self) -> BTreeSet<String> {
         self.0
             .values()
             .filter_map(|text| services_in(&parse(text)?).cloned())
@@ -66,7 +105,7 @@ impl ConfigFiles {
     }
 
     /// These files without the tables of other services. A file that loses a part also loses its comments.
-    pub(super) fn with_only(self, services: &[ServiceName]) -> Self {
+    pub(crate) fn with_only(self, services: &[ServiceName]) -> Self {
         let is_kept = |name: &str| services.iter().any(|service| service.as_str() == name);
         let filter = |(name, text): (String, String)| {
             let Some(mut table) = parse(&text)
@@ -84,7 +123,7 @@ impl ConfigFiles {
     }
 
     /// The settings of one service, as one file. If they have a file of their own, its comments are kept.
-    pub(super) fn service_text(&self, name: &ServiceName) -> String {
+    pub(crate) fn service_text(&self, name: &ServiceName) -> String {
         let part = |text| {
             let table = parse(text)?;
             let own = services_in(&table)?.get(name.as_str())?.clone();
@@ -101,11 +140,17 @@ impl ConfigFiles {
         format!("{EDIT_ADVICE}\n{}", service_table(name, merged))
     }
 
-    pub(super) fn settings(&self) -> Result<Settings, String> {
-        let sources: Vec<_> = self.0.clone().into_iter().collect();
-        config::parse(CONFIG_DIR, &sources)
+    pub(crate) fn settings(&self) -> Result<Settings, String> {
+        config::parse(CONFIG_DIR, &self.sources())
             .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
     }
+}
+
+/// Whether `setup` writes this file for each host, and keeps it up to date.
+pub(crate) fn is_generated(name: &str) -> bool {
+    let https = config::https_file("*");
+    let (start, end) = https.split_once('*').unwrap_or_default();
+    [HOST_FILE, INVENTORY_FILE].contains(&name) || (name.starts_with(start) && name.ends_with(end))
 }
 
 fn parse(text: &str) -> Option<Table> {
@@ -137,7 +182,7 @@ fn merge(earlier: Value, later: Value) -> Value {
 }
 
 /// A file with only the given values for a service.
-pub(super) fn options(
+pub(crate) fn options(
     name: &ServiceName,
     user: Option<&str>,
     port: Option<u16>,
@@ -154,7 +199,7 @@ pub(super) fn options(
     service_table(name, table.into()).to_string()
 }
 
-pub(super) fn host(name: &HostId, address: SocketAddr) -> String {
+pub(crate) fn host(name: &HostId, address: SocketAddr) -> String {
     format!(
         r#"# Settings of this host only. This file is not copied to new hosts.
 [agent]
@@ -164,7 +209,7 @@ listen = "{address}"
     )
 }
 
-pub(super) fn fleet(name: &HostId, admin: &HostId) -> String {
+pub(crate) fn fleet(name: &HostId, admin: &HostId) -> String {
     format!(
         r#"# Keep this file the same on all hosts.
 [cluster]
@@ -177,20 +222,30 @@ tls = "{CONFIG_DIR}/tls"
 unlisted = "none"
 
 [people]
-"{admin}".role = "admin"
-
+{admin}
 [store]
 kind = "directory"
-"#
+"#,
+        admin = first_admin_line(admin)
     )
 }
 
-pub(super) fn service_file(name: &ServiceName) -> String {
+/// The line of the fleet's file that names its first admin.
+pub(crate) fn first_admin_line(admin: &HostId) -> String {
+    format!("\"{admin}\".role = \"admin\"\n")
+}
+
+/// A service's name as a TOML key.
+pub(crate) fn service_key(name: &ServiceName) -> String {
+    if name.as_str().contains('.') { format!("\"{name}\"") } else { name.to_string() }
+}
+
+pub(crate) fn service_file(name: &ServiceName) -> String {
     format!("40-service-{name}.toml")
 }
 
-pub(super) fn service(name: &ServiceName, user: &str, port: Option<u16>, probe: Option<&str>) -> String {
-    let key = if name.as_str().contains('.') { format!("\"{name}\"") } else { name.to_string() };
+pub(crate) fn service(name: &ServiceName, user: &str, port: Option<u16>, probe: Option<&str>) -> String {
+    let key = service_key(name);
     let mut text = format!(
         r#"{EDIT_ADVICE}
 [service.{key}]
@@ -210,7 +265,7 @@ sources = ["upload"]
         r#"port = {port}
 probe = {{ {probe} }}
 
-# To drop no request during a rollout, enable one of these on every host.
+# To drop no request during a rollout, use "deployinator setup --domain", or enable one of these on every host.
 #
 # Behind a load balancer: set "from" to its addresses, and point its health check at port {check_port}.
 # "deployinatord check" then prints the configuration for HAProxy and Caddy.
@@ -223,7 +278,7 @@ probe = {{ {probe} }}
     text
 }
 
-pub(super) fn inventory(hosts: &[(HostId, SocketAddr)], bootstrap_expect: usize) -> String {
+pub(crate) fn inventory(hosts: &[(HostId, SocketAddr)], bootstrap_expect: usize) -> String {
     let line = |(host, address): &(HostId, SocketAddr)| {
         format!("    {{ host = \"{host}\", address = \"{address}\" }},\n")
     };
@@ -243,7 +298,7 @@ hosts = [
 }
 
 /// Whether the text is exactly as [`inventory`] wrote it.
-pub(super) fn is_unedited(text: &str) -> bool {
+pub(crate) fn is_unedited(text: &str) -> bool {
     text.split_once('\n').is_some_and(|(first, body)| first == checksum_line(body))
 }
 

@@ -1,0 +1,140 @@
+//! `ca renew`: renews the certificates of all hosts and people of a fleet from `setup`.
+
+use std::{fs, time::Duration};
+
+use api::Exit;
+use model::{HostId, key::KeyId};
+use tls::Kind;
+use tokio::time::timeout;
+
+use crate::{
+    args::Renew,
+    commands::{
+        Context,
+        shared::provision::{
+            self, Session,
+            certificates::{self, NewKey, stored_key},
+            cluster,
+            facts::Host,
+            incomplete, join,
+            local::{CERTIFICATE_DAYS, LocalState},
+            ssh::Requests,
+            unchanged,
+        },
+    },
+    failure::Failure,
+    render::Done,
+};
+
+/// An agent looks for a new certificate every 10 s.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(60);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failure> {
+    let otherwise =
+        "otherwise renew each certificate with `deployinator ca host HOST` or `deployinator ca person NAME`";
+    let mut session = Session::existing(context, &args.ssh, otherwise).await?;
+    let authority = session.local.authority().map_err(unchanged)?;
+    let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;
+    let people = if args.filter.hosts.is_empty() { people(&session.local) } else { Vec::new() };
+    let names = join(hosts.iter().map(Host::name));
+    if args.ssh.dry_run {
+        let mut done = Done::plain("ca renew --dry-run")
+            .line(format!("plan for fleet {}", session.local.fleet))
+            .line(format!("{names}: create a new key on the host, and install a certificate for it"));
+        done.details.extend(
+            people.iter().map(|(name, _)| format!("{name}: issue a new certificate for the same key")),
+        );
+        return session.finish(&provision::dry_run(done));
+    }
+    let mut done = Done::plain("ca renew")
+        .line(format!("renewed the certificates of {names}, for {CERTIFICATE_DAYS} days"));
+    for (name, key) in &people {
+        done = done.line(match certificates::invite(&session.local, name, key)? {
+            Some(file) => {
+                format!("{name}: send them {}, for `deployinator people join FILE`", file.display())
+            }
+            None if session.local.own_name().as_deref() == Some(name.as_str()) => {
+                format!("{name}: your certificate is renewed")
+            }
+            None => {
+                let folder = session.local.certificates(Kind::Person).join(name.as_str());
+                format!("{name}: replace their tls.crt with the one in {}", folder.display())
+            }
+        });
+    }
+    let mut keys = Vec::new();
+    for host in &hosts {
+        session.progress(&format!("{}: replacing its key and certificate", host.name()));
+        keys.push(renew(&session, host).map_err(incomplete)?);
+    }
+    session.progress("waiting until the agents have loaded their certificates");
+    for (host, key) in hosts.iter().zip(keys) {
+        done.details.extend(confirm(&mut session, host, key).await?);
+    }
+    if let Some(expiry) = authority
+        .expiry()
+        .filter(|it| it.0 < std::time::SystemTime::now() + Duration::from_secs(86_400) * CERTIFICATE_DAYS)
+    {
+        done = done.line(format!(
+            "the CA expires earlier, on {}, and so do its certificates: replace it before then",
+            expiry.date()
+        ));
+    }
+    session.finish(&done.next(format!("back up {}", session.local.folder.display())))
+}
+
+/// The people whose certificates are in the fleet's folder.
+fn people(local: &LocalState) -> Vec<(HostId, tls::PublicKey)> {
+    let folders = fs::read_dir(local.certificates(Kind::Person)).into_iter().flatten().flatten();
+    let mut people: Vec<_> = folders
+        .filter_map(|it| Some((it.file_name().to_str()?.parse::<HostId>().ok()?, stored_key(&it.path())?)))
+        .collect();
+    people.sort_by(|(a, _), (b, _)| a.cmp(b));
+    people
+}
+
+fn renew(session: &Session<'_>, host: &Host) -> Result<KeyId, Failure> {
+    let files = &host.facts.files;
+    let folder = files
+        .value(&["transport", "tls"])
+        .and_then(|it| it.as_str().filter(|it| it.starts_with('/')).map(str::to_owned));
+    let Some((folder, address)) = folder.zip(files.address()) else {
+        return Err(host.refusal(
+            "transport.tls is not a folder, or its address is invalid",
+            "renew the other hosts with `--host NAME`",
+        ));
+    };
+    let key = NewKey::create(session, host, (&folder, address.ip()), Requests::default())?;
+    let mut requests = Requests::default();
+    key.install(&mut requests);
+    requests.push("check", "");
+    session.ssh.run(&host.ssh, "install the certificate", &requests)?;
+    key.record(&session.local, &host.name())?;
+    Ok(key.public.id())
+}
+
+/// Waits until the agent presents the new key. Returns a note if that cannot be seen from this machine.
+async fn confirm(session: &mut Session<'_>, host: &Host, key: KeyId) -> Result<Option<String>, Failure> {
+    let name = host.name();
+    if !host.facts.is_running {
+        return Ok(Some(format!(
+            "{name}: its agent is not running, and loads the certificate when it starts"
+        )));
+    }
+    let recorded = session.local.record.hosts.iter().find(|it| it.name == name);
+    let address = recorded.map(|it| it.agent.clone()).unwrap_or_default();
+    let goal = ("the new certificate is not in use", "read `journalctl -t deployinatord` on that host");
+    let confirmed = cluster::poll(session, goal, LOAD_TIMEOUT, async |_| {
+        match timeout(CONNECT_TIMEOUT, tls::certified_key_at(&address)).await {
+            Ok(Ok(presented)) if presented == Some(key) => Ok(None),
+            Ok(Ok(_)) => Err(format!("{name} still presents its old key")),
+            _ => Ok(Some(format!(
+                "{name}: this machine cannot reach its agent, which loads the certificate within 10 s"
+            ))),
+        }
+    });
+    confirmed
+        .await
+        .map_err(|failure| if failure.exit == Exit::GaveUp { incomplete(failure) } else { failure })
+}

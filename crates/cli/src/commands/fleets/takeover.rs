@@ -1,0 +1,90 @@
+//! `fleets add --from`: takes over a fleet from a copy of the folder that `setup` keeps on another machine.
+
+use std::{
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt as _,
+    path::Path,
+};
+
+use api::Exit;
+
+use crate::{
+    args::{self, GlobalOptions},
+    commands::shared::{
+        connection::invalid_agents,
+        provision::{
+            join,
+            local::{LocalState, RECORD_FILE, Record, failed},
+        },
+    },
+    failure::Failure,
+    render::Done,
+    saved_fleets::Fleets,
+};
+
+pub(super) fn run(fleets: Fleets, name: &str, copy: &Path, common: &GlobalOptions) -> Result<Done, Failure> {
+    let read = |file: &str| {
+        fs::read_to_string(copy.join(file)).map_err(|error| {
+            let next = "name a copy of ~/.config/deployinator/setup/FLEET from the machine that ran setup";
+            Failure::new(Exit::Usage, format!("read {}: {error}", copy.join(file).display()), Some(next))
+        })
+    };
+    let record: Record =
+        serde_json::from_str(&read(RECORD_FILE)?).map_err(failed("read", &copy.join(RECORD_FILE)))?;
+    let (ca, folder) = (read("ca/ca.crt")?, fleets.setup_folder(name));
+    let extra_agents = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
+    let has_joined = fleets.replaceable(name, &ca, "give that name in place of FLEET")?.is_some();
+    if fs::read_to_string(folder.join("ca/ca.crt")).is_ok_and(|own| !ca.contains(own.trim())) {
+        let text = format!("{} has the CA of another fleet", folder.display());
+        return Err(Failure::new(Exit::Rejected, text, Some("choose another name for this one")));
+    }
+    if !has_joined && !copy.join("people").join(record.admin.as_str()).join("tls.key").exists() {
+        let next = "first get a certificate of your own from an admin: `deployinator people join`";
+        return Err(Failure::new(
+            Exit::Rejected,
+            format!("{} has no key of {}", copy.display(), record.admin),
+            Some(next),
+        ));
+    }
+    if fs::canonicalize(copy).ok() != fs::canonicalize(&folder).ok() {
+        copy_folder(copy, &folder).map_err(failed("write", &folder))?;
+    }
+    let option = if fleets.default_name()?.is_none_or(|default| default == name) {
+        String::new()
+    } else {
+        format!(" --fleet {name}")
+    };
+    let mut local = LocalState::open(fleets, Some(name), false)?;
+    // A saved fleet from an invitation may lack hosts that were added since.
+    local.record.hosts.clear();
+    let logins = join(record.hosts.iter().map(|host| &host.ssh));
+    local.save_hosts(record.hosts, &extra_agents.iter().map(ToString::to_string).collect::<Vec<_>>())?;
+    let identity = match has_joined {
+        true => "you keep your own certificate".to_owned(),
+        false => format!(
+            "you act as {}, until you get your own certificate: `deployinator people join`",
+            record.admin
+        ),
+    };
+    Ok(Done::plain("fleets add")
+        .line(format!("this machine can now manage fleet {name}, from {}", folder.display()))
+        .line(identity)
+        .line(format!("SSH logs in as {logins}; to change that, name each host in `deployinator setup USER@HOST...{option}`"))
+        .next(format!("check your access to all hosts: `deployinator setup --dry-run{option}`")))
+}
+
+/// Copies a folder for the user's eyes only, whatever modes it has picked up on its way.
+fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
+    DirBuilder::new().recursive(true).mode(0o700).create(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (source, target) = (entry.path(), to.join(entry.file_name()));
+        if entry.file_type()?.is_dir() {
+            copy_folder(&source, &target)?;
+        } else if entry.file_name() != "lock" {
+            atomicfile::replace(&target, &fs::read(source)?, atomicfile::PRIVATE)?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,197 @@
+//! `hosts configure`: puts one of the user's TOML files on the hosts, or removes it.
+
+use std::collections::BTreeSet;
+
+use api::{Exit, v1::StatusResponse};
+
+use crate::{
+    args::Configure,
+    commands::{
+        Context, setup,
+        shared::{
+            input,
+            provision::{
+                self, Session, collect_all,
+                edits::{self, Edit},
+                facts::Host,
+                files::{self, ConfigFiles},
+                join, unchanged,
+            },
+        },
+    },
+    failure::Failure,
+    render::{Done, warn},
+};
+
+/// The keys of a service that Caddy's configuration depends on.
+const SITE_KEYS: [&str; 5] = ["port", "address", "instances", "beside", "balancer"];
+/// The keys of a service that an agent applies when it reloads.
+const AGENT_KEYS: [&str; 9] = [
+    "after",
+    "after_limit",
+    "balancer",
+    "before_migrate",
+    "channel",
+    "log_limit_bytes",
+    "run",
+    "signatures",
+    "sources",
+];
+
+pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, Failure> {
+    let name = file_name(args)?;
+    let text = (!args.remove).then(|| read(args)).transpose()?;
+    let otherwise = "otherwise change the file with the tool that installed the hosts";
+    let mut session = Session::existing(context, &args.ssh, otherwise).await?;
+    let edits = plan(&mut session, args, (&name, text.as_deref())).await.map_err(unchanged)?;
+    let mut done =
+        Done::plain(if args.ssh.dry_run { "hosts configure --dry-run" } else { "hosts configure" });
+    let differences = edits::differences(&edits);
+    if args.ssh.dry_run {
+        done.details = [vec![format!("every host accepts this change of {name}")], differences].concat();
+        return session.finish(&provision::dry_run(done));
+    }
+    differences.iter().for_each(|line| session.progress(line));
+    edits::apply(&mut session, &edits).await?;
+    let has_site = |service: &str| {
+        edits.iter().any(|it| it.host.facts.files.0.contains_key(&config::https_file(service)))
+    };
+    let changed = changed_service_keys(&edits);
+    if changed
+        .iter()
+        .any(|(service, key)| has_site(service) && (key.is_empty() || SITE_KEYS.contains(&key.as_str())))
+    {
+        setup::update(&mut session).await?;
+    }
+    let (hosts, state) =
+        (join(edits.iter().map(|it| it.host.name())), if args.remove { "is not on" } else { "is on" });
+    done = done.line(format!("{name} {state} {hosts}"));
+    let pending = changed.iter().filter(|(_, key)| !key.is_empty() && !AGENT_KEYS.contains(&key.as_str()));
+    for service in pending.map(|(service, _)| service).collect::<BTreeSet<_>>() {
+        done = done.line(format!("{service} gets its new settings at its next push, or now: `deployinator restart {service} --wait`"));
+    }
+    session.finish(&done.next("see pending settings and warnings: `deployinator status`"))
+}
+
+fn file_name(args: &Configure) -> Result<String, Failure> {
+    let name = args.file.file_name().and_then(|name| name.to_str()).unwrap_or_default();
+    let is_plain = name.starts_with(|c: char| c.is_ascii_alphanumeric())
+        && name.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+    if !is_plain || !name.ends_with(".toml") {
+        let text = format!(
+            "{}: the name must end in .toml, and have only letters, digits, `-`, `_` and `.`",
+            args.file.display()
+        );
+        return Err(Failure::new(Exit::Usage, text, Some("rename the file")));
+    }
+    let (text, next) = if files::is_generated(name) {
+        (format!("setup maintains {name}"), "override its keys in a file with another name")
+    } else if name == manifest::FILE && !args.remove {
+        (
+            format!("{name} belongs in the release"),
+            "deploy it with `deployinator push .`; give a file for the hosts another name",
+        )
+    } else {
+        return Ok(name.to_owned());
+    };
+    Err(Failure::new(Exit::Usage, text, Some(next)))
+}
+
+fn read(args: &Configure) -> Result<String, Failure> {
+    let failed = |cause| {
+        Failure::new(Exit::Usage, format!("read {}: {cause}", args.file.display()), Some("name a TOML file"))
+    };
+    let text = input::text(&args.file).map_err(failed)?;
+    if config::FILE_LIMIT_BYTES < text.len() as u64 {
+        Err(failed("it is larger than 1 MiB".to_owned()))
+    } else {
+        Ok(text)
+    }
+}
+
+async fn plan(
+    session: &mut Session<'_>,
+    args: &Configure,
+    (name, text): (&str, Option<&str>),
+) -> Result<Vec<Edit>, Failure> {
+    let mut hosts = session.select(&args.filter.hosts)?;
+    if let Some(service) = &args.service {
+        hosts.retain(|host| host.facts.files.services().contains(service.as_str()));
+        if hosts.is_empty() {
+            let text = format!("none of the hosts runs {service}");
+            return Err(Failure::new(
+                Exit::Rejected,
+                text,
+                Some("list their services: `deployinator hosts list`"),
+            ));
+        }
+    }
+    if args.remove && hosts.iter().all(|host| !host.facts.files.0.contains_key(name)) {
+        let known: BTreeSet<_> =
+            hosts.iter().flat_map(|host| host.facts.files.shared().0.into_keys()).collect();
+        warn(&format!("no host has {name}; they have {}", join(known)));
+    }
+    let (own_name, status) = (session.local.own_name(), session.context.client.status(None).await.ok());
+    let edits = collect_all(hosts.into_iter().map(|host| {
+        let mut after = host.facts.files.clone();
+        after.0.remove(name);
+        after.0.extend(text.map(|text| (name.to_owned(), text.to_owned())));
+        check_services(&host, &after, status.as_ref())?;
+        Edit::new(host, after, own_name.as_deref())
+    }))?;
+    let overridden = edits.iter().flat_map(|Edit { after, .. }| {
+        let merged = after.keys();
+        after
+            .only(name)
+            .keys()
+            .into_iter()
+            .filter(move |(key, value)| merged.get(key) != Some(value))
+            .map(|(key, _)| key)
+    });
+    for key in overridden.collect::<BTreeSet<_>>() {
+        warn(&format!("{key} has no effect, because a file that sorts after {name} sets it too"));
+    }
+    edits::check(session, &edits)?;
+    Ok(edits)
+}
+
+/// Refuses a file that would start a service on a further host, or leave one running unmanaged.
+fn check_services(host: &Host, after: &ConfigFiles, status: Option<&StatusResponse>) -> Result<(), Failure> {
+    let (name, before, after) = (host.name(), host.facts.files.services(), after.services());
+    if let Some(added) = after.difference(&before).next() {
+        let next = format!(
+            "limit the file to that service's hosts with `--service {added}`; or first add the service: `deployinator setup HOST --service {added}`"
+        );
+        return Err(
+            host.refusal(&format!("it does not run {added}, and this file would add that service"), &next)
+        );
+    }
+    let may_run = |service: &&String| {
+        status.is_none_or(|status| {
+            status.service(service).and_then(|it| it.host(name.as_str())).is_some_and(|it| it.pid.is_some())
+        })
+    };
+    match before.difference(&after).find(may_run) {
+        Some(removed) => {
+            let next =
+                format!("stop it there first: `deployinator hosts drain {name} --service {removed} --wait`");
+            Err(host.refusal(&format!("{removed} would keep running there without its configuration"), &next))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The changed keys of services, each by its first part. The key is empty for a service that a host loses.
+fn changed_service_keys(edits: &[Edit]) -> BTreeSet<(String, String)> {
+    let mut changed = BTreeSet::new();
+    for Edit { host, after, .. } in edits {
+        let (keys, remaining) = (host.facts.files.changed_keys(after), after.services());
+        for service in host.facts.files.services() {
+            let prefix = format!("service.{service}.");
+            let own = keys.iter().filter_map(|key| key.strip_prefix(&prefix)?.split('.').next());
+            let own = own.map(|key| if remaining.contains(&service) { key } else { "" });
+            changed.extend(own.map(|key| (service.clone(), key.to_owned())));
+        }
+    }
+    changed
+}

@@ -1,0 +1,157 @@
+//! `hosts upgrade`: replaces the programs on each host, and restarts its agent. Services keep running.
+
+use std::time::Duration;
+
+use sha2::{Digest as _, Sha256};
+
+use crate::{
+    args::Upgrade,
+    commands::{
+        Context,
+        shared::provision::{
+            self, Session, cluster, collect_all,
+            facts::{Host, version_number},
+            incomplete, join,
+            programs::{self, Program},
+            ssh::{Report, Requests},
+            unchanged,
+        },
+    },
+    failure::Failure,
+    render::Done,
+};
+
+/// The path at which `setup` and the tarball install the agent.
+const OWN_AGENT: &str = "/usr/local/bin/deployinatord";
+/// How long the cluster may take to recover between two hosts.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Failure> {
+    let otherwise = "otherwise upgrade each host as the guide's page on upgrades describes";
+    let mut session = Session::existing(context, &args.ssh, otherwise).await?;
+    let programs = programs::load(args.programs.as_deref())?;
+    let (mut outdated, notes) = plan(&mut session, args, &programs).map_err(unchanged)?;
+    if args.ssh.dry_run {
+        let mut done =
+            Done::plain("hosts upgrade --dry-run").line(format!("plan for fleet {}", session.local.fleet));
+        let leader = cluster::show(&session.context.client).await.ok().and_then(|it| it.leader);
+        outdated.sort_by_key(|host| Some(host.name().to_string()) == leader);
+        let steps = outdated.iter().map(|host| {
+            let restart = if host.facts.is_running { ", and restart the agent" } else { "" };
+            format!("{}: replace {}{restart}", host.name(), installed_version(host))
+        });
+        done.details.extend(steps.chain(notes));
+        return session.finish(&provision::dry_run(done));
+    }
+    let staged: Vec<&Host> = outdated.iter().collect();
+    let reports = programs::stage(&mut session, &staged, &programs).map_err(unchanged)?;
+    if let Err(failure) =
+        collect_all(staged.iter().zip(&reports).map(|(host, report)| check_direction(host, report, args)))
+    {
+        programs::discard(&session, &staged);
+        return Err(unchanged(failure));
+    }
+    let mut lines = Vec::new();
+    while !outdated.is_empty() {
+        match upgrade_next(&mut session, &mut outdated).await {
+            Ok(line) => lines.push(line),
+            Err(failure) => {
+                programs::discard(&session, &outdated.iter().collect::<Vec<_>>());
+                let rest = (!outdated.is_empty())
+                    .then(|| format!("not upgraded: {}", join(outdated.iter().map(Host::name))));
+                let text =
+                    [failure.text].into_iter().chain(lines).chain(rest).collect::<Vec<_>>().join("\n  ");
+                let next =
+                    failure.next.or_else(|| Some("read `journalctl -t deployinatord` there".to_owned()));
+                return Err(incomplete(Failure { text, next, ..failure }));
+            }
+        }
+    }
+    let summary = match lines.len() {
+        0 => "no agent was upgraded".to_owned(),
+        1 => "upgraded 1 agent".to_owned(),
+        count => format!("upgraded {count} agents"),
+    };
+    let mut done = Done::plain("hosts upgrade").line(summary);
+    if !lines.is_empty() {
+        done = done.next("see the fleet level: `deployinator cluster show`. Keepers are upgraded at each service's next rollout");
+    }
+    done.details.extend(lines.into_iter().chain(notes));
+    session.finish(&done)
+}
+
+/// Returns the hosts to upgrade, and a line for each other host.
+fn plan(
+    session: &mut Session<'_>,
+    args: &Upgrade,
+    programs: &[Program],
+) -> Result<(Vec<Host>, Vec<String>), Failure> {
+    let checksum = |program: &Program| {
+        let digits: Vec<String> =
+            Sha256::digest(&program.content).iter().map(|byte| format!("{byte:02x}")).collect();
+        format!("{} {}", program.name, digits.concat())
+    };
+    let checksums: Vec<String> = programs.iter().map(checksum).collect();
+    let (mut outdated, mut notes) = (Vec::new(), Vec::new());
+    for host in session.select(&args.filter.hosts)? {
+        let (name, facts) = (host.name(), &host.facts);
+        if facts.version.is_some() && facts.program.as_deref() != Some(OWN_AGENT) {
+            notes.push(format!(
+                "{name} keeps {}, which is from a package: upgrade it with its package manager",
+                installed_version(&host)
+            ));
+            continue;
+        }
+        let report =
+            session.ssh.run(&host.ssh, "inspect the programs", &Requests::single("inspect-programs", ""))?;
+        let is_installed = checksums.iter().all(|wanted| report.all("checksum").any(|found| found == wanted));
+        if is_installed && (!facts.is_running || report.get("runs-installed").is_some()) {
+            notes.push(format!("{name} already has these programs: {}", installed_version(&host)));
+            continue;
+        }
+        programs::check_processor(&host, programs)?;
+        if facts.is_running {
+            session.require_cluster()?;
+            if report.get("keeps-services").is_none() {
+                let next = "set KillMode=process in its deployinatord.service";
+                return Err(host.refusal("a restart of its agent would kill its services", next));
+            }
+        }
+        outdated.push(host);
+    }
+    Ok((outdated, notes))
+}
+
+fn installed_version(host: &Host) -> &str {
+    host.facts.version.as_deref().unwrap_or("the missing programs")
+}
+
+/// Refuses to downgrade by accident, as from a machine with an old CLI.
+fn check_direction(host: &Host, staged: &Report, args: &Upgrade) -> Result<(), Failure> {
+    let (old, new) = (installed_version(host), staged.get("version").unwrap_or_default());
+    if args.downgrade || version_number(old) <= version_number(new) {
+        return Ok(());
+    }
+    let next = "name newer programs with `--programs FOLDER`, or add `--downgrade`";
+    Err(host.refusal(&format!("it has {old}, and these programs are older: {new}"), next))
+}
+
+/// Upgrades one of the hosts, and takes it off the list. The leader goes last, so that there is only one election.
+async fn upgrade_next(session: &mut Session<'_>, outdated: &mut Vec<Host>) -> Result<String, Failure> {
+    let mut leader = None;
+    if session.members.is_ok() {
+        let goal = ("the cluster does not answer", "find the cause: `deployinator cluster show`");
+        leader = cluster::poll(session, goal, RECOVERY_TIMEOUT, cluster::show).await?.leader;
+    }
+    let host =
+        outdated.remove(outdated.iter().position(|it| Some(it.name().to_string()) != leader).unwrap_or(0));
+    let name = host.name();
+    let role = if Some(name.to_string()) == leader { " (the leader)" } else { "" };
+    session.progress(&format!("{name}{role}: upgrading; services keep running"));
+    let socket = if host.facts.is_running { host.socket() } else { String::new() };
+    let report = session.ssh.run(&host.ssh, "upgrade", &Requests::single("upgrade", &socket))?;
+    Ok(match report.get("version") {
+        Some(version) => format!("{name} runs {version}"),
+        None => format!("{name} has the new programs, but its agent is not running"),
+    })
+}

@@ -1,0 +1,267 @@
+//! `people`: adds, removes and lists the people of a fleet from `setup`.
+
+mod join;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use api::{Exit, Operation, v1};
+use model::{HostId, fleet::Ban};
+use tls::{Expiry, Kind};
+use toml::{Table, Value};
+
+use super::{
+    Context, operator,
+    shared::provision::{
+        self, Session,
+        certificates::{self, stored, stored_key},
+        collect_all,
+        edits::{self, Edit},
+        facts::Host,
+        files::{self, FLEET_FILE},
+        incomplete, unchanged,
+    },
+};
+use crate::{
+    args::{AddPerson, People, RemovePerson, SshArgs},
+    failure::Failure,
+    render::Done,
+};
+
+const OTHERWISE: &str = "otherwise edit `people` on the hosts, as the guide's page on access describes";
+
+pub(super) async fn run(context: &mut Context, args: People) -> Result<u8, Failure> {
+    match args {
+        People::Join(args) => join::run(context, &args),
+        People::Add(args) => add(context, &args).await,
+        People::Remove(args) => remove(context, args).await,
+        People::List(args) => list(context, &SshArgs { ssh_config: args.ssh_config, dry_run: true }).await,
+    }
+}
+
+fn file_of(name: &HostId) -> String {
+    format!("25-person-{name}.toml")
+}
+
+async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
+    let AddPerson { name, role, key, ssh, .. } = args;
+    let mut session = Session::existing(context, ssh, OTHERWISE).await?;
+    let edits = plan_addition(&mut session, args).await.map_err(unchanged)?;
+    let folder = session.local.certificates(Kind::Person).join(name.as_str());
+    let replaced = stored_key(&folder).filter(|old| key.is_some_and(|new| new != *old));
+    if ssh.dry_run {
+        let mut done =
+            Done::plain("people add --dry-run").line(format!("plan for fleet {}", session.local.fleet));
+        done.details.extend(
+            edits::differences(&edits)
+                .into_iter()
+                .chain(key.map(|_| format!("issue a certificate for {name}"))),
+        );
+        return session.finish(&provision::dry_run(done));
+    }
+    edits::apply(&mut session, &edits).await?;
+    let mut done = Done::plain("people add")
+        .line(format!("{name} has the role {role} in fleet {}", session.local.fleet));
+    if let Some(old) = replaced {
+        done = done.line(format!(
+            "their previous key still works; to revoke it: `deployinator ban add --key {}`",
+            old.id()
+        ));
+    }
+    let invitation =
+        key.map(|key| certificates::invite(&session.local, name, &key)).transpose().map_err(incomplete)?;
+    if let Some(file) = invitation.flatten() {
+        done = done.next(format!(
+            "send them {}, which has no secret. They run `deployinator people join FILE`",
+            file.display()
+        ));
+    }
+    session.finish(&done)
+}
+
+async fn plan_addition(session: &mut Session<'_>, args: &AddPerson) -> Result<Vec<Edit>, Failure> {
+    let AddPerson { name, role, services, key, .. } = args;
+    let refuse = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
+    let folder = session.local.certificates(Kind::Person).join(name.as_str());
+    if let Some(key) = key {
+        session.local.authority()?;
+        if folder.join("tls.key").exists() && stored_key(&folder) != Some(*key) {
+            return refuse(
+                format!("{name} already has another key, in {}", folder.display()),
+                "choose another name",
+            );
+        }
+    }
+    let bans = session.context.client.bans().await.unwrap_or_default();
+    if bans.bans.iter().any(|ban| ban.kind == "person" && ban.name == name.as_str()) {
+        let next = format!(
+            "choose another name; or lift the ban, which also admits their earlier keys again: `deployinator ban lift --person {name}`"
+        );
+        return refuse(format!("{name} is banned"), &next);
+    }
+    let hosts = session.select(&[])?;
+    if key.is_none() && stored(&folder).is_none() && !hosts.iter().any(|host| knows(host, name)) {
+        let next = format!(
+            "ask them to run `deployinator people join`, and pass the key that it prints as `--key`. For a CI job, first \
+             create a key here: `deployinator ca person {name}`"
+        );
+        return Err(Failure::new(Exit::Usage, format!("{name} has no key yet"), Some(&next)));
+    }
+    let is_known = |service: &&model::ServiceName| {
+        service.is_system() || hosts.iter().any(|host| host.facts.files.services().contains(service.as_str()))
+    };
+    if let Some(unknown) = services.iter().find(|service| !is_known(service)) {
+        return refuse(format!("no host runs {unknown}"), "list their services: `deployinator hosts list`");
+    }
+    let mut entry = Table::from_iter([("role".to_owned(), role.as_str().into())]);
+    let names: Vec<Value> = services.iter().map(|service| service.as_str().into()).collect();
+    entry.extend((!names.is_empty()).then(|| ("services".to_owned(), names.into())));
+    let text = Table::from_iter([(
+        "people".to_owned(),
+        Table::from_iter([(name.to_string(), entry.into())]).into(),
+    )]);
+    let (own_name, wanted) = (session.local.own_name(), services.iter().cloned().collect::<BTreeSet<_>>());
+    let edits = collect_all(hosts.into_iter().map(|host| {
+        let mut after = host.facts.files.clone();
+        after.0.insert(file_of(name), text.to_string());
+        let edit = Edit::new(host, after, own_name.as_deref())?;
+        if edit.settings.people.get(name.as_str()).is_none_or(|it| it.role != *role || it.services != wanted)
+        {
+            let cause = format!("{} also sets the role or the services of {name}", other_files(&edit, name));
+            return Err(edit
+                .host
+                .refusal(&cause, "change that file, and apply it with `deployinator hosts configure FILE`"));
+        }
+        Ok(edit)
+    }))?;
+    edits::check(session, &edits)?;
+    Ok(edits)
+}
+
+fn knows(host: &Host, name: &HostId) -> bool {
+    host.facts.files.value(&["people", name.as_str()]).is_some()
+}
+
+/// The user's own files that have an entry for the person.
+fn other_files(Edit { after, .. }: &Edit, name: &HostId) -> String {
+    let has_entry = |file: &&String| {
+        **file != file_of(name) && after.only(file).value(&["people", name.as_str()]).is_some()
+    };
+    provision::join(after.0.keys().filter(has_entry))
+}
+
+async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePerson) -> Result<u8, Failure> {
+    let mut session =
+        Session::existing(context, &ssh, "otherwise ban them: `deployinator ban add --person NAME`").await?;
+    if session.local.own_name().as_deref() == Some(name.as_str()) {
+        let next = "make a colleague an admin, and let them take over and remove you";
+        return Err(Failure::new(
+            Exit::Rejected,
+            format!("you are {name}, and would lock yourself out"),
+            Some(next),
+        ));
+    }
+    session.require_cluster()?;
+    let hosts = session.select(&[]);
+    let bans = session.context.client.bans().await?;
+    let is_banned = bans.bans.iter().any(|ban| ban.kind == "person" && ban.name == name.as_str());
+    let has_certificate = stored(&session.local.certificates(Kind::Person).join(name.as_str())).is_some();
+    if hosts.as_ref().is_ok_and(|hosts| !hosts.iter().any(|host| knows(host, &name)))
+        && !has_certificate
+        && !is_banned
+    {
+        let text = format!("fleet {} has no person named {name}", session.local.fleet);
+        return Err(Failure::new(Exit::Rejected, text, Some("list them: `deployinator people list`")));
+    }
+    // The ban must not wait for a host that SSH cannot reach.
+    if !ssh.dry_run && !is_banned {
+        let request = v1::BanRequest {
+            subject: Some(Ban::Person(name.to_string()).into()),
+            by: Some(operator(by).into()),
+        };
+        session.context.client.operate(Operation::AddBan(request)).await?;
+        session.progress(&format!("{name} is banned"));
+    }
+    let after_ban = |failure: Failure| match ssh.dry_run {
+        true => failure,
+        false => incomplete(Failure {
+            text: format!("{name} is banned, but still has a role: {}", failure.text),
+            ..failure
+        }),
+    };
+    let edits = hosts.and_then(|hosts| plan_removal(&mut session, hosts, &name)).map_err(after_ban)?;
+    let mut done = if ssh.dry_run {
+        let done =
+            Done::plain("people remove --dry-run").line(format!("plan for fleet {}", session.local.fleet));
+        edits::differences(&edits).into_iter().fold(done.line(format!("ban {name}")), Done::line)
+    } else {
+        edits::apply(&mut session, &edits).await?;
+        session.local.forget(Kind::Person, &name)?;
+        Done::plain("people remove")
+            .line(format!("{name} is banned, and removed from fleet {}", session.local.fleet))
+    };
+    let left: BTreeSet<String> =
+        edits.iter().map(|edit| other_files(edit, &name)).filter(|it| !it.is_empty()).collect();
+    done.details.extend(
+        left.iter().map(|files| format!("your file {files} still names {name}; the ban applies anyway")),
+    );
+    let bans = session.context.client.bans().await.unwrap_or_default().bans;
+    let pending = bans
+        .iter()
+        .filter(|ban| ban.kind == "person" && ban.name == name.as_str())
+        .flat_map(|ban| &ban.pending);
+    done.details.extend(pending.map(|request| format!("pending: {request}")));
+    let next = "revoke their SSH access, and change the secrets that they know. If they have a copy of the fleet's folder, replace the CA";
+    session.finish(&if ssh.dry_run { provision::dry_run(done) } else { done.next(next) })
+}
+
+fn plan_removal(session: &mut Session<'_>, hosts: Vec<Host>, name: &HostId) -> Result<Vec<Edit>, Failure> {
+    let own_name = session.local.own_name();
+    let edits = collect_all(hosts.into_iter().map(|host| {
+        let mut after = host.facts.files.clone();
+        after.0.remove(&file_of(name));
+        if let Some(text) = after.0.get_mut(FLEET_FILE) {
+            *text = text.replace(&files::first_admin_line(name), "");
+        }
+        Edit::new(host, after, own_name.as_deref())
+    }))?;
+    edits::check(session, &edits)?;
+    Ok(edits)
+}
+
+async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {
+    let mut session = Session::existing(context, ssh, OTHERWISE).await?;
+    let hosts = session.select(&[])?;
+    let mut entries: BTreeMap<(String, String), Vec<HostId>> = BTreeMap::new();
+    for host in &hosts {
+        let settings = host.facts.files.settings().map_err(|problems| {
+            host.refusal(
+                &format!("invalid configuration: {problems}"),
+                "correct it with `deployinator hosts configure FILE`",
+            )
+        })?;
+        for (name, person) in settings.people {
+            let scope = if person.services.is_empty() {
+                String::new()
+            } else {
+                format!(" of {}", provision::join(&person.services))
+            };
+            entries.entry((name, format!("{}{scope}", person.role))).or_default().push(host.name());
+        }
+    }
+    let bans = session.context.client.bans().await.unwrap_or_default().bans;
+    let mut done = Done::plain("people list").line(format!("people of fleet {}", session.local.fleet));
+    for ((name, role), on) in entries {
+        let expiry = stored(&session.local.certificates(Kind::Person).join(&name))
+            .and_then(|pem| Expiry::of_pem(&pem));
+        let notes = [
+            (on.len() < hosts.len()).then(|| format!("only on {}", provision::join(&on))),
+            bans.iter().any(|ban| ban.kind == "person" && ban.name == name).then(|| "banned".to_owned()),
+            expiry.map(|expiry| format!("certificate until {}", expiry.date())),
+        ];
+        done = done.line(format!(
+            "{name}: {}",
+            [role].into_iter().chain(notes.into_iter().flatten()).collect::<Vec<_>>().join("; ")
+        ));
+    }
+    session.finish(&done)
+}

@@ -1,0 +1,142 @@
+//! `people join`: creates a person's key on their own machine, and saves the fleet of an invitation.
+
+use std::{
+    fs::{self, DirBuilder},
+    io::{self, Write as _},
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
+
+use api::Exit;
+use atomicfile::{PRIVATE, PUBLIC};
+use tls::{Credentials, PublicKey};
+
+use crate::{
+    args::Join,
+    commands::{
+        Context,
+        shared::{
+            confirm, connection, input,
+            provision::{
+                certificates::Invitation,
+                local::{failed, user_name},
+            },
+        },
+    },
+    failure::Failure,
+    render::Done,
+    saved_fleets::{Fleets, SavedFleet},
+};
+
+/// The key that waits for an invitation. It then moves to the fleet's credentials, so that the next one is a new key.
+const PENDING_KEY: &str = "pending.key";
+
+pub(super) fn run(context: &mut Context, args: &Join) -> Result<u8, Failure> {
+    let fleets = connection::saved_fleets()?;
+    let file = match &args.invitation {
+        Some(file) => file.clone(),
+        None => {
+            context.printer.done(&request(&fleets)?);
+            match (confirm::can_prompt() && !context.json).then(ask_for_file).flatten() {
+                Some(file) => file,
+                None => return Ok(Exit::Done.code()),
+            }
+        }
+    };
+    let done = accept(&fleets, &file, context.options.fleet.as_deref())?;
+    context.printer.done(&done);
+    Ok(Exit::Done.code())
+}
+
+fn request(fleets: &Fleets) -> Result<Done, Failure> {
+    let folder = fleets.credentials();
+    DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(failed("create", &folder))?;
+    let file = folder.join(PENDING_KEY);
+    let key = PublicKey::of_key_file(&file).map_err(failed("create", &file))?;
+    Ok(Done::plain("people join")
+        .line("your key stays on this machine. Ask an admin of the fleet to run this, with the role that you need:")
+        .line(format!("`deployinator people add {} --role deployer --key {key}`", user_name()))
+        .next("they send you a file, for `deployinator people join FILE`"))
+}
+
+/// Waits for the path of the invitation, so that one command is enough.
+fn ask_for_file() -> Option<PathBuf> {
+    // If the prompt cannot be shown, the user has still seen the command above.
+    let _ = write!(io::stderr(), "path of that file, or Enter to continue later: ");
+    let answer = io::stdin().lines().next()?.ok()?;
+    // Terminals quote a file that is dropped on them.
+    let path = answer.trim().trim_matches(['\'', '"']);
+    match (path.strip_prefix("~/"), std::env::home_dir()) {
+        (Some(rest), Some(home)) => Some(home.join(rest)),
+        _ => (!path.is_empty()).then(|| path.into()),
+    }
+}
+
+fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Failure> {
+    let invalid = |cause: String| {
+        let next =
+            "name the file that `deployinator people add` wrote for you: `deployinator people join FILE`";
+        Failure::new(Exit::Usage, format!("read {}: {cause}", file.display()), Some(next))
+    };
+    let invitation: Invitation = serde_json::from_str(&input::text(file).map_err(invalid)?)
+        .map_err(|error| invalid(format!("it is not an invitation: {error}")))?;
+    let public = PublicKey::of_certificate(&invitation.certificate)
+        .ok_or_else(|| invalid("it has no certificate".into()))?;
+    let name = name.unwrap_or(invitation.fleet.as_str());
+    let key_file = find_key(fleets, public).ok_or_else(|| {
+        let next =
+            "run `deployinator people join` on this machine, and ask the admin to use the key that it prints";
+        Failure::new(
+            Exit::Rejected,
+            format!("{} is for a key that is not on this machine", file.display()),
+            Some(next),
+        )
+    })?;
+    let earlier = fleets.replaceable(name, &invitation.ca, "add `--fleet NAME`")?;
+
+    // Check the files together before they replace credentials that work.
+    let root = fleets.credentials();
+    let draft = tempfile::tempdir_in(&root).map_err(failed("write", &root))?;
+    let key = fs::read(&key_file).map_err(failed("read", &key_file))?;
+    let files = [
+        ("ca.crt", invitation.ca.as_bytes(), PUBLIC),
+        ("tls.key", &key[..], PRIVATE),
+        ("tls.crt", invitation.certificate.as_bytes(), PUBLIC),
+    ];
+    let write = |folder: &Path| {
+        fs::create_dir_all(folder)?;
+        files
+            .iter()
+            .try_for_each(|(file, content, mode)| atomicfile::replace(&folder.join(file), content, *mode))
+    };
+    write(draft.path()).map_err(failed("write", &root))?;
+    let own = Credentials::open(draft.path())
+        .map_err(|_| invalid("its certificate does not fit its CA".into()))?
+        .name()
+        .own;
+    let folder = root.join(name);
+    write(&folder).map_err(failed("write", &folder))?;
+
+    // Addresses that the user has added, such as a tunnel, stay.
+    let mut agents = earlier.map(|it| it.agents).unwrap_or_default();
+    agents.extend(
+        invitation.agents.iter().filter(|agent| !agents.contains(agent)).cloned().collect::<Vec<_>>(),
+    );
+    fleets.add(name, &SavedFleet { agents, tls: Some(folder.display().to_string()) })?;
+    if key_file.ends_with(PENDING_KEY) {
+        fs::remove_file(&key_file).map_err(failed("remove", &key_file))?;
+    }
+    let option = if fleets.offer_as_default(name)? { String::new() } else { format!(" --fleet {name}") };
+    Ok(Done::plain("people join")
+        .line(format!("saved fleet {name}, with your certificate as {own}"))
+        .next(format!("check your access and your role: `deployinator whoami{option}`")))
+}
+
+/// The file with the private half of `public`: the pending key, or the key of a fleet whose certificate is being renewed.
+fn find_key(fleets: &Fleets, public: PublicKey) -> Option<PathBuf> {
+    let root = fleets.credentials();
+    let joined =
+        fs::read_dir(&root).into_iter().flatten().flatten().map(|entry| entry.path().join("tls.key"));
+    let mut files = [root.join(PENDING_KEY)].into_iter().chain(joined).filter(|file| file.exists());
+    files.find(|file| PublicKey::of_key_file(file).is_ok_and(|key| key == public))
+}

@@ -1,0 +1,75 @@
+//! Reasons to refuse a front host, or to warn about it, before anything is changed.
+
+use std::net::IpAddr;
+
+use super::Front;
+use crate::{
+    commands::shared::provision::{caddy::CADDYFILE, facts::version_number, join},
+    failure::Failure,
+};
+
+const OLDEST_CADDY: [u32; 3] = [2, 6, 0];
+
+/// Returns the warnings. `may_install` is `--install`.
+pub(in crate::commands::setup) fn check(front: &Front, may_install: bool) -> Result<Vec<String>, Failure> {
+    let (host, mut warnings) = (&front.host, Vec::new());
+    let caddy = &host.facts.caddy;
+    if let Some(other) = caddy.web_servers.iter().find(|name| *name != "caddy" || !caddy.is_running) {
+        let next = "stop that program, or choose another host: `--front NAME`";
+        return Err(
+            host.refusal(&format!("{other} listens on port 80 or 443, which Caddy's unit needs"), next)
+        );
+    }
+    let packages = front.packages();
+    if !packages.is_empty() && !may_install {
+        let cause = format!("it lacks {}", packages.join(" and "));
+        return Err(host.refusal(&cause, "add `--install` to get that from its distribution"));
+    }
+    if let Some(version) = &caddy.version {
+        if version_number(version).is_some_and(|number| number < OLDEST_CADDY) {
+            return Err(host.refusal(&format!("it has Caddy {version}"), "install 2.6 or later"));
+        }
+        if !caddy.command.contains(CADDYFILE)
+            || caddy.command.contains("--resume")
+            || caddy.caddyfile.is_none()
+        {
+            let next = "give it such a unit, or choose another host: `--front NAME`";
+            return Err(host.refusal(&format!("it has no caddy.service that runs {CADDYFILE}"), next));
+        }
+    }
+    let private = format!(
+        "put `admin unix//var/lib/caddy/admin.sock` into the global options of {CADDYFILE}, and restart Caddy"
+    );
+    match caddy.admin_endpoint() {
+        Some("off") => return Err(host.refusal("its Caddy cannot be reloaded, because of `admin off`", &private)),
+        Some(endpoint) if endpoint.starts_with("unix/") => (),
+        _ if caddy.caddyfile.is_none() => (),
+        _ => warnings.push(format!(
+            "every local account, and so every service, can rewrite Caddy's configuration through its admin endpoint: {private}"
+        )),
+    }
+    let backends = front.sites.iter().filter(|site| site.is_requested).flat_map(|site| &site.backends);
+    let public: Vec<_> =
+        backends.filter(|it| it.host != host.name() && is_public(it.ip)).map(|it| &it.host).collect();
+    if !public.is_empty() {
+        warnings.push(format!(
+            "Caddy sends requests to {} as plain HTTP, to public addresses. Prefer a private network, with `--address`; \
+             at least let only this host reach the service's ports",
+            join(public)
+        ));
+    }
+    Ok(warnings)
+}
+
+fn is_public(ip: IpAddr) -> bool {
+    match ip {
+        // 100.64.0.0/10 is shared address space, which VPNs use.
+        IpAddr::V4(ip) => {
+            !(ip.is_private()
+                || ip.is_loopback()
+                || ip.is_link_local()
+                || matches!(ip.octets(), [100, 64..128, ..]))
+        }
+        IpAddr::V6(ip) => !(ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local()),
+    }
+}

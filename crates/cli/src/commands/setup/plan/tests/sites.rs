@@ -1,0 +1,160 @@
+use api::v1;
+
+use super::*;
+use crate::commands::shared::provision::caddy::{CADDYFILE, Caddy, OWN_CADDYFILE};
+
+const SHOP: &str = "--service web --port 8080 --domain shop.example.com";
+const HTTPS_FILE: &str = "45-https-web.toml";
+
+fn with_caddy(mut fleet: Fleet, version: &str) -> Fleet {
+    for host in &mut fleet.hosts {
+        host.facts.caddy = Caddy {
+            version: Some(version.to_owned()),
+            is_running: true,
+            command: format!("caddy run --config {CADDYFILE}"),
+            caddyfile: Some(OWN_CADDYFILE.to_owned()),
+            has_openssl: true,
+            ..Caddy::default()
+        };
+    }
+    fleet
+}
+
+fn serving(hosts: usize, version: &str) -> Fleet {
+    let mut fleet = with_caddy(Fleet::running(hosts), version);
+    fleet.apply_with(SHOP);
+    fleet
+}
+
+fn site(fleet: &Fleet) -> &str {
+    &fleet.hosts[0].facts.caddy.files["web.caddy"]
+}
+
+#[test]
+fn the_site_follows_the_hosts_and_a_repeated_run_reloads_nothing() {
+    let mut fleet = serving(2, "2.6.2").with_new(1);
+    assert!(site(&fleet).contains("reverse_proxy 10.0.0.1:8080 10.0.0.2:8080 {"));
+    fleet.apply_with("");
+    assert!(site(&fleet).contains("10.0.0.2:8080 10.0.0.3:8080 {") && !site(&fleet).contains("health_fails"));
+    assert!(fleet.file(2, HTTPS_FILE).contains(r#"from = ["10.0.0.1/32"]"#));
+    let plan = fleet.whole_plan(SHOP).unwrap();
+    assert!(plan.hosts.iter().all(|it| it.files.is_empty()));
+    assert!(!plan.fronts[0].needs_reload(&plan.fronts[0].files(false)));
+
+    fleet.hosts.truncate(1);
+    fleet.members.as_mut().unwrap().truncate(1);
+    let plan = &fleet.plan("").unwrap()[0];
+    assert_eq!((web(plan).beside, plan.refresh), (Some(8180), Some(Refresh::Restart)));
+}
+
+#[test]
+fn the_checks_of_a_single_host_name_their_port_in_each_version_of_caddy() {
+    assert!(site(&serving(1, "2.6.2")).contains(r#"Targets "10.0.0.1=8080 [0:0:0:0:0:ffff:a00:1]=8180""#));
+    let recent = serving(1, "v2.10.2 h1:abc=");
+    assert!(
+        site(&recent).contains("10.0.0.1:8080 10.0.0.1:8180 {") && site(&recent).contains("health_fails 2")
+    );
+
+    let mut fleet = with_caddy(Fleet::running(1), "2.6.2");
+    fleet.hosts[0].facts.version = Some("deployinatord 0.3.0".into());
+    let plan = &fleet.plan(SHOP).unwrap()[0];
+    assert!(web(plan).beside.is_none() && plan.warnings[0].contains("requests fail during rollouts"));
+}
+
+#[test]
+fn a_former_port_stays_in_the_site_while_a_process_listens_on_it() {
+    let mut fleet = serving(2, "2.9.0");
+    fleet.hosts[1].facts.ports_in_use = vec![8080];
+    for options in ["--service web --port 9000", ""] {
+        fleet.apply_with(options);
+        assert!(
+            site(&fleet).contains("reverse_proxy 10.0.0.1:9000 10.0.0.2:8080 10.0.0.2:9000 {"),
+            "{}",
+            site(&fleet)
+        );
+    }
+    fleet.hosts[1].facts.ports_in_use = vec![9000];
+    fleet.apply_with("");
+    assert!(!site(&fleet).contains("8080"));
+}
+
+#[test]
+fn the_port_and_the_instances_of_the_release_are_used() {
+    let mut fleet = with_caddy(Fleet::default().with_new(2), "2.9.0");
+    fleet.apply_with("--service web");
+    fleet.assert_refused("--service web --domain shop.example.com", "needs the port of web");
+    let settings = [("port", "3000"), ("instances", "2")]
+        .map(|(key, value)| v1::Setting { key: key.into(), value: value.into() });
+    let table =
+        v1::ServiceDefinition { service: "web".into(), settings: settings.into(), ..Default::default() };
+    let definition = Some(v1::Definition { services: vec![table], ..Default::default() });
+    let completed = Some(v1::Release { definition, ..Default::default() });
+    fleet.status.services.push(v1::ServiceStatus { service: "web".into(), completed, ..Default::default() });
+    fleet.apply_with("--service web --domain shop.example.com");
+    assert!(site(&fleet).contains("10.0.0.1:3000 10.0.0.1:3001 10.0.0.2:3000 10.0.0.2:3001 {"));
+}
+
+#[test]
+fn each_service_gets_a_free_check_port() {
+    let mut fleet = serving(2, "2.9.0");
+    fleet.hosts[1].facts.ports_in_use = vec![8078];
+    fleet.apply_with("--service api --port 9000 --domain api.example.com");
+    assert!(fleet.file(0, "45-https-api.toml").contains("port = 8077"));
+    assert_eq!(fleet.hosts[0].facts.caddy.sites().count(), 2);
+}
+
+#[test]
+fn a_second_front_gets_the_page_of_the_first_and_no_domain_removes_both() {
+    let mut fleet = serving(2, "2.9.0");
+    fleet.hosts[0].facts.caddy.files.insert("web.html".into(), "mine".into());
+    fleet.apply_with(&format!("{SHOP} --front h2"));
+    assert_eq!(fleet.hosts[1].facts.caddy.files, fleet.hosts[0].facts.caddy.files);
+    assert_eq!(fleet.hosts[1].facts.caddy.files["web.html"], "mine");
+    assert!(fleet.file(0, HTTPS_FILE).contains(r#"["10.0.0.1/32", "10.0.0.2/32"]"#));
+    fleet.apply_with("--service web --no-domain");
+    assert!(
+        fleet
+            .hosts
+            .iter()
+            .all(|it| it.facts.caddy.files.is_empty() && !it.facts.files.0.contains_key(HTTPS_FILE))
+    );
+}
+
+#[test]
+fn a_lost_front_is_reported() {
+    let mut fleet = serving(2, "2.9.0");
+    fleet.hosts.remove(0);
+    fleet.members.as_mut().unwrap().remove(0);
+    assert!(fleet.plan("").unwrap()[0].warnings[0].contains("no host runs Caddy for web"));
+}
+
+#[test]
+fn an_unsuitable_front_is_refused() {
+    let check = |change: fn(&mut Facts), cause| {
+        let mut fleet = with_caddy(Fleet::running(2), "2.6.2");
+        change(&mut fleet.hosts[0].facts);
+        fleet.assert_refused(SHOP, cause);
+    };
+    check(|facts| facts.caddy.version = None, "it lacks caddy");
+    check(|facts| facts.caddy.version = Some("v2.4.6".into()), "it has Caddy v2.4.6");
+    check(|facts| facts.caddy.web_servers = vec!["nginx".into()], "nginx listens");
+    check(|facts| facts.caddy.command = "caddy run --resume".into(), "no caddy.service");
+    check(|facts| facts.caddy.caddyfile = Some("{\n admin off\n}".into()), "cannot be reloaded");
+    check(
+        |facts| drop(facts.files.0.insert("a.toml".into(), "service.web.balancer.kind = 'aws'".into())),
+        "has a balancer",
+    );
+}
+
+#[test]
+fn an_open_admin_endpoint_and_public_addresses_are_warned_of() {
+    let mut fleet = with_caddy(Fleet::default().with_new(2), "2.6.2");
+    assert!(fleet.whole_plan(SHOP).unwrap().fronts[0].warnings.is_empty());
+    fleet.hosts[0].facts.caddy.caddyfile = Some(":80 {\n}".into());
+    fleet.hosts[1].facts.ssh_address = Some([203, 0, 113, 2].into());
+    let warnings = &fleet.whole_plan(SHOP).unwrap().fronts[0].warnings;
+    assert!(
+        warnings[0].contains("admin endpoint") && warnings[1].contains("h2 as plain HTTP"),
+        "{warnings:?}"
+    );
+}

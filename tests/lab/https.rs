@@ -1,0 +1,197 @@
+//! The outside world of a site: DNS, an ACME server (pebble), a package repository with Caddy, and visitors.
+
+use std::{
+    env, fs,
+    os::unix::fs::PermissionsExt as _,
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread::{self, JoinHandle},
+    time::Duration,
+};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+use tests::within;
+
+use crate::{net, workstation::Workstation};
+
+pub(crate) const DOMAIN: &str = "shop.example.com";
+/// A domain that points to no host.
+pub(crate) const ASTRAY: &str = "astray.example.com";
+pub(crate) const ACME: &str = "--acme-directory https://10.77.0.1:14000/dir --acme-root pebble.crt";
+
+const THINK: Duration = Duration::from_millis(50);
+/// Indexes the packages, and makes them a host's only source. A Caddy of this machine is removed from the host.
+const REPOSITORY: &str = r#"
+for file in *.deb; do
+    dpkg-deb --field "$file"
+    printf 'Filename: ./%s\nSize: %s\nSHA256: %s\n\n' "$file" "$(wc -c < "$file")" "$(sha256sum < "$file" | cut -d' ' -f1)"
+done > Packages
+rm -rf /etc/apt/sources.list.d/* /var/lib/apt/lists/* /usr/sbin/policy-rc.d
+echo "deb [trusted=yes] file:$PWD ./" > /etc/apt/sources.list
+dpkg --purge caddy 2> /dev/null
+"#;
+/// Answers with its release's name, after a second for `/slow`. SIGTERM cuts its requests, so only a drain protects them.
+const SERVE: &str = r#"#!/usr/bin/python3
+import http.server, os, time
+class Handler(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    def do_GET(self):
+        time.sleep(self.path == "/slow")
+        body = open("name", "rb").read()
+        self.send_response(200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+    def log_message(self, *_): pass
+http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
+"#;
+
+pub(crate) struct Internet {
+    pebble: Child,
+    /// The root of the certificates that pebble issues.
+    root: PathBuf,
+}
+
+impl Internet {
+    /// Points [`DOMAIN`] at the host with the index `front`, which can then install Caddy.
+    pub(crate) async fn start(user: &Workstation, front: usize) -> Result<Self> {
+        let path = |name: &str| user.home.join(name).display().to_string();
+        let records = format!(
+            "127.0.0.1 localhost\n{} {DOMAIN} www.{DOMAIN}\n{} {ASTRAY}\n",
+            user.hosts[front].address,
+            net::US
+        );
+        fs::write(path("hosts"), records)?;
+        net::run(&["mount", "--bind", &path("hosts"), "/etc/hosts"])?;
+
+        let repository = user.shared().join("repository");
+        let packages =
+            env::var("LAB_PACKAGES").context("LAB_PACKAGES is not set: run this by `cargo lab`")?;
+        net::run(&["cp", "-r", &packages, &repository.display().to_string()])?;
+        user.shell(front, &format!("cd '{}'{REPOSITORY}", repository.display()))?;
+
+        let (certificate, key) = (path("pebble.crt"), path("pebble.key"));
+        let options = format!(
+            "req -x509 -newkey rsa:2048 -nodes -subj /CN=pebble -addext subjectAltName=IP:{}",
+            net::US
+        );
+        net::run(
+            &[
+                &["openssl"],
+                &options.split(' ').collect::<Vec<_>>()[..],
+                &["-out", &certificate, "-keyout", &key],
+            ]
+            .concat(),
+        )?;
+        let config = json!({ "pebble": {
+            "listenAddress": format!("{}:14000", net::US), "managementListenAddress": format!("{}:15000", net::US),
+            "certificate": certificate, "privateKey": key, "httpPort": 80, "tlsPort": 443,
+        }});
+        fs::write(path("pebble.json"), config.to_string())?;
+        let mut pebble = Command::new("pebble");
+        pebble.args(["-config", &path("pebble.json")]).env_clear().stdout(Stdio::null());
+        pebble.env("PATH", "/usr/bin").env("PEBBLE_VA_NOSLEEP", "1").env("PEBBLE_WFE_NONCEREJECT", "0");
+        let internet =
+            Self { pebble: pebble.spawn().context("start pebble")?, root: user.home.join("root.crt") };
+        let url = format!("https://{}:15000/roots/0", net::US);
+        let fetch =
+            async || net::run(&["curl", "-fsS", "--noproxy", "*", "--cacert", &certificate, &url]).ok();
+        fs::write(&internet.root, within("pebble answers", fetch).await?)?;
+        Ok(internet)
+    }
+
+    /// Requests a page with a verified certificate. Returns the body, a space and the status.
+    pub(crate) fn get(&self, url: &str) -> Result<String> {
+        get(&self.root.display().to_string(), url)
+    }
+
+    /// Starts two visitors with short requests, and two with slow ones.
+    pub(crate) fn visitors(&self) -> Visitors {
+        let (results, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
+        let visit = |path: &str| {
+            let (results, stop) = (results.clone(), stop.clone());
+            let (root, url) = (self.root.display().to_string(), format!("https://{DOMAIN}{path}"));
+            thread::spawn(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    let result = get(&root, &url).map_err(|error| error.to_string());
+                    results.lock().expect("no panic under this lock").push(result);
+                    thread::sleep(THINK);
+                }
+            })
+        };
+        Visitors { threads: ["/", "/", "/slow", "/slow"].map(visit).into(), results, stop }
+    }
+}
+
+impl Drop for Internet {
+    fn drop(&mut self) {
+        let _ = self.pebble.kill();
+        let _ = self.pebble.wait();
+    }
+}
+
+fn get(root: &str, url: &str) -> Result<String> {
+    net::run(&["curl", "-sSL", "--noproxy", "*", "-m", "20", "--cacert", root, "-w", " %{http_code}", url])
+}
+
+pub(crate) struct Visitors {
+    threads: Vec<JoinHandle<()>>,
+    results: Arc<Mutex<Vec<Result<String, String>>>>,
+    stop: Arc<AtomicBool>,
+}
+
+impl Visitors {
+    /// Checks the requests since the last call. Each of Caddy's `reloads` may drop the connection of each visitor.
+    pub(crate) fn check(&self, step: &str, reloads: usize) -> Result<()> {
+        let results = std::mem::take(&mut *self.results.lock().expect("no panic under this lock"));
+        let errors: Vec<_> = results.iter().flatten().filter(|answer| !answer.ends_with(" 200")).collect();
+        let dropped: Vec<_> = results.iter().filter_map(|result| result.as_ref().err()).collect();
+        println!(
+            "figures: {step}: {} requests, {} errors, {} dropped",
+            results.len(),
+            errors.len(),
+            dropped.len()
+        );
+        ensure!(!results.is_empty(), "{step}: no request was made");
+        ensure!(
+            errors.is_empty() && dropped.len() <= reloads * self.threads.len(),
+            "{step}: {errors:?} {dropped:?}"
+        );
+        Ok(())
+    }
+}
+
+impl Drop for Visitors {
+    fn drop(&mut self) {
+        self.stop.store(true, Ordering::Relaxed);
+        self.threads.drain(..).for_each(|thread| drop(thread.join()));
+    }
+}
+
+/// Writes a release that answers with `name` to the folder of that name.
+pub(crate) fn release(user: &Workstation, name: &str, manifest: Option<&str>) -> Result<()> {
+    let folder = user.home.join(name);
+    fs::create_dir_all(folder.join("bin"))?;
+    fs::write(folder.join("name"), name)?;
+    fs::write(folder.join("bin/serve"), SERVE)?;
+    fs::set_permissions(folder.join("bin/serve"), fs::Permissions::from_mode(0o755))?;
+    manifest
+        .into_iter()
+        .try_for_each(|text| fs::write(folder.join("deployinator.toml"), text))
+        .context("write a manifest")
+}
+
+/// Everything on a host that has our name, is a service account's, or belongs to Caddy.
+pub(crate) fn leftovers(user: &Workstation, host: usize) -> Result<String> {
+    // The first two are mount points in the lab, and stay as empty folders.
+    let script = "find /etc/deployinator /var/lib/deployinator /usr/local -mindepth 1 ! -path /usr/local/bin; \
+                  find /etc /run /var/lib /var/log -maxdepth 5 -path /run/host -prune -o \\( -name '*deployinator*' -o -name caddy \\) \
+                  ! -path /etc/deployinator ! -path /var/lib/deployinator -print; \
+                  getent passwd web || true; grep -hxE 'deployinator.*|caddy|serve|python3' /proc/[0-9]*/comm || true";
+    user.shell(host, script)
+}

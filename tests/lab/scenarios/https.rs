@@ -1,0 +1,153 @@
+//! `setup --domain`, with a real Caddy under systemd, and certificates by ACME.
+
+use std::{env, fs};
+
+use anyhow::{Context, Result, ensure};
+
+use crate::{
+    https::{ACME, ASTRAY, DOMAIN, Internet, leftovers, release},
+    system::contains,
+    workstation::{Workstation, play},
+};
+
+const SITE: &str = "https://shop.example.com/";
+
+fn manifest(port: u16) -> String {
+    format!("version = 1\n[service.web]\nport = {port}\npersistent = ['uploads']\n")
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s38_a_bare_host_serves_https_and_drops_no_request_in_rollouts() -> Result<()> {
+    play(1, async |user: &mut Workstation| {
+        let (user, bare) = (&*user, user.snapshot()?);
+        let internet = Internet::start(user, 0).await?;
+        let base = "h1 --service web --port 8080 --probe /";
+        contains(
+            &user.setup(&format!("{base} --domain no.example.com --install"), 5).await?,
+            &["no address in DNS"],
+        )?;
+        let command = format!("{base} --domain {DOMAIN} {ACME}");
+        contains(&user.setup(&command, 5).await?, &["it lacks caddy", "--install"])?;
+        contains(
+            &user.setup(&format!("{command} --install --dry-run"), 0).await?,
+            &["install the package caddy"],
+        )?;
+        ensure!(user.snapshot()? == bare, "a host was changed");
+
+        let output = user.setup(&format!("{command} --install"), 0).await?;
+        contains(&output, &["has a certificate from", "Pebble"])?;
+        ensure!(!output.contains("warning"), "the configuration has warnings");
+        ensure!(!user.shell(0, "ss -Hltn")?.contains(":2019"), "Caddy's admin endpoint is public");
+        contains(&internet.get(SITE)?, &["Down for maintenance", " 503"])?;
+        for name in ["one", "two", "three"] {
+            release(user, name, Some(&manifest(8080)))?;
+        }
+        user.cli("push ./one --wait", 0).await?;
+        ensure!(internet.get(&format!("http://{DOMAIN}/"))? == "one 200");
+
+        let visitors = internet.visitors();
+        for name in ["two", "three"] {
+            user.cli(&format!("push ./{name} --wait"), 0).await?;
+            ensure!(internet.get(SITE)? == format!("{name} 200"));
+        }
+        fs::write(user.home.join("page.html"), "Back at noon")?;
+        user.setup("--maintenance-page page.html", 0).await?;
+        visitors.check("two rollouts on one host", 0)?;
+        drop(visitors);
+
+        user.cli("stop web --reason test --yes --wait", 0).await?;
+        ensure!(internet.get(SITE)? == "Back at noon 503");
+        user.cli("start web --wait", 0).await?;
+        ensure!(internet.get(SITE)? == "three 200");
+
+        let astray = user.setup(&format!("--domain {DOMAIN},{ASTRAY} {ACME}"), 1).await?;
+        contains(
+            &astray,
+            &["which h1 does not have", "astray.example.com has no certificate", "acme:error:connection"],
+        )?;
+        uninstall_keeps_data_unless_told(user).await
+    })
+    .await
+}
+
+async fn uninstall_keeps_data_unless_told(user: &Workstation) -> Result<()> {
+    const UPLOAD: &str = "/var/lib/deployinator/data/web/uploads/picture";
+    user.shell(0, &format!("touch {UPLOAD}"))?;
+    contains(&user.over_ssh("hosts uninstall --all", 64).await?, &["all services stop", "--yes"])?;
+    contains(
+        &user.over_ssh("hosts uninstall --all --yes", 0).await?,
+        &["h1 keeps /var/lib/deployinator/data"],
+    )?;
+    let is_data = |line: &&str| {
+        ["/var/lib/deployinator/data", "/var/lib/deployinator-homes", "web:"]
+            .iter()
+            .any(|it| line.starts_with(it))
+    };
+    let left = leftovers(user, 0)?;
+    ensure!(left.contains(UPLOAD) && left.lines().all(|line| is_data(&line)), "{left}");
+
+    user.setup("h1 --service web", 0).await?;
+    user.shell(0, &format!("test -e {UPLOAD}"))?;
+    user.over_ssh("hosts uninstall h1 --yes --delete-data", 0).await?;
+    let left = leftovers(user, 0)?;
+    ensure!(left.is_empty(), "{left}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s39_a_running_fleet_gets_a_site_in_the_users_own_caddy() -> Result<()> {
+    const OWN: &str =
+        "http://blog.example.com {\n\trespond blog\n}\nhttps://www.shop.example.com {\n\ttls internal\n}\n";
+    play(2, async |user: &mut Workstation| {
+        let user = &*user;
+        let internet = Internet::start(user, 1).await?;
+        install_recent_caddy(user, OWN)?;
+        let blog = || user.shell(1, "curl -sS --noproxy '*' -H 'Host: blog.example.com' http://127.0.0.1/");
+        user.setup("h1 h2 --service web", 0).await?;
+        release(user, "one", Some(&manifest(8080)))?;
+        release(user, "moved", Some(&manifest(9000)))?;
+        user.cli("push ./one --wait", 0).await?;
+
+        let installed = user.snapshot()?;
+        contains(&user.setup(&format!("--domain www.{DOMAIN} {ACME}"), 1).await?, &["Caddy rejects", "its old files again"])?;
+        ensure!(user.snapshot()? == installed && user.shell(1, "cat /etc/caddy/Caddyfile")? == OWN);
+
+        let output = user.setup(&format!("--domain {DOMAIN} {ACME}"), 0).await?;
+        contains(&output, &["through Caddy on h2", "admin endpoint", "the site is down if h2 is"])?;
+        ensure!(internet.get(SITE)? == "one 200" && blog()? == "blog");
+        contains(&user.shell(1, "cat /etc/caddy/deployinator/web.caddy")?, &["health_fails 2"])?;
+        contains(&user.over_ssh("hosts uninstall h2 --yes", 5).await?, &["the only host that serves", "--front"])?;
+
+        let visitors = internet.visitors();
+        contains(&user.cli("push ./moved --wait", 5).await?, &["deployinator setup --service web --port 9000"])?;
+        user.setup("--service web --port 9000", 0).await?;
+        visitors.check("a new port", 1)?;
+        user.cli("push ./moved --wait", 0).await?;
+        visitors.check("the rollout to the new port", 0)?;
+        drop(visitors);
+        ensure!(internet.get(SITE)? == "moved 200" && user.shell(0, "ss -Hltn")?.contains(":9000"));
+
+        user.shell(0, "nft 'add table inet f; add chain inet f c { type filter hook input priority 0; }; add rule inet f c tcp dport 8079 drop'")?;
+        contains(&user.setup("--service web", 1).await?, &["cannot reach port 8079 of h1"])?;
+
+        user.setup("--no-domain", 0).await?;
+        ensure!(user.shell(1, "cat /etc/caddy/Caddyfile")? == OWN && blog()? == "blog");
+        user.cli("restart web --wait", 0).await.map(drop)
+    })
+    .await
+}
+
+/// Gives h2 Debian's unit, with a Caddy of 2.9 or later.
+fn install_recent_caddy(user: &Workstation, caddyfile: &str) -> Result<()> {
+    let path = env::var_os("LAB_PATH_WITH_CADDY")
+        .context("LAB_PATH_WITH_CADDY is not set: run this by `cargo lab`")?;
+    let recent = env::split_paths(&path)
+        .map(|folder| folder.join("caddy"))
+        .find(|it| it.is_file())
+        .context("find Caddy")?;
+    let shared = user.shared();
+    fs::copy(recent, shared.join("caddy"))?;
+    fs::write(shared.join("Caddyfile"), caddyfile)?;
+    let script = "dpkg --install repository/*.deb; install caddy /usr/bin/; cp Caddyfile /etc/caddy/; systemctl restart caddy";
+    user.shell(1, &format!("cd '{}'; {script}", shared.display())).map(drop)
+}

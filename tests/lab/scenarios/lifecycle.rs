@@ -1,0 +1,217 @@
+//! The commands that manage a fleet over SSH after `setup`.
+
+use std::fs;
+
+use anyhow::{Context, Result, ensure};
+use demo::programs::Released;
+use serde_json::Value;
+use tests::within;
+
+use crate::{
+    https::{ACME, DOMAIN, Internet, Visitors, leftovers, release},
+    net,
+    system::contains,
+    workstation::{Workstation, play},
+};
+
+const WEB: &str = "--service web --port 8080 --probe /";
+const FOLDER: &str = ".config/deployinator/setup/prod";
+const SSH: &str = "--ssh-config ssh_config";
+
+fn service_pids(user: &Workstation) -> Result<Vec<Vec<i32>>> {
+    user.hosts.iter().map(|host| host.pids_of("bin/serve")).collect()
+}
+
+async fn cluster(user: &Workstation) -> Result<Value> {
+    Ok(serde_json::from_str(&user.cli("cluster show --output json", 0).await?)?)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s40_a_fleet_of_the_last_release_is_maintained_under_load() -> Result<()> {
+    play(4, async |user: &mut Workstation| {
+        let (user, old_cli) = (&*user, Released::LAST.agent()?.with_file_name("deployinator"));
+        let internet = Internet::start(user, 0).await?;
+        user.run(&old_cli, "ann", &format!("setup h1 h2 h3 {WEB} {SSH}"), 0).await?;
+        release(user, "one", None)?;
+        release(user, "two", None)?;
+        user.cli("push ./one --wait", 0).await?;
+        let pids = service_pids(user)?;
+        user.setup(&format!("--domain {DOMAIN} {ACME} --install"), 0).await?;
+
+        let visitors = internet.visitors();
+        configure(user, &visitors).await?;
+        upgrade(user, &visitors).await?;
+        renew(user, &visitors).await?;
+        ensure!(service_pids(user)? == pids, "a service was restarted");
+
+        user.setup("h4", 0).await?;
+        user.shell(3, "test -e /etc/deployinator/site.toml")?;
+        contains(
+            &user.shell(0, "cat /etc/caddy/deployinator/web.caddy")?,
+            &[&format!("{}:8080", net::address(4))],
+        )?;
+        visitors.check("a new host", 1)?;
+        user.cli("push ./two --wait", 0).await?;
+        visitors.check("a rollout on four hosts", 0)?;
+
+        // From four hosts to one, so that the voters shrink from three to one, and the last host starts to overlap.
+        contains(&user.over_ssh("hosts uninstall h2 h3 h4 --dry-run", 0).await?, &["h3 is drained"])?;
+        user.over_ssh("hosts uninstall h2 h3 h4 --yes --delete-data", 0).await?;
+        visitors.check("three hosts uninstalled", 1)?;
+        ensure!(
+            !user
+                .shell(0, "cat /etc/caddy/deployinator/web.caddy /etc/deployinator/*.toml")?
+                .contains("10.77.1.2")
+        );
+        user.cli("restart web --wait", 0).await?;
+        visitors.check("a restart on the last host", 0)?;
+        drop(visitors);
+
+        user.over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;
+        for host in 0..4 {
+            let left = leftovers(user, host)?;
+            ensure!(left.is_empty(), "h{}: {left}", host + 1);
+        }
+        ensure!(!user.home.join(FOLDER).exists());
+        Ok(())
+    })
+    .await
+}
+
+async fn configure(user: &Workstation, visitors: &Visitors) -> Result<()> {
+    fs::write(user.home.join("site.toml"), "[metrics]\nlisten = '127.0.0.1:7401'\n")?;
+    let before = user.snapshot()?;
+    contains(
+        &user.over_ssh("hosts configure site.toml --dry-run", 0).await?,
+        &["h1, h2, h3:", "+ metrics.listen"],
+    )?;
+    ensure!(user.snapshot()? == before, "the dry run made changes");
+    user.over_ssh("hosts configure site.toml", 0).await?;
+    for host in 0..3 {
+        user.shell(host, "curl -fsS --noproxy '*' http://127.0.0.1:7401/metrics")?;
+    }
+    visitors.check("a new configuration", 0)
+}
+
+async fn upgrade(user: &Workstation, visitors: &Visitors) -> Result<()> {
+    let leader = cluster(user).await?["leader"].as_str().context("a leader")?.to_owned();
+    let output = user.over_ssh("hosts upgrade", 0).await?;
+    let last = output.lines().rfind(|line| line.contains(": upgrading")).unwrap_or_default();
+    contains(last, &[&format!("{leader} (the leader)")])?;
+    ensure!(output.matches(concat!("runs deployinatord ", env!("CARGO_PKG_VERSION"))).count() == 3);
+    within("the fleet level rises", async || {
+        (cluster(user).await.ok()?["fleet_level"].as_u64()? > 3).then_some(())
+    })
+    .await?;
+    let upgraded = user.snapshot()?;
+    contains(&user.over_ssh("hosts upgrade", 0).await?, &["h3 already has these programs"])?;
+    ensure!(user.snapshot()? == upgraded, "a repeated run made changes");
+
+    // The old agent exits at once at the new fleet level.
+    let old = Released::LAST.agent()?.with_file_name("");
+    let downgrade = format!("hosts upgrade --programs {}", old.display());
+    contains(&user.over_ssh(&format!("{downgrade} --host h2"), 5).await?, &["--downgrade"])?;
+    let output = user.over_ssh(&format!("{downgrade} --downgrade"), 1).await?;
+    contains(&output, &["the agent exited", "its old programs again", "not upgraded:"])?;
+    for host in 0..3 {
+        let state = user.shell(
+            host,
+            "ls -A /usr/local/bin; /proc/$(systemctl show -P MainPID deployinatord)/exe --version",
+        )?;
+        ensure!(state.lines().count() == 4 && state.contains(env!("CARGO_PKG_VERSION")), "{state}");
+    }
+    visitors.check("an upgrade, and a failed downgrade", 0)
+}
+
+async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {
+    let (key, stored) =
+        (|| user.shell(0, "cat /etc/deployinator/tls/tls.key"), user.home.join(FOLDER).join("hosts/h1"));
+    let old = key()?;
+    ensure!(fs::read_to_string(stored.join("tls.key"))? == old, "0.3.0 keeps the keys");
+    let stale = fs::read(stored.join("tls.crt"))?;
+    user.over_ssh("ca renew", 0).await?;
+    ensure!(key()? != old && !stored.join("tls.key").exists());
+
+    let on_host = user.hosts[0].disk.join("etc/tls/tls.crt");
+    let mismatch = async || Some(user.cli("status", 0).await.ok()?.contains("does not match tls.crt"));
+    fs::write(&on_host, stale)?;
+    within("status reports the mismatch", async || mismatch().await?.then_some(())).await?;
+    // The recipe of 0.3.0, now without the key.
+    user.cli(&format!("ca host h1 --ca {FOLDER}/ca --into {FOLDER}/hosts"), 0).await?;
+    fs::copy(stored.join("tls.crt"), &on_host)?;
+    within("the notice ends", async || (!mismatch().await?).then_some(())).await?;
+    visitors.check("new certificates", 0)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s41_a_host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
+    play(3, async |user: &mut Workstation| {
+        let user = &*user;
+        user.setup(&format!("h1 h2 {WEB}"), 0).await?;
+        user.setup("h3 --only --service worker", 0).await?;
+        let write = |text: &str| fs::write(user.home.join("mine.toml"), text);
+        let (before, file) =
+            (user.snapshot()?, |host| user.shell(host, "cat /etc/deployinator/mine.toml").ok());
+        for (text, cause) in [
+            ("[metrcs]\nlisten = 1", "metrcs"),
+            ("service.web.run = false", "--service web"),
+            ("transport.ca = '/missing.crt'", "/missing.crt"),
+        ] {
+            write(text)?;
+            contains(&user.over_ssh("hosts configure mine.toml", 5).await?, &[cause, "no host was changed"])?;
+        }
+        ensure!(user.snapshot()? == before, "a host was changed");
+
+        write("service.web.run = false")?;
+        user.over_ssh("hosts configure mine.toml --service web", 0).await?;
+        ensure!(file(1).is_some() && file(2).is_none());
+
+        // Only the agent's start on h2 fails with this file.
+        let condition =
+            "[Service]\\nExecStartPre=/bin/sh -c \"! grep -qs metrics /etc/deployinator/mine.toml\"\\n";
+        let drop_in = "/etc/systemd/system/deployinatord.service.d";
+        user.shell(
+            1,
+            &format!("mkdir {drop_in}; printf '{condition}' > {drop_in}/fail.conf; systemctl daemon-reload"),
+        )?;
+        write("metrics.listen = '127.0.0.1:7401'")?;
+        let output = user.over_ssh("hosts configure mine.toml", 1).await?;
+        contains(&output, &["h2 has its old configuration again", "these keep the new one: h1"])?;
+        ensure!(file(1).as_deref() == Some("service.web.run = false") && file(2).is_none());
+        user.shell(1, "deployinator cluster show")?;
+
+        user.over_ssh("hosts configure mine.toml --remove", 0).await?;
+        ensure!((0..3).all(|host| file(host).is_none()));
+
+        user.shell(2, "mv /usr/local/bin/deployinator* /usr/bin/")?;
+        contains(&user.over_ssh("hosts upgrade", 0).await?, &["h3 keeps", "from a package"])?;
+        user.shell(2, "test ! -e /usr/local/bin/deployinatord")?;
+        hand_over(user).await
+    })
+    .await
+}
+
+/// Adds bob, who takes over the fleet and removes ann.
+async fn hand_over(user: &Workstation) -> Result<()> {
+    contains(&user.over_ssh("people add bob --role admin", 64).await?, &["people join"])?;
+    let request = user.cli_of("bob", "people join", 0).await?;
+    let command = request.split('`').find_map(|it| it.strip_prefix("deployinator ")).context("a command")?;
+    user.over_ssh(command, 0).await?;
+    let invitation = format!("{FOLDER}/people/bob/prod-bob.json");
+    ensure!(!fs::read_to_string(user.home.join(&invitation))?.contains("PRIVATE"));
+    contains(&user.cli_of("eve", &format!("people join {invitation}"), 5).await?, &["not on this machine"])?;
+    user.cli_of("bob", &format!("people join {invitation}"), 0).await?;
+    contains(&user.cli_of("bob", "whoami", 0).await?, &["bob", "deployer"])?;
+
+    user.over_ssh("people add bob --role admin", 0).await?;
+    contains(&user.over_ssh("ca renew", 0).await?, &["prod-bob.json", "ann: your certificate is renewed"])?;
+    user.cli_of("bob", &format!("people join {invitation}"), 0).await?;
+    contains(&user.over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
+    contains(&user.cli_of("bob", &format!("people remove ann {SSH}"), 5).await?, &["--from FOLDER"])?;
+    user.cli_of("bob", &format!("fleets add prod --from {FOLDER}"), 0).await?;
+    user.cli_of("bob", &format!("people remove ann {SSH}"), 0).await?;
+    let people = user.cli_of("bob", &format!("people list {SSH}"), 0).await?;
+    ensure!(people.contains("bob: admin") && !people.contains("ann:"), "{people}");
+    contains(&user.cli_of("bob", "ban list", 0).await?, &["ann"])?;
+    user.cli("status", 5).await.map(drop)
+}
