@@ -190,7 +190,7 @@ pub(crate) fn release(user: &Workstation, name: &str, manifest: Option<&str>) ->
 pub(crate) fn leftovers(user: &Workstation, host: usize) -> Result<String> {
     // The first two are mount points in the lab, and stay as empty folders.
     let script = "find /etc/deployinator /var/lib/deployinator /usr/local -mindepth 1 ! -path /usr/local/bin; \
-                  find /etc /run /var/lib /var/log -maxdepth 5 -path /run/host -prune -o \\( -name '*deployinator*' -o -name caddy \\) \
+                  find /etc /run /var/lib /var/log -maxdepth 5 \\( -path /run/host -o -path /var/lib/apt \\) -prune -o \\( -name '*deployinator*' -o -name caddy \\) \
                   ! -path /etc/deployinator ! -path /var/lib/deployinator -print; \
                   getent passwd web || true; grep -hxE 'deployinator.*|caddy|serve|python3' /proc/[0-9]*/comm || true";
     user.shell(host, script)

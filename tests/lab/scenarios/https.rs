@@ -60,11 +60,14 @@ async fn s38_a_bare_host_serves_https_and_drops_no_request_in_rollouts() -> Resu
         user.cli("start web --wait", 0).await?;
         ensure!(internet.get(SITE)? == "three 200");
 
-        let astray = user.setup(&format!("--domain {DOMAIN},{ASTRAY} {ACME}"), 1).await?;
+        let astray = user.setup(&format!("--domain {DOMAIN},{ASTRAY}"), 1).await?;
         contains(
             &astray,
-            &["which h1 does not have", "astray.example.com has no certificate", "acme:error:connection"],
+            &["which h1 does not have", "astray.example.com has no certificate", "10.77.0.1:"],
         )?;
+        user.shell(0, "systemctl stop caddy")?;
+        contains(&user.setup("h1", 1).await?, &["Caddy on h1 is stopped"])?;
+        user.setup(&format!("--domain {DOMAIN} --front h1"), 0).await?;
         uninstall_keeps_data_unless_told(user).await
     })
     .await

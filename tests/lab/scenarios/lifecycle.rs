@@ -69,8 +69,9 @@ async fn s40_a_fleet_of_the_last_release_is_maintained_under_load() -> Result<()
 
         user.over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;
         for host in 0..4 {
+            // 0.3.0 did not mark the accounts that it created.
             let left = leftovers(user, host)?;
-            ensure!(left.is_empty(), "h{}: {left}", host + 1);
+            ensure!(left.lines().all(|line| host < 3 && line.starts_with("web:")), "h{}: {left}", host + 1);
         }
         ensure!(!user.home.join(FOLDER).exists());
         Ok(())
@@ -133,7 +134,8 @@ async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {
     ensure!(key()? != old && !stored.join("tls.key").exists());
 
     let on_host = user.hosts[0].disk.join("etc/tls/tls.crt");
-    let mismatch = async || Some(user.cli("status", 0).await.ok()?.contains("does not match tls.crt"));
+    let mismatch =
+        async || Some(user.shell(0, "deployinator status").ok()?.contains("does not match tls.crt"));
     fs::write(&on_host, stale)?;
     within("status reports the mismatch", async || mismatch().await?.then_some(())).await?;
     // The recipe of 0.3.0, now without the key.
@@ -150,17 +152,20 @@ async fn s41_a_host_that_rejects_a_file_gets_its_old_one_back() -> Result<()> {
         user.setup(&format!("h1 h2 {WEB}"), 0).await?;
         user.setup("h3 --only --service worker", 0).await?;
         let write = |text: &str| fs::write(user.home.join("mine.toml"), text);
+        // Only the agent on h2 can find this fault.
+        user.shell(1, "mv /etc/deployinator/tls/tls.key /root/")?;
         let (before, file) =
             (user.snapshot()?, |host| user.shell(host, "cat /etc/deployinator/mine.toml").ok());
         for (text, cause) in [
             ("[metrcs]\nlisten = 1", "metrcs"),
             ("service.web.run = false", "--service web"),
-            ("transport.ca = '/missing.crt'", "/missing.crt"),
+            ("people.bob.role = 'viewer'", "h2: check the configuration"),
         ] {
             write(text)?;
             contains(&user.over_ssh("hosts configure mine.toml", 5).await?, &[cause, "no host was changed"])?;
         }
         ensure!(user.snapshot()? == before, "a host was changed");
+        user.shell(1, "mv /root/tls.key /etc/deployinator/tls/")?;
 
         write("service.web.run = false")?;
         user.over_ssh("hosts configure mine.toml --service web", 0).await?;
@@ -214,4 +219,31 @@ async fn hand_over(user: &Workstation) -> Result<()> {
     ensure!(people.contains("bob: admin") && !people.contains("ann:"), "{people}");
     contains(&user.cli_of("bob", "ban list", 0).await?, &["ann"])?;
     user.cli("status", 5).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s42_uninstall_spares_a_replacement_and_works_without_a_majority() -> Result<()> {
+    play(3, async |user: &mut Workstation| {
+        user.setup(&format!("h1 h2 {WEB}"), 0).await?;
+        // The third machine takes over the name of the host that is not the voter.
+        let old = usize::from(cluster(user).await?["leader"] == "h1");
+        let (name, old_address) = (format!("h{}", old + 1), user.hosts[old].address);
+        user.shell(old, "systemctl stop deployinatord")?;
+        user.cli(&format!("hosts remove {name} --reason replaced --yes"), 0).await?;
+        let config = fs::read_to_string(user.home.join("ssh_config"))?;
+        fs::write(user.home.join("ssh_config"), config.replace(&old_address.to_string(), &net::address(3).to_string()))?;
+        user.setup(&name, 0).await?;
+
+        user.shell(old, "mkdir -p /var/lib/deployinator/data/share; mount -t tmpfs tmpfs /var/lib/deployinator/data/share; touch /var/lib/deployinator/data/share/file")?;
+        let output = user.over_ssh(&format!("hosts uninstall root@{old_address} --yes --delete-data"), 0).await?;
+        contains(&output, &["keeps /var/lib/deployinator/data"])?;
+        user.shell(old, "test -e /var/lib/deployinator/data/share/file; test ! -e /usr/local/bin/deployinatord")?;
+        ensure!(cluster(user).await?["hosts"].as_array().is_some_and(|hosts| hosts.len() == 2));
+
+        user.hosts[1 - old].switch_off();
+        contains(&user.over_ssh("hosts uninstall --all --yes --delete-data", 1).await?, &["not uninstalled: h"])?;
+        ensure!(leftovers(user, 2)?.is_empty() && user.home.join(FOLDER).join("ca/ca.key").exists());
+        Ok(())
+    })
+    .await
 }

@@ -56,7 +56,7 @@ pub(crate) struct Setup {
 #[command(next_help_heading = "HTTPS")]
 pub(crate) struct Https {
     /// Serve the service at https://DOMAIN, through Caddy on one of the hosts. Can be repeated. Replaces the service's
-    /// earlier domains and ACME options.
+    /// earlier domains.
     #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
     pub(crate) domains: Vec<Domain>,
     /// Host that runs Caddy. Default: the one that does already, or the one that the domain points to, or the first.
@@ -68,7 +68,8 @@ pub(crate) struct Https {
     /// HTML file that visitors get, with status 503, while no host serves.
     #[arg(long, value_name = "FILE")]
     pub(crate) maintenance_page: Option<PathBuf>,
-    /// Directory URL of the CA that issues the domain's certificate. Default: Caddy's, which is Let's Encrypt.
+    /// Directory URL of the CA that issues the domain's certificate. It is kept for later runs; `default` returns to
+    /// Caddy's own, which is Let's Encrypt.
     #[arg(long, value_name = "URL", requires = "domains", value_parser = acme_directory)]
     pub(crate) acme_directory: Option<String>,
     /// PEM file with the root certificate that verifies the server of --acme-directory.
@@ -78,6 +79,9 @@ pub(crate) struct Https {
     #[arg(long, conflicts_with_all = ["domains", "maintenance_page"])]
     pub(crate) no_domain: bool,
 }
+
+/// The value of `--acme-directory` that selects Caddy's own CAs.
+pub(crate) const DEFAULT_ACME: &str = "default";
 
 const AFTER_HELP: &str = "\
 Examples:
@@ -133,7 +137,11 @@ impl fmt::Display for Domain {
 
 fn acme_directory(url: &str) -> Result<String, &'static str> {
     let is_plain = url.chars().all(|c| c.is_ascii_graphic() && !"\"`{}\\#".contains(c));
-    if url.starts_with("https://") && is_plain { Ok(url.to_owned()) } else { Err("must be an https:// URL") }
+    if url == DEFAULT_ACME || (url.starts_with("https://") && is_plain) {
+        Ok(url.to_owned())
+    } else {
+        Err("must be an https:// URL")
+    }
 }
 
 /// An SSH destination that is safe to pass to `ssh`, which may expand it in a `ProxyCommand`.

@@ -90,6 +90,7 @@ fn issue(
             Some("create a new one: `deployinator ca new FLEET --ca FOLDER`"),
         ));
     }
+    let mut has_new_key = false;
     for name in &args.names {
         let folder = into.join(name.as_str());
         let issued = match stored_key(&folder).filter(|_| is_from_setup && !folder.join("tls.key").exists()) {
@@ -107,6 +108,7 @@ fn issue(
                 usual.display()
             ));
         }
+        has_new_key |= !renewed;
         let name = authority.name(kind, name);
         let action =
             if renewed { "has a new certificate for its key" } else { "has a key and a certificate" };
@@ -119,8 +121,10 @@ fn issue(
         ));
     }
     Ok(done.next(match (kind, is_from_setup) {
-        (Kind::Host, true) => "copy each tls.crt to /etc/deployinator/tls on its host; or do all of this with `deployinator ca renew`",
-        (Kind::Host, false) => "copy each folder to its host, and set transport.tls to its path",
+        (Kind::Host, true) if !has_new_key => {
+            "prefer `deployinator ca renew`, which also installs them. A tls.crt from here fits only if no other machine has renewed that host since"
+        }
+        (Kind::Host, _) => "copy each folder to its host, and set transport.tls to its path",
         (Kind::Person, true) => "give each folder to its owner, to use with `--tls FOLDER`; set a role with `deployinator people add NAME --role deployer`",
         (Kind::Person, false) => {
             "give each folder to its owner, to use with `--tls FOLDER`; set their permissions with people.NAME.role on the hosts"

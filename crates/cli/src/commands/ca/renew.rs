@@ -36,7 +36,9 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
     let mut session = Session::existing(context, &args.ssh, otherwise).await?;
     let authority = session.local.authority().map_err(unchanged)?;
     let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;
-    let people = if args.filter.hosts.is_empty() { people(&session.local) } else { Vec::new() };
+    // A user whose own certificate has expired could not even remove a dead host.
+    let (own_name, mut people) = (session.local.own_name(), people(&session.local));
+    people.retain(|(name, _)| args.filter.hosts.is_empty() || own_name.as_deref() == Some(name.as_str()));
     let names = join(hosts.iter().map(Host::name));
     if args.ssh.dry_run {
         let mut done = Done::plain("ca renew --dry-run")
@@ -54,7 +56,7 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
             Some(file) => {
                 format!("{name}: send them {}, for `deployinator people join FILE`", file.display())
             }
-            None if session.local.own_name().as_deref() == Some(name.as_str()) => {
+            None if own_name.as_deref() == Some(name.as_str()) => {
                 format!("{name}: your certificate is renewed")
             }
             None => {

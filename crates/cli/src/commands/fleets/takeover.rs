@@ -8,6 +8,7 @@ use std::{
 };
 
 use api::Exit;
+use tls::Kind;
 
 use crate::{
     args::{self, GlobalOptions},
@@ -15,7 +16,7 @@ use crate::{
         connection::invalid_agents,
         provision::{
             join,
-            local::{LocalState, RECORD_FILE, Record, failed},
+            local::{LocalState, RECORD_FILE, Record, certificates_folder, failed},
         },
     },
     failure::Failure,
@@ -30,7 +31,7 @@ pub(super) fn run(fleets: Fleets, name: &str, copy: &Path, common: &GlobalOption
             Failure::new(Exit::Usage, format!("read {}: {error}", copy.join(file).display()), Some(next))
         })
     };
-    let record: Record =
+    let mut record: Record =
         serde_json::from_str(&read(RECORD_FILE)?).map_err(failed("read", &copy.join(RECORD_FILE)))?;
     let (ca, folder) = (read("ca/ca.crt")?, fleets.setup_folder(name));
     let extra_agents = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
@@ -48,7 +49,7 @@ pub(super) fn run(fleets: Fleets, name: &str, copy: &Path, common: &GlobalOption
         ));
     }
     if fs::canonicalize(copy).ok() != fs::canonicalize(&folder).ok() {
-        copy_folder(copy, &folder).map_err(failed("write", &folder))?;
+        update_folder(copy, &folder, &mut record).map_err(failed("write", &folder))?;
     }
     let option = if fleets.default_name()?.is_none_or(|default| default == name) {
         String::new()
@@ -74,7 +75,29 @@ pub(super) fn run(fleets: Fleets, name: &str, copy: &Path, common: &GlobalOption
         .next(format!("check your access to all hosts: `deployinator setup --dry-run{option}`")))
 }
 
-/// Copies a folder for the user's eyes only, whatever modes it has picked up on its way.
+/// Replaces the folder's content by the copy's. This machine's SSH logins and its people's keys stay.
+fn update_folder(copy: &Path, folder: &Path, record: &mut Record) -> io::Result<()> {
+    let own =
+        fs::read(folder.join(RECORD_FILE)).ok().and_then(|text| serde_json::from_slice::<Record>(&text).ok());
+    for own in own.into_iter().flat_map(|own| own.hosts) {
+        if let Some(host) =
+            record.hosts.iter_mut().find(|host| host.name == own.name && host.agent == own.agent)
+        {
+            host.ssh = own.ssh;
+        }
+    }
+    for kind in [Kind::Host, Kind::Person] {
+        for entry in fs::read_dir(folder.join(certificates_folder(kind))).into_iter().flatten() {
+            let path = entry?.path();
+            if path.is_dir() && (kind == Kind::Host || !path.join("tls.key").exists()) {
+                fs::remove_dir_all(path)?;
+            }
+        }
+    }
+    copy_folder(copy, folder)
+}
+
+/// Copies a folder with owner-only permissions.
 fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(to)?;
     for entry in fs::read_dir(from)? {

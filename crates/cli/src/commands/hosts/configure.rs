@@ -53,20 +53,14 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
     }
     differences.iter().for_each(|line| session.progress(line));
     edits::apply(&mut session, &edits).await?;
-    let has_site = |service: &str| {
-        edits.iter().any(|it| it.host.facts.files.0.contains_key(&config::https_file(service)))
-    };
     let changed = changed_service_keys(&edits);
-    if changed
-        .iter()
-        .any(|(service, key)| has_site(service) && (key.is_empty() || SITE_KEYS.contains(&key.as_str())))
-    {
+    if affects_site(&edits, &name, &changed, args) {
         setup::update(&mut session).await?;
     }
     let (hosts, state) =
         (join(edits.iter().map(|it| it.host.name())), if args.remove { "is not on" } else { "is on" });
     done = done.line(format!("{name} {state} {hosts}"));
-    let pending = changed.iter().filter(|(_, key)| !key.is_empty() && !AGENT_KEYS.contains(&key.as_str()));
+    let pending = changed.iter().filter(|(_, key)| !AGENT_KEYS.contains(&key.as_str()));
     for service in pending.map(|(service, _)| service).collect::<BTreeSet<_>>() {
         done = done.line(format!("{service} gets its new settings at its next push, or now: `deployinator restart {service} --wait`"));
     }
@@ -136,6 +130,14 @@ async fn plan(
         let mut after = host.facts.files.clone();
         after.0.remove(name);
         after.0.extend(text.map(|text| (name.to_owned(), text.to_owned())));
+        // Without the service's own file, its balancer would be all that is left of it.
+        for service in after.services() {
+            let mut without = after.clone();
+            without.0.remove(&config::https_file(&service));
+            if !without.services().contains(&service) {
+                after = without;
+            }
+        }
         check_services(&host, &after, status.as_ref())?;
         Edit::new(host, after, own_name.as_deref())
     }))?;
@@ -181,15 +183,30 @@ fn check_services(host: &Host, after: &ConfigFiles, status: Option<&StatusRespon
     }
 }
 
-/// The changed keys of services, each by its first part. The key is empty for a service that a host loses.
+/// Whether Caddy may need an update. That includes a change that an interrupted run has already made on the hosts.
+fn affects_site(edits: &[Edit], name: &str, changed: &BTreeSet<(String, String)>, args: &Configure) -> bool {
+    edits.iter().any(|Edit { host, after, .. }| {
+        let files = &host.facts.files;
+        let mut with_site =
+            files.services().into_iter().filter(|it| files.0.contains_key(&config::https_file(it)));
+        with_site.any(|service| {
+            let is_set = |key: &&str| after.only(name).value(&["service", &service, key]).is_some();
+            let is_changed = |key: &&str| changed.contains(&(service.clone(), (*key).to_owned()));
+            // The keys of a file that is already gone are unknown.
+            (args.remove && args.filter.hosts.is_empty())
+                || SITE_KEYS.iter().any(|key| is_set(key) || is_changed(key))
+        })
+    })
+}
+
+/// The changed keys of services, each by its first part.
 fn changed_service_keys(edits: &[Edit]) -> BTreeSet<(String, String)> {
     let mut changed = BTreeSet::new();
     for Edit { host, after, .. } in edits {
-        let (keys, remaining) = (host.facts.files.changed_keys(after), after.services());
-        for service in host.facts.files.services() {
+        let keys = host.facts.files.changed_keys(after);
+        for service in after.services() {
             let prefix = format!("service.{service}.");
             let own = keys.iter().filter_map(|key| key.strip_prefix(&prefix)?.split('.').next());
-            let own = own.map(|key| if remaining.contains(&service) { key } else { "" });
             changed.extend(own.map(|key| (service.clone(), key.to_owned())));
         }
     }

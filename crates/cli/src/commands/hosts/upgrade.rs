@@ -38,7 +38,7 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
         outdated.sort_by_key(|host| Some(host.name().to_string()) == leader);
         let steps = outdated.iter().map(|host| {
             let restart = if host.facts.is_running { ", and restart the agent" } else { "" };
-            format!("{}: replace {}{restart}", host.name(), installed_version(host))
+            format!("{}: install the programs in place of {}{restart}", host.name(), installed_version(host))
         });
         done.details.extend(steps.chain(notes));
         return session.finish(&provision::dry_run(done));
@@ -123,7 +123,7 @@ fn plan(
 }
 
 fn installed_version(host: &Host) -> &str {
-    host.facts.version.as_deref().unwrap_or("the missing programs")
+    host.facts.version.as_deref().unwrap_or("no agent")
 }
 
 /// Refuses to downgrade by accident, as from a machine with an old CLI.

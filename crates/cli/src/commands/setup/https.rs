@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, net::IpAddr, time::Duration};
 use api::{Exit, v1::Availability};
 use atomicfile::PUBLIC;
 use config::CheckBalancer;
-use model::{HostId, ServiceName};
+use model::HostId;
 use serde_json::Value;
 
 pub(super) use self::request::Request;
@@ -55,20 +55,6 @@ pub(super) struct Backend {
     pub(super) check: CheckBalancer,
 }
 
-impl FrontSite {
-    pub(super) fn page_file(service: &ServiceName) -> String {
-        format!("{service}.html")
-    }
-
-    pub(super) fn root_file(service: &ServiceName) -> String {
-        format!("{service}-acme.crt")
-    }
-
-    fn site_file(service: &ServiceName) -> String {
-        format!("{service}.caddy")
-    }
-}
-
 impl Front {
     pub(super) fn is_requested(&self) -> bool {
         self.sites.iter().any(|site| site.is_requested)
@@ -83,21 +69,12 @@ impl Front {
 
     /// The files of its sites folder after this run. Files that belong to no site of ours are kept.
     pub(super) fn files(&self, is_recent: bool) -> BTreeMap<String, String> {
-        let caddy = &self.host.facts.caddy;
-        let mut files = caddy.files.clone();
-        for Site { service, .. } in caddy.sites() {
-            for name in [FrontSite::site_file, FrontSite::page_file, FrontSite::root_file] {
-                files.remove(&name(&service));
-            }
-        }
-        for site in &self.sites {
-            let service = &site.site.service;
-            files.insert(FrontSite::site_file(service), caddyfile::site(site, is_recent));
-            files.insert(
-                FrontSite::page_file(service),
-                site.page.clone().unwrap_or_else(|| DEFAULT_PAGE.to_owned()),
-            );
-            files.extend(site.acme_root.clone().map(|root| (FrontSite::root_file(service), root)));
+        let mut files = self.host.facts.caddy.other_files();
+        for planned in &self.sites {
+            let FrontSite { site, page, acme_root, .. } = planned;
+            files.insert(site.site_file(), caddyfile::site(planned, is_recent));
+            files.insert(site.page_file(), page.clone().unwrap_or_else(|| DEFAULT_PAGE.to_owned()));
+            files.extend(acme_root.clone().map(|root| (site.root_file(), root)));
         }
         files
     }
@@ -197,15 +174,28 @@ pub(super) async fn verify(
     timeout: Duration,
 ) -> Result<Vec<String>, Failure> {
     let (name, mut lines) = (front.host.name(), Vec::new());
+    let caddy = &front.host.facts.caddy;
+    let mut is_reloaded = front.needs_reload(&front.files(caddy.is_recent()));
+    let is_serving = front.is_requested() || (caddy.is_running && (is_reloaded || caddy.imports_sites()));
     for site in &front.sites {
+        if !is_serving {
+            let Site { service, domains, .. } = &site.site;
+            let text = format!(
+                "the hosts are set up, but Caddy on {name} is stopped or does not import {}",
+                site.site.urls()
+            );
+            let next = format!(
+                "start it: `deployinator setup --service {service} --domain {} --front {name}`",
+                join(domains).replace(' ', "")
+            );
+            return Err(Failure::new(Exit::Failed, text, Some(&next)));
+        }
         check_backends(session, &front.host, site)?;
         let service = &site.site.service;
         lines.push(format!("{service} is at {}, through Caddy on {name}", site.site.urls()));
         if !site.is_requested {
             continue;
         }
-        let caddy = &front.host.facts.caddy;
-        let mut is_reloaded = front.needs_reload(&front.files(caddy.is_recent()));
         for domain in &site.site.domains {
             lines.push(await_certificate(session, &front.host, domain, (timeout, &mut is_reloaded))?);
         }
@@ -283,9 +273,10 @@ fn await_certificate(
 
 /// The error in the first of Caddy's log lines that has one.
 fn issuance_error(report: &Report) -> Option<String> {
-    report
-        .all("log")
-        .find_map(|line| Some(serde_json::from_str::<Value>(line).ok()?["error"].as_str()?.to_owned()))
+    report.all("log").find_map(|line| {
+        let entry: Value = serde_json::from_str(line).ok()?;
+        entry["problem"]["detail"].as_str().or(entry["error"].as_str()).map(str::to_owned)
+    })
 }
 
 /// If the service runs, waits until Caddy has found a healthy host.

@@ -42,6 +42,8 @@ pub(super) enum Refresh {
 pub(super) struct Plan {
     pub(super) hosts: Vec<HostPlan>,
     pub(super) fronts: Vec<Front>,
+    /// Every service already has a release.
+    pub(super) is_deployed: bool,
 }
 
 #[derive(Debug)]
@@ -105,7 +107,10 @@ impl Planner<'_> {
         let sites = self.sites()?;
         self.add_balancers(&sites, &mut drafts)?;
         let hosts = collect_all(drafts.into_iter().map(|draft| self.plan_host(draft, &inventory)))?;
-        Ok(Plan { fronts: self.plan_fronts(&sites, &hosts)?, hosts })
+        let has_release =
+            |name: &ServiceName| self.status.service(name.as_str()).is_some_and(|it| it.completed.is_some());
+        let is_deployed = hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
+        Ok(Plan { fronts: self.plan_fronts(&sites, &hosts)?, hosts, is_deployed })
     }
 
     fn draft<'h>(

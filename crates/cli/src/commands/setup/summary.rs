@@ -19,7 +19,7 @@ use crate::{
     render::Done,
 };
 
-pub(super) fn dry_run(local: &LocalState, Plan { hosts: plans, fronts }: &Plan) -> Done {
+pub(super) fn dry_run(local: &LocalState, Plan { hosts: plans, fronts, .. }: &Plan) -> Done {
     let mut done = Done { services: services(plans), ..Done::plain("setup --dry-run") }
         .line(format!("plan for fleet {}", local.fleet));
     if !local.ca_folder().exists() {
@@ -180,13 +180,14 @@ pub(super) fn ready(
     }
     let is_bare = |it: &config::Service| it.port().is_none() && it.programs.command.is_none();
     let next = match service.or(services.first()).filter(|_| 1 < services.len()) {
+        _ if plan.is_deployed => "see the hosts and their releases: `deployinator status`".to_owned(),
         _ if plans.iter().flat_map(|plan| plan.settings.services.values()).all(is_bare) => {
             "in your project, run `deployinator init` unless it has a deployinator.toml or bin/serve, then `deployinator push . --wait`".to_owned()
         }
         Some(name) => {
-            format!("deploy a folder with bin/serve: `deployinator push ./dist --service {name} --wait`")
+            format!("deploy a folder with bin/serve or deployinator.toml: `deployinator push ./dist --service {name} --wait`")
         }
-        None => "deploy a folder with bin/serve: `deployinator push ./dist --wait`".to_owned(),
+        None => "deploy a folder with bin/serve or deployinator.toml: `deployinator push ./dist --wait`".to_owned(),
     };
     Done { services, ..done }.next(next)
 }

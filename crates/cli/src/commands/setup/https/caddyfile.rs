@@ -7,13 +7,10 @@ use crate::commands::shared::provision::{caddy::SITES_DIR, join};
 
 /// `is_recent` is whether Caddy is 2.9 or later.
 pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
-    let service = &site.site.service;
     let mut tls = String::new();
     if let Some(directory) = &site.site.acme_directory {
-        let root = site
-            .acme_root
-            .as_ref()
-            .map(|_| format!("\t\tca_root {SITES_DIR}/{}\n", FrontSite::root_file(service)));
+        let root =
+            site.acme_root.as_ref().map(|_| format!("\t\tca_root {SITES_DIR}/{}\n", site.site.root_file()));
         tls = format!("\ttls {{\n\t\tca {directory}\n{}\t}}\n", root.unwrap_or_default());
     }
     format!(
@@ -40,7 +37,7 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
         first_line = site.site.first_line(),
         domains = join(&site.site.domains),
         proxy = proxy(&site.backends, is_recent),
-        page = FrontSite::page_file(service),
+        page = site.site.page_file(),
     )
 }
 

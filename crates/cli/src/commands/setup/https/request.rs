@@ -11,7 +11,7 @@ use model::{HostId, ServiceName};
 use tokio::net::lookup_host;
 
 use crate::{
-    args::{Domain, Setup},
+    args::{DEFAULT_ACME, Domain, Setup},
     commands::{
         setup::is_reachable,
         shared::{
@@ -133,8 +133,10 @@ async fn choose_front(
         let next = format!("name one of these: {}", join(hosts.iter().map(Host::name)));
         Failure::new(Exit::Usage, "--front names no host of the fleet", Some(&next))
     })?;
+    let earlier = || hosts.iter().find_map(|host| host.facts.caddy.site(service)?.acme_directory);
+    let has_own_ca = args.https.acme_directory.clone().or_else(earlier).is_some_and(|it| it != DEFAULT_ACME);
     for (domain, found) in &resolved {
-        check_domain(domain, found, (front, addresses), args.https.acme_directory.is_some()).await?;
+        check_domain(domain, found, (front, addresses), has_own_ca).await?;
     }
     Ok(front.name())
 }

@@ -46,7 +46,7 @@ pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failu
         let next = format!(
             "select its fleet with `--fleet NAME`. To reuse the host, first remove it from that fleet with \
              `deployinator hosts uninstall HOST`; or stop its services and its agent, and delete {CONFIG_DIR} and \
-             /var/lib/deployinator"
+             /var/lib/deployinator, except for the applications' folders `data` and `homes` in it"
         );
         return Err(host.refusal(&cause, &next));
     }

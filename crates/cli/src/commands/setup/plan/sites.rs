@@ -8,6 +8,7 @@ use model::{HostId, ServiceName};
 
 use super::{Draft, Host, HostPlan, Planner};
 use crate::{
+    args::DEFAULT_ACME,
     commands::{
         setup::https::{Backend, Front, FrontSite, preflight},
         shared::provision::{
@@ -46,20 +47,29 @@ impl Planner<'_> {
             return Ok(sites.into_values().collect());
         };
         if let Some(front) = self.hosts.iter().find(|host| Some(host.name()) == self.https.front) {
-            let (ports, mut fronts) =
-                sites.remove(service).map(|old| (old.site.ports, old.fronts)).unwrap_or_default();
+            let (old, mut fronts) =
+                sites.remove(service).map(|old| (Some(old.site), old.fronts)).unwrap_or_default();
             if fronts.iter().all(|known| known.name() != front.name()) {
                 fronts.push(front);
             }
             let mut domains = options.domains.clone();
             let mut seen = BTreeSet::new();
             domains.retain(|domain| seen.insert(domain.clone()));
-            let (acme_directory, has_acme_root) =
-                (options.acme_directory.clone(), options.acme_root.is_some());
+            let (acme_directory, has_acme_root) = match (options.acme_directory.as_deref(), &old) {
+                (Some(DEFAULT_ACME), _) | (None, None) => (None, false),
+                (Some(directory), _) => (Some(directory.to_owned()), options.acme_root.is_some()),
+                (None, Some(old)) => (old.acme_directory.clone(), old.has_acme_root),
+            };
+            let ports = old.map(|old| old.ports).unwrap_or_default();
             let site = Site { service: service.clone(), domains, acme_directory, has_acme_root, ports };
             sites.insert(service.clone(), Wanted { site, fronts });
         } else if options.no_domain {
+            // It is no error if there is no site, so that an interrupted run can be repeated.
             sites.remove(service);
+            if self.hosts.iter().all(|host| !host.facts.files.services().contains(service.as_str())) {
+                let next = "list the services: `deployinator hosts list`";
+                return Err(Failure::new(Exit::Rejected, format!("no host runs {service}"), Some(next)));
+            }
         } else if options.maintenance_page.is_some() && !sites.contains_key(service) {
             return Err(Failure::new(
                 Exit::Rejected,
@@ -245,7 +255,7 @@ port = {port}
                 front.warnings = preflight::check(&front, self.args.https.install)?;
             }
             let caddy = &host.facts.caddy;
-            if !front.sites.is_empty() || caddy.sites().next().is_some() {
+            if !front.sites.is_empty() || caddy.sites().next().is_some() || caddy.is_reload_due {
                 fronts.push(front);
             }
         }
@@ -290,8 +300,8 @@ port = {port}
         };
         FrontSite {
             site: Site { ports: ports.into_iter().collect(), ..wanted.site.clone() },
-            page: asset(&self.https.page, FrontSite::page_file(name)),
-            acme_root: asset(&self.https.acme_root, FrontSite::root_file(name))
+            page: asset(&self.https.page, wanted.site.page_file()),
+            acme_root: asset(&self.https.acme_root, wanted.site.root_file())
                 .filter(|_| wanted.site.has_acme_root),
             is_requested: is_named && self.https.front.as_ref() == Some(front),
             backends,

@@ -86,7 +86,7 @@ impl Fleet {
     }
 
     fn apply_with(&mut self, options: &str) {
-        let Plan { hosts: plans, fronts } = self.whole_plan(options).unwrap();
+        let Plan { hosts: plans, fronts, .. } = self.whole_plan(options).unwrap();
         for front in fronts {
             let host = self.hosts.iter_mut().find(|host| host.name() == front.host.name()).unwrap();
             host.facts.caddy.files = front.files(host.facts.caddy.is_recent());

@@ -18,11 +18,15 @@ pub(crate) const SITES_DIR: &str = "/etc/caddy/deployinator";
 const IMPORT_LINE: &str = "import /etc/caddy/deployinator/*.caddy";
 const SITE_PREFIX: &str = "# deployinator-site ";
 
-/// The configuration of a Caddy that `setup` installs. While it is unchanged, the last site takes the package with it.
+/// The configuration of a Caddy that `setup` installs. While it is unchanged, removing the last site uninstalls Caddy.
 pub(crate) const OWN_CADDYFILE: &str = r#"# Written by "deployinator setup --install". You can add your own sites and options.
 {
 	# By default, every local account could change the configuration through localhost:2019.
 	admin unix//var/lib/caddy/admin.sock
+	# Otherwise it logs each check of an idle port.
+	log default {
+		exclude http.handlers.reverse_proxy.health_checker.active
+	}
 }
 
 import /etc/caddy/deployinator/*.caddy
@@ -57,6 +61,23 @@ pub(crate) struct Site {
 }
 
 impl Site {
+    pub(crate) fn page_file(&self) -> String {
+        format!("{}.html", self.service)
+    }
+
+    pub(crate) fn root_file(&self) -> String {
+        format!("{}-acme.crt", self.service)
+    }
+
+    pub(crate) fn site_file(&self) -> String {
+        format!("{}.caddy", self.service)
+    }
+
+    /// The site's own file is last, because an interrupted removal finds the others through it.
+    fn files(&self) -> [String; 3] {
+        [self.page_file(), self.root_file(), self.site_file()]
+    }
+
     pub(crate) fn first_line(&self) -> String {
         format!("{SITE_PREFIX}{}", serde_json::to_string(self).expect("it has only strings and numbers"))
     }
@@ -110,15 +131,34 @@ impl Caddy {
         lines.find_map(|line| line.trim().strip_prefix("admin ")?.split_whitespace().next())
     }
 
-    /// Whether `setup` has installed it, and it serves nothing else.
-    pub(crate) fn is_ours(&self) -> bool {
-        self.caddyfile.as_deref() == Some(OWN_CADDYFILE)
+    /// The files in [`SITES_DIR`] that belong to none of our sites.
+    pub(crate) fn other_files(&self) -> BTreeMap<String, String> {
+        let ours: Vec<String> = self.sites().flat_map(|site| site.files()).collect();
+        self.files.clone().into_iter().filter(|(name, _)| !ours.contains(name)).collect()
     }
 
-    /// Adds the request that removes all of our sites, if there is anything to remove.
+    /// Whether `setup` has installed it, and it serves nothing else.
+    pub(crate) fn is_ours(&self) -> bool {
+        self.caddyfile.as_deref() == Some(OWN_CADDYFILE) && self.other_files().is_empty()
+    }
+
+    /// Adds the requests that remove all of our sites, if there is anything to remove.
     pub(crate) fn remove_sites(&self, requests: &mut Requests<'_>) {
-        if self.imports_sites() || !self.files.is_empty() {
-            requests.push("remove-sites", if self.is_ours() { "purge" } else { "" });
+        if !self.imports_sites() && self.sites().next().is_none() && !self.is_reload_due {
+            return;
         }
+        requests.push("schedule", "caddy");
+        if self.is_ours() {
+            requests.push("uninstall-caddy", "");
+        } else {
+            for name in self.sites().flat_map(|site| site.files()) {
+                requests.push("remove", &format!("{SITES_DIR}/{name}"));
+            }
+            if self.other_files().is_empty() {
+                requests.push("remove-import", "");
+            }
+            requests.push("reload-caddy", "");
+        }
+        requests.push("caddy-reloaded", "");
     }
 }

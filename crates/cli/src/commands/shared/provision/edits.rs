@@ -71,7 +71,7 @@ impl Edit {
         let mut lines = Vec::new();
         for key in before.changed_keys(&self.after) {
             // The output may end up in the log of a CI job.
-            let is_secret = key.contains(".environment.");
+            let is_secret = key.contains(".environment.") || key.contains(".headers.");
             for (sign, value) in [('-', old.get(&key)), ('+', new.get(&key))] {
                 lines.extend(
                     value.map(|value| {

@@ -121,6 +121,27 @@ fn a_second_front_gets_the_page_of_the_first_and_no_domain_removes_both() {
 }
 
 #[test]
+fn the_ca_is_kept_until_another_is_named() {
+    let mut fleet = serving(2, "2.9.0");
+    for (options, is_private) in
+        [("--acme-directory https://ca/dir", true), ("", true), ("--acme-directory default", false)]
+    {
+        fleet.apply_with(&format!("{SHOP} {options}"));
+        assert_eq!(site(&fleet).contains("ca https://ca/dir"), is_private, "{options}");
+    }
+}
+
+#[test]
+fn a_site_of_the_user_in_our_folder_outlives_ours() {
+    let mut fleet = serving(2, "2.9.0");
+    assert!(fleet.hosts[0].facts.caddy.is_ours());
+    fleet.hosts[0].facts.caddy.files.insert("blog.caddy".into(), "blog.example.com {\n}".into());
+    assert!(!fleet.hosts[0].facts.caddy.is_ours());
+    fleet.apply_with("--service web --no-domain");
+    assert_eq!(fleet.hosts[0].facts.caddy.files.keys().collect::<Vec<_>>(), ["blog.caddy"]);
+}
+
+#[test]
 fn a_lost_front_is_reported() {
     let mut fleet = serving(2, "2.9.0");
     fleet.hosts.remove(0);

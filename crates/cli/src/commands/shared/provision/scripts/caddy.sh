@@ -44,6 +44,7 @@ remove_import() {
     if grep -sqxF "$import_line" "$caddyfile"; then
         sed -i --follow-symlinks "\\|^import $sites/\\*\\.caddy\$|d" "$caddyfile"
     fi
+    rmdir "$sites" 2> /dev/null || true
 }
 
 # reload_caddy [start]
@@ -61,17 +62,10 @@ caddy_log() {
     journalctl --quiet --unit caddy --output cat --since "@$1"
 }
 
-# remove_sites [purge]
-remove_sites() {
-    if [ "$1" = purge ]; then
-        systemctl disable --quiet --now caddy 2> /dev/null || true
-        ! command -v caddy > /dev/null || packages remove caddy
-        rm -rf "$caddyfile" "$sites"
-    else
-        remove_import
-        reload_caddy ""
-        rm -rf "$sites"
-    fi
+uninstall_caddy() {
+    systemctl disable --quiet --now caddy 2> /dev/null || true
+    ! command -v caddy > /dev/null || packages remove caddy
+    rm -rf "$sites" "$caddyfile"
 }
 
 request_site() {
@@ -91,7 +85,9 @@ await_certificate() {
     until report_certificate "$3"; do
         errors=$(caddy_log "$1" | grep '"level":"error"' | grep -F "[$3]" | grep -v 'context canceled' || true)
         if printf %s "$errors" | grep -qE '"msg":"(will retry|job failed)"' || [ "$deadline" -le "$(date +%s)" ]; then
-            report log "$(caddy_log "$1" | grep -F "\"identifier\":\"$3\"" | grep -m 1 'could not get certificate')"
+            # Later lines only say that no challenge and no CA is left to try.
+            report log "$(caddy_log "$1" | grep -F "\"identifier\":\"$3\"" | grep -v 'context canceled' |
+                grep -m 1 -E '"msg":"(challenge failed|could not get certificate)')"
             report log "$(printf '%s\n' "$errors" | head -n 1)"
             return
         fi

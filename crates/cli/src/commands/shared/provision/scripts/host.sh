@@ -191,7 +191,7 @@ while read -r request argument; do
         remove-import) remove_import ;;
         reload-caddy) reload_caddy "$argument" ;;
         caddy-reloaded) rm -f "$pending.caddy" ;;
-        remove-sites) remove_sites "$argument" ;;
+        uninstall-caddy) uninstall_caddy ;;
         await-certificate) await_certificate $argument ;;
         await-service) await_service "$argument" ;;
         reach) reach $argument ;;

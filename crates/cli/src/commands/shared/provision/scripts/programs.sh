@@ -107,6 +107,11 @@ remove_if_empty() {
     if [ -n "$(ls -A "$1")" ]; then report kept "$1"; else rmdir "$1" 2> /dev/null || true; fi
 }
 
+# Deletes a folder's content, except for what is mounted in it or on it: other hosts may share that.
+empty() {
+    [ ! -d "$1" ] || mountpoint -q "$1" || find "$1" -xdev -mindepth 1 -delete 2> /dev/null || true
+}
+
 # uninstall [data]
 uninstall() {
     stop_agent
@@ -116,8 +121,11 @@ uninstall() {
     done
     state=/var/lib/deployinator
     if [ "$1" = data ]; then
-        for account in $(getent passwd | grep ":$homes/" | cut -d: -f1); do userdel -- "$account"; done
-        rm -rf "$state/data" "$state/homes" "$homes"
+        for account in $(getent passwd | grep ":$homes/" | cut -d: -f1); do
+            userdel -- "$account"
+            report deleted "$account"
+        done
+        for folder in "$state/data" "$state/homes" "$homes"; do empty "$folder"; done
     fi
     [ ! -d "$state" ] || find "$state/" -mindepth 1 -maxdepth 1 ! -name data ! -name homes -exec rm -rf {} +
     for folder in "$state/data" "$state/homes" "$homes"; do remove_if_empty "$folder"; done
@@ -129,9 +137,9 @@ uninstall() {
     rm -rf "$staging" "$previous" /run/deployinator /run/deployinator-setup.*
     if command -v deployinatord > /dev/null; then report package; fi
     if [ -d /etc/deployinator ]; then
-        # The key goes last: it tells the next run that the host belongs to this fleet.
+        # tls/ca.crt goes last: it tells the next run that the host belongs to this fleet.
         rm -rf /etc/deployinator/*.toml /etc/deployinator/tls
-        [ "$1" != data ] || find /etc/deployinator/ -mindepth 1 -delete
+        [ "$1" != data ] || find /etc/deployinator/ -xdev -mindepth 1 -delete
         remove_if_empty /etc/deployinator
     fi
 }

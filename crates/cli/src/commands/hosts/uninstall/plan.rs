@@ -1,0 +1,178 @@
+//! Finds the machines to uninstall, and refuses those that the rest of the fleet needs.
+
+use std::collections::BTreeSet;
+
+use api::Exit;
+use model::HostId;
+
+use crate::{
+    args::{Destination, Uninstall},
+    commands::shared::provision::{Session, collect_all, facts::Host, join},
+    failure::Failure,
+    render::warn,
+};
+
+/// A machine to uninstall.
+pub(super) struct Target {
+    /// After an interrupted run, its files may no longer have its name.
+    pub(super) name: HostId,
+    pub(super) host: Host,
+    /// Otherwise it has left the fleet, and another machine may have taken its name.
+    pub(super) is_current: bool,
+}
+
+pub(super) struct Plan {
+    pub(super) targets: Vec<Target>,
+    pub(super) is_whole_fleet: bool,
+    /// Hosts of a fleet without a majority that `--all` cannot reach.
+    pub(super) unreached: Vec<HostId>,
+    /// The effects, for the confirmation and the dry run.
+    pub(super) effects: Vec<String>,
+}
+
+pub(super) fn plan(session: &mut Session<'_>, args: &Uninstall) -> Result<Plan, Failure> {
+    let (targets, unreached) = targets(session, args)?;
+    let is_target = |name: &HostId| {
+        unreached.contains(name) || targets.iter().any(|it| it.is_current && it.name == *name)
+    };
+    let mut others = session.current_hosts();
+    others.retain(|host| !is_target(&host.name));
+    let is_whole_fleet =
+        others.is_empty() && session.members.iter().flatten().all(|(name, _)| is_target(name));
+    let mut effects = Vec::new();
+    if is_whole_fleet {
+        // Without a cluster to ask, only the hosts' own lists show a host that another machine has added.
+        let listed =
+            targets.iter().flat_map(|it| listed_hosts(&it.host)).filter(|_| session.members.is_err());
+        if let Some(unknown) = listed.into_iter().find(|name| !is_target(name)) {
+            let text = format!("the hosts list {unknown}, but this machine does not know its SSH login");
+            let next =
+                "take a current copy of the fleet's folder: `deployinator fleets add FLEET --from FOLDER`";
+            return Err(Failure::new(Exit::Rejected, text, Some(next)));
+        }
+        effects.push("all services stop, and their releases, logs and secrets are deleted".to_owned());
+        effects.push(match unreached.is_empty() {
+            true => format!("{} is deleted, with the fleet's CA", session.local.folder.display()),
+            false => format!("SSH cannot reach {}, which may keep running", join(&unreached)),
+        });
+    } else {
+        session.require_cluster()?;
+        // The lists on the other hosts are updated afterwards, so they must be reachable.
+        let others = session.inspect_recorded(&others)?;
+        for target in &targets {
+            effects.extend(check_target(session, target, &others)?);
+        }
+    }
+    let with_caddy = targets.iter().filter(|it| it.host.facts.caddy.is_ours());
+    effects.extend(with_caddy.map(|it| format!("{}: Caddy is uninstalled, with its certificates", it.name)));
+    let data = match args.delete_data {
+        true => {
+            "the applications' persistent folders, and the accounts that setup created with their homes, are deleted permanently"
+        }
+        false => "the applications' persistent folders, accounts and homes are kept",
+    };
+    effects.push(data.to_owned());
+    Ok(Plan { targets, is_whole_fleet, unreached, effects })
+}
+
+/// Inspects the machines. Also returns the hosts that `--all` skips.
+fn targets(session: &mut Session<'_>, args: &Uninstall) -> Result<(Vec<Target>, Vec<HostId>), Failure> {
+    let find = |ssh: &Destination| {
+        let known = session
+            .local
+            .record
+            .hosts
+            .iter()
+            .find(|it| it.name.as_str() == ssh.to_string() || it.ssh == *ssh);
+        known.map_or((None, ssh.clone()), |it| (Some(it.name.clone()), it.ssh.clone()))
+    };
+    let mut named: Vec<_> = args.hosts.iter().map(find).collect();
+    if args.all {
+        session.check_all_recorded()?;
+        named.extend(session.current_hosts().into_iter().map(|it| (Some(it.name), it.ssh)));
+    }
+    let (ca, mut results, mut unreached) = (session.local.ca_certificate()?, Vec::new(), Vec::new());
+    for (name, ssh) in named {
+        match (session.inspect(&ssh, None), name) {
+            (Ok(host), name) => results.push(target(session, host, name, ca.as_deref())),
+            // `hosts remove` needs a majority.
+            (Err(failure), Some(name)) if args.all && session.members.is_err() => {
+                warn(&failure.text);
+                unreached.push(name);
+            }
+            (Err(failure), name) => results.push(Err(without_host(failure, name.as_ref()))),
+        }
+    }
+    let (mut targets, mut seen) = (collect_all(results.into_iter())?, BTreeSet::new());
+    targets.retain(|it| !it.is_current || seen.insert(it.name.clone()));
+    Ok((targets, unreached))
+}
+
+/// `recorded` is the name under which the fleet's folder has this SSH destination.
+fn target(
+    session: &Session<'_>,
+    host: Host,
+    recorded: Option<HostId>,
+    ca: Option<&str>,
+) -> Result<Target, Failure> {
+    let is_bare = host.facts.ca.is_none() && host.facts.version.is_none();
+    if host.is_foreign(ca) || (recorded.is_none() && is_bare) {
+        let cause = format!("it is not a host of fleet {}", session.local.fleet);
+        return Err(host.refusal(&cause, "check its name, or select its fleet with `--fleet NAME`"));
+    }
+    let is_member = host.facts.files.address().is_some_and(|address| {
+        session.members.iter().flatten().any(|member| *member == (host.name(), address))
+    });
+    Ok(Target {
+        is_current: recorded.is_some() || is_member,
+        name: recorded.unwrap_or_else(|| host.name()),
+        host,
+    })
+}
+
+fn listed_hosts(host: &Host) -> Vec<HostId> {
+    match host.facts.files.settings().map(|settings| settings.inventory) {
+        Ok(config::Inventory::Static { hosts }) => hosts.into_iter().map(|it| it.host).collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn without_host(failure: Failure, name: Option<&HostId>) -> Failure {
+    let remedy = match name {
+        Some(name) => format!("if it is gone: `deployinator hosts remove {name} --reason WHY`"),
+        None => "the fleet's hosts are in `deployinator hosts list`".to_owned(),
+    };
+    Failure {
+        next: Some(failure.next.iter().cloned().chain([remedy]).collect::<Vec<_>>().join("; ")),
+        ..failure
+    }
+}
+
+/// Refuses the only front host of a site. Returns the effects of the machine's removal.
+fn check_target(session: &Session<'_>, target: &Target, others: &[Host]) -> Result<Vec<String>, Failure> {
+    let (Target { name, host, is_current }, mut effects) = (target, Vec::new());
+    let is_elsewhere =
+        |service: &str| others.iter().any(|other| other.facts.files.services().contains(service));
+    if *is_current && session.is_member(name) {
+        effects.push(format!("{name} is drained, and leaves the cluster"));
+        let lost = host.facts.files.services().into_iter().filter(|service| !is_elsewhere(service));
+        effects.extend(lost.map(|service| format!("{service} stops, because {name} is its last host")));
+    } else {
+        effects
+            .push(format!("{} has already left the cluster, so its services stop without a drain", host.ssh));
+    }
+    for site in host.facts.caddy.sites().filter(|site| is_elsewhere(site.service.as_str())) {
+        let (service, urls) = (&site.service, site.urls());
+        if let Some(other) = others.iter().find(|other| other.facts.caddy.site(service).is_some()) {
+            effects
+                .push(format!("{name} stops serving {urls}; its DNS records must point to {}", other.name()));
+            continue;
+        }
+        let next = format!(
+            "point the DNS records at another host, and start Caddy there: `deployinator setup --service {service} --domain {} --front NAME --install`",
+            join(&site.domains).replace(' ', "")
+        );
+        return Err(host.refusal(&format!("it is the only host that serves {urls}"), &next));
+    }
+    Ok(effects)
+}
