@@ -240,6 +240,7 @@ async fn s42_uninstall_spares_a_replacement_and_works_without_a_majority() -> Re
         user.shell(old, "test -e /var/lib/deployinator/data/share/file; test ! -e /usr/local/bin/deployinatord")?;
         ensure!(cluster(user).await?["hosts"].as_array().is_some_and(|hosts| hosts.len() == 2));
 
+        user.shell(1 - old, "systemctl stop deployinatord")?;
         user.hosts[1 - old].switch_off();
         contains(&user.over_ssh("hosts uninstall --all --yes --delete-data", 1).await?, &["not uninstalled: h"])?;
         ensure!(leftovers(user, 2)?.is_empty() && user.home.join(FOLDER).join("ca/ca.key").exists());

@@ -126,7 +126,16 @@ fn words(command: &str) -> Vec<String> {
 
 /// Returns the parser's error, if it rejects the command.
 fn parse_error(command: &str) -> Option<String> {
-    let error = Arguments::try_parse_from(words(command)).err()?;
+    let mut words = words(command);
+    // The parser checks these values, so their placeholders need an example.
+    let key = "04".repeat(if command.contains(" ban ") { 32 } else { 65 });
+    for (option, example) in [("--role", "viewer"), ("--domain", "example.com"), ("--key", &key)] {
+        let value = words.iter().position(|word| word == option).and_then(|at| words.get_mut(at + 1));
+        if let Some(value) = value.filter(|it| ["r1", "ROLE", "DOMAIN", "KEY"].contains(&it.as_str())) {
+            example.clone_into(value);
+        }
+    }
+    let error = Arguments::try_parse_from(words).err()?;
     // clap reports `--help` as an error.
     error.use_stderr().then(|| format!("`{command}`: {error}"))
 }
@@ -164,7 +173,8 @@ fn what_the_programs_tell_to_do_is_told_whole() {
     for path in sources() {
         let source = expand_strings(&fs::read_to_string(&path).expect("a source"));
         let code = source.lines().filter(|line| !line.trim_start().starts_with("//"));
-        for snippet in code.flat_map(quoted) {
+        // By itself, `people` is the table of the configuration.
+        for snippet in code.flat_map(quoted).filter(|snippet| snippet != "people") {
             let first = snippet.split(' ').next().unwrap_or_default();
             assert!(!verbs.contains(&first), "{}: `{snippet}`", path.display());
         }

@@ -20,7 +20,7 @@ use crate::{
         },
     },
     failure::Failure,
-    render::Done,
+    render::{Done, set_fleet_options},
     saved_fleets::Fleets,
 };
 
@@ -51,12 +51,10 @@ pub(super) fn run(fleets: Fleets, name: &str, copy: &Path, common: &GlobalOption
     if fs::canonicalize(copy).ok() != fs::canonicalize(&folder).ok() {
         update_folder(copy, &folder, &mut record).map_err(failed("write", &folder))?;
     }
-    let option = if fleets.default_name()?.is_none_or(|default| default == name) {
-        String::new()
-    } else {
-        format!(" --fleet {name}")
-    };
     let mut local = LocalState::open(fleets, Some(name), false)?;
+    if !local.is_default()? {
+        set_fleet_options(format!("--fleet {name}"));
+    }
     // A saved fleet from an invitation may lack hosts that were added since.
     local.record.hosts.clear();
     let logins = join(record.hosts.iter().map(|host| &host.ssh));
@@ -71,8 +69,10 @@ pub(super) fn run(fleets: Fleets, name: &str, copy: &Path, common: &GlobalOption
     Ok(Done::plain("fleets add")
         .line(format!("this machine can now manage fleet {name}, from {}", folder.display()))
         .line(identity)
-        .line(format!("SSH logs in as {logins}; to change that, name each host in `deployinator setup USER@HOST...{option}`"))
-        .next(format!("check your access to all hosts: `deployinator setup --dry-run{option}`")))
+        .line(format!(
+            "SSH logs in as {logins}; to change that, name each host in `deployinator setup USER@HOST...`"
+        ))
+        .next("check your access to all hosts: `deployinator setup --dry-run`"))
 }
 
 /// Replaces the folder's content by the copy's. This machine's SSH logins and its people's keys stay.

@@ -24,7 +24,7 @@ use crate::{
         },
     },
     failure::Failure,
-    render::Done,
+    render::{Done, set_fleet_options},
     saved_fleets::{Fleets, SavedFleet},
 };
 
@@ -126,10 +126,12 @@ fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Fail
     if key_file.ends_with(PENDING_KEY) {
         fs::remove_file(&key_file).map_err(failed("remove", &key_file))?;
     }
-    let option = if fleets.offer_as_default(name)? { String::new() } else { format!(" --fleet {name}") };
+    if !fleets.offer_as_default(name)? {
+        set_fleet_options(format!("--fleet {name}"));
+    }
     Ok(Done::plain("people join")
         .line(format!("saved fleet {name}, with your certificate as {own}"))
-        .next(format!("check your access and your role: `deployinator whoami{option}`")))
+        .next("check your access and your role: `deployinator whoami`"))
 }
 
 /// The file with the private half of `public`: the pending key, or the key of a fleet whose certificate is being renewed.

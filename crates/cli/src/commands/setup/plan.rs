@@ -140,7 +140,7 @@ impl Planner<'_> {
         let settings = checks::settings(host, &after, address, inventory.len())?;
         let accounts = checks::missing_accounts(host, &settings)?;
         let warnings =
-            [self.ignored_options(host, &after), warnings, checks::warnings(host, &settings, inventory)]
+            [warnings, self.ignored_options(host, &after), checks::warnings(host, &settings, inventory)]
                 .concat();
 
         // An agent that is still forming never forgets a host.
