@@ -74,8 +74,7 @@ fn ask_for_file() -> Option<PathBuf> {
 
 fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Failure> {
     let invalid = |cause: String| {
-        let next =
-            "name the file that `deployinator people add` wrote for you: `deployinator people join FILE`";
+        let next = "name the file that the admin has sent you: `deployinator people join FILE`";
         Failure::new(Exit::Usage, format!("read {}: {cause}", file.display()), Some(next))
     };
     let invitation: Invitation = serde_json::from_str(&input::text(file).map_err(invalid)?)
