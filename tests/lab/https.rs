@@ -58,22 +58,19 @@ pub(crate) struct Internet {
 }
 
 impl Internet {
-    /// Points [`DOMAIN`] at the host with the index `front`, which can then install Caddy.
+    /// Points [`DOMAIN`] at the host with the index `front`, and lets all hosts install Caddy.
     pub(crate) async fn start(user: &Workstation, front: usize) -> Result<Self> {
         let path = |name: &str| user.home.join(name).display().to_string();
-        let records = format!(
-            "127.0.0.1 localhost\n{} {DOMAIN} www.{DOMAIN}\n{} {ASTRAY}\n",
-            user.hosts[front].address,
-            net::US
-        );
-        fs::write(path("hosts"), records)?;
+        point_to(user, &[front])?;
         net::run(&["mount", "--bind", &path("hosts"), "/etc/hosts"])?;
 
         let repository = user.shared().join("repository");
         let packages =
             env::var("LAB_PACKAGES").context("LAB_PACKAGES is not set: run this by `cargo lab`")?;
         net::run(&["cp", "-r", &packages, &repository.display().to_string()])?;
-        user.shell(front, &format!("cd '{}'{REPOSITORY}", repository.display()))?;
+        for host in 0..user.hosts.len() {
+            user.shell(host, &format!("cd '{}'{REPOSITORY}", repository.display()))?;
+        }
 
         let (certificate, key) = (path("pebble.crt"), path("pebble.key"));
         let options = format!(
@@ -133,6 +130,13 @@ impl Drop for Internet {
         let _ = self.pebble.kill();
         let _ = self.pebble.wait();
     }
+}
+
+/// Sets the DNS records of [`DOMAIN`] to the hosts with these indexes.
+pub(crate) fn point_to(user: &Workstation, hosts: &[usize]) -> Result<()> {
+    let mut records = format!("127.0.0.1 localhost\n{} {ASTRAY}\n", net::US);
+    records.extend(hosts.iter().map(|host| format!("{} {DOMAIN} www.{DOMAIN}\n", user.hosts[*host].address)));
+    fs::write(user.home.join("hosts"), records).context("write the DNS records")
 }
 
 fn get(root: &str, url: &str) -> Result<String> {

@@ -3,9 +3,10 @@
 use std::{env, fs};
 
 use anyhow::{Context, Result, ensure};
+use tests::within;
 
 use crate::{
-    https::{ACME, ASTRAY, DOMAIN, Internet, leftovers, release},
+    https::{ACME, ASTRAY, DOMAIN, Internet, leftovers, point_to, release},
     system::contains,
     workstation::{Workstation, play},
 };
@@ -153,4 +154,31 @@ fn install_recent_caddy(user: &Workstation, caddyfile: &str) -> Result<()> {
     fs::write(shared.join("Caddyfile"), caddyfile)?;
     let script = "dpkg --install repository/*.deb; install caddy /usr/bin/; cp Caddyfile /etc/caddy/; systemctl restart caddy";
     user.shell(1, &format!("cd '{}'; {script}", shared.display())).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s43_a_front_host_is_uninstalled_only_after_its_site_has_moved() -> Result<()> {
+    play(2, async |user: &mut Workstation| {
+        let user = &*user;
+        let internet = Internet::start(user, 0).await?;
+        user.setup(&format!("h1 h2 --service web --port 8080 --domain {DOMAIN} {ACME} --install"), 0).await?;
+        release(user, "one", None)?;
+        user.cli("push ./one --wait", 0).await?;
+
+        // The CA still reaches h1.
+        let command = format!("--domain {DOMAIN} --front h2 --install");
+        contains(&user.setup(&command, 1).await?, &["has no certificate on h2"])?;
+        contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["the only host that serves"])?;
+
+        point_to(user, &[1])?;
+        // Pebble keeps the records for 5 s.
+        within("h2 gets its certificate", async || user.setup(&command, 0).await.ok()).await?;
+        point_to(user, &[0, 1])?;
+        contains(&user.over_ssh("hosts uninstall h1 --yes", 5).await?, &["still points to it"])?;
+        point_to(user, &[1])?;
+        let visitors = internet.visitors();
+        user.over_ssh("hosts uninstall h1 --yes", 0).await?;
+        visitors.check("the old front host uninstalled", 1)
+    })
+    .await
 }

@@ -95,6 +95,16 @@ async fn configure(user: &Workstation, visitors: &Visitors) -> Result<()> {
 }
 
 async fn upgrade(user: &Workstation, visitors: &Visitors) -> Result<()> {
+    failed_upgrade(user).await?;
+    let downgrade =
+        format!("hosts upgrade --programs {}", Released::LAST.agent()?.with_file_name("").display());
+    user.over_ssh("hosts upgrade --host h3", 0).await?;
+    contains(&user.over_ssh(&downgrade, 5).await?, &["--downgrade"])?;
+    contains(
+        &user.over_ssh(&format!("{downgrade} --downgrade"), 0).await?,
+        &["h3 runs deployinatord 0.3.0"],
+    )?;
+
     let leader = cluster(user).await?["leader"].as_str().context("a leader")?.to_owned();
     let output = user.over_ssh("hosts upgrade", 0).await?;
     let last = output.lines().rfind(|line| line.contains(": upgrading")).unwrap_or_default();
@@ -108,20 +118,29 @@ async fn upgrade(user: &Workstation, visitors: &Visitors) -> Result<()> {
     contains(&user.over_ssh("hosts upgrade", 0).await?, &["h3 already has these programs"])?;
     ensure!(user.snapshot()? == upgraded, "a repeated run made changes");
 
-    // The old agent exits at once at the new fleet level.
-    let old = Released::LAST.agent()?.with_file_name("");
-    let downgrade = format!("hosts upgrade --programs {}", old.display());
-    contains(&user.over_ssh(&format!("{downgrade} --host h2"), 5).await?, &["--downgrade"])?;
-    let output = user.over_ssh(&format!("{downgrade} --downgrade"), 1).await?;
-    contains(&output, &["the agent exited", "its old programs again", "not upgraded:"])?;
-    for host in 0..3 {
-        let state = user.shell(
-            host,
-            "ls -A /usr/local/bin; /proc/$(systemctl show -P MainPID deployinatord)/exe --version",
-        )?;
-        ensure!(state.lines().count() == 4 && state.contains(env!("CARGO_PKG_VERSION")), "{state}");
-    }
-    visitors.check("an upgrade, and a failed downgrade", 0)
+    let output = user.over_ssh(&format!("{downgrade} --downgrade"), 5).await?;
+    contains(&output, &["cannot run in this fleet, which is at level"])?;
+    ensure!(user.snapshot()? == upgraded, "a refused run made changes");
+    visitors.check("an upgrade, a downgrade and a failed upgrade", 0)
+}
+
+/// On h2, only the old agent comes up.
+async fn failed_upgrade(user: &Workstation) -> Result<()> {
+    const DROP_IN: &str = "/etc/systemd/system/deployinatord.service.d";
+    let start = "deployinatord --version | grep -qF 0.3.0 && exec deployinatord run; sleep 0.5; exit 1";
+    let unit = format!("[Service]\\nExecStart=\\nExecStart=/bin/sh -c \"{start}\"\\n");
+    user.shell(
+        1,
+        &format!("mkdir {DROP_IN}; printf '{unit}' > {DROP_IN}/fail.conf; systemctl daemon-reload"),
+    )?;
+    contains(
+        &user.over_ssh("hosts upgrade --host h2", 1).await?,
+        &["the agent exited", "its old programs again"],
+    )?;
+    let state = user
+        .shell(1, "ls -A /usr/local/bin; /proc/$(systemctl show -P MainPID deployinatord)/exe --version")?;
+    ensure!(state.lines().count() == 4 && state.contains("0.3.0"), "{state}");
+    user.shell(1, &format!("rm -r {DROP_IN}; systemctl daemon-reload")).map(drop)
 }
 
 async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {
@@ -140,6 +159,9 @@ async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {
     within("status reports the mismatch", async || mismatch().await?.then_some(())).await?;
     // The recipe of 0.3.0, now without the key.
     user.cli(&format!("ca host h1 --ca {FOLDER}/ca --into {FOLDER}/hosts"), 0).await?;
+    let recipe = fs::read(stored.join("tls.crt"))?;
+    user.cli("ca host h1", 0).await?;
+    ensure!(fs::read(stored.join("tls.crt"))? != recipe, "without ./ca, the CA of setup is used");
     fs::copy(stored.join("tls.crt"), &on_host)?;
     within("the notice ends", async || (!mismatch().await?).then_some(())).await?;
     visitors.check("new certificates", 0)
@@ -212,13 +234,14 @@ async fn hand_over(user: &Workstation) -> Result<()> {
     contains(&user.over_ssh("ca renew", 0).await?, &["prod-bob.json", "ann: your certificate is renewed"])?;
     user.cli_of("bob", &format!("people join {invitation}"), 0).await?;
     contains(&user.over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
+    user.cli_of("bob", &format!("fleets add prod --from {FOLDER} --dry-run"), 0).await?;
     contains(&user.cli_of("bob", &format!("people remove ann {SSH}"), 5).await?, &["--from FOLDER"])?;
     user.cli_of("bob", &format!("fleets add prod --from {FOLDER}"), 0).await?;
     user.cli_of("bob", &format!("people remove ann {SSH}"), 0).await?;
     let people = user.cli_of("bob", &format!("people list {SSH}"), 0).await?;
     ensure!(people.contains("bob: admin") && !people.contains("ann:"), "{people}");
     contains(&user.cli_of("bob", "ban list", 0).await?, &["ann"])?;
-    user.cli("status", 5).await.map(drop)
+    contains(&user.cli("status", 5).await?, &["ask an admin"])
 }
 
 #[tokio::test(flavor = "multi_thread")]

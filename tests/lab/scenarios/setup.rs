@@ -3,6 +3,7 @@
 use std::{fs, os::unix::fs::PermissionsExt as _, time::Instant};
 
 use anyhow::{Result, ensure};
+use demo::programs::Programs;
 use serde_json::Value;
 use tests::within;
 
@@ -130,6 +131,7 @@ async fn s21_setup_refuses_an_unsuitable_host_before_it_changes_any() -> Result<
         refused("--programs newer", 5, &["GLIBC_9", "--programs"]).await?;
         user.trust(unknown)?;
         refuses_hosts_behind_a_jump_host(user).await?;
+        shows_prompts_of_ssh(user)?;
         refused("root@h2", 5, &["No space left", "free space"]).await
     })
     .await
@@ -145,6 +147,24 @@ async fn refuses_hosts_behind_a_jump_host(user: &Workstation) -> Result<()> {
         ["jump host", "ssh -N -L 7100:10.78.0.2:7100 h2", "--agent 127.0.0.1:7100", "no host was changed"];
     contains(&user.cli(&command, 69).await?, &advice)?;
     user.cli(&format!("{command} --agent 127.0.0.1:7100 --dry-run"), 0).await.map(drop)
+}
+
+/// The gateway waits until its message is on the screen, as one that asks the user to sign in does.
+fn shows_prompts_of_ssh(user: &Workstation) -> Result<()> {
+    let home = user.home.display();
+    let gateway =
+        "echo SIGN-IN >&2; timeout 30 sh -c 'until grep -q SIGN-IN screen; do sleep 0.1; done' && touch seen";
+    fs::write(user.home.join("gateway"), gateway)?;
+    fs::write(user.home.join("gateway_config"), "ProxyCommand sh gateway\n")?;
+    let setup =
+        format!("{} setup h1 {WEB} --dry-run --ssh-config gateway_config", Programs::find()?.cli.display());
+    net::run(&[
+        "sh",
+        "-c",
+        &format!("cd '{home}'; env -i PATH=/usr/bin HOME=\"$PWD\" script -qfc '{setup}' screen"),
+    ])?;
+    ensure!(user.home.join("seen").exists(), "the message of ssh was hidden while it waited");
+    Ok(())
 }
 
 fn write_programs_for_a_newer_glibc(user: &Workstation) -> Result<()> {

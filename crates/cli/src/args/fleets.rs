@@ -32,6 +32,9 @@ pub(crate) struct AddFleet {
     /// Take over a fleet from a copy of the folder that `setup` keeps on another machine.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) from: Option<PathBuf>,
+    /// With --from: check the copy, without saving anything.
+    #[arg(long, requires = "from")]
+    pub(crate) dry_run: bool,
 }
 
 /// Validates a fleet name, which is also used as a file name.

@@ -23,10 +23,10 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
             printer.fleets(&known, used.as_deref());
             return Ok(Exit::Done.code());
         }
-        args::Fleets::Add(AddFleet { name, from: Some(copy) }) => {
-            takeover::run(fleets, &name.fleet, &copy, common)?
+        args::Fleets::Add(AddFleet { name, from: Some(copy), dry_run }) => {
+            takeover::run(fleets, &name.fleet, &copy, dry_run, common)?
         }
-        args::Fleets::Add(AddFleet { name: FleetName { fleet }, from: None }) => {
+        args::Fleets::Add(AddFleet { name: FleetName { fleet }, from: None, .. }) => {
             let agents = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
             if agents.is_empty() {
                 let next =

@@ -84,6 +84,11 @@ async fn plan_addition(session: &mut Session<'_>, args: &AddPerson) -> Result<Ve
     let folder = session.local.certificates(Kind::Person).join(name.as_str());
     if let Some(key) = key {
         session.local.authority()?;
+        let people = certificates::people(&session.local);
+        if let Some((owner, _)) = people.iter().find(|(owner, known)| owner != name && known == key) {
+            let next = format!("ask {name} to run `deployinator people join` on their own machine");
+            return refuse(format!("this key belongs to {owner}"), &next);
+        }
         if folder.join("tls.key").exists() && stored_key(&folder) != Some(*key) {
             return refuse(
                 format!("{name} already has another key, in {}", folder.display()),

@@ -86,7 +86,7 @@ async fn converge(session: &mut Session<'_>, args: &Setup) -> Result<Done, Failu
     session
         .local
         .initialize()
-        .and_then(|()| programs::stage(session, &bare, &programs))
+        .and_then(|()| programs::stage(session, &bare, &programs, plan.fleet_level))
         .map_err(unchanged)?;
     // Caddy goes first: if it rejects a site, no host waits for its health checks.
     for front in &plan.fronts {

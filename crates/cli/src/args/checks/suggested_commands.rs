@@ -129,7 +129,9 @@ fn parse_error(command: &str) -> Option<String> {
     let mut words = words(command);
     // The parser checks these values, so their placeholders need an example.
     let key = "04".repeat(if command.contains(" ban ") { 32 } else { 65 });
-    for (option, example) in [("--role", "viewer"), ("--domain", "example.com"), ("--key", &key)] {
+    for (option, example) in
+        [("--role", "viewer"), ("--domain", "example.com"), ("--port", "8080"), ("--key", &key)]
+    {
         let value = words.iter().position(|word| word == option).and_then(|at| words.get_mut(at + 1));
         if let Some(value) = value.filter(|it| ["r1", "ROLE", "DOMAIN", "KEY"].contains(&it.as_str())) {
             example.clone_into(value);

@@ -1,9 +1,9 @@
 //! `ca renew`: renews the certificates of all hosts and people of a fleet from `setup`.
 
-use std::{fs, time::Duration};
+use std::time::Duration;
 
 use api::Exit;
-use model::{HostId, key::KeyId};
+use model::key::KeyId;
 use tls::Kind;
 use tokio::time::timeout;
 
@@ -13,11 +13,11 @@ use crate::{
         Context,
         shared::provision::{
             self, Session,
-            certificates::{self, NewKey, stored_key},
+            certificates::{self, NewKey},
             cluster,
             facts::Host,
             incomplete, join,
-            local::{CERTIFICATE_DAYS, LocalState},
+            local::CERTIFICATE_DAYS,
             ssh::Requests,
             unchanged,
         },
@@ -37,7 +37,7 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
     let authority = session.local.authority().map_err(unchanged)?;
     let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;
     // A user whose own certificate has expired could not even remove a dead host.
-    let (own_name, mut people) = (session.local.own_name(), people(&session.local));
+    let (own_name, mut people) = (session.local.own_name(), certificates::people(&session.local));
     people.retain(|(name, _)| args.filter.hosts.is_empty() || own_name.as_deref() == Some(name.as_str()));
     let names = join(hosts.iter().map(Host::name));
     if args.ssh.dry_run {
@@ -84,16 +84,6 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
         ));
     }
     session.finish(&done.next(format!("back up {}", session.local.folder.display())))
-}
-
-/// The people whose certificates are in the fleet's folder.
-fn people(local: &LocalState) -> Vec<(HostId, tls::PublicKey)> {
-    let folders = fs::read_dir(local.certificates(Kind::Person)).into_iter().flatten().flatten();
-    let mut people: Vec<_> = folders
-        .filter_map(|it| Some((it.file_name().to_str()?.parse::<HostId>().ok()?, stored_key(&it.path())?)))
-        .collect();
-    people.sort_by(|(a, _), (b, _)| a.cmp(b));
-    people
 }
 
 fn renew(session: &Session<'_>, host: &Host) -> Result<KeyId, Failure> {

@@ -15,7 +15,7 @@ use crate::{
     commands::shared::{
         connection::invalid_agents,
         provision::{
-            join,
+            self, join,
             local::{LocalState, RECORD_FILE, Record, certificates_folder, failed},
         },
     },
@@ -24,7 +24,13 @@ use crate::{
     saved_fleets::Fleets,
 };
 
-pub(super) fn run(fleets: Fleets, name: &str, copy: &Path, common: &GlobalOptions) -> Result<Done, Failure> {
+pub(super) fn run(
+    fleets: Fleets,
+    name: &str,
+    copy: &Path,
+    dry_run: bool,
+    common: &GlobalOptions,
+) -> Result<Done, Failure> {
     let read = |file: &str| {
         fs::read_to_string(copy.join(file)).map_err(|error| {
             let next = "name a copy of ~/.config/deployinator/setup/FLEET from the machine that ran setup";
@@ -47,6 +53,12 @@ pub(super) fn run(fleets: Fleets, name: &str, copy: &Path, common: &GlobalOption
             format!("{} has no key of {}", copy.display(), record.admin),
             Some(next),
         ));
+    }
+    if dry_run {
+        let hosts = join(record.hosts.iter().map(|host| &host.name));
+        let plan =
+            format!("copy {} to {}, and save fleet {name} with {hosts}", copy.display(), folder.display());
+        return Ok(provision::dry_run(Done::plain("fleets add --dry-run").line(plan)));
     }
     if fs::canonicalize(copy).ok() != fs::canonicalize(&folder).ok() {
         update_folder(copy, &folder, &mut record).map_err(failed("write", &folder))?;

@@ -36,7 +36,7 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
     let otherwise = "otherwise stop the services, and remove the package from each host";
     let mut session = Session::existing(context, &args.ssh, otherwise).await?;
     let Plan { targets, is_whole_fleet, unreached, effects } =
-        plan::plan(&mut session, args).map_err(unchanged)?;
+        plan::plan(&mut session, args).await.map_err(unchanged)?;
     let (fleet, names) = (session.local.fleet.clone(), join(targets.iter().map(|it| &it.name)));
     let action = if is_whole_fleet {
         format!("uninstall all of fleet {fleet}: {names}")

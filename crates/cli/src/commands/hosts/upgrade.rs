@@ -44,7 +44,8 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
         return session.finish(&provision::dry_run(done));
     }
     let staged: Vec<&Host> = outdated.iter().collect();
-    let reports = programs::stage(&mut session, &staged, &programs).map_err(unchanged)?;
+    let level = cluster::show(&session.context.client).await.map_or(0, |cluster| cluster.fleet_level);
+    let reports = programs::stage(&mut session, &staged, &programs, level).map_err(unchanged)?;
     if let Err(failure) =
         collect_all(staged.iter().zip(&reports).map(|(host, report)| check_direction(host, report, args)))
     {

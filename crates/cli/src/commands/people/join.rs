@@ -24,7 +24,7 @@ use crate::{
         },
     },
     failure::Failure,
-    render::{Done, set_fleet_options},
+    render::{Done, set_fleet_options, warn},
     saved_fleets::{Fleets, SavedFleet},
 };
 
@@ -33,18 +33,22 @@ const PENDING_KEY: &str = "pending.key";
 
 pub(super) fn run(context: &mut Context, args: &Join) -> Result<u8, Failure> {
     let fleets = connection::saved_fleets()?;
-    let file = match &args.invitation {
-        Some(file) => file.clone(),
-        None => {
-            context.printer.done(&request(&fleets)?);
-            match (confirm::can_prompt() && !context.json).then(ask_for_file).flatten() {
-                Some(file) => file,
-                None => return Ok(Exit::Done.code()),
+    let name = context.options.fleet.as_deref();
+    if let Some(file) = &args.invitation {
+        context.printer.done(&accept(&fleets, file, name)?);
+        return Ok(Exit::Done.code());
+    }
+    context.printer.done(&request(&fleets)?);
+    while let Some(file) = (confirm::can_prompt() && !context.json).then(ask_for_file).flatten() {
+        match accept(&fleets, &file, name) {
+            Ok(done) => {
+                context.printer.done(&done);
+                break;
             }
+            Err(failure) if failure.exit == Exit::Usage => warn(&failure.text),
+            Err(failure) => return Err(failure),
         }
-    };
-    let done = accept(&fleets, &file, context.options.fleet.as_deref())?;
-    context.printer.done(&done);
+    }
     Ok(Exit::Done.code())
 }
 

@@ -167,7 +167,7 @@ fn replace_files<'a>(
     }
 }
 
-/// Checks that Caddy reaches the hosts, and that a requested site has its certificates. Returns lines for the summary.
+/// Checks that Caddy reaches the hosts, and that each site has its certificates. Returns lines for the summary.
 pub(super) async fn verify(
     session: &mut Session<'_>,
     front: &Front,
@@ -193,11 +193,12 @@ pub(super) async fn verify(
         check_backends(session, &front.host, site)?;
         let service = &site.site.service;
         lines.push(format!("{service} is at {}, through Caddy on {name}", site.site.urls()));
+        for domain in &site.site.domains {
+            let certificate = await_certificate(session, &front.host, domain, (timeout, &mut is_reloaded))?;
+            lines.extend(site.is_requested.then_some(certificate));
+        }
         if !site.is_requested {
             continue;
-        }
-        for domain in &site.site.domains {
-            lines.push(await_certificate(session, &front.host, domain, (timeout, &mut is_reloaded))?);
         }
         await_service(session, &front.host, site).await?;
         if 1 < site.backends.len() {
@@ -241,7 +242,7 @@ fn await_certificate(
     domain: &Domain,
     (timeout, is_reloaded): (Duration, &mut bool),
 ) -> Result<String, Failure> {
-    session.progress(&format!("{}: waiting for the certificate of {domain}", front.name()));
+    session.progress(&format!("{}: checking the certificate of {domain}", front.name()));
     let wait = |mut requests: Requests<'_>, timeout: Duration| {
         requests.push("await-certificate", &format!("{} {} {domain}", front.facts.time, timeout.as_secs()));
         session.ssh.run(&front.ssh, "wait for the certificate", &requests)
@@ -267,7 +268,7 @@ fn await_certificate(
             format!("Caddy has logged no error within {}", humantime::format_duration(timeout)),
         ),
     };
-    let text = format!("the hosts are set up, but {domain} has no certificate: {cause}");
+    let text = format!("the hosts are set up, but {domain} has no certificate on {}: {cause}", front.name());
     Err(Failure::new(exit, text, Some(&next)))
 }
 

@@ -23,7 +23,7 @@ use crate::{
         facts::Host,
         files::{self, CONFIG_DIR, ConfigFiles, FLEET_FILE, HOST_FILE, INVENTORY_FILE, UNITS},
         local::Record,
-        programs::Program,
+        programs::{self, Program},
     },
     failure::Failure,
 };
@@ -44,6 +44,7 @@ pub(super) struct Plan {
     pub(super) fronts: Vec<Front>,
     /// Every service already has a release.
     pub(super) is_deployed: bool,
+    pub(super) fleet_level: u32,
 }
 
 #[derive(Debug)]
@@ -92,6 +93,9 @@ impl Planner<'_> {
         let mut inventory = collect_all(self.hosts.iter().map(|host| {
             checks::platform(host, self.programs)?;
             checks::membership(host, self)?;
+            if let Some(version) = host.facts.version.as_deref().filter(|_| host.is_new()) {
+                programs::check_level(host, version, self.status.fleet_level)?;
+            }
             Ok((host.name(), checks::address(host, self.args.agent_port)?))
         }))?;
         // Hosts that were added by hand stay listed.
@@ -110,7 +114,12 @@ impl Planner<'_> {
         let has_release =
             |name: &ServiceName| self.status.service(name.as_str()).is_some_and(|it| it.completed.is_some());
         let is_deployed = hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
-        Ok(Plan { fronts: self.plan_fronts(&sites, &hosts)?, hosts, is_deployed })
+        Ok(Plan {
+            fronts: self.plan_fronts(&sites, &hosts)?,
+            hosts,
+            is_deployed,
+            fleet_level: self.status.fleet_level,
+        })
     }
 
     fn draft<'h>(

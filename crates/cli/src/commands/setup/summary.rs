@@ -170,13 +170,13 @@ pub(super) fn ready(
     for name in services.iter().filter(|name| plans.iter().any(|plan| is_moving(plan, name))) {
         let has_beside =
             plans.iter().any(|plan| plan.settings.services.get(name).is_some_and(|it| it.beside.is_some()));
-        let when = if has_beside {
-            "next push with a policy that has beside = false"
-        } else {
-            "next push or restart"
-        };
-        done = done
-            .line(format!("{name} moves to its new port at its {when}; until then it serves on the old one"));
+        done = done.line(match has_beside {
+            true => format!(
+                "releases of {name} may now set the new port. Because of `beside`, it keeps alternating between its \
+                 old ports until it is next stopped; visitors notice no difference"
+            ),
+            false => format!("{name} moves to its new port at its next push or restart; until then it serves on the old one"),
+        });
     }
     let is_bare = |it: &config::Service| it.port().is_none() && it.programs.command.is_none();
     let next = match service.or(services.first()).filter(|_| 1 < services.len()) {

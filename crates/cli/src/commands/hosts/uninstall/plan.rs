@@ -7,7 +7,7 @@ use model::HostId;
 
 use crate::{
     args::{Destination, Uninstall},
-    commands::shared::provision::{Session, collect_all, facts::Host, join},
+    commands::shared::provision::{Session, collect_all, facts::Host, if_gone, join, resolve, ssh::Requests},
     failure::Failure,
     render::warn,
 };
@@ -30,7 +30,7 @@ pub(super) struct Plan {
     pub(super) effects: Vec<String>,
 }
 
-pub(super) fn plan(session: &mut Session<'_>, args: &Uninstall) -> Result<Plan, Failure> {
+pub(super) async fn plan(session: &mut Session<'_>, args: &Uninstall) -> Result<Plan, Failure> {
     let (targets, unreached) = targets(session, args)?;
     let is_target = |name: &HostId| {
         unreached.contains(name) || targets.iter().any(|it| it.is_current && it.name == *name)
@@ -60,7 +60,8 @@ pub(super) fn plan(session: &mut Session<'_>, args: &Uninstall) -> Result<Plan, 
         // The lists on the other hosts are updated afterwards, so they must be reachable.
         let others = session.inspect_recorded(&others)?;
         for target in &targets {
-            effects.extend(check_target(session, target, &others)?);
+            effects.extend(effects_of(session, target, &others));
+            check_sites(session, &target.host, &others).await?;
         }
     }
     let with_caddy = targets.iter().filter(|it| it.host.facts.caddy.is_ours());
@@ -139,7 +140,7 @@ fn listed_hosts(host: &Host) -> Vec<HostId> {
 
 fn without_host(failure: Failure, name: Option<&HostId>) -> Failure {
     let remedy = match name {
-        Some(name) => format!("if it is gone: `deployinator hosts remove {name} --reason WHY`"),
+        Some(name) => if_gone(name),
         None => "the fleet's hosts are in `deployinator hosts list`".to_owned(),
     };
     Failure {
@@ -148,31 +149,51 @@ fn without_host(failure: Failure, name: Option<&HostId>) -> Failure {
     }
 }
 
-/// Refuses the only front host of a site. Returns the effects of the machine's removal.
-fn check_target(session: &Session<'_>, target: &Target, others: &[Host]) -> Result<Vec<String>, Failure> {
-    let (Target { name, host, is_current }, mut effects) = (target, Vec::new());
-    let is_elsewhere =
-        |service: &str| others.iter().any(|other| other.facts.files.services().contains(service));
-    if *is_current && session.is_member(name) {
-        effects.push(format!("{name} is drained, and leaves the cluster"));
-        let lost = host.facts.files.services().into_iter().filter(|service| !is_elsewhere(service));
-        effects.extend(lost.map(|service| format!("{service} stops, because {name} is its last host")));
-    } else {
-        effects
-            .push(format!("{} has already left the cluster, so its services stop without a drain", host.ssh));
+fn is_elsewhere(service: &str, others: &[Host]) -> bool {
+    others.iter().any(|other| other.facts.files.services().contains(service))
+}
+
+fn effects_of(
+    session: &Session<'_>,
+    Target { name, host, is_current }: &Target,
+    others: &[Host],
+) -> Vec<String> {
+    if !(*is_current && session.is_member(name)) {
+        return vec![format!(
+            "{} has already left the cluster, so its services stop without a drain",
+            host.ssh
+        )];
     }
-    for site in host.facts.caddy.sites().filter(|site| is_elsewhere(site.service.as_str())) {
-        let (service, urls) = (&site.service, site.urls());
-        if let Some(other) = others.iter().find(|other| other.facts.caddy.site(service).is_some()) {
-            effects
-                .push(format!("{name} stops serving {urls}; its DNS records must point to {}", other.name()));
-            continue;
-        }
+    let lost = host.facts.files.services().into_iter().filter(|service| !is_elsewhere(service, others));
+    let lost = lost.map(|service| format!("{service} stops, because {name} is its last host"));
+    [format!("{name} is drained, and leaves the cluster")].into_iter().chain(lost).collect()
+}
+
+/// Refuses a front host until visitors reach another one, which has the certificates.
+async fn check_sites(session: &Session<'_>, host: &Host, others: &[Host]) -> Result<(), Failure> {
+    for site in host.facts.caddy.sites().filter(|site| is_elsewhere(site.service.as_str(), others)) {
+        let service = &site.service;
         let next = format!(
             "point the DNS records at another host, and start Caddy there: `deployinator setup --service {service} --domain {} --front NAME --install`",
             join(&site.domains).replace(' ', "")
         );
-        return Err(host.refusal(&format!("it is the only host that serves {urls}"), &next));
+        for domain in &site.domains {
+            let request = Requests::single("await-certificate", &format!("{} 0 {domain}", host.facts.time));
+            let mut fronts = others.iter().filter(|other| other.facts.caddy.site(service).is_some());
+            let has_certificate = |front: &Host| {
+                session
+                    .ssh
+                    .run(&front.ssh, "read the certificate", &request)
+                    .is_ok_and(|it| it.get("issuer").is_some())
+            };
+            if !fronts.any(has_certificate) {
+                return Err(host.refusal(&format!("it is the only host that serves https://{domain}"), &next));
+            }
+            if !resolve(&domain.to_string()).await.is_disjoint(&session.addresses(host).await) {
+                let next = "change its DNS records, and wait until the old ones have expired";
+                return Err(host.refusal(&format!("{domain} still points to it"), next));
+            }
+        }
     }
-    Ok(effects)
+    Ok(())
 }

@@ -8,7 +8,6 @@ use std::{
 
 use api::Exit;
 use model::{HostId, ServiceName};
-use tokio::net::lookup_host;
 
 use crate::{
     args::{DEFAULT_ACME, Domain, Setup},
@@ -16,7 +15,7 @@ use crate::{
         setup::is_reachable,
         shared::{
             input,
-            provision::{Session, facts::Host, join},
+            provision::{Session, facts::Host, join, resolve},
         },
     },
     failure::Failure,
@@ -110,11 +109,14 @@ async fn choose_front(
     for domain in &args.https.domains {
         resolved.push((domain, resolve(&domain.to_string()).await));
     }
+    let earlier = hosts.iter().find_map(|host| host.facts.caddy.site(service));
+    for dropped in earlier.iter().flat_map(|site| &site.domains).filter(|it| !args.https.domains.contains(it))
+    {
+        warn(&format!("https://{dropped} is no longer served; to keep it, add `--domain {dropped}`"));
+    }
     let mut candidates = Vec::new();
     for host in hosts {
-        let mut addresses = resolve(&session.ssh.hostname(&host.ssh).unwrap_or_default()).await;
-        addresses.extend(&host.facts.addresses);
-        candidates.push((host, addresses));
+        candidates.push((host, session.addresses(host).await));
     }
     let is_target =
         |addresses: &BTreeSet<IpAddr>| resolved.iter().any(|(_, found)| !found.is_disjoint(addresses));
@@ -133,16 +135,12 @@ async fn choose_front(
         let next = format!("name one of these: {}", join(hosts.iter().map(Host::name)));
         Failure::new(Exit::Usage, "--front names no host of the fleet", Some(&next))
     })?;
-    let earlier = || hosts.iter().find_map(|host| host.facts.caddy.site(service)?.acme_directory);
+    let earlier = || earlier?.acme_directory;
     let has_own_ca = args.https.acme_directory.clone().or_else(earlier).is_some_and(|it| it != DEFAULT_ACME);
     for (domain, found) in &resolved {
         check_domain(domain, found, (front, addresses), has_own_ca).await?;
     }
     Ok(front.name())
-}
-
-async fn resolve(name: &str) -> BTreeSet<IpAddr> {
-    lookup_host((name, 0)).await.into_iter().flatten().map(|address| address.ip()).collect()
 }
 
 /// `has_own_ca`: a private CA may see DNS records that this machine does not.

@@ -20,6 +20,7 @@ use crate::{
     failure::Failure,
 };
 
+const CADDY_PORTS: [u16; 2] = [80, 443];
 const FIRST_CHECK_PORT: u16 = 8079;
 /// The distance from a service's port to its second one.
 const BESIDE_OFFSET: usize = 100;
@@ -46,6 +47,8 @@ impl Planner<'_> {
         let (Some(service), options) = (&self.https.service, &self.args.https) else {
             return Ok(sites.into_values().collect());
         };
+        let is_known = sites.contains_key(service)
+            || self.hosts.iter().any(|host| host.facts.files.services().contains(service.as_str()));
         if let Some(front) = self.hosts.iter().find(|host| Some(host.name()) == self.https.front) {
             let (old, mut fronts) =
                 sites.remove(service).map(|old| (Some(old.site), old.fronts)).unwrap_or_default();
@@ -64,18 +67,21 @@ impl Planner<'_> {
             let site = Site { service: service.clone(), domains, acme_directory, has_acme_root, ports };
             sites.insert(service.clone(), Wanted { site, fronts });
         } else if options.no_domain {
-            // It is no error if there is no site, so that an interrupted run can be repeated.
+            // A missing site is no error, so that an interrupted run can be repeated.
             sites.remove(service);
-            if self.hosts.iter().all(|host| !host.facts.files.services().contains(service.as_str())) {
-                let next = "list the services: `deployinator hosts list`";
-                return Err(Failure::new(Exit::Rejected, format!("no host runs {service}"), Some(next)));
-            }
-        } else if options.maintenance_page.is_some() && !sites.contains_key(service) {
+        } else if options.maintenance_page.is_some() && is_known && !sites.contains_key(service) {
             return Err(Failure::new(
                 Exit::Rejected,
                 format!("{service} has no domain"),
                 Some("add `--domain DOMAIN`"),
             ));
+        }
+        if !is_known
+            && self.https.front.is_none()
+            && (options.no_domain || options.maintenance_page.is_some())
+        {
+            let next = "list the services: `deployinator hosts list`";
+            return Err(Failure::new(Exit::Rejected, format!("no host runs {service}"), Some(next)));
         }
         Ok(sites.into_values().collect())
     }
@@ -122,6 +128,7 @@ impl Planner<'_> {
                     && self.https.service.as_ref().is_some_and(|it| it.as_str() == service)
                 {
                     draft.files.0.remove(&file);
+                    check_overrides(draft, &service)?;
                 } else {
                     draft.warnings.push(format!(
                         "no host runs Caddy for {service} any more, so its rollouts wait. Choose another: `deployinator setup \
@@ -157,6 +164,12 @@ impl Planner<'_> {
             Failure::new(Exit::Usage, format!("Caddy needs the port of {service}"), Some("add `--port PORT`"))
         })?;
         let mut used = self.used_ports(members);
+        let is_new_port = requested.is_some() && !earlier.0.is_empty() && !wanted.site.ports.contains(&port);
+        if CADDY_PORTS.contains(&port) || (is_new_port && used.contains(&port)) {
+            let text =
+                format!("{service} cannot listen on port {port}, because Caddy or another program does");
+            return Err(Failure::new(Exit::Rejected, text, Some("choose a free one, such as `--port 8080`")));
+        }
         used.insert(port);
         let check_port = number(&earlier, service, &["balancer", "port"])
             .or_else(|| (1024..=FIRST_CHECK_PORT).rev().find(|it| !used.contains(it)))
@@ -306,6 +319,25 @@ port = {port}
             is_requested: is_named && self.https.front.as_ref() == Some(front),
             backends,
         }
+    }
+}
+
+/// Refuses a file of the user that sets a key of the balancer that `--no-domain` has removed.
+fn check_overrides(Draft { host, files, .. }: &Draft<'_>, service: &str) -> Result<(), Failure> {
+    let has_key = |name: &&String| files.only(name).value(&["service", service, "balancer"]).is_some();
+    match files
+        .0
+        .keys()
+        .find(has_key)
+        .filter(|_| files.value(&["service", service, "balancer", "kind"]).is_none())
+    {
+        Some(name) => {
+            let next = format!(
+                "take those keys out, or remove the file: `deployinator hosts configure {name} --remove`"
+            );
+            Err(host.refusal(&format!("{name} sets keys of the balancer of {service}"), &next))
+        }
+        None => Ok(()),
     }
 }
 

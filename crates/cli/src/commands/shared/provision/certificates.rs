@@ -84,6 +84,16 @@ pub(crate) fn stored_key(folder: &Path) -> Option<PublicKey> {
     PublicKey::of_certificate(&stored(folder)?)
 }
 
+/// The people whose certificates are in the fleet's folder.
+pub(crate) fn people(local: &LocalState) -> Vec<(HostId, PublicKey)> {
+    let folders = fs::read_dir(local.certificates(Kind::Person)).into_iter().flatten().flatten();
+    let mut people: Vec<_> = folders
+        .filter_map(|it| Some((it.file_name().to_str()?.parse::<HostId>().ok()?, stored_key(&it.path())?)))
+        .collect();
+    people.sort_by(|(a, _), (b, _)| a.cmp(b));
+    people
+}
+
 /// Issues and stores a person's certificate. Returns the path of the invitation, unless the key is in the fleet's folder.
 pub(crate) fn invite(local: &LocalState, name: &HostId, key: &PublicKey) -> Result<Option<PathBuf>, Failure> {
     let (authority, folder) = (local.authority()?, local.certificates(Kind::Person).join(name.as_str()));

@@ -44,6 +44,15 @@ impl Edit {
             let cause = format!("{key} cannot be changed, because the host would leave its fleet");
             return Err(host.refusal(&cause, "leave that key as it is"));
         }
+        // The agent would only log this.
+        let port = |settings: &Settings| settings.metrics.map(|metrics| metrics.listen.port());
+        if let Some(taken) = port(&settings).filter(|port| host.facts.ports_in_use.contains(port))
+            && before.settings().is_ok_and(|before| port(&before) != Some(taken))
+        {
+            return Err(
+                host.refusal(&format!("port {taken} of metrics.listen is in use"), "choose another port")
+            );
+        }
         let is_admin = |settings: &Settings, name: &str| {
             settings.people.get(name).is_some_and(|it| it.role == Role::Admin && it.services.is_empty())
         };

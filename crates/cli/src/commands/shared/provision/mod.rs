@@ -13,7 +13,10 @@ pub(crate) mod local;
 pub(crate) mod programs;
 pub(crate) mod ssh;
 
-use std::net::{IpAddr, SocketAddr};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+};
 
 use api::Exit;
 use model::HostId;
@@ -127,7 +130,7 @@ impl<'a> Session<'a> {
         collect_all(hosts.iter().map(|RecordedHost { name, ssh, .. }| {
             self.inspect(ssh, None).map_err(|failure| {
                 let remedy = if self.members.is_ok() {
-                    format!("if it is gone: `deployinator hosts remove {name} --reason WHY`")
+                    if_gone(name)
                 } else {
                     "if the whole fleet is gone, create another: `--fleet NAME`".to_owned()
                 };
@@ -174,6 +177,13 @@ impl<'a> Session<'a> {
         }))
     }
 
+    /// The addresses of a host's interfaces, and those of the name that SSH uses, which may be in front of NAT.
+    pub(crate) async fn addresses(&self, host: &Host) -> BTreeSet<IpAddr> {
+        let mut addresses = resolve(&self.ssh.hostname(&host.ssh).unwrap_or_default()).await;
+        addresses.extend(&host.facts.addresses);
+        addresses
+    }
+
     /// The argument with which the script waits for a restarted agent to rejoin. It is empty if it may have no cluster to rejoin.
     pub(crate) fn rejoin_socket(&self, host: &Host) -> String {
         if self.is_member(&host.name()) { host.socket() } else { String::new() }
@@ -191,6 +201,18 @@ fn check_options(context: &Context) -> Result<(), Failure> {
     }
     let text = "this command uses the certificates of the saved fleet";
     Err(Failure::new(Exit::Usage, text, Some("omit --tls and --oidc")))
+}
+
+/// Looks up a DNS name from this machine. Empty if that fails.
+pub(crate) async fn resolve(name: &str) -> BTreeSet<IpAddr> {
+    tokio::net::lookup_host((name, 0)).await.into_iter().flatten().map(|address| address.ip()).collect()
+}
+
+/// The advice for a host that SSH cannot reach.
+pub(crate) fn if_gone(name: &HostId) -> String {
+    format!(
+        "if `deployinator hosts list` shows it as silent, and it is gone: `deployinator hosts remove {name} --reason WHY`"
+    )
 }
 
 /// Ends the output of a dry run.

@@ -3,10 +3,11 @@
 use std::{env, fs, path::Path};
 
 use api::Exit;
+use model::fleet::LEVEL_4;
 
 use super::{
     Session,
-    facts::Host,
+    facts::{Host, version_number},
     ssh::{Report, Requests},
 };
 use crate::{failure::Failure, render::warn};
@@ -57,11 +58,21 @@ pub(crate) fn check_processor(host: &Host, programs: &[Program]) -> Result<(), F
     Err(host.refusal(&cause, &next))
 }
 
+/// Refuses an agent that would exit because the fleet's level is too high for it. `version` is its `--version`.
+pub(crate) fn check_level(host: &Host, version: &str, fleet_level: u32) -> Result<(), Failure> {
+    if fleet_level < LEVEL_4 || version_number(version).is_none_or(|number| [0, 4, 0] <= number) {
+        return Ok(());
+    }
+    let next = "use programs of 0.4.0 or later. If old ones are installed there, upgrade their package, or delete them";
+    Err(host.refusal(&format!("{version} cannot run in this fleet, which is at level {fleet_level}"), next))
+}
+
 /// Copies the programs to a temporary folder on each host, and runs them there. A failure removes all copies.
 pub(crate) fn stage(
     session: &mut Session<'_>,
     hosts: &[&Host],
     programs: &[Program],
+    fleet_level: u32,
 ) -> Result<Vec<Report>, Failure> {
     let mut reports = Vec::new();
     for (index, host) in hosts.iter().enumerate() {
@@ -79,7 +90,10 @@ pub(crate) fn stage(
             index + 1,
             hosts.len()
         ));
-        let mut failure = match session.ssh.run(&host.ssh, "copy and run the programs", &requests) {
+        let staged = session.ssh.run(&host.ssh, "copy and run the programs", &requests).and_then(|report| {
+            check_level(host, report.get("version").unwrap_or_default(), fleet_level).map(|()| report)
+        });
+        let mut failure = match staged {
             Ok(report) => {
                 reports.push(report);
                 continue;

@@ -193,7 +193,9 @@ fn failure(host: &Destination, action: &str, output: &Output) -> Failure {
     } else if text.contains("Permission denied") {
         format!("check the user name, and authorize your key: `ssh-copy-id {host}`")
     } else {
-        format!("check the host's name and network, until `ssh {host}` works")
+        format!(
+            "check the host's name and network, until `ssh {host}` works, or pass your `--ssh-config FILE`"
+        )
     };
     Failure::new(Exit::Unavailable, format!("{host}: {action}: {cause}"), Some(&next))
 }

@@ -142,6 +142,18 @@ fn a_site_of_the_user_in_our_folder_outlives_ours() {
 }
 
 #[test]
+fn mistakes_in_later_runs_are_refused() {
+    let mut fleet = serving(2, "2.9.0");
+    fleet.hosts[1].facts.ports_in_use = vec![5432];
+    for port in [443, 5432, 8079] {
+        fleet.assert_refused(&format!("--service web --port {port}"), "cannot listen");
+    }
+    fleet.assert_refused("--service wbe --no-domain", "no host runs wbe");
+    fleet.file(0, "drain.toml").push_str("service.web.balancer.drain = '1s'");
+    fleet.assert_refused("--service web --no-domain", "drain.toml sets keys");
+}
+
+#[test]
 fn a_lost_front_is_reported() {
     let mut fleet = serving(2, "2.9.0");
     fleet.hosts.remove(0);
