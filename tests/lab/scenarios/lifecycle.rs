@@ -230,6 +230,12 @@ async fn hand_over(user: &Workstation) -> Result<()> {
     user.cli_of("bob", &format!("people join {invitation}"), 0).await?;
     contains(&user.cli_of("bob", "whoami", 0).await?, &["bob", "deployer"])?;
 
+    user.cli("ca person ci", 0).await?;
+    let as_job = format!("whoami --tls {FOLDER}/people/ci");
+    contains(&user.cli(&as_job, 5).await?, &["ask an admin"])?;
+    user.over_ssh("people add ci --role viewer", 0).await?;
+    contains(&user.cli(&as_job, 0).await?, &["ci, viewer"])?;
+
     user.over_ssh("people add bob --role admin", 0).await?;
     contains(&user.over_ssh("ca renew", 0).await?, &["prod-bob.json", "ann: your certificate is renewed"])?;
     user.cli_of("bob", &format!("people join {invitation}"), 0).await?;
@@ -241,7 +247,7 @@ async fn hand_over(user: &Workstation) -> Result<()> {
     let people = user.cli_of("bob", &format!("people list {SSH}"), 0).await?;
     ensure!(people.contains("bob: admin") && !people.contains("ann:"), "{people}");
     contains(&user.cli_of("bob", "ban list", 0).await?, &["ann"])?;
-    contains(&user.cli("status", 5).await?, &["ask an admin"])
+    contains(&user.cli("status", 5).await?, &["person ann is banned"])
 }
 
 #[tokio::test(flavor = "multi_thread")]

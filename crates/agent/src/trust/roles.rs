@@ -36,11 +36,17 @@ impl Person {
         is_banned: impl Fn(&Ban) -> bool,
         now: WallTime,
     ) -> Result<Self, String> {
-        let person = Self::recognise(settings, identity)?;
-        let ban = Ban::Person(person.name.clone());
-        if is_banned(&ban) {
+        let person = Self::recognise(settings, identity);
+        // A removed person is both banned and unlisted. Only the ban explains why a new role would not help.
+        let name = match (&person, identity) {
+            (Ok(person), _) => Some(&person.name),
+            (Err(_), Identity::Certified(name)) if name.kind == Kind::Person => Some(&name.own),
+            (Err(_), _) => None,
+        };
+        if let Some(ban) = name.cloned().map(Ban::Person).filter(is_banned) {
             return Err(format!("{ban} is banned"));
         }
+        let person = person?;
         match identity {
             Identity::Proven(verified) if has_lapsed(settings, verified, now) => {
                 Err(format!("the key's proof is older than people.{}.lifetime", person.name))
