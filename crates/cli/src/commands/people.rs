@@ -97,7 +97,7 @@ async fn plan_addition(session: &mut Session<'_>, args: &AddPerson) -> Result<Ve
         }
     }
     let bans = session.context.client.bans().await.unwrap_or_default();
-    if bans.bans.iter().any(|ban| ban.kind == "person" && ban.name == name.as_str()) {
+    if find_ban(&bans.bans, name.as_str()).is_some() {
         let next = format!(
             "choose another name; or lift the ban, which also admits their earlier keys again: `deployinator ban lift --person {name}`"
         );
@@ -142,6 +142,10 @@ async fn plan_addition(session: &mut Session<'_>, args: &AddPerson) -> Result<Ve
     Ok(edits)
 }
 
+fn find_ban<'b>(bans: &'b [v1::Ban], name: &str) -> Option<&'b v1::Ban> {
+    bans.iter().find(|ban| ban.kind == "person" && ban.name == name)
+}
+
 fn knows(host: &Host, name: &HostId) -> bool {
     host.facts.files.value(&["people", name.as_str()]).is_some()
 }
@@ -168,7 +172,7 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
     session.require_cluster()?;
     let hosts = session.select(&[]);
     let bans = session.context.client.bans().await?;
-    let is_banned = bans.bans.iter().any(|ban| ban.kind == "person" && ban.name == name.as_str());
+    let is_banned = find_ban(&bans.bans, name.as_str()).is_some();
     let has_certificate = stored(&session.local.certificates(Kind::Person).join(name.as_str())).is_some();
     if hosts.as_ref().is_ok_and(|hosts| !hosts.iter().any(|host| knows(host, &name)))
         && !has_certificate
@@ -210,10 +214,7 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
         left.iter().map(|files| format!("your file {files} still names {name}; the ban applies anyway")),
     );
     let bans = session.context.client.bans().await.unwrap_or_default().bans;
-    let pending = bans
-        .iter()
-        .filter(|ban| ban.kind == "person" && ban.name == name.as_str())
-        .flat_map(|ban| &ban.pending);
+    let pending = find_ban(&bans, name.as_str()).into_iter().flat_map(|ban| &ban.pending);
     done.details.extend(pending.map(|request| format!("pending: {request}")));
     let next = "revoke their SSH access, and change the secrets that they know. If they have a copy of the fleet's folder, replace the CA";
     session.finish(&if ssh.dry_run { provision::dry_run(done) } else { done.next(next) })
@@ -260,7 +261,7 @@ async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {
             .and_then(|pem| Expiry::of_pem(&pem));
         let notes = [
             (on.len() < hosts.len()).then(|| format!("only on {}", provision::join(&on))),
-            bans.iter().any(|ban| ban.kind == "person" && ban.name == name).then(|| "banned".to_owned()),
+            find_ban(&bans, &name).map(|_| "banned".to_owned()),
             expiry.map(|expiry| format!("certificate until {}", expiry.date())),
         ];
         done = done.line(format!(

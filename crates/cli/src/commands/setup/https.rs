@@ -111,7 +111,7 @@ pub(super) fn apply(session: &mut Session<'_>, front: &Front) -> Result<(), Fail
     if reloads {
         requests.push("schedule", "caddy");
     }
-    replace_files(&mut requests, &before.files, &files);
+    requests.replace_files(SITES_DIR, PUBLIC, &before.files, &files);
     if reloads {
         requests.push("import-sites", "");
         requests.push("reload-caddy", if front.is_requested() { "start" } else { "" });
@@ -120,7 +120,7 @@ pub(super) fn apply(session: &mut Session<'_>, front: &Front) -> Result<(), Fail
     let Err(failure) = session.ssh.run(&host.ssh, "configure Caddy", &requests) else { return Ok(()) };
     // Caddy keeps its running configuration, but would not start with these files.
     let mut requests = Requests::default();
-    replace_files(&mut requests, &files, &before.files);
+    requests.replace_files(SITES_DIR, PUBLIC, &files, &before.files);
     if !caddy.imports_sites() {
         requests.push("remove-import", "");
     }
@@ -152,19 +152,6 @@ fn install(session: &mut Session<'_>, front: &Front) -> Result<Option<Host>, Fai
         Failure { next: failure.next.or_else(|| Some(next.to_owned())), ..failure }
     })?;
     session.inspect(&host.ssh, None).map(Some)
-}
-
-fn replace_files<'a>(
-    requests: &mut Requests<'a>,
-    from: &BTreeMap<String, String>,
-    to: &'a BTreeMap<String, String>,
-) {
-    for (name, text) in to.iter().filter(|(name, text)| from.get(*name) != Some(text)) {
-        requests.push_file("write", &format!("{SITES_DIR}/{name}"), PUBLIC, text.as_bytes());
-    }
-    for name in from.keys().filter(|name| !to.contains_key(*name)) {
-        requests.push("remove", &format!("{SITES_DIR}/{name}"));
-    }
 }
 
 /// Checks that Caddy reaches the hosts, and that each site has its certificates. Returns lines for the summary.

@@ -101,12 +101,7 @@ impl Edit {
         if is_running {
             requests.push("schedule", if self.needs_restart() { "restart" } else { "reload" });
         }
-        for (name, text) in to.0.iter().filter(|(name, text)| from.0.get(*name) != Some(text)) {
-            requests.push_file("write", &format!("{CONFIG_DIR}/{name}"), PRIVATE, text.as_bytes());
-        }
-        for name in from.0.keys().filter(|name| !to.0.contains_key(*name)) {
-            requests.push("remove", &format!("{CONFIG_DIR}/{name}"));
-        }
+        requests.replace_files(CONFIG_DIR, PRIVATE, &from.0, &to.0);
         requests.push("check", "");
         if is_running {
             requests.push("refresh", &session.rejoin_socket(&self.host));

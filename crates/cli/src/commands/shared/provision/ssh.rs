@@ -2,6 +2,7 @@
 
 use std::{
     borrow::Cow,
+    collections::BTreeMap,
     io::{self, IsTerminal as _, Write as _},
     path::PathBuf,
     process::{ChildStdin, Command, Output, Stdio},
@@ -52,6 +53,22 @@ impl<'a> Requests<'a> {
     pub(crate) fn push_file(&mut self, request: &str, path: &str, mode: u32, content: &'a [u8]) {
         self.push(request, path);
         self.0.extend([format!("{mode:o} {}\n", content.len()).into_bytes().into(), content.into()]);
+    }
+
+    /// Changes the files of `folder` from `from` to `to`. Both map a file's name to its text.
+    pub(crate) fn replace_files(
+        &mut self,
+        folder: &str,
+        mode: u32,
+        from: &BTreeMap<String, String>,
+        to: &'a BTreeMap<String, String>,
+    ) {
+        for (name, text) in to.iter().filter(|(name, text)| from.get(*name) != Some(text)) {
+            self.push_file("write", &format!("{folder}/{name}"), mode, text.as_bytes());
+        }
+        for name in from.keys().filter(|name| !to.contains_key(*name)) {
+            self.push("remove", &format!("{folder}/{name}"));
+        }
     }
 }
 
