@@ -223,7 +223,7 @@ mod tests {
         let host = Host {
             ssh: name.parse().unwrap(),
             requested_address: None,
-            facts: Facts { files, ..Facts::default() },
+            facts: Facts { files, ports_in_use: vec![9100], ..Facts::default() },
         };
         Edit::new(host, after, Some("ann"))
     }
@@ -248,6 +248,12 @@ mod tests {
         assert!(!edit("h1", "people.bob.role = 'viewer'").unwrap().needs_restart());
         assert!(edit("h1", "metrics.listen = '127.0.0.1:7401'").unwrap().needs_restart());
         assert!(edit("h1", "alarms.cloudwatch = true").unwrap().needs_restart());
+    }
+
+    #[test]
+    fn a_metrics_port_that_is_in_use_is_refused() {
+        let failure = edit("h1", "metrics.listen = '127.0.0.1:9100'").err().unwrap();
+        assert!(failure.text.contains("port 9100 of metrics.listen is in use"), "{failure:?}");
     }
 
     #[test]
