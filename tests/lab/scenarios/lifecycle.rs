@@ -242,7 +242,14 @@ async fn hand_over(user: &Workstation) -> Result<()> {
     contains(&user.over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;
     user.cli_of("bob", &format!("fleets add prod --from {FOLDER} --dry-run"), 0).await?;
     contains(&user.cli_of("bob", &format!("people remove ann {SSH}"), 5).await?, &["--from FOLDER"])?;
-    user.cli_of("bob", &format!("fleets add prod --from {FOLDER}"), 0).await?;
+    let (takeover, folder) = (format!("fleets add prod --from {FOLDER}"), user.home.join("bob").join(FOLDER));
+    fs::create_dir_all(&folder)?;
+    let lock = fs::File::create(folder.join("lock"))?;
+    lock.lock()?;
+    contains(&user.cli_of("bob", &takeover, 5).await?, &["another command"])?;
+    ensure!(!folder.join("ca").exists(), "a refused takeover has changed the folder");
+    lock.unlock()?;
+    user.cli_of("bob", &takeover, 0).await?;
     user.cli_of("bob", &format!("people remove ann {SSH}"), 0).await?;
     let people = user.cli_of("bob", &format!("people list {SSH}"), 0).await?;
     ensure!(people.contains("bob: admin") && !people.contains("ann:"), "{people}");

@@ -16,7 +16,7 @@ use crate::{
         connection::invalid_agents,
         provision::{
             self, join,
-            local::{LocalState, RECORD_FILE, Record, certificates_folder, failed},
+            local::{LocalState, RECORD_FILE, Record, certificates_folder, failed, lock},
         },
     },
     failure::Failure,
@@ -61,6 +61,7 @@ pub(super) fn run(
         return Ok(provision::dry_run(Done::plain("fleets add --dry-run").line(plan)));
     }
     if fs::canonicalize(copy).ok() != fs::canonicalize(&folder).ok() {
+        let _lock = lock(&folder)?;
         update_folder(copy, &folder, &mut record).map_err(failed("write", &folder))?;
     }
     let mut local = LocalState::open(fleets, Some(name), false)?;

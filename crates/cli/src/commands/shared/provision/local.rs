@@ -248,7 +248,7 @@ fn missing(name: &str, file: &Path, otherwise: &str) -> Failure {
 }
 
 /// Prevents concurrent runs, which could each form a cluster.
-fn lock(folder: &Path) -> Result<File, Failure> {
+pub(crate) fn lock(folder: &Path) -> Result<File, Failure> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(failed("create", folder))?;
     let file = File::create(folder.join("lock")).map_err(failed("lock", folder))?;
     match file.try_lock() {
