@@ -125,7 +125,7 @@ async fn plan(
             hosts.iter().flat_map(|host| host.facts.files.shared().0.into_keys()).collect();
         warn(&format!("no host has {name}; they have {}", join(known)));
     }
-    if name == files::FLEET_FILE || name.starts_with("40-service-") {
+    if !args.remove && (name == files::FLEET_FILE || name.starts_with("40-service-")) {
         warn(&format!(
             "{name} is a file of setup, and this replaces all of it. To change single keys, choose another name"
         ));

@@ -59,7 +59,12 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
     if is_whole_fleet && session.members.is_ok() {
         stop_services(&mut session, args).await?;
     }
-    let mut done = Done::plain("hosts uninstall").line(format!("uninstalled {names}"));
+    let summary = if targets.is_empty() {
+        "no host was uninstalled".to_owned()
+    } else {
+        format!("uninstalled {names}")
+    };
+    let mut done = Done::plain("hosts uninstall").line(summary);
     for target in &targets {
         if !is_whole_fleet && target.is_current && session.is_member(&target.name) {
             leave_cluster(&mut session, target, args).await?;
