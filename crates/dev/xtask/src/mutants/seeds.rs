@@ -13,7 +13,7 @@ use super::{Caught, Mutant, SWITCH};
 /// Longest time that one may take.
 const LONGEST: Duration = Duration::from_secs(600);
 
-/// What a seed breaks.
+/// A failing seed, and the promise that it violates.
 struct Broken {
     seed: u64,
     promise: String,

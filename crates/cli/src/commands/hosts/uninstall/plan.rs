@@ -14,7 +14,7 @@ use crate::{
 
 /// A machine to uninstall.
 pub(super) struct Target {
-    /// After an interrupted run, its files may no longer have its name.
+    /// Stored separately, because an interrupted run may have deleted the file that names the host.
     pub(super) name: HostId,
     pub(super) host: Host,
     /// Otherwise it has left the fleet, and another machine may have taken its name.
