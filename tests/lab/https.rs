@@ -25,7 +25,7 @@ pub(crate) const ASTRAY: &str = "astray.example.com";
 pub(crate) const ACME: &str = "--acme-directory https://10.77.0.1:14000/dir --acme-root pebble.crt";
 
 const THINK: Duration = Duration::from_millis(50);
-/// Indexes the packages, and makes them a host's only source. A Caddy of this machine is removed from the host.
+/// Indexes the packages, and makes them a host's only source. This machine's Caddy and runc are removed from the host.
 const REPOSITORY: &str = r#"
 for file in *.deb; do
     dpkg-deb --field "$file"
@@ -33,7 +33,7 @@ for file in *.deb; do
 done > Packages
 rm -rf /etc/apt/sources.list.d/* /var/lib/apt/lists/* /usr/sbin/policy-rc.d
 echo "deb [trusted=yes] file:$PWD ./" > /etc/apt/sources.list
-dpkg --purge caddy 2> /dev/null
+dpkg --purge --force-depends caddy runc 2> /dev/null
 "#;
 /// Answers with its release's name, after a second for `/slow`. SIGTERM cuts its requests, so only a drain protects them.
 const SERVE: &str = r#"#!/usr/bin/python3
@@ -58,7 +58,7 @@ pub(crate) struct Internet {
 }
 
 impl Internet {
-    /// Points [`DOMAIN`] at the host with the index `front`, and lets all hosts install Caddy.
+    /// Points [`DOMAIN`] at the host with the index `front`, and lets all hosts install Caddy and runc.
     pub(crate) async fn start(user: &Workstation, front: usize) -> Result<Self> {
         let path = |name: &str| user.home.join(name).display().to_string();
         point_to(user, &[front])?;

@@ -104,6 +104,10 @@ impl Workstation {
         self.dir.path()
     }
 
+    pub(crate) fn cli_program(&self) -> &Path {
+        &self.programs.cli
+    }
+
     /// Runs the CLI, checks its exit code, and returns all of its output.
     pub(crate) async fn cli(&self, arguments: &str, code: i32) -> Result<String> {
         self.run(&self.programs.cli, "ann", arguments, code).await

@@ -54,7 +54,8 @@ pub fn without_long_uuid(id: &str) -> &str {
 /// The short form of a word that is the id of a release or a cluster.
 fn abbreviation(word: &str) -> Option<String> {
     let (first, rest) = word.split_once('-')?;
-    let is_directory = first == "dir" && rest.len() == 40 && rest.bytes().all(|it| it.is_ascii_hexdigit());
+    let is_directory =
+        ["dir", "img"].contains(&first) && rest.len() == 40 && rest.bytes().all(|it| it.is_ascii_hexdigit());
     let is_base32 = |c: char| matches!(c, '0'..='9' | 'a'..='z') && !"eout".contains(c);
     if is_directory || (first.len() == STORE_HASH && first.chars().all(is_base32)) {
         return Some(short(word));

@@ -31,7 +31,7 @@ use crate::{
 const FILE: &str = "deployinator.toml";
 const TASKS: [&str; 2] = ["migrate", "contract"];
 /// Keys that grant rights, or that describe a host's surroundings.
-const HOST_KEYS: [&str; 17] = [
+const HOST_KEYS: [&str; 18] = [
     "user",
     "group",
     "signatures",
@@ -45,13 +45,14 @@ const HOST_KEYS: [&str; 17] = [
     "address",
     "channel",
     "metadata",
+    "mounts",
     "working_directory",
     "after",
     "after_limit",
     "log_limit_bytes",
 ];
 /// The agent opens a held socket as root, so a release must not choose a privileged port.
-const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+pub const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
 const MAX_SOAK: Duration = Duration::from_secs(3600);
 /// The fleet stores the definition with every host's current release.
 const MAX_RECORD_BYTES: usize = 8 << 10;
@@ -131,8 +132,11 @@ impl Application {
         services.sort_by_key(|(service, _)| service.line);
         let (recorded, services): (Vec<_>, Vec<_>) = services.into_iter().unzip();
         let task = |key: &str| Some((key.to_owned(), document.get(key)?.to_string()));
-        let record =
-            record::Definition { tasks: TASKS.into_iter().filter_map(task).collect(), services: recorded };
+        let record = record::Definition {
+            tasks: TASKS.into_iter().filter_map(task).collect(),
+            services: recorded,
+            fallback: None,
+        };
         if MAX_RECORD_BYTES < size(&record) {
             root.report_key(
                 "service",
@@ -157,6 +161,7 @@ impl Application {
                     && read_keys(other.keys.iter(), service).as_ref() == Ok(definition)
             };
         self.services.len() == record.services.len()
+            && record.fallback.is_none()
             && self.record.services.iter().zip(&self.services).zip(&record.services).all(is_same)
             && read_keys(record.tasks.iter(), tasks).as_ref() == Ok(&self.tasks)
     }
@@ -184,6 +189,7 @@ fn tasks(section: &mut Section<'_>) -> Option<Tasks> {
 pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
     let sink = section.sink();
     let command = section.read("command", defined_command).optional();
+    let entrypoint = section.read("entrypoint", entrypoint).optional();
     let port = section.read("port", port).optional();
     let probe = section.optional_section("probe").map(fragment::service::probe);
     let probe = resolve::optional(probe, |probe| resolve::probe(probe, sink));
@@ -198,6 +204,7 @@ pub(crate) fn service(section: &mut Section<'_>) -> Option<Definition> {
     let (writable, persistent) = folders::read(section)?;
     Some(Definition {
         command: command?,
+        entrypoint: entrypoint?,
         port: port?,
         instances: instances?,
         instances_at_once: instances_at_once?,
@@ -230,6 +237,10 @@ fn defined_command(value: &Value) -> Result<Vec<String>, String> {
         );
     }
     command(value)
+}
+
+fn entrypoint(value: &Value) -> Result<Vec<String>, String> {
+    if value.as_array().is_some_and(Vec::is_empty) { Ok(Vec::new()) } else { defined_command(value) }
 }
 
 fn port(value: &Value) -> Result<u16, String> {

@@ -18,6 +18,8 @@ pub const PLACEMENT_KEYS: [&str; 4] = ["port", "instances", "instances_at_once",
 pub struct Definition {
     /// A program in the release, in `PATH` or at an absolute path, and its arguments. Not empty.
     pub command: Option<Vec<String>>,
+    /// Replaces an image's entry point. May be empty.
+    pub entrypoint: Option<Vec<String>>,
     pub port: Option<u16>,
     pub instances: Option<u16>,
     pub instances_at_once: Option<u16>,
@@ -28,7 +30,7 @@ pub struct Definition {
     pub kill_mode: Option<KillMode>,
     pub limits: Limits,
     pub soak: Duration,
-    /// Folders that start empty with each release, relative to its root.
+    /// Folders that start empty with each release, relative to its root. In an image, they may be absolute.
     pub writable: Vec<PathBuf>,
     /// Folders that all releases share.
     pub persistent: Vec<PathBuf>,
@@ -41,7 +43,23 @@ impl Definition {
     /// The fleet's record of the release is invalid, for example because a newer agent wrote it.
     pub fn of(release: &Release, name: &ServiceName, host_keys: &BTreeSet<String>) -> Result<Self, String> {
         let Some(service) = release.service(name) else { return Ok(Self::default()) };
-        Self::from_keys(&service.keys, host_keys)
+        let definition = Self::from_keys(&service.keys, host_keys)?;
+        definition.needs_image().filter(|_| !release.id.is_image()).map_or(Ok(definition), Err)
+    }
+
+    /// Why only an image can have this definition.
+    #[must_use]
+    pub fn needs_image(&self) -> Option<String> {
+        let absolute = self.writable.iter().chain(&self.persistent).find(|folder| folder.is_absolute());
+        let folder = absolute.map(|folder| {
+            format!(
+                "{} is not inside the release; name a folder such as \"tmp\", without a leading `/`",
+                folder.display()
+            )
+        });
+        folder.or_else(|| {
+            self.entrypoint.as_ref().map(|_| "entrypoint is only for container images".to_owned())
+        })
     }
 
     /// # Errors

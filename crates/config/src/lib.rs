@@ -41,7 +41,7 @@ mod values;
 
 pub use access::{Access, HeaderFile};
 pub use alarms::{Alarms, AllowedSource, lasting_warnings};
-pub use application::{Application, Tasks};
+pub use application::{Application, FIRST_UNPRIVILEGED_PORT, Tasks};
 pub use definition::{Definition, PLACEMENT_KEYS};
 pub use files::{FILE_LIMIT_BYTES, Files, https_file, keys, load};
 pub use instance::{Instance, Loaded, Partial};

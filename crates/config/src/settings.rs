@@ -279,6 +279,8 @@ pub struct Programs {
     pub holds_socket: bool,
     /// Whether the programs may reach the instance metadata service. `None` allows it.
     pub metadata: Option<bool>,
+    /// The host's files that an image can see.
+    pub mounts: Vec<ports::supervisor::Mount>,
     /// Resource limits for each program.
     pub limits: Limits,
 }

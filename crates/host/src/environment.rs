@@ -7,8 +7,10 @@ use std::{
 
 use model::{HostId, Release, ServiceName};
 
+use crate::images::Image;
+
 /// The NixOS equivalent of `/usr/bin`.
-const NIXOS_BIN: &str = "/run/current-system/sw/bin";
+pub(crate) const NIXOS_BIN: &str = "/run/current-system/sw/bin";
 
 /// The default `PATH`.
 fn default_path(nixos_bin: &Path) -> String {
@@ -84,6 +86,14 @@ impl ReleaseVariables {
 
     /// Like [`Self::check_schema`], for the definition. Signatures cover only the files, so they cover it through this check.
     pub(crate) fn check_definition(&self, release: &Release, root: &Path) -> Result<(), String> {
+        if release.id.is_image()
+            && manifest::definition_of(root, None).is_ok_and(|it| it == release.definition)
+        {
+            let migrates = release.definition.as_deref().is_some_and(model::definition::Definition::migrates);
+            if release.migrates == migrates {
+                return Ok(());
+            }
+        }
         let manifest = manifest::read(root, self.nix_store.as_deref());
         let found = manifest.as_ref().map_err(Clone::clone).and_then(manifest::Manifest::application);
         match (found, &release.definition) {
@@ -102,6 +112,17 @@ impl ReleaseVariables {
                 Err(format!("its {} differs from what was pushed; push it again", manifest::FILE))
             }
         }
+    }
+
+    /// Returns the result of [`of`] on top of an image's variables. The image keeps its `PATH`, unless the host sets one.
+    pub(crate) fn over_image(
+        &self,
+        common: &BTreeMap<String, String>,
+        image: &Image,
+    ) -> BTreeMap<String, String> {
+        let own =
+            common.clone().into_iter().filter(|(name, _)| name != "PATH" || self.configured.contains(name));
+        image.variables().into_iter().chain(own).collect()
     }
 
     /// Returns the result of [`of`] with the variables of the release in `root`.

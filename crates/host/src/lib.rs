@@ -10,6 +10,7 @@ pub mod clock;
 mod current_link;
 pub mod driver;
 mod environment;
+pub mod images;
 pub mod instances;
 pub mod ledger;
 pub mod masking;

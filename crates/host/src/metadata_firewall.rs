@@ -1,4 +1,4 @@
-//! Blocks a service's user from EC2's metadata service, and so from the instance's credentials, with an nftables rule.
+//! Blocks a service's user, and the ids of its images, from EC2's metadata service, and so from the instance's credentials, with an nftables rule.
 //!
 //! The rule has its own table, which other firewalls leave alone unless they flush everything. It is reinstalled
 //! periodically for that case.
@@ -16,6 +16,8 @@ use ports::{Fault, FaultKind, fault::Chain};
 use supervisor::account;
 use tokio::{process::Command, sync::Mutex, time::timeout};
 
+use crate::images::Images;
+
 /// How long the rule may be missing after a firewall has flushed it.
 pub(crate) const RENEW_INTERVAL: Duration = Duration::from_secs(30);
 const NFT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -29,15 +31,28 @@ pub struct MetadataRule {
     script: PathBuf,
     /// The user to block. `None` if the rule only has to be removed.
     user: Option<String>,
+    images: Images,
     installed: Mutex<Option<Instant>>,
 }
 
 impl MetadataRule {
     /// Returns `None` if the service has no rule and needs none.
-    pub(crate) fn of(service: &ServiceName, programs: &config::Programs, dir: &Path) -> Option<Self> {
+    pub(crate) fn of(
+        service: &ServiceName,
+        programs: &config::Programs,
+        state: &Path,
+        dir: &Path,
+    ) -> Option<Self> {
         let user = programs.user.clone().filter(|_| programs.metadata == Some(false));
         let (table, script) = (format!("inet deployinator-{service}"), dir.join(SCRIPT));
-        (user.is_some() || script.exists()).then(|| Self { table, script, user, installed: Mutex::default() })
+        let images = Images::of(state, service);
+        (user.is_some() || script.exists()).then(|| Self {
+            table,
+            script,
+            user,
+            images,
+            installed: Mutex::default(),
+        })
     }
 
     /// Renews the rule until the future is dropped.
@@ -82,7 +97,7 @@ impl MetadataRule {
         }
         let table = &self.table;
         // The set only grows: after `user` changes, the old process still runs as the old user.
-        let script = format!(
+        let mut script = format!(
             "add table {table}\n\
              add set {table} users {{ type uid; }}\n\
              add element {table} users {{ {uid} }}\n\
@@ -91,6 +106,12 @@ impl MetadataRule {
              add rule {table} metadata ip daddr 169.254.169.254 meta skuid @users reject\n\
              add rule {table} metadata ip6 daddr fd00:ec2::254 meta skuid @users reject\n"
         );
+        if let Some(ids) = self.images.ids() {
+            for address in ["ip daddr 169.254.169.254", "ip6 daddr fd00:ec2::254"] {
+                let (first, last) = (ids.start, ids.end - 1);
+                script += &format!("add rule {table} metadata {address} meta skuid {first}-{last} reject\n");
+            }
+        }
         nft(&script).await?;
         if !self.script.exists() {
             // A full disk must not keep the service down.

@@ -23,8 +23,8 @@ use tokio::sync::watch;
 use crate::{
     checks::service as checks,
     driver::{
-        self, DefinedChecks, Definitions, MakeProber, ReadSettings, Select, Site, StagingProgress, World,
-        Worlds,
+        DefinedChecks, Definitions, MakeProber, ProbeContext, ReadSettings, Select, Site, StagingProgress,
+        World, Worlds,
     },
     environment,
     instances::{self, Balancers, Count, OnSide, Probers, Selection, Supervisors},
@@ -175,7 +175,8 @@ fn worlds(
     masks.with(&environment_files);
     masks.with(&secrets::store::Store::of(&host_context.settings.agent.state_dir, service).files());
     let programs = config::Programs { environment_files, ..configured.programs.clone() };
-    let metadata = MetadataRule::of(service, &programs, &first.dir).map(Arc::new);
+    let metadata = MetadataRule::of(service, &programs, &host_context.settings.agent.state_dir, &first.dir)
+        .map(Arc::new);
     let store = host_context.store.used_by(
         service,
         configured,
@@ -261,10 +262,12 @@ impl InstanceAdapters {
         let balancer =
             configured.balancer.as_ref().zip(wiring.balancer).filter(|_| configured.port().is_some());
         let balancer = balancer.map(|(settings, make)| make(settings, configured.address.port(), dir));
+        let context =
+            ProbeContext { environment: environment.clone(), programs: programs.clone(), container: None };
         Self {
             balancers: balancer.map(|balancer| Balancers::new(balancer, count.clone())),
             target: Target { host: host.clone(), address: configured.address },
-            probers: probers(configured, count, wiring.responder.as_ref(), environment, programs),
+            probers: probers(configured, count, wiring.responder.as_ref(), &context),
             probe: configured.probe.clone(),
         }
     }
@@ -307,8 +310,8 @@ fn secrets_of(
 
 fn make_prober(SideSettings { configured, count, .. }: &SideSettings, wiring: &Wiring) -> MakeProber {
     let (configured, count, responder) = (configured.clone(), count.clone(), wiring.responder.clone());
-    Arc::new(move |selected, environment, programs| {
-        Arc::new(probers(&configured, &count, responder.as_ref(), environment, programs).select(selected))
+    Arc::new(move |selected, context| {
+        Arc::new(probers(&configured, &count, responder.as_ref(), context).select(selected))
     })
 }
 
@@ -316,30 +319,23 @@ fn probers(
     configured: &config::Service,
     count: &Arc<Count>,
     responder: Option<&Arc<ResponderClient>>,
-    environment: &BTreeMap<String, String>,
-    programs: &config::Programs,
+    context: &ProbeContext,
 ) -> Probers<Reporting<probe::ServiceProber>> {
-    let reporting = |instance| Reporting {
-        prober: prober(configured, instance, environment, programs),
-        responder: responder.cloned(),
-    };
+    let reporting =
+        |instance| Reporting { prober: prober(configured, instance, context), responder: responder.cloned() };
     Probers::new(reporting, count.clone())
 }
 
 /// The prober of one instance.
-fn prober(
-    configured: &config::Service,
-    instance: usize,
-    environment: &BTreeMap<String, String>,
-    programs: &config::Programs,
-) -> probe::ServiceProber {
-    let (mut environment, programs) = (environment.clone(), programs.clone());
+fn prober(configured: &config::Service, instance: usize, context: &ProbeContext) -> probe::ServiceProber {
+    let mut context = context.clone();
+    let environment = &mut context.environment;
     if configured.port().is_some() {
         environment
             .insert("PORT".into(), instances::address_of(configured.address, instance).port().to_string());
     }
     environment.insert(instances::INSTANCE_VARIABLE.into(), instance.to_string());
-    probe::ServiceProber::new(move || driver::probe_context(&environment, &programs))
+    probe::ServiceProber::new(move || context.resolve())
 }
 
 /// The keeper of one instance.

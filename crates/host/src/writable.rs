@@ -7,6 +7,7 @@
 //! The agent may be root, so it never writes below a folder that the service can write to. It fills each one under a
 //! temporary name, before the service has access.
 
+mod image;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,8 @@ use std::{
 use config::Definition;
 use model::{Release, ReleaseId, ServiceName};
 use ports::supervisor::Account;
+
+use crate::images::Images;
 
 const MIRRORS: &str = "mirrors";
 const DATA: &str = "data";
@@ -119,12 +122,14 @@ impl Folders<'_> {
     fn foreign_folder(&self, definition: &Definition) -> Option<String> {
         let user = &self.account.filter(|account| account.uid != 0)?.user;
         let is_foreign = |path: &PathBuf| {
-            fs::metadata(path).is_ok_and(|it| it.uid() != self.uid() && it.mode() & 0o022 == 0)
+            fs::metadata(path).is_ok_and(|it| !self.may_own(it.uid()) && it.mode() & 0o022 == 0)
         };
         let path =
             definition.persistent.iter().map(|folder| self.data_of(self.service, folder)).find(is_foreign)?;
+        // The account of an image has no name, only ids.
+        let owner = if user.contains(':') { user.clone() } else { format!("{user}:") };
         Some(format!(
-            "the persistent folder {0} belongs to another account; give it to {user}: chown -R {user}: {0}/",
+            "the persistent folder {0} belongs to another account; give it to {user}: chown -R {owner} {0}/",
             path.display()
         ))
     }
@@ -144,8 +149,14 @@ impl Folders<'_> {
         self.account.map_or_else(|| rustix::process::geteuid().as_raw(), |account| account.uid)
     }
 
+    /// The root user of an image can use the folders of all its users.
+    fn may_own(&self, owner: u32) -> bool {
+        let ids = Images::of(self.state, self.service).ids();
+        owner == self.uid() || ids.is_some_and(|ids| ids.start == self.uid() && ids.contains(&owner))
+    }
+
     fn data_of(&self, service: &ServiceName, folder: &Path) -> PathBuf {
-        self.state.join(DATA).join(service.as_str()).join(folder.to_string_lossy().replace('/', "+"))
+        self.state.join(DATA).join(service.as_str()).join(flat_name(folder))
     }
 
     /// Creates the two levels above `path`. An operator may have replaced them with links to another disk.
@@ -197,17 +208,11 @@ impl Folders<'_> {
 
     /// Replaces `path` with a folder that belongs to the service.
     fn create_own(&self, path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
-        let draft = path.with_file_name(DRAFT);
-        let create = || {
-            remove(&draft)?;
-            create_folder(&draft, 0o700)?;
-            fill(&draft)?;
-            fs::set_permissions(&draft, Permissions::from_mode(0o750))?;
-            self.hand_over(&draft)?;
-            remove(path)?;
-            fs::rename(&draft, path)
-        };
-        create().map_err(at(path))
+        replace_with_folder(path, |draft| {
+            fill(draft)?;
+            fs::set_permissions(draft, Permissions::from_mode(0o750))?;
+            self.hand_over(draft)
+        })
     }
 
     /// Changes the owner of the contents first, because the service can modify a folder as soon as it owns it.
@@ -277,6 +282,23 @@ impl Folders<'_> {
             fs::set_permissions(copy, Permissions::from_mode(mode))
         }
     }
+}
+
+/// `fill` prepares the new folder under a temporary name, while only the agent has access.
+fn replace_with_folder(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    let draft = path.with_file_name(DRAFT);
+    let create = || {
+        remove(&draft)?;
+        create_folder(&draft, 0o700)?;
+        fill(&draft)?;
+        remove(path)?;
+        fs::rename(&draft, path)
+    };
+    create().map_err(at(path))
+}
+
+fn flat_name(folder: &Path) -> String {
+    folder.to_string_lossy().replace('/', "+")
 }
 
 /// Copies the subfolders of a release's `folder`, without files. Frameworks expect folders such as `tmp/pids` to exist.

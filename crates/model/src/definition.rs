@@ -21,6 +21,9 @@ pub struct Definition {
     pub tasks: Keys,
     /// In the file's order, which is also that of a joint push.
     pub services: Vec<ServiceDefinition>,
+    /// The definition of any service, for an image that names none. Its own name means nothing.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<ServiceDefinition>,
 }
 
 impl Definition {
@@ -51,7 +54,9 @@ impl Release {
 
     #[must_use]
     pub fn service(&self, name: &ServiceName) -> Option<&ServiceDefinition> {
-        self.services().find(|service| service.name == *name)
+        self.services()
+            .find(|service| service.name == *name)
+            .or_else(|| self.definition.as_ref()?.fallback.as_ref())
     }
 
     /// The soak that this release requires for a service.

@@ -20,9 +20,19 @@ const UPLOAD_SCHEME: &str = "upload://";
 pub struct ReleaseId(Arc<str>);
 
 impl ReleaseId {
+    /// The start of a directory's id.
+    pub const DIRECTORY_PREFIX: &str = "dir-";
+    /// The start of a container image's id.
+    pub const IMAGE_PREFIX: &str = "img-";
+
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
+    }
+
+    #[must_use]
+    pub fn is_image(&self) -> bool {
+        self.0.starts_with(Self::IMAGE_PREFIX)
     }
 
     /// The source that a push names after it has uploaded this release.
@@ -101,7 +111,7 @@ pub struct Release {
     /// fields are zero without `[schema]`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schema: Option<Schema>,
-    /// Present if its `deployinator.toml` defines services. Needs fleet level 4.
+    /// Present if its `deployinator.toml` defines services, and for every image. Needs fleet level 4.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub definition: Option<Arc<Definition>>,
     /// The version of the service's secrets that it runs with. The fleet sets this when it begins a rollout.

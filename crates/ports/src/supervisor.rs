@@ -11,7 +11,9 @@ pub mod fake;
 mod launch;
 
 pub use fake::FakeSupervisor;
-pub use launch::{Account, EnvironmentFile, ExecOptions, KillMode, Launch, Limits, Readiness, StopSignal};
+pub use launch::{
+    Account, Container, EnvironmentFile, ExecOptions, KillMode, Launch, Limits, Mount, Readiness, StopSignal,
+};
 pub use model::host::{Exit, MigrationRun, Observation, Process};
 
 /// The longest status that a service can report, in bytes. A longer one is truncated.

@@ -3,7 +3,7 @@
 //! Guarantees: each directory has at most one keeper. A program's fence is persisted before the program starts, except
 //! for rescues and automatic restarts. The service keeps running if the keeper dies; SIGTERM stops only the keeper.
 //!
-//! Out of scope: threads and configuration files. All input comes from requests or from the record.
+//! Out of scope: lasting threads, and configuration files. All input comes from requests or from the record.
 
 use std::{
     fs::{self, DirBuilder, File, OpenOptions, Permissions},

@@ -9,6 +9,8 @@
 //!
 //! Each operator command (see [`runs`]) has its own keeper, which starts the program in the same way.
 //!
+//! A program of an image runs in a [`container`], below an init process of ours.
+//!
 //! The [`guard`] outlives the agent too. It activates a system release, and rolls it back on failure.
 //!
 //! Out of scope for the keeper: health checks, rollout deadlines and retry policy.
@@ -45,6 +47,7 @@
 pub mod account;
 pub mod cgroup;
 mod client;
+pub mod container;
 pub mod environment;
 pub mod guard;
 pub mod init;

@@ -8,6 +8,7 @@ mod control;
 mod first_boot;
 mod good_releases;
 mod https;
+mod images;
 mod lifecycle;
 mod lost_hosts;
 mod network_balancer;

@@ -1,4 +1,4 @@
-//! Releases that come as one file from a bucket or a web server: a `.tar.zst`, a `.tar.gz` or a single executable.
+//! Releases that come as one file from a bucket or a web server: a `.tar.zst`, a `.tar.gz`, a `.tar` or a single executable.
 //!
 //! The SHA-256 in the file name or URL fragment verifies the download. The release id is a hash of the unpacked content,
 //! as for a directory, so it does not depend on how the release was packed.
@@ -7,6 +7,7 @@ mod chunk_reader;
 mod download;
 mod fetches;
 mod format;
+mod image;
 mod pack;
 mod parcel;
 mod store;
@@ -17,7 +18,10 @@ mod unpack;
 
 use ports::channel::Address;
 
+use crate::listing::hex;
+
 pub use self::{
+    image::ImageOptions,
     pack::{Packed, pack},
     parcel::LocalRelease,
     store::Archives,
@@ -96,8 +100,4 @@ fn is_signed(address: &str) -> bool {
 fn digest_in_name(address: &str) -> Option<Digest> {
     let path = address.split('?').next()?;
     path.rsplit('/').next()?.rsplit(|letter: char| !letter.is_ascii_hexdigit()).find_map(parse_digest)
-}
-
-fn hex(digest: &Digest) -> String {
-    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }

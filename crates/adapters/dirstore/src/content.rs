@@ -60,13 +60,18 @@ pub(crate) fn migrates(
 ) -> Result<bool, String> {
     let has = |path: &str| entries.iter().any(|entry| entry.path == Path::new(path));
     if program(entries, entry_point(target))?
-        || (target == Target::Service && has(manifest::FILE) && defines_services()?)
+        || (target == Target::Service
+            && (has(manifest::FILE) || has(ociimage::CONFIG_FILE))
+            && defines_services()?)
     {
         return Ok(target == Target::Service && program(entries, "bin/migrate")?);
     }
     let problem = match target {
         Target::Service if has("bin/apply") => {
             "has no bin/serve, but bin/apply: it is a system release, for `deployinator system push PATH`"
+        }
+        Target::Service if has("oci-layout") => {
+            "is an OCI layout, which hosts cannot read in place; push it from a machine that has it, without --no-upload"
         }
         Target::Service if has(manifest::FILE) => {
             "has no bin/serve, and its deployinator.toml defines no services: that needs version = 1 before the first table, and a [service.NAME] table"

@@ -48,6 +48,15 @@ impl From<Fault> for StoreError {
     }
 }
 
+impl From<ociimage::Error> for StoreError {
+    fn from(error: ociimage::Error) -> Self {
+        match error {
+            ociimage::Error::Invalid(problem) => Self::InvalidRelease(problem),
+            ociimage::Error::Io { path, source } => Self::Io { doing: "read", path, source },
+        }
+    }
+}
+
 impl StoreError {
     /// Returns a `map_err` closure that adds the operation and the path.
     pub(crate) fn io(doing: &'static str, path: impl Into<PathBuf>) -> impl FnOnce(io::Error) -> Self {

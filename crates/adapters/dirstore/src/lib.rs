@@ -8,19 +8,22 @@
 //! A service that runs as root can write to its release. Added files are left alone, and modified files are restored
 //! before the next start (`repair`, `originals`). A file is never removed until its replacement is available.
 //!
+//! A container image is such a directory too (see the crate `ociimage`). Releases share its layers (`layers`).
+//!
 //! A release is limited to 100,000 entries and 8 GiB, and must leave 64 MiB of disk space free. `bin/serve` must be a
 //! regular file. See `links` for the symlink rules, and `uses` for private files and modification times.
 //!
 //! Out of scope:
 //! - Owners, times, extended attributes and permissions other than the executable bit are not part of the id.
-//! - Hashes are not cached, because a cache could miss a modified file.
-//! - Files are not hard-linked, because they would change with their source.
+//! - Hashes are not cached, except those of layers, because a cache could miss a modified file.
+//! - Files are not hard-linked, except layers, because they would change with their source.
 //! - Immutable flags and read-only mounts would get in the way of older agents, and of deleting the state directory.
 
 mod archive;
 mod capabilities;
 mod content;
 mod error;
+mod layers;
 mod limits;
 mod links;
 mod listing;
@@ -45,7 +48,7 @@ use ports::{
     store::{NotARelease, Progress, Target},
 };
 
-pub use archive::{Archive, Archives, LocalRelease, Packed, pack};
+pub use archive::{Archive, Archives, ImageOptions, LocalRelease, Packed, pack};
 pub use limits::Limits;
 pub use listing::digest;
 pub use read::Filter;
@@ -144,6 +147,14 @@ impl Store {
         }
         let why = "it has a bin/migrate, but was pushed as a release without one";
         Err(Fault::new(FaultKind::Permanent, format!("stage {}", release.id), why))
+    }
+
+    /// Ensures that a tree of this size fits on the store's disk. Blocking.
+    ///
+    /// # Errors
+    /// It does not fit.
+    pub fn make_room(&self, entries: usize, bytes: u64) -> Result<(), Fault> {
+        self.release_dir.make_room(entries, bytes).map_err(|error| error.into_fault("make room on the disk"))
     }
 
     /// Runs `work` on a blocking thread while holding the write lock.

@@ -12,7 +12,7 @@ use std::{
 use model::ReleaseId;
 use sha2::{Digest, Sha256};
 
-use crate::content::{Entry, Kind};
+use crate::content::{self, Entry, Kind};
 
 /// SHA-256 of a file's content or a link's target.
 pub(crate) type FileHash = [u8; 32];
@@ -104,7 +104,29 @@ impl Listing {
 
     /// The first 160 bits of the listing's SHA-256.
     pub(crate) fn id(&self) -> ReleaseId {
-        id_of(&self.text())
+        self.id_of(&self.text())
+    }
+
+    fn id_of(&self, text: &[u8]) -> ReleaseId {
+        let prefix = if self.is_image() { ReleaseId::IMAGE_PREFIX } else { ReleaseId::DIRECTORY_PREFIX };
+        format!("{prefix}{}", &digest(text)[..40]).parse().expect("hexadecimal digits make an id")
+    }
+
+    /// The equivalent of [`ociimage::is_release`].
+    pub(crate) fn is_image(&self) -> bool {
+        let has =
+            |path: &str| self.0.binary_search_by(|it| content::order(&it.path, Path::new(path))).is_ok();
+        has(ociimage::CONFIG_FILE) && !has("bin/serve") && !has("bin/apply")
+    }
+
+    /// Whether a file counts in a summary. For an image, only layers do.
+    pub(crate) fn is_counted(&self, file: &ListingEntry) -> bool {
+        self.is_layer(file) || !self.is_image()
+    }
+
+    /// Whether an entry of this listing is a layer of an image.
+    pub(crate) fn is_layer(&self, listed: &ListingEntry) -> bool {
+        listed.mark == EntryTag::File && listed.path.starts_with(ociimage::LAYERS_DIR) && self.is_image()
     }
 
     /// The on-disk format: the length of the hashed encoding, that encoding, and one `others` byte per entry.
@@ -120,9 +142,6 @@ impl Listing {
     pub(crate) fn read(bytes: &[u8], release: &ReleaseId) -> Option<Self> {
         let (length, rest) = bytes.split_first_chunk()?;
         let (text, others) = rest.split_at_checked(usize::try_from(u64::from_le_bytes(*length)).ok()?)?;
-        if id_of(text) != *release {
-            return None;
-        }
         let mut entries = Vec::with_capacity(others.len());
         let mut left = text.strip_prefix(HEADER)?;
         for others in others.iter().copied().filter(|others| *others <= 7) {
@@ -139,18 +158,18 @@ impl Listing {
             });
             left = rest;
         }
-        left.is_empty().then_some(Self(entries))
+        Some(Self(entries)).filter(|listing| left.is_empty() && listing.id_of(text) == *release)
     }
 }
 
 /// The SHA-256 of a content listing, in hex.
 #[must_use]
 pub fn digest(list: &[u8]) -> String {
-    Sha256::digest(list).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex(&Sha256::digest(list).into())
 }
 
-fn id_of(text: &[u8]) -> ReleaseId {
-    format!("dir-{}", &digest(text)[..40]).parse().expect("hexadecimal digits make an id")
+pub(crate) fn hex(hash: &FileHash) -> String {
+    hash.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

@@ -22,13 +22,15 @@ use model::ReleaseId;
 use crate::{
     capabilities,
     error::StoreError,
-    listing::{EntryTag, FileHash, Listing, ListingEntry},
+    layers::LayerHashes,
+    listing::{EntryTag, FileHash, Listing, ListingEntry, hex},
     read, write,
 };
 
 #[derive(Debug)]
 pub(crate) struct Originals {
     folder: PathBuf,
+    pub(crate) layers: LayerHashes,
 }
 
 impl Originals {
@@ -45,7 +47,7 @@ impl Originals {
         }
         fs::set_permissions(&folder, Permissions::from_mode(0o700))
             .map_err(StoreError::io("close", &folder))?;
-        Ok(Self { folder })
+        Ok(Self { folder, layers: LayerHashes::default() })
     }
 
     fn list(&self, release: &ReleaseId) -> PathBuf {
@@ -54,8 +56,12 @@ impl Originals {
 
     /// The path of the copy with this content, which may not exist.
     pub(crate) fn file(&self, content: &FileHash) -> PathBuf {
-        let name: String = content.iter().map(|byte| format!("{byte:02x}")).collect();
-        self.folder.join("files").join(name)
+        self.folder.join("files").join(hex(content))
+    }
+
+    /// The path at which a file is prepared. Use it only while holding the store's write lock.
+    pub(crate) fn temp_path(&self) -> PathBuf {
+        self.folder.join("copy")
     }
 
     /// The stored listing. `None` if it is corrupt, or if an older agent staged the release.
@@ -91,7 +97,7 @@ impl Originals {
 
     /// Makes the missing copies. They are not flushed, because each is verified before use.
     pub(crate) fn copy(&self, root: &Path, listing: &Listing) -> Result<(), StoreError> {
-        let temp_path = self.folder.join("copy");
+        let temp_path = self.temp_path();
         for listed in self.without_copy(listing) {
             let (from, to) = (root.join(&listed.path), self.file(&listed.content));
             write::remove(&temp_path)?;
@@ -125,6 +131,7 @@ impl Originals {
         }
         // Remove a corrupt copy, for example one truncated by a crash, so that it can be made again.
         write::remove(&kept)?;
+        self.layers.clear();
         Ok(false)
     }
 

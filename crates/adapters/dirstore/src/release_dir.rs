@@ -193,6 +193,10 @@ impl ReleaseDir {
             self.repair(id)?;
             self.modified().remove(id);
         }
+        // A service runs an image from its own unpacked copy.
+        if id.is_image() {
+            return Ok(());
+        }
         self.grant_access(id, service, user)?;
         if let Err(trouble) = self.set_mtimes(id, service) {
             // HTTP caches may serve stale pages for longer, but that should not block the start.

@@ -28,7 +28,11 @@ pub(crate) fn needs_repair(
     let mut gone: Vec<&Path> = Vec::new();
     for listed in &listing.0 {
         let is_within = gone.iter().any(|folder| listed.path.starts_with(folder));
-        if !is_within && is_intact(root, listed)? {
+        let is_intact = || match listing.is_layer(listed) {
+            true => Ok(originals.layers.of(&root.join(&listed.path))? == Some(listed.content)),
+            false => is_intact(root, listed),
+        };
+        if !is_within && is_intact()? {
             continue;
         }
         if !originals.has(listed)? {
@@ -128,7 +132,10 @@ fn set_aside(target: &Path, aside: &Path, listed: &ListingEntry) -> Result<(), S
 }
 
 /// Makes `folder` writable during `work`, which a non-root agent needs.
-fn while_writable(folder: &Path, work: impl FnOnce() -> Result<(), StoreError>) -> Result<(), StoreError> {
+pub(crate) fn while_writable(
+    folder: &Path,
+    work: impl FnOnce() -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
     let before = fs::metadata(folder).map_err(StoreError::io("inspect", folder))?.permissions();
     let writable = Permissions::from_mode(before.mode() | 0o700);
     fs::set_permissions(folder, writable).map_err(StoreError::io("make writable", folder))?;

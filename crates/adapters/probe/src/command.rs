@@ -48,7 +48,11 @@ impl Runner {
 }
 
 fn command(program: &str, arguments: &[String], context: &CommandContext) -> Command {
-    let mut command = Command::new(program);
+    let mut command =
+        Command::new(context.launcher.as_ref().map_or(Path::new(program), |(launcher, _)| launcher));
+    if let Some((_, first)) = &context.launcher {
+        command.args(first).arg(program);
+    }
     if let Some(account) = &context.account {
         // This also drops all supplementary groups.
         command.uid(account.uid).gid(account.gid);

@@ -25,6 +25,8 @@ pub struct CommandContext {
     pub account: Option<Account>,
     /// Defaults to `/`.
     pub working_directory: Option<PathBuf>,
+    /// A program and its first arguments, which run the command.
+    pub launcher: Option<(PathBuf, Vec<String>)>,
 }
 
 /// Resolves a command probe's context, or returns an error message. May block.

@@ -108,6 +108,13 @@ enum Command {
         #[arg(long)]
         dir: PathBuf,
     },
+    /// Be the init process of a container. A keeper or a probe starts this process.
+    #[command(hide = true, disable_help_flag = true)]
+    Container {
+        /// The program and its arguments.
+        #[arg(allow_hyphen_values = true, trailing_var_arg = true)]
+        argv: Vec<std::ffi::OsString>,
+    },
     /// Answer a load balancer's health checks for one service. The agent starts this process, which outlives it.
     #[command(hide = true)]
     Responder {
@@ -161,6 +168,7 @@ pub fn main(version: &'static str) -> ExitCode {
             ExitCode::SUCCESS
         }
         Command::Man { dir } => exit_code(man(dir.as_deref())),
+        Command::Container { argv } => supervisor::container::init::run(&argv),
         Command::Responder { dir } => exit_code(supervisor::responder::run(&dir)),
         Command::RunKeeper { dir } => exit_code(supervisor::keeper::command::run(&dir)),
         Command::Guard { dir } => exit_code(supervisor::guard::run(&dir)),
@@ -196,6 +204,12 @@ fn check(settings: &Settings, describe: bool, metadata_runtime: Option<Runtime>)
     let agent = &settings.agent;
     let zone = agent.zone.as_ref().map(|zone| format!(" in {zone}")).unwrap_or_default();
     println!("ok: host {} of cluster {}, at {}{zone}", agent.host, settings.cluster.name, agent.advertise);
+    if matches!(settings.store, config::Store::Directory { .. }) {
+        match host::images::runtime() {
+            Ok(runtime) => println!("# Container images run with {}", runtime.display()),
+            Err(why) => println!("# Container images cannot run here: {why}"),
+        }
+    }
     for (name, service) in &settings.services {
         if let Some(config::Balancer::Check(check)) = &service.balancer {
             let mut service = host::checks::definition::as_serving(settings, name, service);

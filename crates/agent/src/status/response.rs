@@ -56,6 +56,7 @@ pub(crate) fn status(
             .chain(api::secret_notices(&fleet))
             .collect(),
         fleet_level: fleet.level,
+        platform: host::images::platform(),
         freeze: fleet.freeze.clone().map(Into::into),
     })
 }

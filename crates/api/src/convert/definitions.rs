@@ -16,7 +16,7 @@ fn keys(settings: Vec<v1::Setting>) -> Keys {
 }
 
 impl From<&Definition> for v1::Definition {
-    fn from(Definition { tasks, services }: &Definition) -> Self {
+    fn from(Definition { tasks, services, fallback }: &Definition) -> Self {
         let service =
             |ServiceDefinition { name, line, keys, soak }: &ServiceDefinition| v1::ServiceDefinition {
                 service: name.to_string(),
@@ -24,13 +24,17 @@ impl From<&Definition> for v1::Definition {
                 settings: settings(keys),
                 soak_ms: u64::try_from(soak.as_millis()).unwrap_or(u64::MAX),
             };
-        Self { tasks: settings(tasks), services: services.iter().map(service).collect() }
+        Self {
+            tasks: settings(tasks),
+            services: services.iter().map(service).collect(),
+            fallback: fallback.as_ref().map(service),
+        }
     }
 }
 
 impl TryFrom<v1::Definition> for Definition {
     type Error = Invalid;
-    fn try_from(v1::Definition { tasks, services }: v1::Definition) -> Result<Self, Invalid> {
+    fn try_from(v1::Definition { tasks, services, fallback }: v1::Definition) -> Result<Self, Invalid> {
         let service = |v1::ServiceDefinition { service, line, settings, soak_ms }| {
             let name = parse_id("service", &service)?;
             Ok(ServiceDefinition { name, line, keys: keys(settings), soak: Duration::from_millis(soak_ms) })
@@ -38,6 +42,7 @@ impl TryFrom<v1::Definition> for Definition {
         Ok(Self {
             tasks: keys(tasks),
             services: services.into_iter().map(service).collect::<Result<_, Invalid>>()?,
+            fallback: fallback.map(service).transpose()?,
         })
     }
 }

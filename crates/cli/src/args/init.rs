@@ -3,7 +3,9 @@
 use clap::Args;
 
 #[derive(Debug, Args)]
-#[command(after_help = "It recognises Rails, Django, Node.js and a Procfile, and overwrites nothing.")]
+#[command(
+    after_help = "It recognises a Dockerfile, Rails, Django, Node.js and a Procfile, and overwrites nothing."
+)]
 pub(crate) struct Init {
     /// Print the JSON Schema of deployinator.toml, for editors, and write no file.
     #[arg(long)]

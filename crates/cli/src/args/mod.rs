@@ -155,7 +155,7 @@ pub(crate) enum Command {
     Init(Init),
     /// Deploy a release to one or more services.
     #[command(alias = "deploy")]
-    Push(Push),
+    Push(Box<Push>),
     /// Pack a release directory into an archive, and print its name.
     Pack(Pack),
     /// Sign a release with your SSH key.

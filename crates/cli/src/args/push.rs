@@ -9,12 +9,13 @@ use super::{OperatorArgs, ServiceList, Wait};
 #[derive(Debug, Args)]
 pub(crate) struct Push {
     /// The release: a directory with a deployinator.toml or bin/serve, a .tar.zst, .tar.gz or single executable (local, or at
-    /// s3://BUCKET/KEY or https://HOST/PATH), or a Nix store path or a link to one, such as ./result. Local files that the hosts lack are uploaded. Use - to read a path or the output of
+    /// s3://BUCKET/KEY or https://HOST/PATH), or a Nix store path or a link to one, such as ./result. Or a container image: docker-daemon:NAME,
+    /// podman:NAME, docker://REGISTRY/NAME, the output of `docker save`, or an OCI layout. Local files that the hosts lack are uploaded. Use - to read a path or the output of
     /// `nix build --json` from standard input.
     #[arg(required_unless_present = "from_fleet")]
     pub(crate) source: Option<PathBuf>,
     /// Deploy the release that is serving in this saved fleet, with the same id. Needs the role deployer there.
-    #[arg(long, value_name = "FLEET", conflicts_with_all = ["source", "sha256", "no_upload", "exclude", "nix_key"])]
+    #[arg(long, value_name = "FLEET", conflicts_with_all = ["source", "sha256", "no_upload", "exclude", "nix_key", "manifest", "platform"])]
     pub(crate) from_fleet: Option<String>,
     /// SHA-256 of the archive, if its file name does not contain it.
     #[arg(long, value_name = "HEX")]
@@ -28,6 +29,12 @@ pub(crate) struct Push {
     /// Sign the Nix closure with this secret key before uploading it.
     #[arg(long, value_name = "FILE", conflicts_with = "no_upload")]
     pub(crate) nix_key: Option<PathBuf>,
+    /// Use this deployinator.toml for a container image, in place of the one in its working directory.
+    #[arg(long, value_name = "FILE", conflicts_with = "no_upload")]
+    pub(crate) manifest: Option<PathBuf>,
+    /// The hosts' platform for a container image, such as linux/arm64. Default: that of the agent that answers.
+    #[arg(long, value_name = "PLATFORM", conflicts_with = "no_upload")]
+    pub(crate) platform: Option<ociimage::Platform>,
     #[command(flatten)]
     pub(crate) services: ServiceList,
     /// Stop all hosts, migrate, and then start the new release. Use it if the old release cannot survive the migration.

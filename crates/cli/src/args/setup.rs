@@ -62,7 +62,7 @@ pub(crate) struct Https {
     /// Host that runs Caddy. Default: the one that does already, or the one that the domain points to, or the first.
     #[arg(long, value_name = "NAME", requires = "domains")]
     pub(crate) front: Option<HostId>,
-    /// Install Caddy from the host's distribution if it is missing.
+    /// Install missing packages from the hosts' distribution: Caddy for --domain, and runc for container images.
     #[arg(long)]
     pub(crate) install: bool,
     /// HTML file that visitors get, with status 503, while no host serves.

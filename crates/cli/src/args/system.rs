@@ -11,7 +11,7 @@ use super::{
 pub(crate) enum System {
     /// Deploy a system. A host that it breaks goes back by itself.
     #[command(mut_args(for_system))]
-    Push(Push),
+    Push(Box<Push>),
     /// Roll the hosts back to their previous system.
     #[command(mut_args(for_system))]
     Rollback(Rollback),
@@ -68,7 +68,7 @@ fn for_system(arg: Arg) -> Arg {
             name.parse().ok().filter(ServiceName::is_system).ok_or(NO_SERVICE)
         }),
         "named" => arg.hide(true).value_parser(|_: &str| Err::<ServiceName, _>(NO_SERVICE)),
-        "downtime" => arg.hide(true),
+        "downtime" | "manifest" | "platform" => arg.hide(true),
         "witness" => arg.hide(false),
         "source" => arg.help(
             "A NixOS system or an index of systems, such as ./result; or a directory or archive with bin/apply. \

@@ -1,5 +1,6 @@
 //! `init`: writes a `deployinator.toml` for the project in the current folder.
 
+mod dockerfile;
 mod project;
 #[cfg(test)]
 mod tests;
@@ -46,9 +47,12 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
         names.join(", ")
     ));
     done.details.extend(project.notes.iter().cloned());
-    printer.done(
-        &Done { services, ..done }
-            .next("check the file, then preview a push: `deployinator push . --dry-run`"),
-    );
+    let next = match project.is_image {
+        true => {
+            "check the file, run `docker build -t app .`, then preview a push: `deployinator push docker-daemon:app --dry-run`"
+        }
+        false => "check the file, then preview a push: `deployinator push . --dry-run`",
+    };
+    printer.done(&Done { services, ..done }.next(next));
     Ok(Exit::Done.code())
 }

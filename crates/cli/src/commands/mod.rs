@@ -97,7 +97,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     match command {
         Command::Setup(args) => setup::run(context, &args).await,
         Command::Init(args) => init::run(&mut context.printer, &args),
-        Command::Push(args) => push::run(context, args).await,
+        Command::Push(args) => push::run(context, *args).await,
         Command::Pack(args) => pack::run(context, &args).await,
         Command::Sign(args) => sign::run(context, args).await,
         Command::Rollback(args) => rollback::run(context, args).await,

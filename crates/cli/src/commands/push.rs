@@ -27,6 +27,7 @@ use super::{
     shared::{
         fleet_level,
         follow::{IfDown, report_and_follow},
+        image_source::ImageSource,
         input, scratch, source, witness,
     },
 };
@@ -50,7 +51,9 @@ pub(super) async fn run(context: &mut Context, args: Push) -> Result<u8, Failure
     };
     // Handling signals delays them while the output is blocked, so do it only if there will be scratch files.
     let needs_scratch = source.path().is_some_and(|path| {
-        !(Archive::is_named(path) || Path::new(path).is_dir()) || source::is_store_path(Path::new(path))
+        !(Archive::is_named(path) || Path::new(path).is_dir())
+            || source::is_store_path(Path::new(path))
+            || ImageSource::parse(path).is_some()
     });
     let pushing = check_and_push(context, args, source);
     if needs_scratch { scratch::with_cleanup(pushing).await } else { pushing.await }
@@ -104,7 +107,8 @@ async fn deliver_and_push(
         }
         Source::Fleet(promotion) => {
             let local = promotion.download(context).await?;
-            let delivery = upload::deliver_packed(&context.client, services, local).await?;
+            let delivery =
+                upload::deliver_required(&context.client, services, local.into(), "a promotion").await?;
             (String::new(), delivery, promotion.inherit_provenance(args.from))
         }
     };

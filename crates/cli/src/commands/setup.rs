@@ -185,6 +185,9 @@ async fn is_reachable(address: &str) -> bool {
 
 async fn apply_to_hosts(session: &mut Session<'_>, args: &Setup, plans: &[HostPlan]) -> Result<(), Failure> {
     for plan in plans {
+        if plan.installs_runc {
+            apply::install_runc(session, &plan.host).map_err(incomplete)?;
+        }
         session.progress(&summary::installing(plan));
         apply::install(session, plan).map_err(incomplete)?;
     }

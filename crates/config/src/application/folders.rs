@@ -34,11 +34,9 @@ fn folders(value: &Value) -> Result<Vec<PathBuf>, String> {
 fn folder(text: &str) -> Result<PathBuf, String> {
     let parts = Path::new(text).components().filter(|part| *part != Component::CurDir);
     let path: PathBuf = parts.clone().collect();
-    let is_inside = parts.clone().all(|part| matches!(part, Component::Normal(_))) && !text.starts_with('~');
-    if !is_inside || path.as_os_str().is_empty() {
-        return Err(
-            "must list folders inside the release, such as \"tmp\", without `..` or a leading `/`".into()
-        );
+    let is_inside = parts.clone().all(|part| part != Component::ParentDir) && !text.starts_with('~');
+    if !is_inside || path.file_name().is_none() {
+        return Err("must list folders inside the release, such as \"tmp\", without `..`".into());
     }
     // Hosts store a persistent folder under its path, with `+` in place of `/`.
     if text.contains(['+', '*']) || text.contains(char::is_control) {

@@ -31,6 +31,12 @@ pub(super) fn keys() -> Vec<Key> {
             "any",
             "[Allowed locations](guide/access.md#sources-of-releases) of the service's releases.",
         ),
+        key(
+            "service.NAME.mounts",
+            "list of `\"SOURCE[:TARGET][:rw]\"`",
+            "none",
+            "The host's files and folders that a [container image](guide/images.md#files-of-the-host) can see.",
+        ),
         key("service.NAME.working_directory", "absolute path", "the release", "Working directory."),
         key(
             "service.NAME.stop_signal",

@@ -87,6 +87,7 @@ instances_at_once = 1
     run = true
     group = "g"
 metadata = false
+mounts = ["/srv/media:/media:rw"]
 sources = ["/srv"]
 working_directory = "/w"
     environment_files = ["/e"]

@@ -210,6 +210,7 @@ fn programs(fragment: ProgramsFragment, sink: &Sink) -> Option<Programs> {
         kill_mode: kill_mode?,
         holds_socket: fragment.holds_socket.or(false)?,
         metadata: fragment.metadata.optional()?,
+        mounts: fragment.mounts.or(Vec::new())?,
         limits: limits?,
     })
 }

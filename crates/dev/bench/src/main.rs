@@ -112,10 +112,12 @@ enum Part {
     Scale,
     /// Uploads and transfers between hosts, compared with one origin and with rsync. Needs root.
     Spread,
+    /// A container image, compared with a registry, skopeo and umoci. Needs root.
+    Image,
 }
 
 impl Part {
-    const ALL: [Self; 13] = [
+    const ALL: [Self; 14] = [
         Self::Overhead,
         Self::Handoff,
         Self::Push,
@@ -129,6 +131,7 @@ impl Part {
         Self::Peers,
         Self::Scale,
         Self::Spread,
+        Self::Image,
     ];
 
     fn title(self) -> &'static str {
@@ -146,6 +149,7 @@ impl Part {
             Self::Peers => "Beside a script and Ansible",
             Self::Scale => "Many agents",
             Self::Spread => "Uploads and transfers between hosts",
+            Self::Image => "Container images",
         }
     }
 }
@@ -193,6 +197,7 @@ impl Run {
             Part::Peers => peers::measure(self).await,
             Part::Scale => scale::measure(self).await,
             Part::Spread => spread::measure(self).await,
+            Part::Image => spread::image::measure(self).await,
         }?;
         section.load[1] = report::load();
         section.took_s = began.elapsed().as_secs_f64();

@@ -3,6 +3,7 @@
 mod baseline;
 mod change;
 mod cluster;
+pub(crate) mod image;
 mod memory;
 mod network;
 mod payload;

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use crate::{build, shell::Shell};
+use crate::{build, images, lab, shell::Shell};
 
 /// The benchmarks' binary. It expects the others beside it.
 const BENCH: &str = "deployinator-bench";
@@ -21,7 +21,13 @@ pub(crate) fn bench(shell: &Shell, debug: bool, args: &[OsString]) -> Result<Exi
     let Some(binary) = build::executable(shell, &PACKAGES, !debug, BENCH)? else {
         return Ok(ExitCode::FAILURE);
     };
+    let mut command = Command::new(&binary);
+    let words = args.iter().map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ");
+    if lab::is_root() && (words.contains("image") || !words.contains("--only")) {
+        images::prepare()?;
+        command.env("BENCH_DEBIAN_ROOT", images::debian_root(shell)?);
+    }
     // The result is written below the root of the repository.
-    let error = Command::new(&binary).args(args).current_dir(shell.root()).exec();
+    let error = command.args(args).current_dir(shell.root()).exec();
     Err(error).with_context(|| format!("run {}", binary.display()))
 }

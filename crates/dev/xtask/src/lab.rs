@@ -16,7 +16,7 @@ use clap::Args;
 
 use self::cgroups::Cgroups;
 use crate::{
-    build,
+    build, images,
     metadata::Metadata,
     proxies, released, setup,
     shell::Shell,
@@ -31,7 +31,9 @@ use crate::{
 /// Scenarios whose hosts boot from what Terraform has made.
 const USERDATA: &str = "userdata::";
 /// Scenarios that need Caddy, or the programs of the last release.
-const WITH_CADDY: [&str; 2] = ["https::", "lifecycle::"];
+const WITH_CADDY: [&str; 3] = ["https::", "lifecycle::", IMAGES];
+/// Scenarios that build a container image.
+const IMAGES: &str = "images::";
 /// The scenario in which requests must fail. Without it, the others prove nothing.
 const CONTROL: &str = "control::";
 /// Longest time of a scenario; four times that with `--full`.
@@ -149,11 +151,17 @@ fn play(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<S
     if scenarios.iter().any(needs_caddy) {
         released::build(shell, released::needed_by(&Tier::Default))?;
         let packages = Metadata::of_workspace(shell)?.target_directory.join("lab-packages");
-        if !packages.read_dir().is_ok_and(|mut files| files.next().is_some()) {
-            setup::download("caddy", &packages)?;
+        for package in ["caddy", "runc"] {
+            let mut files = packages.read_dir().into_iter().flatten().flatten();
+            if !files.any(|file| file.file_name().to_string_lossy().starts_with(package)) {
+                setup::download(package, &packages)?;
+            }
         }
         runner.environment.push(("LAB_PACKAGES", packages.into()));
         runner.environment.push(("LAB_PATH_WITH_CADDY", proxies::path_with_caddy(shell)?));
+    }
+    if scenarios.iter().any(|scenario| scenario.name.contains(IMAGES)) {
+        runner.environment.push(("LAB_DEBIAN_ROOT", images::debian_root(shell)?.into()));
     }
     if scenarios.iter().any(|scenario| scenario.name.contains(USERDATA)) {
         runner.environment.push(("PATH", terraform::path(shell)?));

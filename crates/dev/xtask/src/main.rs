@@ -17,6 +17,7 @@ mod dependencies;
 mod features;
 mod fix;
 mod house;
+mod images;
 mod installed;
 mod lab;
 mod layers;

@@ -21,7 +21,7 @@ const SSH_SERVER: &str = "openssh-server";
 const SSHD: &str = "/usr/sbin/sshd";
 const NO_SSHD: &str = "/etc/ssh/sshd_not_to_be_run";
 /// Packages that enable and start a system service of the same name. Tests run their own copies.
-const SERVERS: [&str; 3] = ["haproxy", "nginx", "postgresql"];
+const SERVERS: [&str; 4] = ["docker-registry", "haproxy", "nginx", "postgresql"];
 
 /// Which part is set up.
 #[derive(Debug, Args)]
@@ -45,7 +45,7 @@ struct Part {
     works: &'static [&'static str],
 }
 
-const PARTS: [Part; 12] = [
+const PARTS: [Part; 13] = [
     Part {
         name: "scripts",
         about: "ShellCheck, Flake8 and mypy, for the scripts",
@@ -122,6 +122,37 @@ const PARTS: [Part; 12] = [
         works: &["/usr/bin/python3", "-c", PYTHON_WORKS],
     },
     Part {
+        name: "images",
+        about: "runc, skopeo, umoci, a registry and BusyBox, for the tests of container images (`cargo verify --only images`)",
+        packages: &[
+            "runc",
+            "skopeo",
+            "umoci",
+            "docker-registry",
+            "debootstrap",
+            "busybox-static",
+            "nftables",
+            "iproute2",
+            "curl",
+            "binutils",
+            "openssh-client",
+        ],
+        programs: &[
+            "runc",
+            "skopeo",
+            "umoci",
+            "docker-registry",
+            "debootstrap",
+            "busybox",
+            "nft",
+            "ip",
+            "curl",
+            "strip",
+            "ssh-keygen",
+        ],
+        works: &[],
+    },
+    Part {
         name: "monitoring",
         about: "Chromium and its driver, for the tests of the web page (`cargo verify --only monitoring`)",
         packages: &["chromium", "chromium-driver"],
@@ -130,7 +161,7 @@ const PARTS: [Part; 12] = [
     },
     Part {
         name: "lab",
-        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, pebble, grub-editenv, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
+        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, pebble, buildah, debootstrap, PostgreSQL, grub-editenv, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
         packages: &[
             "nix-bin",
             "haproxy",
@@ -153,8 +184,14 @@ const PARTS: [Part; 12] = [
             // Caddy's package needs these two, and the lab's hosts cannot download them.
             "libnss3-tools",
             "media-types",
+            "buildah",
+            "debootstrap",
+            "postgresql",
         ],
         programs: &[
+            "buildah",
+            "debootstrap",
+            "/usr/bin/pg_ctlcluster",
             "pebble",
             "openssl",
             "certutil",

@@ -11,7 +11,7 @@ use model::{Release, ServiceName, host::Ledger};
 use ports::supervisor::Limits;
 use supervisor::{account, limits};
 
-use super::{listeners::variable, listeners_at, service::addresses, with_owner};
+use super::{image, listeners::variable, listeners_at, service::addresses, with_owner};
 use crate::{ledger, writable::Folders};
 
 /// Why this host cannot run the service as the release defines it. `beside` is the policy key, if a push changes it.
@@ -33,6 +33,11 @@ pub fn obstacle(
             manifest::FILE
         ));
     }
+    if let Some(why) =
+        release.id.is_image().then(|| image::host_obstacle(&host.placed(&definition))).flatten()
+    {
+        return Some(why);
+    }
     let has_definitions =
         |ledger: &Ledger| ledger.releases().chain([release]).any(|it| it.definition.is_some());
     let ledger =
@@ -53,9 +58,15 @@ pub fn obstacle(
         // A cgroup may enforce the other limits.
         let Limits { open_files, core_bytes, .. } = definition.limits;
         let excessive = || limits::obstacle(&Limits { open_files, core_bytes, ..Limits::default() }, None);
-        moved.or_else(taken).or_else(excessive).or_else(|| folder_obstacle(settings, name, host, &definition))
+        // An image's user is known only once it is unpacked.
+        let folders = || (!release.id.is_image()).then(|| folder_obstacle(settings, name, host, &definition)).flatten();
+        moved.or_else(taken).or_else(excessive).or_else(folders)
     })?;
     Some(match release.service(name) {
+        Some(_) if release.services().next().is_none() => format!(
+            "the image has no {} that defines {name}, so its EXPOSE applies: {problem}",
+            manifest::FILE
+        ),
         Some(service) => format!("{}: line {}: service.{name}: {problem}", manifest::FILE, service.line),
         None => format!("the release does not define {name}, and {problem}"),
     })
@@ -76,7 +87,7 @@ pub fn https_port_obstacle(
         format!(
             "{} sets port {wanted} for {name}, but Caddy sends its requests to port {current}. Set port = {current}, \
              or first move the service: `deployinator setup --service {name} --port {wanted}`",
-            manifest::FILE
+            if release.services().next().is_some() { manifest::FILE } else { "the image's EXPOSE" }
         )
     })
 }

@@ -8,6 +8,7 @@ mod capacity;
 pub mod definition;
 mod disk;
 mod executable;
+mod image;
 mod listeners;
 pub mod service;
 
@@ -32,6 +33,7 @@ use crate::environment::ReleaseVariables;
 
 pub(crate) use self::{
     capacity::{outgoing_ports, second_copy_obstacle},
+    image::check_image,
     listeners::{Listener, listeners_at, variable, with_owner},
 };
 pub use self::{
@@ -217,16 +219,15 @@ fn check_access(account: Option<&Account>, path: &Path, why: &str) -> Findings {
 /// Whether a directory on the path is accessible only to its owner, and the account is not that owner.
 fn is_closed(account: &Account, path: &Path) -> bool {
     let Ok(path) = fs::canonicalize(path) else { return false };
-    let has_acl = |path: &Path| {
-        let lists = ["system.posix_acl_access", "system.nfs4_acl"];
-        lists
-            .iter()
-            .any(|list| rustix::fs::getxattr(path, *list, &mut [0_u8; 0][..]).is_ok_and(|size| 0 < size))
-    };
     let closed = |step: &Path| {
         fs::metadata(step).is_ok_and(|stats| stats.uid() != account.uid && stats.mode() & 0o011 == 0)
     };
     account.uid != 0 && path.ancestors().any(|step| closed(step) && !has_acl(step))
+}
+
+fn has_acl(path: &Path) -> bool {
+    let lists = ["system.posix_acl_access", "system.nfs4_acl"];
+    lists.iter().any(|list| rustix::fs::getxattr(path, *list, &mut [0_u8; 0][..]).is_ok_and(|size| 0 < size))
 }
 
 /// Checks that the file system of the releases is not mounted `noexec`.

@@ -11,7 +11,7 @@ use supervisor::{
 };
 
 use super::{Directories, EntryPoints, Findings};
-use crate::{environment, instances, ledger, signatures};
+use crate::{environment, images::Images, instances, ledger, signatures};
 
 /// Warnings about the directories that all services use.
 #[must_use]
@@ -73,10 +73,20 @@ fn check_release(
 ) -> Findings {
     let variables = environment::of(&settings.agent.host, name, service);
     let of_release = environment::ReleaseVariables::new(settings, name, service);
-    let mut entry_points =
-        EntryPoints::of(release, &Definition::of(release, name, &service.host_keys).unwrap_or_default());
-    entry_points.migrates = migrates;
-    let found = super::check_release(&service.programs, &variables, &of_release, root, &entry_points);
+    let definition = Definition::of(release, name, &service.host_keys).unwrap_or_default();
+    let found = if release.id.is_image() {
+        let images = Images::of(&settings.agent.state_dir, name);
+        super::check_image(
+            &images,
+            &service.programs,
+            (&variables, &of_release),
+            (release, root),
+            &definition,
+        )
+    } else {
+        let entry_points = EntryPoints { migrates, ..EntryPoints::of(release, &definition) };
+        super::check_release(&service.programs, &variables, &of_release, root, &entry_points)
+    };
     found.and(
         super::definition::obstacle(settings, name, release, None)
             .map(Findings::obstacle)

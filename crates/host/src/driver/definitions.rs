@@ -2,24 +2,23 @@
 //! probed and admitted to the balancer with their own settings.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use config::{Definition, Programs, Settings};
+use config::{Definition, Settings};
 use model::{Fence, Release, ReleaseId, ServiceName, host::Ledger};
 use ports::{
     ProbeSpec, Prober,
     supervisor::{Observation, Process, Readiness},
 };
 
-use super::world::World;
+use super::{ProbeContext, world::World};
 use crate::{checks, instances::Selection, writable};
 
-/// Builds the prober of some instances, with the environment and account of a command probe.
-pub type MakeProber =
-    Arc<dyn Fn(Selection, &BTreeMap<String, String>, &Programs) -> Arc<dyn Prober> + Send + Sync>;
+/// Builds the prober of some instances.
+pub type MakeProber = Arc<dyn Fn(Selection, &ProbeContext) -> Arc<dyn Prober> + Send + Sync>;
 
 /// A prober with the settings that it was built for.
 type Probe = (Arc<dyn Prober>, ProbeSpec);
@@ -138,8 +137,11 @@ impl World {
         });
     }
 
-    /// The directory in which this service runs a release: the release itself, or its mirror.
+    /// The directory in which this service runs a release: the release itself, its mirror, or its unpacked image.
     pub(crate) fn root_of(&self, release: &Release) -> PathBuf {
+        if let Some(images) = self.images().filter(|_| release.id.is_image()) {
+            return images.root(&release.id);
+        }
         let directories = &self.site.directories;
         let has_folders = |_: &&ServiceName| self.definitions.of(release).is_ok_and(|it| it.has_folders());
         match self.definitions.service.as_ref().filter(has_folders) {
@@ -153,25 +155,30 @@ impl World {
         let (Some((release, definition)), Some(make)) = (running, &self.definitions.make_prober) else {
             return Ok(self.prober.clone());
         };
-        let (mut environment, mut programs) = (self.environment.clone(), self.programs.clone());
-        programs.environment_files.extend(self.secrets_file(release));
+        let mut context = ProbeContext {
+            environment: self.environment.clone(),
+            programs: self.programs.clone(),
+            container: None,
+        };
+        context.programs.environment_files.extend(self.secrets_file(release));
         let mut spec = match (&self.prober, &definition.probe) {
             (Some((_, own @ ProbeSpec::Command { .. })), _) if release.secrets.is_some() => own.clone(),
             (None, Some(defined)) => defined.clone(),
             _ => return Ok(self.prober.clone()),
         };
         if let (ProbeSpec::Command { argv, .. }, None) = (&mut spec, &self.prober) {
-            let root = self.root_of(release);
+            if release.id.is_image() {
+                self.probe_in_image(release, definition, &mut context)?;
+            } else {
+                let root = self.root_of(release);
+                argv[0] = checks::defined_program(&root, &argv[0]).display().to_string();
+                context.programs.working_directory.get_or_insert(root);
+            }
             let staged = self.site.directories.releases.join(release.id.as_str());
-            environment = self
-                .site
-                .release_variables
-                .add_to(&environment, &staged)
-                .map_err(|error| error.to_string())?;
-            argv[0] = checks::defined_program(&root, &argv[0]).display().to_string();
-            programs.working_directory.get_or_insert(root);
+            let added = self.site.release_variables.add_to(&context.environment, &staged);
+            context.environment = added.map_err(|error| error.to_string())?;
         }
-        Ok(Some((make(self.selected.clone(), &environment, &programs), spec)))
+        Ok(Some((make(self.selected.clone(), &context), spec)))
     }
 
     /// Removes the mirrors of releases that are no longer needed. A failure is retried at the next collection.

@@ -7,17 +7,15 @@ use std::{
     time::Duration,
 };
 
-use config::{Definition, Programs, Tasks};
+use config::{Definition, Tasks};
 use model::{
     Fence, Release,
     fleet::{Task, TaskStep},
 };
 use ports::{
     Fault, FaultKind,
-    fault::Chain,
-    supervisor::{ExecOptions, KillMode, Launch, Readiness, StopSignal},
+    supervisor::{Container, ExecOptions, KillMode, Launch, Readiness, StopSignal},
 };
-use probe::CommandContext;
 use supervisor::{
     account::{self, Login},
     cgroup,
@@ -37,6 +35,18 @@ pub(crate) enum Purpose<'a> {
     Command(&'a str, &'a [String]),
 }
 
+/// The parts of a launch that differ between a directory and an image.
+pub(super) struct Process {
+    pub(super) definition: Definition,
+    pub(super) program: PathBuf,
+    pub(super) arguments: Vec<String>,
+    pub(super) working_directory: PathBuf,
+    /// The variables to which those of the manifest are added.
+    pub(super) variables: BTreeMap<String, String>,
+    pub(super) login: Option<Login>,
+    pub(super) container: Option<Container>,
+}
+
 impl World {
     /// Describes how to run a program with the release in `root`. An error is an infrastructure
     /// failure: retrying does not help until an operator fixes it.
@@ -51,16 +61,10 @@ impl World {
         let root = Some(root).filter(|_| !matches!(purpose, Purpose::Task(step) if step.task.is_backup()));
         let (definition, tasks) =
             root.as_deref().map(|root| self.definition(release, root)).transpose()?.unwrap_or_default();
-        let mut login = self.login().await?;
-        let staged = root.clone();
-        let root = match root {
-            Some(root) if release.definition.is_some() => {
-                Some(self.prepare_folders(release, root, &definition, &mut login).await?)
-            }
-            root => root,
+        let process = match &root {
+            Some(_) if release.id.is_image() => self.in_image(release, purpose, definition, &tasks).await?,
+            _ => self.on_host(release, root.clone(), purpose, definition, &tasks).await?,
         };
-        let root = root.unwrap_or_else(|| "/".into());
-        let (program, arguments) = self.command(purpose, &root, &definition, &tasks)?;
         if let Some(secrets) = &self.secrets {
             secrets.before_start().await?;
         }
@@ -74,17 +78,18 @@ impl World {
         }
         // Record the values to mask now: the files may change before the program's output is read.
         self.mask();
-        let mut environment = self.environment(release, staged.as_deref(), login.as_ref())?;
+        let mut environment = self.environment(release, root.as_deref(), &process)?;
         if let Purpose::Task(step) = purpose {
             add_task_variables(fence, step, release, &mut environment);
         }
+        let Process { definition, program, arguments, working_directory, login, container, .. } = process;
         let (serves, programs) = (purpose == Purpose::Serve, definition.programs(&self.programs));
         Ok(Launch {
             fence,
             release: release.id.clone(),
             program,
             environment,
-            working_directory: programs.working_directory.unwrap_or(root),
+            working_directory,
             manner: ExecOptions {
                 arguments,
                 readiness: if serves {
@@ -99,8 +104,31 @@ impl World {
                 stop_signal: if serves { programs.stop_signal } else { StopSignal::Term },
                 kill_mode: if serves { programs.kill_mode } else { KillMode::default() },
                 socket: (programs.holds_socket && serves).then_some(self.address),
+                container: container.map(Box::new),
             },
         })
+    }
+
+    /// A process that runs on the host itself. `root` is `None` for a backup.
+    async fn on_host(
+        &self,
+        release: &Release,
+        root: Option<PathBuf>,
+        purpose: Purpose<'_>,
+        definition: Definition,
+        tasks: &Tasks,
+    ) -> Result<Process, Fault> {
+        let mut login = self.login().await?;
+        let root = match root {
+            Some(root) if release.definition.is_some() => {
+                self.prepare_folders(release, root, &definition, &mut login).await?
+            }
+            root => root.unwrap_or_else(|| "/".into()),
+        };
+        let (program, arguments) = self.command(purpose, &root, &definition, tasks)?;
+        let working_directory = self.programs.working_directory.clone().unwrap_or(root);
+        let variables = self.environment.clone();
+        Ok(Process { definition, program, arguments, working_directory, variables, login, container: None })
     }
 
     /// The fleet's record of the release's definition, once it is known to match the files in `root`.
@@ -171,20 +199,26 @@ impl World {
         root: &Path,
         tasks: &Tasks,
     ) -> Result<(PathBuf, Vec<String>), Fault> {
-        let refuse = |why| Err(Fault::new(FaultKind::Permanent, format!("run {}", step.task), why));
-        match (self.programs.before_migrate.as_deref(), step.task) {
+        self.check_task(step)?;
+        Ok(match (self.programs.before_migrate.as_deref(), step.task) {
             (Some([program, arguments @ ..]), task) if task.is_backup() => {
-                Ok((program.into(), arguments.to_vec()))
+                (program.into(), arguments.to_vec())
             }
-            (_, Task::BackupForMigrate | Task::BackupForContract) => {
-                refuse("it is no longer configured on this host")
+            (_, Task::Contract) => defined_or(root, tasks.contract.as_deref(), "bin/contract"),
+            _ => defined_or(root, tasks.migrate.as_deref(), "bin/migrate"),
+        })
+    }
+
+    /// Checks that the task agrees with this host's `before_migrate`.
+    pub(super) fn check_task(&self, step: TaskStep) -> Result<(), Fault> {
+        let why = match (self.programs.before_migrate.is_some(), step.task.is_backup()) {
+            (false, true) => "it is no longer configured on this host",
+            (true, false) if !step.backed_up => {
+                "this host's before_migrate has not run: it was only just configured, or the fleet has agents older than 0.3.0"
             }
-            (Some(_), _) if !step.backed_up => refuse(
-                "this host's before_migrate has not run: it was only just configured, or the fleet has agents older than 0.3.0",
-            ),
-            (_, Task::Migrate) => Ok(defined_or(root, tasks.migrate.as_deref(), "bin/migrate")),
-            (_, Task::Contract) => Ok(defined_or(root, tasks.contract.as_deref(), "bin/contract")),
-        }
+            _ => return Ok(()),
+        };
+        Err(Fault::new(FaultKind::Permanent, format!("run {}", step.task), why))
     }
 
     /// Looks up the service's account. This happens at every start, and can block for as long as the user database does.
@@ -198,18 +232,18 @@ impl World {
         }
     }
 
-    /// The service's common environment, plus the login defaults and the variables of the release in `root`.
+    /// The process's own variables, plus the login defaults and the variables of the release in `root`.
     fn environment(
         &self,
         release: &Release,
         root: Option<&Path>,
-        login: Option<&Login>,
+        Process { variables, login, .. }: &Process,
     ) -> Result<BTreeMap<String, String>, Fault> {
         let unusable = |error| Fault::new(FaultKind::Permanent, "read the release's variables", error);
         // A release without a schema has no variables, or was pushed through an agent that ignored its manifest.
         let mut environment = match root.filter(|_| release.schema.is_some()) {
-            Some(root) => self.site.release_variables.add_to(&self.environment, root).map_err(unusable)?,
-            None => self.environment.clone(),
+            Some(root) => self.site.release_variables.add_to(variables, root).map_err(unusable)?,
+            None => variables.clone(),
         };
         if let Some(login) = login {
             add_login_defaults(login, &mut environment);
@@ -249,7 +283,10 @@ fn add_task_variables(
 }
 
 /// Sets `USER`, `LOGNAME`, `HOME` and `SHELL` from the user database, unless they are configured.
-fn add_login_defaults(Login { account, home, shell }: &Login, environment: &mut BTreeMap<String, String>) {
+pub(super) fn add_login_defaults(
+    Login { account, home, shell }: &Login,
+    environment: &mut BTreeMap<String, String>,
+) {
     let known = [("USER", Some(account.user.clone())), ("LOGNAME", Some(account.user.clone()))];
     let paths =
         [("HOME", home), ("SHELL", shell)].map(|(name, path)| (name, path.as_deref().map(path_string)));
@@ -258,30 +295,6 @@ fn add_login_defaults(Login { account, home, shell }: &Login, environment: &mut 
             environment.entry(name.to_owned()).or_insert(value);
         }
     }
-}
-
-/// The context of a command probe: the same as the service's, without the variables of the release.
-///
-/// # Errors
-/// The account does not exist, or an environment file is unusable.
-pub(crate) fn probe_context(
-    environment: &BTreeMap<String, String>,
-    programs: &Programs,
-) -> Result<CommandContext, String> {
-    let message = |error: &dyn std::error::Error| Chain(error).to_string();
-    let login = account::resolve(programs.user.as_deref(), programs.group.as_deref());
-    let login = login.map_err(|error| message(&error))?;
-    let mut environment = environment.clone();
-    if let Some(login) = &login {
-        add_login_defaults(login, &mut environment);
-    }
-    let files = supervisor::environment::read(&programs.environment_files);
-    environment.extend(files.map_err(|error| message(&error))?);
-    Ok(CommandContext {
-        environment,
-        account: login.map(|login| login.account).filter(|account| !account::is_own(account)),
-        working_directory: programs.working_directory.clone(),
-    })
 }
 
 fn path_string(path: &Path) -> String {

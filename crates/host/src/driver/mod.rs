@@ -6,9 +6,11 @@ mod convert;
 mod definitions;
 mod effects;
 mod failure_counts;
+mod image;
 mod launch;
 mod prestart_checks;
 mod preverify;
+mod probe_context;
 mod sides;
 mod staging_progress;
 mod world;
@@ -28,11 +30,12 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
-pub(crate) use self::launch::{Purpose, probe_context};
+pub(crate) use self::launch::Purpose;
 pub use self::{
     definitions::{DefinedChecks, Definitions, MakeProber, ReadSettings},
     failure_counts::FailureCounts,
     preverify::PreVerification,
+    probe_context::ProbeContext,
     sides::{Select, Worlds},
     staging_progress::StagingProgress,
     world::{Site, World},

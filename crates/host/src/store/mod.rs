@@ -1,5 +1,6 @@
 //! The configured release stores, and each service's view of them.
 
+mod images;
 mod lookup;
 mod peers;
 pub mod sources;
@@ -151,7 +152,7 @@ impl HostStore {
     /// # Errors
     /// The release is a store path that this host does not have.
     pub async fn content_to_sign(&self, release: &ReleaseId) -> Result<String, Fault> {
-        if release.as_str().starts_with("dir-") {
+        if release.is_image() || release.as_str().starts_with(ReleaseId::DIRECTORY_PREFIX) {
             return Ok(release.to_string());
         }
         let with_nix = self.system.as_deref().into_iter().chain([self]).find(|store| store.nix().is_some());
@@ -254,6 +255,9 @@ impl ReleaseStore for HostStore {
         }
         let Kind::Directory(store) = &self.kind else { return Ok(()) };
         store.directories().check_migrates(release)?;
+        if release.id.is_image() {
+            return self.unpack_image(&release.id).await;
+        }
         let Some(user) = &self.user else { return Ok(()) };
         match user.uid().await {
             Ok(uid) => store.directories().grant_access(&release.id, &user.service, uid).await,
@@ -263,7 +267,8 @@ impl ReleaseStore for HostStore {
     }
 
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {
-        self.port().verify(release).await
+        let root = self.port().verify(release).await?;
+        self.unpack_image(release).await.map(|()| root)
     }
 
     async fn content(&self, release: &ReleaseId) -> Result<String, Fault> {
@@ -276,14 +281,16 @@ impl ReleaseStore for HostStore {
     async fn begin(&self, release: &ReleaseId) -> Result<(), Fault> {
         match (&self.kind, &self.user) {
             (Kind::Directory(store), Some(user)) => {
-                store.directories().begin(release, &user.service, user.uid().await?).await
+                let uid = if release.is_image() { None } else { user.uid().await? };
+                store.directories().begin(release, &user.service, uid).await
             }
             _ => Ok(()),
         }
     }
 
     async fn staged(&self) -> Result<BTreeSet<ReleaseId>, Fault> {
-        let staged = self.port().staged().await?;
+        let mut staged = self.port().staged().await?;
+        staged.retain(|release| self.to_unpack(release).is_none());
         Ok(match self.user.as_ref().filter(|user| !user.sources.is_empty()) {
             Some(user) => &staged & &user.own(),
             None => staged,
@@ -300,6 +307,6 @@ impl ReleaseStore for HostStore {
         for keep in [&(keep | &completed.unwrap_or_default()), keep] {
             removed.extend(self.port().collect(keep).await?);
         }
-        Ok(removed)
+        self.collect_images().await.map(|()| removed)
     }
 }

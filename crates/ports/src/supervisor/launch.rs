@@ -53,6 +53,41 @@ pub struct ExecOptions {
     /// The parent of the program's own cgroup. `None` if cgroups are unavailable.
     #[serde(default)]
     pub cgroup: Option<PathBuf>,
+    /// The container to run in. The program, the working directory and `PATH` then refer to its files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub container: Option<Box<Container>>,
+}
+
+/// A container on the host's network, with a user namespace and a read-only root.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Container {
+    /// The path of runc.
+    pub runtime: PathBuf,
+    /// The unpacked image.
+    pub root: PathBuf,
+    /// The host's id for the container's user 0 and group 0. The other ids follow it.
+    pub first_id: u32,
+    /// The program's user, inside the container.
+    pub uid: u32,
+    pub gid: u32,
+    pub groups: Vec<u32>,
+    /// A mount follows those that it is inside of.
+    pub mounts: Vec<Mount>,
+}
+
+impl Container {
+    /// The number of user and group ids in a container.
+    pub const IDS: u32 = 1 << 16;
+}
+
+/// A file or folder of the host, inside a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Mount {
+    pub source: PathBuf,
+    pub target: PathBuf,
+    pub is_writable: bool,
 }
 
 impl ExecOptions {
@@ -162,4 +197,10 @@ impl StopSignal {
         ("SIGUSR2", Self::Usr2),
         ("SIGWINCH", Self::Winch),
     ];
+
+    /// The signal with a name of [`Self::ALL`].
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find_map(|(known, signal)| (known == name).then_some(signal))
+    }
 }

@@ -1,5 +1,6 @@
 //! A small executable that runs a keeper, a check responder or a guard:
-//! `deployinatord-keeper keeper|command|responder|guard --dir DIR`.
+//! `deployinatord-keeper keeper|command|responder|guard --dir DIR`. With `container PROGRAM ARGUMENT...`, it is a
+//! container's init process.
 //!
 //! Equivalent to `deployinatord keeper` and `deployinatord responder`, but much smaller. This saves memory, because
 //! several of these processes run on each host.
@@ -14,6 +15,11 @@ const EXIT_USAGE: u8 = 64;
 
 fn main() -> ExitCode {
     let arguments: Vec<OsString> = std::env::args_os().skip(1).collect();
+    if let [word, argv @ ..] = &arguments[..]
+        && word == supervisor::container::SUBCOMMAND
+    {
+        return supervisor::container::init::run(argv);
+    }
     let [word, option, dir] = &arguments[..] else { return usage() };
     match word.to_str() {
         Some("keeper") if option == "--dir" => exit_code(supervisor::keeper::run(Path::new(dir))),

@@ -5,7 +5,8 @@
 
 use std::{
     collections::BTreeMap,
-    io,
+    ffi::OsString,
+    io::{self, IsTerminal as _},
     os::{
         fd::OwnedFd,
         unix::{fs::fchown, process::CommandExt},
@@ -15,7 +16,7 @@ use std::{
 
 use ports::{
     fault::Chain,
-    supervisor::{Launch, Limits},
+    supervisor::{Container, KillMode, Launch, Limits},
 };
 use rustix::process::{Pid, Signal};
 
@@ -23,6 +24,7 @@ use super::held_socket;
 use crate::{
     account,
     cgroup::{CgroupError, EnterGuard, Group},
+    container::{self, Spec, Starting},
     environment,
     limits::{self, LimitsGuard},
     processes::{self, Identity},
@@ -54,19 +56,33 @@ pub(super) fn start(
     streams: Streams,
 ) -> Result<Identity, Reply> {
     let (attempted, limits) = (format!("start {}", launch.program.display()), &launch.manner.limits);
+    let extra = if launch.manner.container.is_some() { container::START_PROCESSES } else { 0 };
+    let at_start = Limits { processes: limits.processes.map(|max| max + extra), ..*limits };
     let limits_guard = LimitsGuard::apply(limits).map_err(|e| Reply::fault(&attempted, &e))?;
     let cgroup_guard =
-        group.map(|group| enter(group, limits)).transpose().map_err(|e| Reply::fault(&attempted, &e))?;
-    let spawned = spawn(launch, environment, streams);
-    drop((cgroup_guard, limits_guard));
+        group.map(|group| enter(group, &at_start)).transpose().map_err(|e| Reply::fault(&attempted, &e))?;
     let cgroup_limits_pids = group.is_some_and(Group::limits_pids);
+    let spawned = match &launch.manner.container {
+        Some(container) => {
+            let processes = limits.processes.filter(|_| !cgroup_limits_pids);
+            spawn_container(launch, container, processes, environment, streams)
+        }
+        None => spawn(launch, environment, streams).map(|pid| (pid, None)),
+    };
+    drop((cgroup_guard, limits_guard));
+    let spawned = spawned.map(|(pid, starting)| starting.map_or(Ok(()), Starting::wait).map(|()| pid));
     if let Some(group) = group.filter(|_| cgroup_limits_pids)
         && let Err(error) = group.limit(limits)
     {
         tracing::warn!(%error, "failed to restore the cgroup's limits after the keeper left it");
     }
     let pid = spawned.map_err(|source| spawn_error(launch, &attempted, &source))?;
-    if let Err(error) = limits::apply_to_child(limits, pid, cgroup_limits_pids) {
+    let pid =
+        pid.map_err(|problem| Reply::Fault { permanent: true, attempted: attempted.clone(), problem })?;
+    // runc limits the processes of a container.
+    if let Err(error) =
+        limits::apply_to_child(limits, pid, cgroup_limits_pids || launch.manner.container.is_some())
+    {
         // The process may have exited already; the event loop will reap it.
         tracing::warn!(%error, pid, "failed to apply limits to a process");
     }
@@ -98,7 +114,7 @@ pub(super) fn prepare(launch: &Launch) -> Result<BTreeMap<String, String>, Strin
     if let Some(obstacle) = limits::obstacle(&launch.manner.limits, launch.manner.account.as_ref()) {
         return Err(obstacle);
     }
-    if !launch.working_directory.is_dir() {
+    if launch.manner.container.is_none() && !launch.working_directory.is_dir() {
         return Err(format!("working directory {} is not there", launch.working_directory.display()));
     }
     let mut environment = launch.environment.clone();
@@ -117,8 +133,8 @@ fn spawn_error(launch: &Launch, attempted: &str, source: &io::Error) -> Reply {
     {
         return Reply::Fault { permanent: true, attempted: attempted.to_owned(), problem };
     }
-    if is_resource_exhausted(source) {
-        // Exhausted resources and an oversized environment count as faults of the host, not of the release.
+    if is_resource_exhausted(source) || launch.manner.container.is_some() {
+        // Exhausted resources, an oversized environment and a failure to start init count as faults of the host, not of the release.
         let permanent = source.kind() == io::ErrorKind::ArgumentListTooLong;
         return Reply::Fault { permanent, attempted: attempted.to_owned(), problem: source.to_string() };
     }
@@ -138,35 +154,78 @@ fn is_resource_exhausted(source: &io::Error) -> bool {
 
 /// Spawns the program in a new process group and returns its pid. On error, the program has not run.
 fn spawn(launch: &Launch, environment: &BTreeMap<String, String>, streams: Streams) -> io::Result<u32> {
-    let Streams { input, output, errors, notify } = streams;
     let account = launch.manner.account.as_ref().filter(|account| !account::is_own(account));
-    // A program may reopen its standard streams by their names in /dev.
-    let hand_over = |stream: OwnedFd| {
-        account
-            .map_or(Ok(()), |owner| fchown(&stream, Some(owner.uid), Some(owner.gid)))
-            .map(|()| Stdio::from(stream))
-    };
-    let (mut command, input) = match input {
-        Input::Empty => (Command::new(&launch.program), Stdio::null()),
-        Input::Socket(socket) => (held_socket::command(&launch.program), socket.into()),
-        Input::Stream(stream) => (Command::new(&launch.program), hand_over(stream)?),
-    };
+    let argv = argv(launch, &streams);
+    let mut command = Command::new(&argv[0]);
     if let Some(account) = account {
         // This also drops all supplementary groups.
         command.uid(account.uid).gid(account.gid);
     }
-    let child = command
-        .args(&launch.manner.arguments)
+    command
+        .args(&argv[1..])
         .env_clear()
-        .envs(environment)
-        .envs(notify.map(|address| ("NOTIFY_SOCKET", address)))
-        .current_dir(&launch.working_directory)
+        .envs(with_notify(environment, &streams))
+        .current_dir(&launch.working_directory);
+    connect(&mut command, streams, account.map(|account| (account.uid, account.gid)))?;
+    Ok(command.spawn()?.id())
+}
+
+/// Like [`spawn`], for the init process of a container. `processes` is the program's `RLIMIT_NPROC`.
+fn spawn_container(
+    launch: &Launch,
+    container: &Container,
+    processes: Option<u64>,
+    environment: &BTreeMap<String, String>,
+    streams: Streams,
+) -> io::Result<(u32, Option<Starting>)> {
+    let has_terminal = matches!(&streams.input, Input::Stream(input) if input.is_terminal());
+    let mode = if has_terminal { container::Mode::Terminal } else { container::Mode::Streams };
+    let spec = Spec {
+        stop_signal: launch.manner.stop_signal,
+        forwards_signals: launch.manner.kill_mode == KillMode::Mixed,
+        processes,
+        ..Spec::new(container.clone(), launch.working_directory.clone(), mode)
+    };
+    let mut command = container::command();
+    command
+        .args(argv(launch, &streams))
+        .envs(spec.environment(&with_notify(environment, &streams))?)
+        .current_dir(&container.root);
+    let owner = (container.first_id + container.uid, container.first_id + container.gid);
+    connect(&mut command, streams, Some(owner))?;
+    let (pid, starting) = container::start(&mut command)?;
+    // runc must not use a terminal before the keeper has handed it over.
+    Ok((pid, (!has_terminal).then_some(starting)))
+}
+
+fn argv(launch: &Launch, streams: &Streams) -> Vec<OsString> {
+    let wrapper = if matches!(streams.input, Input::Socket(_)) { &held_socket::WRAPPER[..] } else { &[] };
+    let arguments = launch.manner.arguments.iter().map(OsString::from);
+    wrapper.iter().map(OsString::from).chain([launch.program.clone().into()]).chain(arguments).collect()
+}
+
+fn with_notify(environment: &BTreeMap<String, String>, streams: &Streams) -> BTreeMap<String, String> {
+    let notify = streams.notify.clone().map(|address| ("NOTIFY_SOCKET".to_owned(), address));
+    environment.clone().into_iter().chain(notify).collect()
+}
+
+/// Sets the standard streams and a new process group. `owner` is the program's user and group, unless they are ours.
+fn connect(command: &mut Command, streams: Streams, owner: Option<(u32, u32)>) -> io::Result<()> {
+    // A program may reopen its standard streams by their names in /dev.
+    let hand_over = |stream: OwnedFd| {
+        owner.map_or(Ok(()), |(uid, gid)| fchown(&stream, Some(uid), Some(gid))).map(|()| Stdio::from(stream))
+    };
+    let input = match streams.input {
+        Input::Empty => Stdio::null(),
+        Input::Socket(socket) => socket.into(),
+        Input::Stream(stream) => hand_over(stream)?,
+    };
+    command
         .stdin(input)
-        .stdout(hand_over(output)?)
-        .stderr(hand_over(errors)?)
-        .process_group(0)
-        .spawn()?;
-    Ok(child.id())
+        .stdout(hand_over(streams.output)?)
+        .stderr(hand_over(streams.errors)?)
+        .process_group(0);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -7,8 +7,6 @@ use std::{
     io,
     net::{SocketAddr, TcpListener},
     os::fd::OwnedFd,
-    path::Path,
-    process::Command,
     time::{Duration, Instant},
 };
 
@@ -16,8 +14,10 @@ use nix::sys::socket::{Backlog, listen};
 
 /// How long the socket stays open without a process. After that, refusing clients is better than letting them wait.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Moves stdin to descriptor 3 for `sd_listen_fds`. A shell sets `LISTEN_PID`, because `pre_exec` would be `unsafe`.
-const PASS_SOCKET_SCRIPT: &str = r#"export LISTEN_FDS=1 LISTEN_PID=$$; exec "$0" "$@" 3<&0 </dev/null"#;
+/// Runs the program that follows with stdin as descriptor 3, for `sd_listen_fds`. A shell sets `LISTEN_PID`, because
+/// `pre_exec` would be `unsafe`.
+pub(super) const WRAPPER: [&str; 3] =
+    ["/bin/sh", "-c", r#"export LISTEN_FDS=1 LISTEN_PID=$$; exec "$0" "$@" 3<&0 </dev/null"#];
 
 /// The service's listening socket, if one is configured.
 #[derive(Debug, Default)]
@@ -59,11 +59,4 @@ impl HeldSocket {
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         self.closes_at
     }
-}
-
-/// A command that runs `program` with the command's stdin as file descriptor 3.
-pub(super) fn command(program: &Path) -> Command {
-    let mut command = Command::new("/bin/sh");
-    command.args(["-c", PASS_SOCKET_SCRIPT]).arg(program);
-    command
 }

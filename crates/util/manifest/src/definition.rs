@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::MetadataExt as _, path::Path, sync::Arc};
 use config::Definition;
 use model::definition::{self as record, ServiceDefinition};
 
-use crate::{Error, read, tables::CORRECT_IT};
+use crate::{Error, image, read, tables::CORRECT_IT};
 
 /// Reads [`model::Release::definition`] from the release in `root`.
 ///
@@ -16,6 +16,9 @@ pub fn definition_of(
     nix_store: Option<&Path>,
 ) -> Result<Option<Arc<record::Definition>>, Error> {
     let manifest = read(root, nix_store)?;
+    if nix_store.is_none() && ociimage::is_release(root) {
+        return image::definition(root, &manifest).map(|definition| Some(Arc::new(definition)));
+    }
     let Some(application) = manifest.application()? else { return Ok(None) };
     let tasks = [("migrate", &application.tasks.migrate), ("contract", &application.tasks.contract)];
     let tasks = tasks
@@ -39,6 +42,9 @@ pub fn is_executable(path: &Path) -> bool {
 }
 
 fn service_problem(root: &Path, definition: &Definition) -> Option<String> {
+    if let Some(problem) = definition.needs_image() {
+        return Some(problem);
+    }
     let program = match &definition.command {
         Some(words) => program_problem(root, words),
         None if is_executable(&root.join("bin/serve")) => None,

@@ -5,6 +5,7 @@
 mod contract;
 mod definition;
 mod file;
+mod image;
 mod mistakes;
 mod tables;
 #[cfg(test)]
@@ -19,6 +20,7 @@ pub use self::{
     contract::contract_digest,
     definition::{definition_of, is_executable},
     file::{read, schema_of},
+    image::check_image,
     mistakes::likely_mistakes,
     tables::parse,
 };

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use config::Application;
 use toml::{Table, Value};
 
-use crate::{FILE, file::read_file, tables::document};
+use crate::{FILE, file::read_file, image, tables::document};
 
 /// Our tables, each with other names that people use for it.
 const TABLES: [(&str, &[&str]); 2] =
@@ -17,14 +17,16 @@ const MAX_TYPOS: usize = 2;
 /// `cluster` is the name of the cluster that gets the release, if known. An invalid manifest has no such mistakes.
 #[must_use]
 pub fn likely_mistakes(root: &Path, nix_store: Option<&Path>, cluster: Option<&str>) -> Vec<String> {
-    match read_file(root, FILE, nix_store) {
+    let found = match read_file(root, FILE, nix_store) {
         Ok(Some(bytes)) => {
             let found = document(&bytes).map(|(document, _)| in_document(&document, cluster));
             found.unwrap_or_default().into_iter().chain(unexpanded_ports(&bytes)).collect()
         }
         Ok(None) => misnamed_files(root),
         Err(_) => Vec::new(),
-    }
+    };
+    let of_image = ociimage::is_release(root).then(|| image::likely_mistakes(root)).flatten();
+    [found, of_image.unwrap_or_default()].concat()
 }
 
 fn misnamed_files(root: &Path) -> Vec<String> {

@@ -7,8 +7,10 @@ use flate2::bufread::GzDecoder;
 use super::chunk_reader::ChunkReader;
 
 const GZIP: [u8; 2] = [0x1f, 0x8b];
-/// The longest header of a zstd frame.
-const HEADER_BYTES: usize = 18;
+const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
+/// The position of a tar header's magic bytes, which is beyond the end of a zstd frame's header.
+const TAR_MAGIC_AT: usize = 257;
+const TAR_MAGIC: &[u8] = b"ustar";
 
 /// The content of a download. Each reader consumes the whole input, so that the digest can be verified.
 pub(super) enum Content {
@@ -22,10 +24,16 @@ pub(super) enum Content {
 }
 
 pub(super) fn detect(mut chunks: ChunkReader) -> io::Result<Content> {
-    Ok(match chunks.peek(HEADER_BYTES) {
+    Ok(match chunks.peek(TAR_MAGIC_AT + TAR_MAGIC.len()) {
         [0x7f, b'E', b'L', b'F', ..] | [b'#', b'!', ..] => Content::Executable(chunks),
         start if start.starts_with(&GZIP) => {
             Content::Tar { stream: Box::new(Gunzip(Some(GzDecoder::new(chunks)))), bytes: None }
+        }
+        start
+            if !start.starts_with(&ZSTD)
+                && start.get(TAR_MAGIC_AT..).is_some_and(|it| it.starts_with(TAR_MAGIC)) =>
+        {
+            Content::Tar { stream: Box::new(chunks), bytes: None }
         }
         start => {
             let bytes = zstd::zstd_safe::get_frame_content_size(start).ok().flatten();

@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use super::{
-    Archive,
+    Archive, ImageOptions,
     download::Download,
     fetches::{ArchiveInfo, FetchResult, Fetched, Fetches, State, TempFolder},
     unpack::unpack,
@@ -144,7 +144,14 @@ async fn download_and_unpack(
     let length = download.length();
     let (into, chunks) = mpsc::channel(QUEUE_CHUNKS);
     let unpacking = spawn_blocking(move || {
-        let (listing, migrates) = unpack(Some(&release_dir), release_dir.target, chunks, length, &folder.0)?;
+        let (listing, migrates) = unpack(
+            Some(&release_dir),
+            release_dir.target,
+            chunks,
+            length,
+            &folder.0,
+            &ImageOptions::default(),
+        )?;
         Ok::<_, StoreError>(Fetched {
             summary: Summary::read(&folder.0, migrates, release_dir.target),
             folder,

@@ -31,6 +31,7 @@ use crate::{Limits, Store, limits::Disk};
 
 mod bad;
 mod formats;
+mod images;
 mod limits;
 mod packing;
 mod parcels;

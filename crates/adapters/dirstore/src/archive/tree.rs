@@ -19,7 +19,7 @@ use sha2::{Digest as _, Sha256};
 use crate::{
     content::{self, Entry, Kind},
     error::StoreError,
-    links,
+    layers, links,
     listing::{EntryTag, FileHash, Listing, ListingEntry},
     read,
     release_dir::ReleaseDir,
@@ -33,6 +33,9 @@ const PATH_BYTES: usize = 4096;
 const DEPTH: usize = 256;
 /// Bytes written between background flushes and free space checks.
 const FLUSH_INTERVAL_BYTES: u64 = 32 << 20;
+
+/// The mode of an image's files, which only the agent reads.
+pub(super) const PRIVATE: u32 = 0o400;
 
 /// Limits on an unpacked tree.
 pub(super) trait Bounds {
@@ -57,7 +60,8 @@ pub(super) struct Tree<'a> {
     found: HashMap<PathBuf, (Entry, FileHash)>,
     bytes: u64,
     name_bytes: u64,
-    flusher: Flusher,
+    /// A client's temporary copy needs none.
+    flusher: Option<Flusher>,
     buffer: Vec<u8>,
 }
 
@@ -65,7 +69,7 @@ impl<'a> Tree<'a> {
     /// Creates `root`, which must not exist.
     pub(super) fn new(root: &'a Path, bounds: &'a dyn Bounds) -> Result<Self, StoreError> {
         fs::create_dir(root).map_err(StoreError::io("create", root))?;
-        let flusher = Flusher::begin(root)?;
+        let flusher = bounds.release_dir().map(|_| Flusher::begin(root)).transpose()?;
         let (found, buffer) = (HashMap::new(), vec![0; BUFFER_BYTES]);
         Ok(Self { root, bounds, found, bytes: 0, name_bytes: 0, flusher, buffer })
     }
@@ -140,6 +144,22 @@ impl<'a> Tree<'a> {
         self.finish(path, &file, mode, bytes, hash)
     }
 
+    /// Adds a layer as a hard link to `file`, whose hash is known.
+    pub(super) fn layer(&mut self, path: &Path, file: &Path, hash: FileHash) -> Result<(), StoreError> {
+        self.create_parents(path)?;
+        let target = self.root.join(path);
+        fs::hard_link(file, &target).map_err(StoreError::io("link", &target))?;
+        let (file, found) = read::open(&target)?;
+        self.grow(found.len())?;
+        self.finish(path, &file, PRIVATE, found.len(), hash)
+    }
+
+    /// The hash of each regular file.
+    pub(super) fn into_hashes(self) -> HashMap<PathBuf, FileHash> {
+        let files = self.found.into_iter().filter(|(_, (entry, _))| matches!(entry.kind, Kind::File { .. }));
+        files.map(|(path, (_, hash))| (path, hash)).collect()
+    }
+
     pub(super) fn link(&mut self, path: &Path, target: &Path) -> Result<(), StoreError> {
         self.create_parents(path)?;
         let link = self.root.join(path);
@@ -174,7 +194,7 @@ impl<'a> Tree<'a> {
         self.bytes = self.bytes.saturating_add(bytes);
         self.check()?;
         if steps < self.bytes / FLUSH_INTERVAL_BYTES {
-            self.flusher.request_flush();
+            self.flusher.iter().for_each(Flusher::request_flush);
             self.bounds.check_room(0)?;
         }
         Ok(())
@@ -220,12 +240,13 @@ impl<'a> Tree<'a> {
         let check_links =
             if self.bounds.release_dir().is_some() { links::check } else { links::check_for_upload };
         check_links(self.root, &entries).map_err(StoreError::InvalidRelease)?;
+        layers::check(self.root, &listing)?;
         let migrates = crate::read::migrates(self.root, &entries, self.bounds.target())?;
         for listed in listing.0.iter().rev().filter(|listed| listed.mark == EntryTag::Directory) {
             write::make_read_only(&self.root.join(&listed.path), listed.mode())?;
         }
         write::make_read_only(self.root, write::READ_ONLY)?;
-        self.flusher.end().map_err(StoreError::io("flush", self.root))?;
+        self.flusher.map_or(Ok(()), Flusher::end).map_err(StoreError::io("flush", self.root))?;
         Ok((listing, migrates))
     }
 }
@@ -260,7 +281,7 @@ pub(super) fn relative_path(path: &Path) -> Result<PathBuf, StoreError> {
 pub(super) fn read_error(error: &std::io::Error) -> StoreError {
     StoreError::InvalidRelease(match error.kind() {
         ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
-        _ => format!("it is damaged or not a .tar.zst, a .tar.gz or a Linux executable ({error})"),
+        _ => format!("it is damaged or not a .tar.zst, a .tar.gz, a .tar or a Linux executable ({error})"),
     })
 }
 
@@ -268,7 +289,7 @@ pub(super) fn read_error(error: &std::io::Error) -> StoreError {
 fn flush(folder: &File) -> std::io::Result<()> {
     #[cfg(target_os = "linux")]
     return Ok(rustix::fs::syncfs(folder)?);
-    // On other operating systems only the CLI runs, and its temporary copy needs no flush.
+    // On other operating systems only the CLI runs, which never gets here.
     #[cfg(not(target_os = "linux"))]
     folder.sync_all()
 }

@@ -13,6 +13,7 @@ use tokio::sync::mpsc::Receiver;
 use super::{
     chunk_reader::ChunkReader,
     format::{self, Content},
+    image::{self, ImageOptions},
     tree::{Bounds, Tree, read_error, relative_path},
 };
 use crate::{
@@ -39,6 +40,7 @@ pub(super) fn unpack(
     chunks: Receiver<Bytes>,
     length: Option<u64>,
     to: &Path,
+    image: &ImageOptions,
 ) -> Result<(Listing, bool), StoreError> {
     let received = Rc::new(Cell::new(0));
     let content =
@@ -59,6 +61,10 @@ pub(super) fn unpack(
             ));
         }
         Content::Executable(program) => tree.file(Path::new("bin/serve"), 0o755, None, program).map(drop)?,
+    }
+    if target == Target::Service && ociimage::is_layout(to) {
+        return image::convert_unpacked(release_dir, &tree.into_hashes(), image, to)
+            .map(|listing| (listing, false));
     }
     tree.end()
 }

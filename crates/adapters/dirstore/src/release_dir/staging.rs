@@ -9,6 +9,7 @@ use super::ReleaseDir;
 use crate::{
     content,
     error::StoreError,
+    layers,
     limits::{Disk, Limits},
     listing::Listing,
     read, write,
@@ -83,6 +84,9 @@ impl ReleaseDir {
     }
 
     fn install(&self, id: &ReleaseId, listing: &Listing, finished: &Path) -> Result<(), StoreError> {
+        layers::check(finished, listing)?;
+        self.originals.layers.record(finished, listing);
+        layers::share(&self.originals, finished, listing)?;
         // Write the metadata first. Orphaned metadata is ignored, but a release without metadata would look old.
         self.order.record(id, &self.on_disk()?)?;
         self.originals.record(id, listing)?;
@@ -109,8 +113,10 @@ impl ReleaseDir {
     /// Makes repair copies if there is enough space. A failure is only logged, because the release can run without them.
     pub(crate) fn keep_originals(&self, id: &ReleaseId, listing: &Listing) {
         let root = self.root_of(id);
+        let shared = layers::share(&self.originals, &root, listing);
         let (bytes, files) = self.originals.missing(&root, listing);
-        let has_room = Disk::of(&self.folder)
+        let has_room = shared
+            .and_then(|()| Disk::of(&self.folder))
             .and_then(|disk| self.has_space(&self.limits.for_repair_copies(disk.total), &disk, files, bytes));
         let kept = has_room.and_then(|()| self.originals.copy(&root, listing));
         if let Err(trouble) = kept {

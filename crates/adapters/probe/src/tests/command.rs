@@ -40,7 +40,7 @@ impl Script {
             ("DIR", self.dir.path().display().to_string()),
         ];
         let environment = environment.map(|(name, value)| (name.to_owned(), value)).into();
-        let found = CommandContext { environment, account: None, working_directory: None };
+        let found = CommandContext { environment, ..CommandContext::default() };
         ServiceProber::new(move || Ok(found.clone()))
     }
 
@@ -227,6 +227,7 @@ async fn it_runs_where_and_as_whom_it_is_told() {
     let (uid, gid) = (rustix::process::getuid().as_raw(), rustix::process::getgid().as_raw());
     let script = Script::new(&format!("[ \"$(id -u):$(id -g):$PWD\" = {uid}:{gid}:/tmp ]"));
     let found = CommandContext {
+        launcher: None,
         environment: [("PATH".to_owned(), "/usr/bin:/bin".to_owned())].into(),
         account: Some(Account { user: "me".into(), uid, gid }),
         working_directory: Some("/tmp".into()),

@@ -2,10 +2,14 @@
 
 use std::{fmt::Write as _, fs, path::Path};
 
+use config::FIRST_UNPRIVILEGED_PORT;
 use model::ServiceName;
 use toml::Value;
 
+use super::dockerfile::Dockerfile;
+
 const WEB: &str = "web";
+const DEFAULT_PORT: u16 = 8080;
 const TCP_PROBE: &str = "probe = { kind = \"tcp\" }    # better: { kind = \"http\", path = \"/healthz\" }\n";
 
 type Words = Vec<String>;
@@ -21,6 +25,11 @@ pub(super) struct Project {
     health_path: Option<&'static str>,
     writable: Vec<&'static str>,
     persistent: Vec<&'static str>,
+    /// The project is deployed as a container image.
+    pub(super) is_image: bool,
+    /// `web` runs the image's own command.
+    keeps_cmd: bool,
+    port: Option<u16>,
 }
 
 impl Project {
@@ -28,6 +37,9 @@ impl Project {
         let mut project = rails(root).or_else(|| django(root)).or_else(|| node(root)).unwrap_or_default();
         if let Some(procfile) = read(root, "Procfile") {
             project.add_procfile(&procfile);
+        }
+        if let Some(dockerfile) = Dockerfile::find(root) {
+            project.add_dockerfile(&dockerfile);
         }
         if project.services.is_empty() {
             project.services.push((WEB.to_owned(), words("bin/serve")));
@@ -43,6 +55,35 @@ impl Project {
 
     pub(super) fn services(&self) -> Vec<ServiceName> {
         self.services.iter().filter_map(|(name, _)| name.parse().ok()).collect()
+    }
+
+    /// The image brings its own variables and command. The framework still supplies migration, workers and folders.
+    fn add_dockerfile(&mut self, dockerfile: &Dockerfile) {
+        let Dockerfile { name, ports, has_command, copies_manifest } = dockerfile;
+        self.kind =
+            if self.kind.is_empty() { format!("a {name}") } else { format!("a {name} with {}", self.kind) };
+        self.is_image = true;
+        self.port = ports.iter().copied().find(|port| FIRST_UNPRIVILEGED_PORT <= *port);
+        let uses_npm = self.environment.iter().any(|(name, _)| *name == "NODE_ENV");
+        self.migrate.iter_mut().filter(|_| uses_npm).for_each(|command| *command = words("npm run migrate"));
+        self.environment.clear();
+        self.notes.retain(|note| note.contains("Procfile"));
+        let low = ports.first().filter(|_| self.port.is_none());
+        self.keeps_cmd = self.services.is_empty() || (*has_command && low.is_none());
+        if self.services.is_empty() {
+            self.services.push((WEB.to_owned(), words("PROGRAM ARGUMENT")));
+        }
+        self.notes.extend(match low {
+            Some(low) => {
+                Some(format!("an image cannot listen on port {low}: the application must listen on PORT"))
+            }
+            None if self.port.is_none() => Some(format!("the {name} has no EXPOSE: check the port")),
+            None => None,
+        });
+        if !copies_manifest {
+            self.notes.push(format!("add `COPY {} .` to the {name}, after its last WORKDIR", manifest::FILE));
+        }
+        self.notes.push("an image is read-only, except for /tmp: list other folders under writable".into());
     }
 
     /// A Procfile's commands replace the framework's usual ones.
@@ -89,9 +130,16 @@ impl Project {
         }
         for (name, command) in &self.services {
             let key = if name.contains('.') { format!("\"{name}\"") } else { name.clone() };
-            let _ = writeln!(text, "\n[service.{key}]\ncommand = {}", list(command));
+            let _ = match self.keeps_cmd && name == WEB {
+                true => writeln!(
+                    text,
+                    "\n[service.{key}]\n# command = {}    # default: the image's CMD",
+                    list(command)
+                ),
+                false => writeln!(text, "\n[service.{key}]\ncommand = {}", list(command)),
+            };
             if name == WEB {
-                text.push_str("port = 8080    # passed as PORT\n");
+                let _ = writeln!(text, "port = {}    # passed as PORT", self.port.unwrap_or(DEFAULT_PORT));
                 let http = self
                     .health_path
                     .map(|path| format!("probe = {{ kind = \"http\", path = \"{path}\" }}\n"));
@@ -140,6 +188,7 @@ fn rails(root: &Path) -> Option<Project> {
         health_path: mentions("config/routes.rb", "rails/health").then_some("/up"),
         writable: vec!["log", "tmp", "tmp/pids"],
         persistent: root.join("config/storage.yml").exists().then_some("storage").into_iter().collect(),
+        ..Project::default()
     })
 }
 
@@ -186,7 +235,7 @@ fn node(root: &Path) -> Option<Project> {
     })
 }
 
-fn read(root: &Path, file: &str) -> Option<String> {
+pub(super) fn read(root: &Path, file: &str) -> Option<String> {
     model::text::decode(&fs::read(root.join(file)).ok()?).ok()
 }
 

@@ -47,6 +47,37 @@ fn each_kind_of_project_gets_its_commands() {
 }
 
 #[test]
+fn a_dockerfile_supplies_the_command_and_the_port() {
+    let stages = "FROM node AS build\r\nEXPOSE 9229\r\nFROM node\r\nexpose 80 \\\r\n  3000/tcp\r\nCMD [\"node\", \"a.js\"]";
+    let text =
+        manifest(&[("Dockerfile", stages), ("package.json", r#"{"scripts": {"start": "node a.js"}}"#)]);
+    assert!(
+        text.contains("\n# command = ") && text.contains("port = 3000") && !text.contains("PATH"),
+        "{text}"
+    );
+
+    // Rails's own command listens on port 80.
+    let dockerfile = ("Dockerfile", "FROM ruby\nEXPOSE 80\nCMD [\"./bin/thrust\"]");
+    let text = manifest(&[dockerfile, ("config/application.rb", ""), ("bin/rails", "")]);
+    assert!(text.contains("\ncommand = [\"bundle\", \"exec\", \"puma\"]\nport = 8080"), "{text}");
+}
+
+#[test]
+fn a_dockerfile_that_leaves_out_the_manifest_gets_a_note() {
+    for (text, is_left_out) in [
+        ("FROM a\nCOPY --chown=app . .", false),
+        ("FROM a AS build\nCOPY . .\nFROM a\nCOPY --from=build /rails /rails", false),
+        ("FROM a AS build\nCOPY . .\nFROM scratch\nCOPY --from=build /src/server /server", true),
+        ("FROM a\nCOPY app.py .", true),
+    ] {
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("Dockerfile"), text).unwrap();
+        let notes = Project::detect(dir.path()).notes.concat();
+        assert_eq!(notes.contains("COPY deployinator.toml"), is_left_out, "{text}");
+    }
+}
+
+#[test]
 fn the_schema_has_exactly_the_keys_that_are_valid() {
     let schema: serde_json::Value = serde_json::from_str(SCHEMA).unwrap();
     let service = &schema["properties"]["service"]["additionalProperties"];

@@ -8,14 +8,13 @@ use api::{
 };
 use dirstore::Archive;
 use model::{ServiceName, fleet::LEVEL_4};
-use ports::store::Target;
 
-use super::{Local, Source, wait_for_fetch};
+use super::{Local, Source, upload::image, wait_for_fetch};
 use crate::{
     args::Push,
     commands::{
         Context,
-        shared::{application, fleet_level, lookup, source::is_store_path},
+        shared::{application, fleet_level, image_source::ImageSource, lookup, source::is_store_path},
     },
     failure::Failure,
 };
@@ -30,6 +29,7 @@ pub(super) async fn choose(
     let mut defined = match source {
         _ if named.iter().any(ServiceName::is_system) => Vec::new(),
         Source::Fleet(promotion) => application::defined_by(&promotion.release),
+        Source::Typed { path, .. } if ImageSource::parse(path).is_some() => Vec::new(),
         Source::Typed { path, .. } => in_directory(path)?,
     };
     if !named.is_empty() && defined.is_empty() {
@@ -39,7 +39,9 @@ pub(super) async fn choose(
     if defined.is_empty() && 1 < status.services.len() {
         defined = match source {
             Source::Fleet(promotion) => return application::with_hosts(&promotion.services, &status),
-            Source::Typed { path, opened } => in_archive_or_cache(context, &status, path, opened).await?,
+            Source::Typed { path, opened } => {
+                in_archive_or_cache(context, args, &status, path, opened).await?
+            }
         };
     }
     if defined.is_empty() {
@@ -64,13 +66,14 @@ fn in_directory(path: &str) -> Result<Vec<ServiceName>, Failure> {
 
 async fn in_archive_or_cache(
     context: &Context,
+    args: &Push,
     status: &StatusResponse,
     path: &str,
     opened: &mut Option<Local>,
 ) -> Result<Vec<ServiceName>, Failure> {
     let root = Path::new(path);
-    if root.is_file() && !is_store_path(root) {
-        let local = opened.insert(Local::open(path, Target::Service, None).await?);
+    if (root.is_file() && !is_store_path(root)) || ImageSource::parse(path).is_some() {
+        let local = opened.insert(image::open(&context.client, path, args).await?);
         return local.unpacked().map_or(Ok(Vec::new()), |root| in_directory(&root.to_string_lossy()));
     }
     if root.exists() || status.fleet_level < LEVEL_4 {

@@ -14,6 +14,7 @@ use crate::{
         shared::provision::{
             Session,
             certificates::NewKey,
+            facts::Host,
             files::{CONFIG_DIR, UNIT_DIR},
             ssh::Requests,
         },
@@ -21,6 +22,15 @@ use crate::{
     failure::Failure,
     render::warn,
 };
+
+pub(super) fn install_runc(session: &mut Session<'_>, host: &Host) -> Result<(), Failure> {
+    session.progress(&format!("{}: installing runc from its distribution", host.name()));
+    let installed = session.ssh.run(&host.ssh, "install runc", &Requests::single("install-packages", "runc"));
+    installed.map(drop).map_err(|failure| {
+        let next = "install runc there yourself, or omit `--install` if you deploy no container images";
+        Failure { next: failure.next.or_else(|| Some(next.to_owned())), ..failure }
+    })
+}
 
 /// Installs everything, but starts nothing.
 pub(super) fn install(session: &Session<'_>, plan: &HostPlan) -> Result<(), Failure> {

@@ -54,6 +54,7 @@ pub(super) struct HostPlan {
     pub(super) settings: Settings,
     pub(super) units: Vec<(&'static str, &'static str)>,
     pub(super) accounts: BTreeSet<String>,
+    pub(super) installs_runc: bool,
     /// Configuration files to write, in order.
     pub(super) files: Vec<(String, String)>,
     pub(super) removed: Vec<String>,
@@ -162,8 +163,22 @@ impl Planner<'_> {
         let refresh = (host.facts.is_running && !(files.is_empty() && removed.is_empty())).then_some(refresh);
         let units =
             UNITS.into_iter().filter(|(name, _)| !host.facts.units.iter().any(|unit| unit == name)).collect();
+        let takes_images =
+            matches!(settings.store, config::Store::Directory { .. }) && !settings.services.is_empty();
+        let installs_runc = self.args.https.install && takes_images && !host.facts.has_runc;
         let host = host.clone();
-        Ok(HostPlan { host, settings, units, accounts, files, removed, copied_from, refresh, warnings })
+        Ok(HostPlan {
+            host,
+            settings,
+            units,
+            accounts,
+            installs_runc,
+            files,
+            removed,
+            copied_from,
+            refresh,
+            warnings,
+        })
     }
 
     /// Copies the oldest host's files, so that a new host has the roles, balancer and signers that the user has added.

@@ -69,6 +69,7 @@ fn steps(plan: &HostPlan) -> Vec<String> {
     if plan.host.needs_programs() {
         steps.push("install the programs in /usr/local/bin".to_owned());
     }
+    steps.extend(plan.installs_runc.then(|| "install the package runc".to_owned()));
     steps.extend(plan.accounts.iter().map(|account| format!("create the account {account}")));
     steps.extend(plan.units.iter().map(|(name, _)| format!("write {UNIT_DIR}/{name}")));
     if plan.host.is_new() {

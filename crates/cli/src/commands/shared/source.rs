@@ -11,7 +11,7 @@ use api::Exit;
 use dirstore::Archive;
 use serde_json::Value;
 
-use super::input;
+use super::{image_source::ImageSource, input};
 use crate::failure::Failure;
 
 const MAX_SYMLINKS: usize = 40;
@@ -31,8 +31,13 @@ pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<String, F
             format!("push {}: --sha256 is for an archive in a bucket or on a web server", argument.display());
         return Err(Failure::new(Exit::Usage, text, Some("omit it, or push an archive's address")));
     }
+    if let Some(image) =
+        argument.to_str().filter(|text| !argument.exists() && ImageSource::parse(text).is_some())
+    {
+        return Ok(image.to_owned());
+    }
     let failed = |why: String| {
-        let next = "push a directory with an executable bin/serve (bin/apply for a system), an archive of one, an executable, or a Nix store path";
+        let next = "push a directory with an executable bin/serve (bin/apply for a system), an archive of one, an executable, a Nix store path, or an image such as docker-daemon:NAME";
         Failure::new(Exit::Rejected, format!("push {}: {why}", argument.display()), Some(next))
     };
     if input::is_stdin(argument) {

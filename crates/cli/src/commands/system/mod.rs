@@ -16,7 +16,7 @@ use crate::{
 
 pub(super) async fn run(context: &mut Context, args: System) -> Result<u8, Failure> {
     match args {
-        System::Push(args) => push::run(context, args).await,
+        System::Push(args) => push::run(context, *args).await,
         System::Rollback(args) => rollback::run(context, args).await,
         System::Reboot(args) => reboot(context, args).await,
         System::Pack(args) => {

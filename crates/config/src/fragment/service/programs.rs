@@ -2,7 +2,7 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use ports::supervisor::{EnvironmentFile, KillMode, StopSignal};
+use ports::supervisor::{EnvironmentFile, KillMode, Mount, StopSignal};
 use toml::Value;
 
 use crate::{
@@ -23,6 +23,7 @@ pub(crate) struct ProgramsFragment {
     pub(crate) kill_mode: Field<KillMode>,
     pub(crate) holds_socket: Field<bool>,
     pub(crate) metadata: Field<bool>,
+    pub(crate) mounts: Field<Vec<Mount>>,
     pub(crate) limits: LimitsFragment,
 }
 
@@ -57,6 +58,7 @@ pub(super) fn read(section: &mut Section<'_>) -> ProgramsFragment {
         kill_mode: section.read("kill_mode", one_of(KillMode::ALL)),
         holds_socket: section.read("socket", one_of(SOCKETS)),
         metadata: section.read("metadata", boolean),
+        mounts: section.read("mounts", mounts),
         limits: limits(section.section("limits")),
     }
 }
@@ -115,4 +117,24 @@ fn environment_file(text: &str) -> Result<EnvironmentFile, String> {
         return Ok(EnvironmentFile { path: path.into(), optional });
     }
     Err(format!("{text:?} must be an absolute path, with `-` before it if the file may be missing"))
+}
+
+fn mounts(value: &Value) -> Result<Vec<Mount>, String> {
+    texts(value)?.iter().map(|text| mount(text)).collect()
+}
+
+/// Parses `SOURCE[:TARGET][:ro|:rw]`.
+fn mount(text: &str) -> Result<Mount, String> {
+    let writable = text.strip_suffix(":rw");
+    let paths = writable.or(text.strip_suffix(":ro")).unwrap_or(text);
+    let (source, target) = paths.split_once(':').unwrap_or((paths, paths));
+    let is_valid = |path: &str| {
+        path.starts_with('/') && !path.contains([':', '\0']) && path.split('/').all(|part| part != "..")
+    };
+    if is_valid(source) && is_valid(target) && Path::new(target).file_name().is_some() {
+        return Ok(Mount { source: source.into(), target: target.into(), is_writable: writable.is_some() });
+    }
+    Err(format!(
+        "{text:?} must be an absolute path, or \"/on/the/host:/in/the/image\", with `:rw` after it to allow writing"
+    ))
 }

@@ -85,7 +85,7 @@ impl<'a> Rsync<'a> {
 }
 
 /// Runs the commands in parallel.
-async fn time_all(commands: impl Iterator<Item = Command>) -> Result<Duration> {
+pub(super) async fn time_all(commands: impl Iterator<Item = Command>) -> Result<Duration> {
     let began = Instant::now();
     let mut running: JoinSet<_> = commands.map(|mut it| async move { output(&mut it).await }).collect();
     while let Some(ended) = running.join_next().await {

@@ -21,7 +21,8 @@ pub(crate) const CLUSTER: &str = "tests/cluster";
 const START_BINARIES: [&str; 2] = ["bench", "tests"];
 
 /// Test targets with `test = false`.
-const OF_SLOW_STEPS: [&str; 7] = ["aws", "databases", "lab", "monitoring", "nix", "proxies", "real"];
+const OF_SLOW_STEPS: [&str; 8] =
+    ["aws", "databases", "images", "lab", "monitoring", "nix", "proxies", "real"];
 
 /// A compiled test program.
 #[derive(Debug, PartialEq, Eq)]

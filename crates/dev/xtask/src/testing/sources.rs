@@ -22,11 +22,12 @@ pub(crate) enum Suite {
     Lab,
     Proxies,
     Databases,
+    Images,
     Monitoring,
 }
 
 /// The other suites, with their programs and the beginnings of their sources' paths.
-const SUITES: [(Suite, &[&str], &[&str]); 6] = [
+const SUITES: [(Suite, &[&str], &[&str]); 7] = [
     (
         Suite::Nix,
         &["host/real", "nix/real", "tests/nix"],
@@ -40,6 +41,7 @@ const SUITES: [(Suite, &[&str], &[&str]); 6] = [
     (Suite::Lab, &["tests/lab"], &["tests/lab/"]),
     (Suite::Proxies, &["tests/proxies"], &["tests/tests/proxies/"]),
     (Suite::Databases, &["tests/databases"], &["tests/tests/databases/"]),
+    (Suite::Images, &["tests/images"], &["tests/tests/images/"]),
     (Suite::Monitoring, &["tests/monitoring"], &["tests/tests/monitoring/"]),
 ];
 

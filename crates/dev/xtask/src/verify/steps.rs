@@ -4,8 +4,9 @@ use anyhow::Result;
 
 use super::{LAB_SHARES, Run, Tier, report::StepResult};
 use crate::{
-    aws, boot, conformance, databases, dependencies, features, house, lab, layers, monitoring, mutants, nix,
-    package, proxies, released, scripts, setup, shell::Shell, sim, survivors, terraform, testing,
+    aws, boot, conformance, databases, dependencies, features, house, images, lab, layers, monitoring,
+    mutants, nix, package, proxies, released, scripts, setup, shell::Shell, sim, survivors, terraform,
+    testing,
 };
 
 /// One check.
@@ -30,7 +31,7 @@ pub(super) enum When {
 }
 
 /// All checks, in the order in which they are run.
-pub(super) const STEPS: [Step; 23] = [
+pub(super) const STEPS: [Step; 24] = [
     Step { name: "fmt", about: "the formatting is rustfmt's", when: When::Quick, run: fmt },
     Step {
         name: "layers",
@@ -104,6 +105,12 @@ pub(super) const STEPS: [Step; 23] = [
         about: "migrations and backups on PostgreSQL, with Django, Rails, Caddy and HAProxy; installs them",
         when: When::Shares(&[3]),
         run: databases::check,
+    },
+    Step {
+        name: "images",
+        about: "container images with runc, skopeo, umoci and a registry; needs root, installs them",
+        when: When::Shares(&[3]),
+        run: images::check,
     },
     Step {
         name: "conformance",
@@ -195,6 +202,7 @@ impl Step {
             "nix" | "scripts" => setup::ensure(self.name),
             "proxies" => proxies::prepare(shell).map(drop),
             "databases" => databases::prepare(shell).map(drop),
+            "images" => images::prepare(),
             "monitoring" => monitoring::prepare(shell).map(drop),
             "conformance" => conformance::prepare(shell),
             "aws" => {

@@ -51,7 +51,7 @@ impl World {
         let (directories, listens) = (self.site.directories.clone(), self.listens());
         let (keepers, masks) = (self.site.keepers.clone(), self.masks.clone());
         let release_variables = self.site.release_variables.clone();
-        let definitions = self.definitions.clone();
+        let (definitions, images) = (self.definitions.clone(), self.images());
         let assigned = self.site.assignments.borrow().clone();
         let check = move || {
             let _guard = guard;
@@ -64,9 +64,17 @@ impl World {
                 checks::check_host(&programs, &directories).and(checks::check_directories(&directories));
             let of_release = |release: Release| {
                 let root = directories.releases.join(release.id.as_str());
-                let entry_points = EntryPoints::of(&release, &definitions.of(&release).unwrap_or_default());
-                let found =
-                    checks::check_release(&programs, &variables, &release_variables, &root, &entry_points);
+                let definition = definitions.of(&release).unwrap_or_default();
+                let found = match images.as_ref().filter(|_| release.id.is_image()) {
+                    Some(images) => {
+                        let variables = (&variables, &release_variables);
+                        checks::check_image(images, &programs, variables, (&release, &root), &definition)
+                    }
+                    None => {
+                        let entry_points = EntryPoints::of(&release, &definition);
+                        checks::check_release(&programs, &variables, &release_variables, &root, &entry_points)
+                    }
+                };
                 // A release that completed under older agents stays usable.
                 let is_new = root.is_dir() && !assigned.completed.contains(&release.id);
                 let matches = || {

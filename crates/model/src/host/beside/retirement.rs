@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ReleaseId, Timestamp,
-    fleet::{Availability, Order},
+    fleet::{Availability, Order, Report},
     host::{
         Denied, Effect, FaultKind, Host, Observation, ObservedFault, Side, Step, TargetHealth,
         change::{DRAIN_MARGIN, REPEAT_AFTER},
@@ -185,6 +185,10 @@ impl Host {
         };
         if let Some(next) = next {
             self.retire_to(next);
+            if next == Retirement::Leaving && self.is_first_overlap() && self.overlap().warm {
+                // This proves the port. A correction would be lost if the agent restarted and the drain ended meanwhile.
+                self.push_report(Report::Overlap(self.overlap()), None, now);
+            }
             self.enter_retirement(now);
             return self.retire(now);
         }

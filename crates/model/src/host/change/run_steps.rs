@@ -193,7 +193,8 @@ impl Host {
                 Report::Abandoned { fence, reason }
             }
         };
-        if !change.order.replaces() && self.reported_overlap() != Some(&self.overlap()) {
+        let is_queued = self.ledger.reports.iter().any(|it| matches!(it.report, Report::Overlap(_)));
+        if !change.order.replaces() && (is_queued || self.reported_overlap() != Some(&self.overlap())) {
             // Report this before the slot is released, so that the planner knows about the drain.
             self.push_report(Report::Overlap(self.overlap()), None, now);
         }

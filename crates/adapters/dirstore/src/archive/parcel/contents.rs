@@ -38,9 +38,13 @@ impl<'a> Contents<'a> {
         Some(self.originals?.file(&listed.content)).filter(|copy| copy.exists())
     }
 
+    pub(super) fn path(&self, listed: &ListingEntry) -> PathBuf {
+        self.original(listed).unwrap_or_else(|| self.root.join(&listed.path))
+    }
+
     /// Opens a file, and returns its length too.
     pub(super) fn open(&self, listed: &ListingEntry) -> Result<(File, u64), StoreError> {
-        let path = self.original(listed).unwrap_or_else(|| self.root.join(&listed.path));
+        let path = self.path(listed);
         let (file, found) = read::open(&path)?;
         if found.is_file() { Ok((file, found.len())) } else { Err(StoreError::ChangedDuringRead(path)) }
     }

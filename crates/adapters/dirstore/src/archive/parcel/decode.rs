@@ -16,6 +16,7 @@ use crate::{
         unpack::{MAX_TOTAL_NAME_BYTES, reject_invalid_name},
     },
     error::StoreError,
+    layers::LayerHashes,
     limits::format_bytes,
     listing::{Listing, ListingEntry},
     release_dir::ReleaseDir,
@@ -24,6 +25,7 @@ use crate::{
 /// Unpacks into the new folder `to`. Returns the listing, and whether the release has a migration.
 pub(super) fn decode(
     release_dir: &ReleaseDir,
+    release: &ReleaseId,
     bases: &[ReleaseId],
     parcel: impl Read,
     to: &Path,
@@ -42,7 +44,13 @@ pub(super) fn decode(
     let bounds = Announced { release_dir, entries, bytes };
     let base_files =
         base.iter().flat_map(|base| base.listing.files().map(move |file| (base, file))).collect();
-    let mut decoder = Decoder { input, tree: Tree::new(to, &bounds)?, base_files, next_base_file: 0 };
+    let mut decoder = Decoder {
+        input,
+        tree: Tree::new(to, &bounds)?,
+        base_files,
+        next_base_file: 0,
+        layers: release.is_image().then_some(&release_dir.originals.layers),
+    };
     for _ in 0..entries {
         decoder.entry().map_err(reject_invalid_name)?;
     }
@@ -89,6 +97,8 @@ struct Decoder<'a, R> {
     tree: Tree<'a>,
     base_files: Vec<(&'a Contents<'a>, &'a ListingEntry)>,
     next_base_file: i64,
+    /// Present if the release is an image.
+    layers: Option<&'a LayerHashes>,
 }
 
 impl<R: Read> Decoder<'_, R> {
@@ -109,6 +119,11 @@ impl<R: Read> Decoder<'_, R> {
                 let found = usize::try_from(position).ok().and_then(|at| self.base_files.get(at));
                 let (base, listed) = found.ok_or_else(|| damaged("it refers to an unknown file"))?;
                 self.next_base_file = position + 1;
+                if let Some(layers) = self.layers.filter(|_| base.listing.is_layer(listed)) {
+                    let file = base.path(listed);
+                    base.check(listed, layers.of(&file)?.unwrap_or_default())?;
+                    return self.tree.layer(&path, &file, listed.content);
+                }
                 base.check(listed, self.tree.file(&path, mode, None, base.open(listed)?.0)?)
             }
             _ => Err(damaged("unknown type of entry")),

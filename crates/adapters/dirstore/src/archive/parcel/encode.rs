@@ -20,7 +20,7 @@ use crate::{
 const BUFFER_BYTES: usize = 128 << 10;
 pub(super) const CAPABILITIES_ADVICE: &str = "which cannot be transferred; remove them (setcap -r), or copy the directory to the same path on every host";
 
-/// Returns the number of files whose content the parcel contains.
+/// Returns the number of files, or layers, whose content the parcel contains.
 pub(super) fn encode(
     release: &Contents<'_>,
     base: Option<&Base>,
@@ -58,7 +58,7 @@ pub(super) fn encode(
                 out.bytes(&skip.to_le_bytes())?;
             }
             EntryTag::File | EntryTag::Program => {
-                included += 1;
+                included += usize::from(release.listing.is_counted(listed));
                 out.file(release, listed, |bytes| {
                     so_far.bytes_done += bytes;
                     progress(so_far);

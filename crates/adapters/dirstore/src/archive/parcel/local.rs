@@ -20,7 +20,10 @@ use super::{
     refusal,
 };
 use crate::{
-    archive::unpack::unpack,
+    archive::{
+        image::{self, ImageOptions},
+        unpack::unpack,
+    },
     capabilities, content,
     error::StoreError,
     listing::Listing,
@@ -29,7 +32,7 @@ use crate::{
 
 const CHUNK_BYTES: u64 = 256 << 10;
 
-/// A directory, `.tar.zst`, `.tar.gz` or executable to upload. All methods block.
+/// A directory, archive, image or executable to upload. All methods block.
 pub struct LocalRelease {
     name: String,
     contents: Contents<'static>,
@@ -57,9 +60,23 @@ impl LocalRelease {
         file: &Path,
         root: &Path,
         target: Target,
+        image: &ImageOptions,
         mut progress: impl FnMut(StageProgress),
     ) -> Result<Self, NotARelease> {
-        Self::new(file, root, unpack_file(file, target, root, &mut progress))
+        Self::new(file, root, unpack_file(file, target, root, image, &mut progress))
+    }
+
+    /// Converts an image of the OCI layout in `folder` into the new directory `root`, which the caller must remove.
+    ///
+    /// # Errors
+    /// The image is invalid, or cannot be read.
+    pub fn from_layout(
+        folder: &Path,
+        root: &Path,
+        image: &ImageOptions,
+        mut progress: impl FnMut(StageProgress),
+    ) -> Result<Self, NotARelease> {
+        Self::new(folder, root, image::convert_local(folder, image, root, &mut progress))
     }
 
     fn new(source: &Path, root: &Path, listing: Result<Listing, StoreError>) -> Result<Self, NotARelease> {
@@ -80,10 +97,11 @@ impl LocalRelease {
         self.contents.listing.id()
     }
 
-    /// The number of regular files.
+    /// The number of regular files, or of an image's layers.
     #[must_use]
     pub fn files(&self) -> usize {
-        self.contents.listing.files().count()
+        let listing = &self.contents.listing;
+        listing.files().filter(|file| listing.is_counted(file)).count()
     }
 
     /// Writes a parcel for a receiver that already has `base`. Returns the number of files whose content is included.
@@ -118,6 +136,7 @@ fn unpack_file(
     path: &Path,
     target: Target,
     to: &Path,
+    image: &ImageOptions,
     progress: &mut dyn FnMut(StageProgress),
 ) -> Result<Listing, StoreError> {
     capabilities::refuse(path, Path::new("bin/serve"), CAPABILITIES_ADVICE)?;
@@ -125,7 +144,7 @@ fn unpack_file(
     let (sender, receiver) = mpsc::channel(4);
     let length = before.len();
     let (fed, unpacked) = std::thread::scope(|scope| {
-        let unpacking = scope.spawn(|| unpack(None, target, receiver, Some(length), to));
+        let unpacking = scope.spawn(|| unpack(None, target, receiver, Some(length), to, image));
         let fed = feed(&file, length, &sender, progress);
         drop(sender);
         (fed, unpacking.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))

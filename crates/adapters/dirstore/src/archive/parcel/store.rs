@@ -68,7 +68,7 @@ impl Parcels for Archives {
             (self.directories().release_dir.clone(), release.clone(), bases.to_vec());
         let folder = TempFolder(release_dir.unpack_dir(self.fetches.number()));
         let unpack = move || {
-            let (listing, migrates) = decode(&release_dir, &bases, parcel, &folder.0)?;
+            let (listing, migrates) = decode(&release_dir, &id, &bases, parcel, &folder.0)?;
             if listing.id() != id {
                 return Err(StoreError::InvalidRelease(
                     "the received files do not match the release id".into(),

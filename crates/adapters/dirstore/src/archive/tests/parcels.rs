@@ -9,23 +9,35 @@ use ports::{
 
 use super::*;
 
-fn open(path: &Path) -> LocalRelease {
+pub(super) fn open(path: &Path) -> LocalRelease {
     let target = ports::store::Target::Service;
     match path.is_file() {
-        true => LocalRelease::from_file(path, &path.with_extension("unpacked"), target, drop).unwrap(),
+        true => LocalRelease::from_file(
+            path,
+            &path.with_extension("unpacked"),
+            target,
+            &ImageOptions::default(),
+            drop,
+        )
+        .unwrap(),
         false => LocalRelease::from_directory(path, &|_, _| true, target, drop).unwrap(),
     }
 }
 
 /// Writes a parcel, and returns it with the number of files that it includes.
-fn parcel(release: &LocalRelease, base: Option<&Base>) -> (Vec<u8>, usize) {
+pub(super) fn parcel(release: &LocalRelease, base: Option<&Base>) -> (Vec<u8>, usize) {
     let mut bytes = Vec::new();
     let files = release.write_parcel(base, &mut bytes, drop).unwrap();
     (bytes, files)
 }
 
 impl TestStore {
-    async fn receive(&self, id: &ReleaseId, bases: &[ReleaseId], parcel: Vec<u8>) -> Result<PathBuf, String> {
+    pub(super) async fn receive(
+        &self,
+        id: &ReleaseId,
+        bases: &[ReleaseId],
+        parcel: Vec<u8>,
+    ) -> Result<PathBuf, String> {
         let imported = self.store.import(id, bases, Box::new(Cursor::new(parcel))).await;
         let release = imported.and_then(|it| it.release).map_err(|error| Chain(&error).to_string())?;
         self.store.stage(&release, &Progress::ignored()).await.unwrap();
@@ -99,6 +111,7 @@ fn file_capabilities_fail_the_upload() {
         &root.join("bin/serve"),
         &client.folder.path().join("unpacked"),
         ports::store::Target::Service,
+        &ImageOptions::default(),
         drop,
     )
     .err();

@@ -13,6 +13,7 @@ use crate::{
     args::Push,
     commands::shared::{
         folder::{Folder, IGNORE_FILE},
+        image_source::ImageSource,
         scratch::blocking,
         source::is_store_path,
     },
@@ -27,7 +28,11 @@ pub(super) async fn before_upload(
     args: &Push,
 ) -> Result<Option<Arc<Folder>>, Failure> {
     let root = PathBuf::from(source);
-    if Archive::is_named(source) || is_store_path(&root) || !root.is_dir() {
+    if Archive::is_named(source)
+        || is_store_path(&root)
+        || !root.is_dir()
+        || ImageSource::parse(source).is_some()
+    {
         if !args.exclude.is_empty() {
             let text = format!("push {source}: --exclude is for a directory");
             return Err(Failure::new(

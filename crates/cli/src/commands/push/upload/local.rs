@@ -9,7 +9,7 @@ use std::{
 };
 
 use api::{Exit, v1};
-use dirstore::LocalRelease;
+use dirstore::{ImageOptions, LocalRelease};
 use model::ReleaseId;
 use nixstore::LocalClosure;
 use ports::{
@@ -79,9 +79,28 @@ impl Local {
                 scratch: Some(scratch),
             });
         }
-        let (file, root, progress) = (PathBuf::from(source), scratch.path().join(UNPACKED), meter("read"));
-        let read = move || LocalRelease::from_file(&file, &root, target, |so_far| progress.report(so_far));
-        let release = blocking(read).await.map_err(failure)?;
+        Self::unpack(source, source.into(), target, ImageOptions::default(), scratch).await
+    }
+
+    /// Opens the file or OCI layout at `path`, which messages call `source`.
+    pub(super) async fn unpack(
+        source: &str,
+        path: PathBuf,
+        target: Target,
+        image: ImageOptions,
+        scratch: Scratch,
+    ) -> Result<Self, Failure> {
+        let (root, progress) = (scratch.path().join(UNPACKED), meter("read"));
+        let read = move || match path.is_dir() {
+            true => LocalRelease::from_layout(&path, &root, &image, |so_far| progress.report(so_far)),
+            false => LocalRelease::from_file(&path, &root, target, &image, |so_far| progress.report(so_far)),
+        };
+        let release = blocking(read).await.map_err(|mut error| {
+            if let NotARelease::Invalid { source_name, .. } = &mut error {
+                source.clone_into(source_name);
+            }
+            failure(error)
+        })?;
         Ok(Self { id: release.id(), kind: Kind::Files(release.into()), scratch: Some(scratch) })
     }
 
@@ -154,8 +173,9 @@ impl Local {
                 let base =
                     plan.base.parse().ok().map(|release| Base { release, hashes: plan.base_hashes.clone() });
                 let (files, release) = (release.files(), release.clone());
+                let noun = if self.id.is_image() { "layers" } else { "files" };
                 let write = move || release.write_parcel(base.as_ref(), to, |so_far| progress.report(so_far));
-                format!("{} of {files} files", blocking(write).await.map_err(failure)?)
+                format!("{} of {files} {noun}", blocking(write).await.map_err(failure)?)
             }
         };
         Ok((parcel, parts))

@@ -2,6 +2,7 @@
 
 mod checks;
 mod copies;
+pub(super) mod image;
 mod local;
 mod send;
 
@@ -16,7 +17,7 @@ pub(super) use self::local::{Local, scratch_failure};
 use self::send::SendError;
 use crate::{
     args::Push,
-    commands::shared::{folder::Folder, scratch::blocking, source::is_store_path},
+    commands::shared::{folder::Folder, image_source::ImageSource, scratch::blocking, source::is_store_path},
     failure::Failure,
     render,
 };
@@ -65,6 +66,15 @@ pub(super) async fn deliver(
         let text = format!("push {source}: --nix-key is for a Nix store path");
         return Err(Failure::new(Exit::Usage, text, Some("omit it")));
     }
+    let (is_image, is_service) = (ImageSource::parse(source).is_some(), !services[0].is_system());
+    if is_image && (args.no_upload || !is_service) {
+        let text = format!("push {source}: a container image can only be uploaded, and only for a service");
+        return Err(Failure::new(Exit::Usage, text, Some("use `deployinator push`, without --no-upload")));
+    }
+    let may_be_image = is_image || (is_service && !is_closure && Path::new(source).is_file());
+    if !may_be_image {
+        image::refuse_image_flags(source, args)?;
+    }
     let folder = checks::before_upload(client, source, args).await?;
     if args.no_upload || Archive::is_named(source) {
         return Ok(Delivery::InPlace);
@@ -74,11 +84,12 @@ pub(super) async fn deliver(
     let local = match (opened, &folder) {
         (Some(local), _) => Ok(local),
         (None, Some(folder)) => Local::from_folder(folder.clone(), Target::of(&services[0])).await,
+        (None, None) if may_be_image => image::open(client, source, args).await,
         (None, None) => Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await,
     };
     let local = match local {
         Ok(local) => Arc::new(local),
-        Err(failure) if args.nix_key.is_some() || has_rules => return Err(failure),
+        Err(failure) if args.nix_key.is_some() || has_rules || is_image => return Err(failure),
         // A store path need not exist on this machine.
         Err(failure) if is_closure => {
             let local = source.rsplit('/').next().and_then(|name| name.parse().ok());
@@ -99,6 +110,9 @@ pub(super) async fn deliver(
     };
     if let Some(root) = local.unpacked() {
         checks::warn(client, blocking(move || Folder::unpacked(&root)).await.into()).await;
+    }
+    if local.id.is_image() {
+        return deliver_required(client, services, local, "a container image").await;
     }
     let mut uploads = Vec::new();
     for service in services {
@@ -125,18 +139,19 @@ pub(super) async fn deliver(
     Ok(delivery)
 }
 
-/// Uploads a release that was downloaded from another fleet.
-pub(super) async fn deliver_packed(
+/// Uploads a release that the hosts cannot get in any other way. `what` names it.
+pub(super) async fn deliver_required(
     client: &Client,
     services: &[ServiceName],
-    local: Local,
+    local: Arc<Local>,
+    what: &str,
 ) -> Result<Delivery, Failure> {
-    let (source, local) = (local.id.upload_source(), Arc::new(local));
+    let source = local.id.upload_source();
     let upload =
         |service| Upload { force: true, ..Upload::new(client, service, source.clone(), local.clone()) };
     match run_all(services.iter().map(upload).collect(), &local).await? {
         Delivery::NotUploaded { why, .. } => {
-            let text = format!("push {}: a promotion needs an upload, but {why}", local.id);
+            let text = format!("push {}: {what} needs an upload, but {why}", local.id);
             Err(Failure::new(Exit::Rejected, text, Some("allow uploads, or push the release's own source")))
         }
         delivery => Ok(delivery),

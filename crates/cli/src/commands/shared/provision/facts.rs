@@ -67,6 +67,7 @@ pub(crate) struct Facts {
     pub(crate) groups: Vec<String>,
     pub(crate) has_systemd: bool,
     pub(crate) has_useradd: bool,
+    pub(crate) has_runc: bool,
     /// An agent has run here before.
     pub(crate) has_state: bool,
     pub(crate) is_read_only: bool,
@@ -114,6 +115,7 @@ impl Facts {
             groups: words("groups").map(str::to_owned).collect(),
             has_systemd: has("systemd"),
             has_useradd: has("useradd"),
+            has_runc: has("runc"),
             has_state: has("state"),
             is_read_only: has("read-only"),
             is_running: has("running"),

@@ -39,6 +39,7 @@ inspect() {
     [ ! -e /var/lib/deployinator/identity.json ] || report state
     if [ -e /etc/NIXOS ] || [ ! -w /etc/systemd/system ]; then report read-only; fi
     if command -v useradd > /dev/null; then report useradd; fi
+    if command -v runc > /dev/null; then report runc; fi
     if systemctl is-active --quiet deployinatord; then report running; fi
     for action in reload restart caddy; do [ ! -e "$pending.$action" ] || report pending "$action"; done
     if command -v deployinatord > /dev/null; then

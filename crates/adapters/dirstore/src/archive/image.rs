@@ -1,0 +1,141 @@
+//! Turns a container image into a release.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use model::StageProgress;
+use ociimage::{Blob, Files as _, Layout, Platform, Selection};
+
+use super::{
+    fetches::TempFolder,
+    tree::{Bounds, PRIVATE, Tree},
+};
+use crate::{
+    error::StoreError,
+    listing::{FileHash, Listing, hex},
+    release_dir::ReleaseDir,
+};
+
+/// The choices for a source that turns out to be an image.
+#[derive(Debug, Clone)]
+pub struct ImageOptions {
+    pub selection: Selection,
+    /// Replaces the `deployinator.toml` in the image's working directory.
+    pub manifest: Option<Vec<u8>>,
+}
+
+impl Default for ImageOptions {
+    fn default() -> Self {
+        Self { selection: Selection { tag: None, platform: Platform::own() }, manifest: None }
+    }
+}
+
+/// Replaces the unpacked archive in `root` with its image. `hashes` are those of the archive's files.
+pub(super) fn convert_unpacked(
+    release_dir: Option<&ReleaseDir>,
+    hashes: &HashMap<PathBuf, FileHash>,
+    options: &ImageOptions,
+    root: &Path,
+) -> Result<Listing, StoreError> {
+    let folder = TempFolder(root.with_added_extension("layout"));
+    let moved = fs::rename(root, &folder.0).and_then(|()| fs::canonicalize(&folder.0));
+    let moved = moved.map_err(StoreError::io("move aside", root))?;
+    let hash_of = |blob: &Blob| hashes.get(blob.path.strip_prefix(&moved).ok()?).copied();
+    convert(release_dir, &Layout::open(&moved, &options.selection, true)?, &hash_of, options, root, &mut drop)
+}
+
+/// Converts a layout of the user's. Its blobs may be links to other folders, as in Bazel's output.
+pub(super) fn convert_local(
+    folder: &Path,
+    options: &ImageOptions,
+    to: &Path,
+    progress: &mut dyn FnMut(StageProgress),
+) -> Result<Listing, StoreError> {
+    convert(None, &Layout::open(folder, &options.selection, false)?, &|_| None, options, to, progress)
+}
+
+/// `hash_of` knows the blobs that are temporary files, which need not be copied.
+fn convert(
+    release_dir: Option<&ReleaseDir>,
+    Layout { config, layers }: &Layout,
+    hash_of: &dyn Fn(&Blob) -> Option<FileHash>,
+    options: &ImageOptions,
+    to: &Path,
+    progress: &mut dyn FnMut(StageProgress),
+) -> Result<Listing, StoreError> {
+    let bounds = ImageBounds(release_dir);
+    let mut tree = Tree::new(to, &bounds)?;
+    let size = |blob: &Blob| blob.path.metadata().map_or(0, |found| found.len());
+    let mut so_far = StageProgress { bytes: layers.iter().map(size).sum(), ..StageProgress::default() };
+    let mut added = BTreeSet::new();
+    for (layer, blob) in config.layers.iter().zip(layers).filter(|(layer, _)| added.insert(*layer)) {
+        add_layer(&mut tree, layer, blob, hash_of(blob))?;
+        so_far.bytes_done += size(blob);
+        progress(so_far);
+    }
+    tree.file(Path::new(ociimage::CONFIG_FILE), PRIVATE, None, &*config.to_bytes()?)?;
+    let files = ociimage::Tree::read(to, config)?;
+    let own = config.working_directory.join(manifest::FILE);
+    let read_own = || files.read(&own, manifest::MAX_BYTES as u64 + 1).map_err(StoreError::io("read", &own));
+    if let Some(manifest) = options.manifest.clone().map_or_else(read_own, |given| Ok(Some(given)))? {
+        tree.file(Path::new(manifest::FILE), PRIVATE, None, &*manifest)?;
+    }
+    manifest::check_image(to, config, &files).map_err(StoreError::InvalidRelease)?;
+    Ok(tree.end()?.0)
+}
+
+fn add_layer(
+    tree: &mut Tree<'_>,
+    layer: &str,
+    blob: &Blob,
+    known: Option<FileHash>,
+) -> Result<(), StoreError> {
+    let path = ociimage::layer_path(layer);
+    let damaged = |why: &str| StoreError::InvalidRelease(format!("layer {layer:.12} {why}"));
+    let hash = match known {
+        Some(hash) if !blob.is_compressed()? => {
+            blob.check(&hex(&hash))?;
+            tree.layer(&path, &blob.path, hash).map(|()| hash)?
+        }
+        _ => blob.read(|from| {
+            let mut from = Watched { from, has_failed: false };
+            let written = tree.file(&path, PRIVATE, None, &mut from);
+            if from.has_failed { Err(damaged("cannot be decompressed")) } else { written }
+        })??,
+    };
+    if hex(&hash) == layer {
+        Ok(())
+    } else {
+        Err(damaged("does not match its digest in the image's configuration"))
+    }
+}
+
+/// Tells a failed read from a failed write.
+struct Watched<'a> {
+    from: &'a mut dyn io::Read,
+    has_failed: bool,
+}
+
+impl io::Read for Watched<'_> {
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        self.from.read(into).inspect_err(|error| self.has_failed = error.kind() != io::ErrorKind::Interrupted)
+    }
+}
+
+/// The release limits, for the uncompressed layers.
+struct ImageBounds<'a>(Option<&'a ReleaseDir>);
+
+impl Bounds for ImageBounds<'_> {
+    fn problem(&self, entries: usize, bytes: u64, _name_bytes: u64) -> Option<String> {
+        let problem =
+            self.0.map(|release_dir| release_dir.limits).unwrap_or_default().problem(entries, bytes)?;
+        Some(format!("the uncompressed image {problem}"))
+    }
+
+    fn release_dir(&self) -> Option<&ReleaseDir> {
+        self.0
+    }
+}

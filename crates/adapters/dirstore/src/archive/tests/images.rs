@@ -1,0 +1,149 @@
+//! Container images as releases.
+
+use std::os::unix::fs::MetadataExt as _;
+
+use ociimage::fake::{self, Image, Layer};
+use ports::{Parcels as _, parcels::Missing};
+use serde_json::{Value, json};
+
+use super::{
+    parcels::{open, parcel},
+    *,
+};
+
+fn base() -> Vec<u8> {
+    Layer::default()
+        .file("bin/sh", 0o755, "a shell")
+        .file("app/data", 0o644, "")
+        .link("proc2", "/proc")
+        .finish()
+}
+
+fn image(name: &str) -> Image {
+    let top = Layer::default().file("app/name", 0o644, name).finish();
+    Image::new(
+        json!({ "Cmd": ["sh"], "WorkingDir": "/app", "ExposedPorts": { "3000/tcp": {} } }),
+        vec![base(), top],
+    )
+}
+
+fn base_layer(root: &Path) -> PathBuf {
+    root.join(ociimage::layer_path(&fake::sha256(&base())))
+}
+
+impl TestStore {
+    async fn stage_image(&self, image: &Image) -> (Release, PathBuf) {
+        let release = self.resolve(&self.origin.put(image.saved())).await;
+        self.store.stage(&release, &Progress::ignored()).await.unwrap();
+        let root = self.store.verify(&release.id).await.unwrap();
+        (release, root)
+    }
+}
+
+#[tokio::test]
+async fn an_image_has_one_id_from_an_archive_and_from_a_layout() {
+    let host = TestStore::new();
+    let mut image = image("one");
+    image.layers.push(base());
+    let (release, _) = host.stage_image(&image).await;
+    let (layout, options) = (host.folder.path().join("layout"), ImageOptions::default());
+    image.write_layout(&layout);
+    let local =
+        LocalRelease::from_layout(&layout, &layout.with_extension("release"), &options, drop).unwrap();
+    assert!(release.id.is_image() && local.id() == release.id);
+    let defined = release.service(&"any".parse().unwrap()).unwrap();
+    assert_eq!((defined.keys["port"].as_str(), host.unfinished()), ("3000", Vec::new()));
+}
+
+#[tokio::test]
+async fn only_new_layers_travel_and_releases_share_the_others() {
+    let host = TestStore::new();
+    let (first, first_root) = host.stage_image(&image("one")).await;
+    let file = host.folder.path().join("two.tar");
+    fs::write(&file, image("two").saved()).unwrap();
+    let (local, bases) = (tokio::task::spawn_blocking(move || open(&file)).await.unwrap(), [first.id]);
+    let Ok(Some(Missing::Files(base))) = host.store.missing(&local.id(), &bases, &[]).await else { panic!() };
+    let (bytes, layers) = parcel(&local, base.as_ref());
+    let uploaded = host.receive(&local.id(), &bases, bytes).await.unwrap();
+    let (_, downloaded) = host.stage_image(&image("three")).await;
+    let inode = |root: &Path| base_layer(root).metadata().unwrap().ino();
+    assert_eq!((layers, inode(&uploaded), inode(&downloaded)), (1, inode(&first_root), inode(&first_root)));
+}
+
+#[tokio::test]
+async fn a_damaged_layer_is_noticed_and_does_not_reach_the_next_release() {
+    let host = TestStore::new();
+    let (first, root) = host.stage_image(&image("one")).await;
+    fs::set_permissions(base_layer(&root), Permissions::from_mode(0o600)).unwrap();
+    fs::write(base_layer(&root), "damaged").unwrap();
+    assert!(host.store.verify(&first.id).await.is_err());
+    let (_, next) = host.stage_image(&image("two")).await;
+    assert_eq!(fs::read(base_layer(&next)).unwrap(), base());
+}
+
+#[tokio::test]
+async fn a_layer_under_another_name_is_not_staged() {
+    let host = TestStore::new();
+    let (_, staged) = host.stage_image(&image("one")).await;
+    let forged = host.folder.path().join("forged");
+    assert!(std::process::Command::new("cp").arg("-r").args([&staged, &forged]).status().unwrap().success());
+    fs::set_permissions(base_layer(&forged), Permissions::from_mode(0o600)).unwrap();
+    fs::write(base_layer(&forged), Layer::default().finish()).unwrap();
+    let release = host.resolve(forged.to_str().unwrap()).await;
+    let fault = host.store.stage(&release, &Progress::ignored()).await.unwrap_err();
+    assert!(Chain(&fault).to_string().contains("not those of an image"), "{fault:?}");
+    crate::remove_tree(&forged).unwrap();
+}
+
+#[tokio::test]
+async fn a_wrong_or_oversized_layer_is_refused() {
+    let host = TestStore::with_limits(Limits { bytes: 100_000, reserve_bytes: 0, ..Limits::default() });
+    let mut changed = image("one").saved();
+    let at = changed.windows(7).position(|bytes| bytes == b"a shell").unwrap();
+    changed[at] = b'A';
+    assert!(host.refusal(&host.origin.put(changed)).await.contains("does not match its digest"));
+
+    let (mut large, layout) = (image("one"), host.folder.path().join("layout"));
+    large.layers.push(Layer::default().file("zeros", 0, vec![0; 200_000]).finish());
+    large.write_layout(&layout);
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_dir_all(".", &layout).unwrap();
+    let problem = host.refusal(&host.origin.put(archive.into_inner().unwrap())).await;
+    assert!(problem.starts_with("the uncompressed image contains more than"), "{problem}");
+    assert_eq!(host.unfinished(), [""; 0]);
+}
+
+#[tokio::test]
+async fn an_image_that_cannot_run_is_refused() {
+    let host = TestStore::new();
+    let service = "version = 1\n[service.web]\n";
+    let cases: [(Value, String, &str); 10] = [
+        (json!({}), String::new(), "has no CMD or ENTRYPOINT"),
+        (json!({ "Cmd": ["node"] }), String::new(), "has no program \"node\""),
+        (json!({ "Cmd": ["/app/data"] }), String::new(), "is not executable"),
+        (json!({ "Cmd": ["sh"], "User": "app" }), String::new(), "not in the image's /etc/passwd"),
+        (json!({ "Cmd": ["sh"], "StopSignal": "SIGRTMIN+3" }), String::new(), "set stop_signal"),
+        (
+            json!({ "Cmd": ["sh"], "ExposedPorts": { "80/tcp": {} } }),
+            String::new(),
+            "cannot listen below 1024",
+        ),
+        (json!({ "Entrypoint": ["sh"] }), format!("{service}command = ['work']"), "begin it with \"sh\""),
+        (
+            json!({ "Cmd": ["sh"] }),
+            format!("migrate = ['rake']\n{service}"),
+            "migrate: the image has no program",
+        ),
+        (json!({ "Cmd": ["sh"] }), format!("{service}writable = ['/app/data/x']"), "is a file in the image"),
+        (
+            json!({ "Cmd": ["sh"] }),
+            format!("{service}writable = ['proc2/sys']"),
+            "cannot be made a writable folder",
+        ),
+    ];
+    for (config, manifest, expected) in cases {
+        let top = Layer::default().file(manifest::FILE, 0o644, manifest).finish();
+        let problem = host.refusal(&host.origin.put(Image::new(config, vec![base(), top]).saved())).await;
+        assert!(problem.contains(expected), "{problem} does not say {expected}");
+    }
+}

@@ -1,0 +1,58 @@
+//! Reads the few facts that `init` needs from a Dockerfile.
+
+use std::path::Path;
+
+use super::project::read;
+
+/// The last stage of a Dockerfile.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Dockerfile {
+    pub(super) name: &'static str,
+    pub(super) ports: Vec<u16>,
+    /// It has `CMD` or `ENTRYPOINT`.
+    pub(super) has_command: bool,
+    /// It copies `deployinator.toml` or the whole project.
+    pub(super) copies_manifest: bool,
+}
+
+impl Dockerfile {
+    pub(super) fn find(root: &Path) -> Option<Self> {
+        ["Dockerfile", "Containerfile"]
+            .into_iter()
+            .find_map(|name| Some(Self::parse(name, &read(root, name)?)))
+    }
+
+    fn parse(name: &'static str, text: &str) -> Self {
+        let mut stages: Vec<(Option<&str>, Self)> = Vec::new();
+        let text = text.replace("\r\n", "\n").replace("\\\n", " ");
+        for line in text.lines() {
+            let (flags, words): (Vec<&str>, Vec<&str>) =
+                line.split_whitespace().partition(|word| word.starts_with("--"));
+            let Some((instruction, words)) = words.split_first() else { continue };
+            let stage = |wanted: &str| {
+                stages.iter().find(|(name, _)| *name == Some(wanted)).map(|(_, it)| it.clone())
+            };
+            let source = flags.iter().find_map(|flag| flag.strip_prefix("--from=")).map(stage);
+            if instruction.eq_ignore_ascii_case("FROM") {
+                let base = words.first().and_then(|base| stage(base)).unwrap_or_default();
+                stages.push((words.get(2).copied(), base));
+            }
+            let Some((_, current)) = stages.last_mut() else { continue };
+            match (instruction.to_ascii_uppercase().as_str(), words) {
+                ("EXPOSE", _) => current
+                    .ports
+                    .extend(words.iter().filter_map(|it| it.trim_end_matches("/tcp").parse::<u16>().ok())),
+                ("CMD" | "ENTRYPOINT", _) => current.has_command = true,
+                ("COPY" | "ADD", [from @ .., to]) => {
+                    current.copies_manifest |= match source {
+                        // A folder of an earlier stage is usually the whole application if it keeps its path.
+                        Some(earlier) => earlier.is_some_and(|it| it.copies_manifest) && from == [*to],
+                        None => from.iter().any(|from| [".", "./", manifest::FILE].contains(from)),
+                    };
+                }
+                _ => (),
+            }
+        }
+        Self { name, ..stages.pop().unwrap_or_default().1 }
+    }
+}

@@ -1,0 +1,79 @@
+//! Opens a local source that is, or may be, a container image.
+
+use std::{fs, path::Path};
+
+use api::{Client, Exit};
+use dirstore::ImageOptions;
+use model::fleet::LEVEL_4;
+use ociimage::{Config, Platform, Selection};
+
+use super::local::{Local, scratch_failure};
+use crate::{
+    args::Push,
+    commands::shared::{fleet_level, image_source::ImageSource, scratch::Scratch},
+    failure::Failure,
+    render,
+};
+
+/// Opens an image, or a service's archive or executable.
+pub(in crate::commands::push) async fn open(
+    client: &Client,
+    source: &str,
+    args: &Push,
+) -> Result<Local, Failure> {
+    // Only an image needs the status, so its error can wait.
+    let (status, named) = (client.status(None).await, ImageSource::parse(source));
+    let of_agent = || status.as_ref().ok()?.platform.parse().ok();
+    let platform = args.platform.clone().or_else(of_agent).unwrap_or_else(Platform::own);
+    let tag = if let Some(ImageSource::Path(_, tag)) = named { tag.map(str::to_owned) } else { None };
+    let manifest = args.manifest.as_deref().map(read_manifest).transpose()?;
+    let scratch = Scratch::new().map_err(scratch_failure)?;
+    let path = named.unwrap_or(ImageSource::Path(source, None)).save(&platform, scratch.path()).await?;
+    if !path.exists() {
+        return Err(Failure::new(Exit::Rejected, format!("push {source}: no such file or directory"), None));
+    }
+    let options = ImageOptions { selection: Selection { tag, platform: platform.clone() }, manifest };
+    let local = Local::unpack(source, path, ports::store::Target::Service, options, scratch).await?;
+    let Some(root) = local.unpacked().filter(|_| local.id.is_image()) else {
+        return refuse_image_flags(source, args).map(|()| local);
+    };
+    let status = status?;
+    fleet_level::check_at_least(LEVEL_4, &status, "a container image")?;
+    let built_for = Config::read(&root).unwrap_or_default().architecture;
+    if !platform.runs(&built_for) {
+        let built_for = format!("linux/{}", built_for.escape_debug());
+        let text = match args.platform {
+            Some(_) => format!("push {source}: the image is for {built_for}, not for {platform}"),
+            None => format!(
+                "push {source}: the image is for {built_for}, but {} is {platform}",
+                status.answered_by
+            ),
+        };
+        let next = format!(
+            "build it with `docker build --platform {platform}`. If the service's hosts are {built_for}, push with --platform {built_for}"
+        );
+        return Err(Failure::new(Exit::Rejected, text, Some(&next)));
+    }
+    if args.manifest.is_none() && Path::new(manifest::FILE).exists() && !root.join(manifest::FILE).exists() {
+        render::warn(&format!(
+            "the image has no {0} in its WORKDIR, so the one in this folder does not apply; COPY it there, or pass --manifest {0}",
+            manifest::FILE
+        ));
+    }
+    Ok(local)
+}
+
+/// For a source that is not a local image.
+pub(super) fn refuse_image_flags(source: &str, args: &Push) -> Result<(), Failure> {
+    let flag = args.manifest.as_ref().map(|_| "--manifest").or(args.platform.as_ref().map(|_| "--platform"));
+    let Some(flag) = flag else { return Ok(()) };
+    let text = format!("push {source}: {flag} is for a container image on this machine");
+    Err(Failure::new(Exit::Usage, text, Some("omit it")))
+}
+
+fn read_manifest(path: &Path) -> Result<Vec<u8>, Failure> {
+    fs::read(path).map_err(|error| {
+        let next = "name a deployinator.toml; `deployinator init` writes one";
+        Failure::new(Exit::Rejected, format!("push: read --manifest {}: {error}", path.display()), Some(next))
+    })
+}

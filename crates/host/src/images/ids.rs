@@ -1,0 +1,84 @@
+//! Gives each service a range of user and group ids that nothing else on the host uses.
+
+use std::{fs, io, ops::Range, path::Path};
+
+use ports::supervisor::Container;
+
+use super::{IMAGES, Images};
+
+const FILE: &str = "first-id";
+/// Above the default ranges of `useradd`, systemd-nspawn and SSSD, and below 2^31, which some programs read as negative.
+const FIRST_ID: u32 = 0x7800_0000;
+const RANGES: u32 = 2000;
+
+impl Images {
+    /// The service's ids, once an image was unpacked for it.
+    pub(crate) fn ids(&self) -> Option<Range<u32>> {
+        read(&self.dir()).map(|first| first..first + Container::IDS)
+    }
+
+    /// The first id. It depends on the service's name, so it is usually the same on every host.
+    pub(super) fn allocate_ids(&self) -> io::Result<u32> {
+        if let Some(ids) = self.ids() {
+            return Ok(ids.start);
+        }
+        let others = fs::read_dir(self.state.join(IMAGES))?.flatten().filter_map(|entry| read(&entry.path()));
+        let files = ["/etc/passwd", "/etc/group", "/etc/subuid", "/etc/subgid"].map(fs::read_to_string);
+        let taken = others.map(|first| span(first.into(), Container::IDS.into()));
+        let taken: Vec<_> = taken.chain(files.iter().flatten().flat_map(|text| ranges_in(text))).collect();
+        let first = first_free(self.service.as_str(), &taken).ok_or_else(|| {
+            io::Error::other(format!(
+                "the accounts and /etc/subuid leave no free range of ids above {FIRST_ID}"
+            ))
+        })?;
+        atomicfile::replace(&self.dir().join(FILE), format!("{first}\n").as_bytes(), atomicfile::PUBLIC)?;
+        Ok(first)
+    }
+}
+
+fn read(dir: &Path) -> Option<u32> {
+    let first: u32 = fs::read_to_string(dir.join(FILE)).ok()?.trim().parse().ok()?;
+    (Container::IDS..u32::MAX - Container::IDS).contains(&first).then_some(first)
+}
+
+fn span(first: u64, count: u64) -> Range<u64> {
+    first..first.saturating_add(count)
+}
+
+/// Reads lines such as `NAME:FIRST:COUNT` and `NAME:x:ID:...`.
+fn ranges_in(text: &str) -> impl Iterator<Item = Range<u64>> {
+    text.lines().filter_map(|line| match line.split(':').collect::<Vec<_>>()[..] {
+        [_, first, count] => Some(span(first.parse().ok()?, count.parse().ok()?)),
+        [_, _, id, ..] => Some(span(id.parse().ok()?, 1)),
+        _ => None,
+    })
+}
+
+fn first_free(service: &str, taken: &[Range<u64>]) -> Option<u32> {
+    let preferred = u32::from_str_radix(dirstore::digest(service.as_bytes()).get(..6)?, 16).ok()?;
+    let mut candidates = (0..RANGES).map(|step| FIRST_ID + (preferred + step) % RANGES * Container::IDS);
+    candidates.find(|first| {
+        let own = span((*first).into(), Container::IDS.into());
+        taken.iter().all(|other| other.end <= own.start || own.end <= other.start)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_range_avoids_accounts_and_subordinate_ids() {
+        let first = first_free("web", &[]).unwrap();
+        let next = first + Container::IDS;
+        for (line, expected) in [
+            (format!("ann:x:{}:100::/home/ann:/bin/sh", next - 1), Some(next)),
+            (format!("ann:{}:2", first - 1), Some(next)),
+            (format!("ann:{}:1", first - 1), Some(first)),
+            (format!("containers:{FIRST_ID}:2147483648"), None),
+        ] {
+            assert_eq!(first_free("web", &ranges_in(&line).collect::<Vec<_>>()), expected, "{line}");
+        }
+        assert_ne!(first_free("worker", &[]), Some(first));
+    }
+}

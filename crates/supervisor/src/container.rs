@@ -1,0 +1,146 @@
+//! Runs a program in a container, with runc.
+//!
+//! A keeper or a probe starts [`init`] as process 1 of a new pid namespace, with a mount namespace of its own. runc adds
+//! the user namespace, starts the program and exits. So:
+//!
+//! - When init ends, the kernel ends all of the container's processes, and drops its mounts and runc's records.
+//! - The program is not process 1, so signals have their default effect, and its orphans are reaped.
+//! - The program stays in the keeper's cgroup, and writes straight to its log.
+//!
+//! The program's variables reach init under a prefix, and runc only as data. So `LD_PRELOAD` and the like cannot affect a
+//! process that is root.
+
+mod bundle;
+pub mod init;
+
+use std::{
+    collections::BTreeMap,
+    io::{self, PipeReader, Read as _},
+    os::{fd::AsRawFd as _, unix::process::CommandExt as _},
+    path::{Path, PathBuf},
+    process::{Child, Command},
+    time::Duration,
+};
+
+use nix::sched::{CloneFlags, unshare};
+use ports::supervisor::{Container, StopSignal};
+use rustix::{
+    event::{PollFd, PollFlags, Timespec, poll},
+    io::{FdFlags, fcntl_setfd},
+};
+use serde::{Deserialize, Serialize};
+
+/// The first argument of a keeper's program that makes it [`init`]. The program and its arguments follow.
+pub const SUBCOMMAND: &str = "container";
+/// The processes and threads that init and runc need during a start.
+pub(crate) const START_PROCESSES: u64 = 64;
+
+/// The variable with the [`Spec`], as JSON.
+const SPEC_VARIABLE: &str = "DEPLOYINATOR_CONTAINER";
+/// The variable with the descriptor on which init reports a failed start.
+const REPORT_VARIABLE: &str = "DEPLOYINATOR_CONTAINER_REPORT";
+/// The prefix of the program's variables in init's environment.
+const VARIABLE_PREFIX: &str = "CONTAINER_";
+/// The agent reads these from the environment of a service's main process.
+const VISIBLE_VARIABLES: [&str; 3] = ["PORT", "DEPLOYINATOR_SERVICE", "DEPLOYINATOR_RELEASE"];
+/// Below the agent's timeout for a call to the keeper.
+const START_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How init runs its program. Unknown fields are ignored, because an agent may start a newer program file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spec {
+    pub container: Container,
+    pub working_directory: PathBuf,
+    pub mode: Mode,
+    /// The signal after which init waits for all processes, rather than only for the program.
+    pub stop_signal: StopSignal,
+    /// Whether init passes signals on. Otherwise their sender addresses every process.
+    pub forwards_signals: bool,
+    /// `RLIMIT_NPROC`.
+    pub processes: Option<u64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Mode {
+    /// The program inherits init's standard streams.
+    Streams,
+    /// runc stays, and relays between init's terminal and the container's.
+    Terminal,
+    /// The container is created, but the program is not started.
+    Trial,
+}
+
+impl Spec {
+    #[must_use]
+    pub fn new(container: Container, working_directory: PathBuf, mode: Mode) -> Self {
+        Self {
+            container,
+            working_directory,
+            mode,
+            stop_signal: StopSignal::Term,
+            forwards_signals: false,
+            processes: None,
+        }
+    }
+
+    /// Init's environment, for a program with these `variables`.
+    pub fn environment(&self, variables: &BTreeMap<String, String>) -> io::Result<BTreeMap<String, String>> {
+        let prefixed =
+            variables.iter().map(|(name, value)| (format!("{VARIABLE_PREFIX}{name}"), value.clone()));
+        let visible =
+            variables.clone().into_iter().filter(|(name, _)| VISIBLE_VARIABLES.contains(&name.as_str()));
+        Ok(prefixed
+            .chain(visible)
+            .chain([(SPEC_VARIABLE.to_owned(), serde_json::to_string(self)?)])
+            .collect())
+    }
+}
+
+/// A command that runs this program as init. Add the container's program, its arguments and [`Spec::environment`].
+pub(crate) fn command() -> Command {
+    let mut command = Command::new(Path::new("/proc/self/exe"));
+    command.arg0("deployinatord-keeper").arg(SUBCOMMAND).env_clear();
+    command
+}
+
+/// Spawns the command as process 1 of a new pid namespace.
+fn spawn(command: &mut Command) -> io::Result<Child> {
+    // The namespace applies to all later children of the calling thread.
+    let spawn = || {
+        unshare(CloneFlags::CLONE_NEWPID)
+            .map_err(|errno| io::Error::other(format!("create a pid namespace: {errno}")))?;
+        command.spawn()
+    };
+    std::thread::scope(|scope| {
+        let thread = std::thread::Builder::new().spawn_scoped(scope, spawn)?;
+        thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// The outcome of a start, which init has yet to report.
+#[derive(Debug)]
+pub(crate) struct Starting(PipeReader);
+
+/// Spawns init, and returns its pid. No other thread may spawn a process meanwhile, because it would inherit the pipe.
+pub(crate) fn start(command: &mut Command) -> io::Result<(u32, Starting)> {
+    let (reader, writer) = io::pipe()?;
+    fcntl_setfd(&writer, FdFlags::empty())?;
+    let child = spawn(command.env(REPORT_VARIABLE, writer.as_raw_fd().to_string()))?;
+    Ok((child.id(), Starting(reader)))
+}
+
+impl Starting {
+    /// Waits until the program runs. An error means that it has not run, and never will.
+    pub(crate) fn wait(mut self) -> Result<(), String> {
+        let timeout = Timespec { tv_sec: START_TIMEOUT.as_secs().cast_signed(), tv_nsec: 0 };
+        let ready =
+            rustix::io::retry_on_intr(|| poll(&mut [PollFd::new(&self.0, PollFlags::IN)], Some(&timeout)));
+        let mut problem = String::new();
+        // If init is slow, a failure shows as the program's exit.
+        if ready == Ok(1) && self.0.read_to_string(&mut problem).is_ok_and(|bytes| 0 < bytes) {
+            return Err(problem);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,97 @@
+//! Looks up paths inside an image. Links resolve as they do in its container, so they never leave it.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read as _},
+    os::unix::fs::PermissionsExt as _,
+    path::{Component, Path, PathBuf},
+};
+
+/// Linux's limit for the links in one lookup.
+const MAX_LINKS: usize = 40;
+/// Bounds the time that a lookup takes.
+const MAX_STEPS: usize = 1024;
+
+/// The type of an entry.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Found {
+    Directory,
+    File { is_executable: bool },
+    Link(PathBuf),
+    Other,
+}
+
+/// The files of an image. The required methods take relative paths without links among their parents.
+pub trait Files {
+    /// Does not follow a link.
+    fn entry(&self, resolved: &Path) -> Option<Found>;
+
+    /// Reads the first `limit` bytes of a regular file.
+    fn content(&self, resolved: &Path, limit: u64) -> io::Result<Vec<u8>>;
+
+    /// The path relative to the root, without links. It need not exist. `None` if its links form a loop.
+    fn resolve(&self, path: &Path) -> Option<PathBuf> {
+        let parts = |path: &Path| -> Vec<PathBuf> { path.iter().rev().map(PathBuf::from).collect() };
+        let (mut resolved, mut pending, mut links) = (PathBuf::new(), parts(path), 0);
+        for _ in 0..MAX_STEPS {
+            let Some(part) = pending.pop() else { return Some(resolved) };
+            match part.components().next()? {
+                Component::RootDir | Component::Prefix(_) => resolved.clear(),
+                Component::CurDir => (),
+                Component::ParentDir => drop(resolved.pop()),
+                Component::Normal(name) => {
+                    resolved.push(name);
+                    if let Some(Found::Link(target)) = self.entry(&resolved) {
+                        links = Some(links + 1).filter(|links| *links <= MAX_LINKS)?;
+                        resolved.pop();
+                        pending.extend(parts(&target));
+                    }
+                }
+            }
+        }
+        None
+    }
+
+    /// Follows links.
+    fn find(&self, path: &Path) -> Option<Found> {
+        self.entry(&self.resolve(path)?)
+    }
+
+    /// Reads the first `limit` bytes at `path`, if that is a regular file.
+    fn read(&self, path: &Path, limit: u64) -> io::Result<Option<Vec<u8>>> {
+        let file = self.resolve(path).filter(|path| matches!(self.entry(path), Some(Found::File { .. })));
+        file.map(|file| self.content(&file, limit)).transpose()
+    }
+
+    /// Whether a process with this working directory and `PATH` finds `program`.
+    fn has_program(&self, program: &str, directory: &Path, path: &str) -> bool {
+        let is_executable = |file: PathBuf| self.find(&file) == Some(Found::File { is_executable: true });
+        match program.contains('/') {
+            true => is_executable(directory.join(program)),
+            false => path.split(':').any(|folder| is_executable(directory.join(folder).join(program))),
+        }
+    }
+}
+
+/// An unpacked image. It must not change during a lookup.
+#[derive(Debug, Clone, Copy)]
+pub struct Directory<'a>(pub &'a Path);
+
+impl Files for Directory<'_> {
+    fn entry(&self, resolved: &Path) -> Option<Found> {
+        let path = self.0.join(resolved);
+        let found = path.symlink_metadata().ok()?;
+        Some(match found.file_type() {
+            kind if kind.is_dir() => Found::Directory,
+            kind if kind.is_file() => Found::File { is_executable: found.permissions().mode() & 0o111 != 0 },
+            kind if kind.is_symlink() => Found::Link(fs::read_link(path).ok()?),
+            _ => Found::Other,
+        })
+    }
+
+    fn content(&self, resolved: &Path, limit: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        File::open(self.0.join(resolved))?.take(limit).read_to_end(&mut bytes)?;
+        Ok(bytes)
+    }
+}

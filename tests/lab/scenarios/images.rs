@@ -1,0 +1,144 @@
+//! Runs docs/examples/dockerfile.md. A script stands in for `docker`: it builds with buildah, and saves an archive.
+
+use std::{
+    env, fs,
+    os::unix::fs::PermissionsExt as _,
+    process::{Child, Command, Stdio},
+};
+
+use anyhow::{Context, Result, ensure};
+use tests::{code_block, code_blocks, within};
+
+use crate::{
+    https::{ACME, Internet},
+    net,
+    system::contains,
+    workstation::{Workstation, play},
+};
+
+const PAGE: &str = include_str!("../../../docs/examples/dockerfile.md");
+const SITE: &str = "https://shop.example.com/";
+const DOCKER: &str = r#"#!/bin/sh -e
+buildah="buildah --root $HOME/images --runroot $HOME/images/run --storage-driver vfs"
+case $1 in
+    import) base=$($buildah from scratch); $buildah add --quiet "$base" "$2" /; $buildah commit --quiet --rm "$base" "$3" ;;
+    build) shift; $buildah build --quiet --layers --pull-never --isolation chroot "$@" ;;
+    save) rm -f ~/saved.tar; $buildah push --quiet "$3" "docker-archive:$HOME/saved.tar" >&2; cat ~/saved.tar ;;
+esac
+"#;
+/// Adds the lab's SSH configuration and CA to the page's commands.
+const WRAPPER: &str = r#"deployinator() {
+    case $* in
+        setup*--domain*) (cd && "$CLI" "$@" --ssh-config ssh_config $ACME) ;;
+        setup*) (cd && "$CLI" "$@" --ssh-config ssh_config) ;;
+        *) "$CLI" "$@" ;;
+    esac
+}
+"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s44_a_dockerfile_goes_to_https_and_its_updates_fail_no_request() -> Result<()> {
+    play(3, async |user: &mut Workstation| {
+        let user = &*user;
+        let (internet, _database) = (Internet::start(user, 0).await?, Database::start(user).await?);
+        write_project(user)?;
+        let base =
+            env::var("LAB_DEBIAN_ROOT").context("LAB_DEBIAN_ROOT is not set: run this by `cargo lab`")?;
+        run(user, &format!("docker import {base} base"), 0).await?;
+        let step = async |heading, code| run(user, code_block(PAGE, heading)?, code).await;
+        let shows = async |title: &str| {
+            let has_shipped = |page: &String| page.starts_with(title) && !page.contains(": 0 shipped");
+            within(&format!("the site says {title}"), async || internet.get(SITE).ok().filter(has_shipped))
+                .await
+        };
+
+        contains(&step("Set up the hosts", 0).await?, &["h1: installing runc", "h3: installing runc"])?;
+        step("Deploy", 0).await?;
+        shows("Shop").await?;
+        let visitors = internet.visitors();
+        contains(&step("Update with a migration", 0).await?, &["uploaded 1 of 3 layers"])?;
+        shows("Better shop").await?;
+        Database::query("SELECT note FROM orders")?;
+        contains(&step("Push a bad image", 1).await?, &["KeyError: 'PROT'"])?;
+        shows("Better shop").await?;
+        step("Roll back", 0).await?;
+        shows("Shop").await?;
+        visitors.check("an update, a bad image and a rollback", 0)?;
+        drop(visitors);
+
+        let worker = || user.shell(2, "pgrep -xf 'python3 shop.py work'");
+        let before = worker()?;
+        user.shell(2, "systemctl restart deployinatord")?;
+        let cgroup = user.shell(2, &format!("cat /proc/{}/cgroup", before.trim()))?;
+        ensure!(worker()? == before && cgroup.contains("deployinator"), "{cgroup}");
+        user.over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;
+        let left = crate::https::leftovers(user, 2)?;
+        ensure!(left.is_empty(), "{left}");
+        Ok(())
+    })
+    .await
+}
+
+/// The first line of each code block names its file.
+fn write_project(user: &Workstation) -> Result<()> {
+    let (project, docker) = (user.home.join("shop"), user.home.join("docker"));
+    fs::create_dir(&project)?;
+    for text in code_blocks(PAGE, "The project") {
+        let name = text.lines().next().and_then(|line| line.strip_prefix("# ")).context("a file's name")?;
+        fs::write(project.join(name), text)?;
+    }
+    fs::write(user.home.join("prod.env"), format!("DATABASE_URL={}\n", Database::url()))?;
+    fs::write(&docker, DOCKER)?;
+    Ok(fs::set_permissions(docker, fs::Permissions::from_mode(0o755))?)
+}
+
+/// Runs commands in the project's folder, and checks their exit code.
+async fn run(user: &Workstation, commands: &str, code: i32) -> Result<String> {
+    let mut shell = tokio::process::Command::new("sh");
+    shell.args(["-ec", &format!("{WRAPPER}{commands}")]).current_dir(user.home.join("shop"));
+    shell
+        .env_clear()
+        .env("HOME", &user.home)
+        .env("USER", "ann")
+        .env("CLI", user.cli_program())
+        .env("ACME", ACME);
+    shell.env("PATH", format!("{}:/usr/sbin:/usr/bin", user.home.display()));
+    let output = shell.stdin(Stdio::null()).kill_on_drop(true).output().await?;
+    let text = String::from_utf8([output.stdout, output.stderr].concat())?;
+    println!("$ {commands}{text}");
+    ensure!(output.status.code() == Some(code), "{commands}: {} instead of {code}", output.status);
+    Ok(text)
+}
+
+/// A PostgreSQL server on the user's machine.
+struct Database(Child);
+
+impl Database {
+    fn url() -> String {
+        format!("postgresql://shop@{}/postgres", net::US)
+    }
+
+    async fn start(user: &Workstation) -> Result<Self> {
+        let script = "install -d -o postgres \"$1\"; cd \"$1\"; PATH=$(ls -d /usr/lib/postgresql/*/bin | tail -n 1):$PATH
+            setpriv --reuid postgres --regid postgres --clear-groups initdb --username shop --auth trust --no-sync .
+            echo 'host all all samenet trust' > pg_hba.conf
+            exec setpriv --reuid postgres --regid postgres --clear-groups postgres -D . -h \"$2\" -k '' -F";
+        let mut server = Command::new("sh");
+        server.args(["-ec", script, "sh"]).arg(user.shared().join("database")).arg(net::US.to_string());
+        let database = Self(server.stdout(Stdio::null()).spawn().context("start PostgreSQL")?);
+        within("PostgreSQL answers", async || Self::query("SELECT 1").ok()).await?;
+        Ok(database)
+    }
+
+    fn query(sql: &str) -> Result<String> {
+        net::run(&["psql", &Self::url(), "-c", sql])
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        // SIGQUIT makes it end its children.
+        let _ = net::run(&["kill", "-QUIT", &self.0.id().to_string()]);
+        let _ = self.0.wait();
+    }
+}

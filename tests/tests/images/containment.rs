@@ -1,0 +1,147 @@
+//! What a container can and cannot reach on its host.
+
+use std::{fs, os::unix::fs::MetadataExt as _};
+
+use anyhow::Result;
+use serde_json::json;
+use tests::{OneDaemon, Stage, done, ends_with, says, within};
+
+use crate::fixture::{
+    HEADLESS, configure, deploy, image, inside, open_folder, pids, save, script, sh, start,
+};
+
+fn as_user(user: &str) -> serde_json::Value {
+    json!({ "Cmd": ["sleep", "1000"], "User": user })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn root_in_an_image_is_nobody_on_the_host() -> Result<()> {
+    let stage = Stage::headless(1, "[service.worker]")?;
+    let shared = open_folder(&stage, "shared")?;
+    sh(&format!("cd {}; echo public > public; echo private > private; chmod 600 private", shared.display()))?;
+    let mut stage = start(stage, &format!("mounts = ['{}:/shared']", shared.display())).await?;
+    done(&stage, &[0], &format!("policy set {} worker", stage.dir().join("policy.toml").display())).await?;
+    deploy(&stage, "one", &format!("{HEADLESS}[service.worker]"), &as_user("")).await?;
+    let (_, program) = pids(&mut stage).await?;
+    let state = stage.fleet.agents[0].state.display().to_string();
+    let [web, worker] = ["web", "worker"].map(|name| sh(&format!("cat {state}/images/{name}/first-id")));
+    let (web, worker): (u32, u32) = (web?.trim().parse()?, worker?.trim().parse()?);
+    assert_eq!(fs::metadata(format!("/proc/{program}"))?.uid(), web);
+    assert!(65_536 <= web.abs_diff(worker) && sh(&format!("getent passwd {web}")).is_err());
+
+    assert_eq!(
+        inside(&stage, "id -u; cat /shared/public; chown 7 /tmp; su app -c 'id -u'").await?,
+        "0\npublic\n1000\n"
+    );
+    for denied in [
+        "touch /app/file",
+        "touch /shared/file",
+        "cat /shared/private",
+        &format!("ls {state}"),
+        &format!("ls /proc/1/root{state}"),
+        "cat /proc/1/environ",
+        &format!("ls /proc/{program}"),
+        "mount -o remount,rw /",
+        "mknod /tmp/disk b 8 0",
+        "kill -0 1",
+    ] {
+        assert_eq!(
+            inside(&stage, &format!("{denied} > /dev/null 2>&1 || echo denied")).await?,
+            "denied\n",
+            "{denied}"
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn writable_folders_start_as_in_the_image_and_persistent_ones_stay() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    let manifest =
+        format!("{HEADLESS}writable = ['cache', 'cache/pids', '/var/log/app']\npersistent = ['/data']");
+    let write = "cat cache/* /data/* /tmp/* 2> /dev/null; for dir in cache cache/pids /var/log/app /data /tmp; do echo $dir > $dir/file; done";
+    deploy(&stage, "one", &manifest, &as_user("app")).await?;
+    assert_eq!(inside(&stage, write).await?, "seed\n");
+    assert_eq!(inside(&stage, write).await?, "cache\nseed\n/data\n/tmp\n");
+    deploy(&stage, "two", &manifest, &as_user("root")).await?;
+    assert_eq!(inside(&stage, write).await?, "seed\n/data\n");
+
+    let other = save(&stage, &image("three", &manifest, &as_user("1001")))?;
+    done(&stage, &[0], &format!("push {other}")).await?;
+    let status = says(&stage, "status", "belongs to another account").await?;
+    let advice = status.split("chown -R ").nth(1).unwrap_or_default().split_whitespace().take(2);
+    sh(&format!("chown -R {}", advice.collect::<Vec<_>>().join(" ")))?;
+    done(&stage, &[0], "watch").await?;
+    assert_eq!(inside(&stage, write).await?, "seed\n/data\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_host_without_a_working_runc_refuses_before_it_drains_and_runc_gets_no_variables() -> Result<()> {
+    let mut stage = Stage::headless(2, "")?;
+    let (tools, runc) = (open_folder(&stage, "tools")?, sh("command -v runc")?);
+    stage.fleet.agents[1].environment.push(("PATH".into(), tools.display().to_string()));
+    let stage = start(stage, "").await?;
+    let mut daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config);
+    daemon.environment.push(("PATH".into(), tools.display().to_string()));
+    assert!(daemon.checks().await?.said.contains("runc is not installed; "));
+
+    let config = json!({ "Cmd": ["sleep", "1000"], "Env": ["PATH=/bin", "LD_PRELOAD=/lib/evil.so"] });
+    let push = format!("push {}", save(&stage, &image("one", HEADLESS, &config))?);
+    ends_with(&stage, &[], 1, &push, (5, "runc is not installed")).await?;
+    done(&stage, &[0], &push).await?;
+    says(&stage, "status", "runc is not installed").await?;
+    script(
+        &tools.join("runc"),
+        r#"echo '{"level": "error", "msg": "the kernel says no"}' > runc.log; exit 1"#,
+    )?;
+    says(&stage, "status", "the image cannot be started: the kernel says no").await?;
+    assert!(!stage.events_at(0).await?.iter().any(|event| event.text.contains("draining")));
+
+    script(
+        &tools.join("new"),
+        &format!("/bin/grep -c LD_PRELOAD /proc/$$/environ >&2; exec {} \"$@\"", runc.trim()),
+    )?;
+    fs::rename(tools.join("new"), tools.join("runc"))?;
+    done(&stage, &[0], "watch").await?;
+    let host = &stage.fleet.agents[1].host;
+    let logs = done(&stage, &[0], &format!("logs --host {host}")).await?;
+    assert!(logs.contains("│ 0\n"), "{logs}");
+    Ok(())
+}
+
+/// Gives the agent a network of its own, with a stand-in at the metadata service's address.
+const ISOLATED: &str = r#"ip link set lo up && ip address add 169.254.169.254/32 dev lo &&
+    { setpriv --pdeathsig KILL busybox httpd -f -p 169.254.169.254:80 -h /proc/self/fdinfo & exec "$@"; }"#;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rule_for_the_metadata_service_covers_every_user_of_an_image() -> Result<()> {
+    let mut stage = Stage::headless(1, "")?;
+    sh(&format!("chmod 755 {}", stage.dir().display()))?;
+    configure(&stage, "user = 'nobody'\nmetadata = false")?;
+    stage.fleet.agents[0].under = ["unshare", "--net", "sh", "-c", ISOLATED, "sh"].map(String::from).into();
+    stage.fleet.start(0)?;
+    let socket = stage.fleet.agents[0].state.join("agent.sock");
+    let comes_to = async |arguments: &str, says: &str| {
+        let arguments = format!("{arguments} --agent {}", socket.display());
+        let plain = [("DEPLOYINATOR_TLS".into(), String::new())];
+        within(&arguments, async || ends_with(&stage, &plain, 0, &arguments, (0, says)).await.ok()).await
+    };
+    let ask = "for user in root app; do su $user -c 'wget -qO- 169.254.169.254/0' 2>&1 | grep -o 'pos:\\|refused'; done | xargs echo got";
+    let config = json!({ "Cmd": ["sh", "-c", format!("{ask}; exec sleep 1000")], "User": "" });
+    let policy = stage.dir().join("policy.toml");
+    fs::write(&policy, "soak = '100ms'")?;
+    comes_to(
+        &format!(
+            "push {} --wait --policy {}",
+            save(&stage, &image("one", HEADLESS, &config))?,
+            policy.display()
+        ),
+        "",
+    )
+    .await?;
+    comes_to("logs", "got refused refused").await?;
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config).replace("metadata = false", "")?;
+    comes_to("restart --wait", "").await?;
+    comes_to("logs", "got pos: pos:").await.map(drop)
+}

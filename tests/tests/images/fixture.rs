@@ -1,0 +1,135 @@
+//! Images with BusyBox and the demo's service, and fleets that run them.
+
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt as _,
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    sync::OnceLock,
+};
+
+use anyhow::{Context, Result, ensure};
+use demo::{fleet::SERVICE_PORT, programs::Programs};
+use ociimage::fake::{Image, Layer};
+use serde_json::{Value, json};
+use tests::{OneDaemon, PATIENCE, Stage, done, says};
+use tokio::time::timeout;
+
+/// The start of a manifest whose `web` runs the image's command.
+pub(crate) const WEB: &str =
+    "version = 1\n[service.web]\nport = 8100\nprobe = { kind = 'http', path = '/healthz' }\n";
+/// The start of a manifest whose `web` has no port.
+pub(crate) const HEADLESS: &str = "version = 1\n[service.web]\n";
+
+/// Runs a shell script on this machine, and returns its output.
+pub(crate) fn sh(script: &str) -> Result<String> {
+    let output = Command::new("sh").args(["-ec", script]).stdin(Stdio::null()).output()?;
+    ensure!(output.status.success(), "{script}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+fn build_base() -> Result<Vec<u8>> {
+    let (service, busybox) = (Programs::find()?.service.display().to_string(), sh("command -v busybox")?);
+    let stripped = tempfile::NamedTempFile::new()?;
+    sh(&format!("strip -o {} {service}", stripped.path().display()))?;
+    let mut layer =
+        Layer::default().folder("bin", 0o755).file("bin/busybox", 0o755, fs::read(busybox.trim())?);
+    for applet in sh("busybox --list")?.lines().filter(|applet| *applet != "busybox") {
+        layer = layer.link(&format!("bin/{applet}"), "busybox");
+    }
+    let libraries = sh(&format!("ldd {service} {} | grep -o '/[^ :]*\\.so[^ ]*' | sort -u", busybox.trim()))?;
+    for library in libraries.lines() {
+        layer = layer.file(library, 0o755, fs::read(library)?);
+    }
+    let passwd = "root:x:0:0::/root:/bin/sh\napp:x:1000:1000::/home/app:/bin/sh\n";
+    layer = layer.file("etc/passwd", 0o644, passwd).file("etc/group", 0o644, "app:x:1000:\nstaff:x:50:app\n");
+    Ok(layer.file("bin/demo-service", 0o755, fs::read(stripped.path())?).finish())
+}
+
+/// An image with `/app/name`, and with `manifest` unless that is empty. `config` overrides keys of its configuration.
+pub(crate) fn image(name: &str, manifest: &str, config: &Value) -> Image {
+    static BASE: OnceLock<Vec<u8>> = OnceLock::new();
+    let base = BASE.get_or_init(|| build_base().expect("build the base layer")).clone();
+    let mut top = Layer::default().file("app/name", 0o644, name).file("app/cache/seed", 0o644, "seed\n");
+    if !manifest.is_empty() {
+        top = top.file("app/deployinator.toml", 0o644, manifest);
+    }
+    let mut all =
+        json!({ "Cmd": ["demo-service"], "WorkingDir": "/app", "User": "app", "Env": ["PATH=/bin"] });
+    config.as_object().into_iter().flatten().for_each(|(key, value)| all[key] = value.clone());
+    Image::new(all, vec![base, top.finish()])
+}
+
+/// Writes the image as `docker save` does, and returns the file's path.
+pub(crate) fn save(stage: &Stage, image: &Image) -> Result<String> {
+    let bytes = image.saved();
+    let path = stage.dir().join(format!("image-{}.tar", ociimage::fake::sha256(&bytes)));
+    fs::write(&path, bytes)?;
+    Ok(path.display().to_string())
+}
+
+/// Pushes a new [`image`], and waits for its rollout.
+pub(crate) async fn deploy(stage: &Stage, name: &str, manifest: &str, config: &Value) -> Result<String> {
+    done(stage, &[0], &format!("push {} --wait", save(stage, &image(name, manifest, config))?)).await
+}
+
+/// Replaces the port and probe of `web` on every host with `keys`.
+pub(crate) fn configure(stage: &Stage, keys: &str) -> Result<()> {
+    stage.fleet.agents.iter().try_for_each(|agent| {
+        let daemon = OneDaemon::new(stage.agent_program(), &agent.config);
+        daemon.replace(&format!("port = {SERVICE_PORT}\n"), "")?;
+        daemon.replace("probe = { kind = \"http\", path = \"/healthz\" }", keys)
+    })
+}
+
+pub(crate) async fn start(mut stage: Stage, keys: &str) -> Result<Stage> {
+    configure(&stage, keys)?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+    stage.set_policy("deadlines.healthy = '8s'").await?;
+    Ok(stage)
+}
+
+/// The command `run`, with a shell script.
+pub(crate) fn shell(stage: &Stage, service: &str, script: &str) -> tokio::process::Command {
+    let mut command = tokio::process::Command::from(stage.fleet.cli());
+    command
+        .args(["run", "--service", service, "--", "sh", "-c", script])
+        .stdin(Stdio::null())
+        .kill_on_drop(true);
+    command
+}
+
+/// Runs a script in the image of `web`, and returns its output.
+pub(crate) async fn inside(stage: &Stage, script: &str) -> Result<String> {
+    let output = timeout(PATIENCE, shell(stage, "web", script).output()).await??;
+    ensure!(output.status.success(), "{script}: {output:?}");
+    Ok(String::from_utf8(output.stdout)?)
+}
+
+/// The pids of the first host's init process and of its program.
+pub(crate) async fn pids(stage: &mut Stage) -> Result<(u32, u32)> {
+    let init = *stage.pids().await?.values().next().context("a process")?;
+    let children = fs::read_to_string(format!("/proc/{init}/task/{init}/children"))?;
+    Ok((init, children.split_whitespace().next().context("a program")?.parse()?))
+}
+
+/// A folder to which every account can write.
+pub(crate) fn open_folder(stage: &Stage, name: &str) -> Result<PathBuf> {
+    let path = stage.dir().join(name);
+    fs::create_dir(&path)?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o777))?;
+    Ok(path)
+}
+
+pub(crate) fn script(path: &Path, text: &str) -> Result<()> {
+    fs::write(path, format!("#!/bin/sh\n{text}\n"))?;
+    Ok(fs::set_permissions(path, fs::Permissions::from_mode(0o755))?)
+}
+
+/// The id of the release that `web` has completed.
+pub(crate) async fn completed(stage: &Stage) -> Result<String> {
+    let status = stage.fleet.status().await?;
+    Ok(tests::web(&status).and_then(|web| web.completed.clone()).context("a release")?.id)
+}

@@ -1,0 +1,8 @@
+//! Container images, run by runc. `cargo verify --only images` installs the tools, and runs these tests as root.
+
+mod containment;
+mod fixture;
+mod processes;
+mod rollouts;
+mod sources;
+mod storage;

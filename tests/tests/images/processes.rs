@@ -1,0 +1,124 @@
+//! A container's process is the one that the image describes.
+
+use std::{
+    fs::{self, File},
+    io::{Read as _, Write as _},
+    process::Stdio,
+};
+
+use anyhow::{Context, Result};
+use rustix::termios::{Winsize, tcsetwinsize};
+use serde_json::json;
+use tests::{PATIENCE, Stage, done, ends_with, says, within};
+use tokio::{io::AsyncWriteExt as _, time::timeout};
+
+use crate::fixture::{HEADLESS, deploy, image, inside, pids, save, shell, start};
+
+async fn host(keys: &str) -> Result<Stage> {
+    start(Stage::headless(1, "")?, keys).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn it_gets_its_user_variables_secrets_and_limits() -> Result<()> {
+    let mut stage = host("").await?;
+    let secrets = stage.dir().join("prod.env");
+    fs::write(&secrets, "FROM_SECRET=a-long-secret-value")?;
+    done(&stage, &[0], &format!("secrets import {}", secrets.display())).await?;
+    let config = json!({
+        "Entrypoint": ["env", "WRAPPED=yes"], "Cmd": ["sleep", "1000"],
+        "Env": ["PATH=/bin", "OWN=image", "BOTH=image", "FROM_SECRET=image", "DEPLOYINATOR_TASK=forged"],
+    });
+    let manifest =
+        format!("{HEADLESS}environment.BOTH = 'manifest'\nlimits = {{ open_files = 300, processes = 50 }}");
+    deploy(&stage, "one", &manifest, &config).await?;
+    let said = inside(
+        &stage,
+        "id; pwd; echo $PATH $HOME $WRAPPED $OWN $BOTH ${#FROM_SECRET} [$DEPLOYINATOR_TASK]; ulimit -n",
+    )
+    .await?;
+    assert_eq!(
+        said,
+        "uid=1000(app) gid=1000(app) groups=50(staff)\n/app\n/bin /home/app yes image manifest 19 []\n300\n"
+    );
+    let (_, program) = pids(&mut stage).await?;
+    assert!(
+        fs::read_to_string(format!("/proc/{program}/environ"))?.contains("FROM_SECRET=a-long-secret-value")
+    );
+    assert!(
+        inside(&stage, "for n in $(seq 60); do sleep 5 & done")
+            .await
+            .is_err_and(|it| it.to_string().contains("fork"))
+    );
+
+    let mut piped =
+        shell(&stage, "web", "tr a-z A-Z; exit 7").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    piped.stdin.take().context("its input")?.write_all(b"input").await?;
+    let output = timeout(PATIENCE, piped.wait_with_output()).await??;
+    assert_eq!((output.status.code(), &output.stdout[..]), (Some(7), &b"INPUT"[..]));
+    ends_with(&stage, &[], 0, "run -- missing", (127, "missing")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_main_process_gets_the_images_stop_signal_once_and_the_others_afterwards() -> Result<()> {
+    let stage = host("").await?;
+    stage.set_policy("stop_grace = '10m'").await?;
+    let traps = "sh -c 'trap \"echo child stops; exit\" USR1; echo ready; while :; do sleep 0.1; done' & \
+                 trap 'echo main stops; n=1' USR1; until [ $n ]; do sleep 0.1; done; sleep 0.5; echo main ends";
+    deploy(&stage, "one", HEADLESS, &json!({ "Cmd": ["sh", "-c", traps], "StopSignal": "USR1" })).await?;
+    says(&stage, "logs", "ready").await?;
+    // As process 1, this program would ignore SIGTERM.
+    deploy(&stage, "two", HEADLESS, &json!({ "Cmd": ["sleep", "1000"] })).await?;
+    done(&stage, &[0], "restart --wait").await?;
+    let logs = done(&stage, &[0], "logs --since 1h").await?;
+    let lines = logs.lines().filter_map(|line| line.rsplit_once("│ ")).map(|(_, text)| text);
+    let steps: Vec<_> = lines.filter(|text| text.starts_with("main") || text.starts_with("child")).collect();
+    assert_eq!(steps, ["main stops", "main ends", "child stops"], "{logs}");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readiness_and_a_held_socket_reach_the_program() -> Result<()> {
+    let stage = host("").await?;
+    let manifest = format!("{HEADLESS}port = 8100\nsocket = 'held'\nready = 'notify'");
+    let report = "echo socket $LISTEN_FDS $(($LISTEN_PID - $$)) $(readlink /proc/self/fd/3); exec demo-service --port 8101";
+    deploy(&stage, "one", &manifest, &json!({ "Cmd": ["sh", "-c", report] })).await?;
+    says(&stage, "logs", "socket 1 0 socket:[").await?;
+    let silent = save(&stage, &image("two", &manifest, &json!({ "Cmd": ["sleep", "1000"] })))?;
+    ends_with(&stage, &[], 0, &format!("push {silent} --wait"), (1, "READY=1")).await.map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_console_has_a_terminal() -> Result<()> {
+    let stage = host("").await?;
+    deploy(&stage, "one", HEADLESS, &json!({ "Cmd": ["sleep", "1000"] })).await?;
+    let pty = nix::pty::openpty(None, None)?;
+    let mut terminal = &File::from(pty.master);
+    rustix::io::ioctl_fionbio(terminal, true)?;
+    tcsetwinsize(&pty.slave, Winsize { ws_row: 31, ws_col: 99, ws_xpixel: 0, ws_ypixel: 0 })?;
+    let console = |script| {
+        let end = || pty.slave.try_clone();
+        shell(&stage, "web", script).stdin(end()?).stdout(end()?).stderr(end()?).spawn()
+    };
+    let shows = async |mut terminal: &File, text: &str| {
+        let mut screen = Vec::new();
+        let found = within(text, async || {
+            // The read ends with `WouldBlock`.
+            let _ = terminal.read_to_end(&mut screen);
+            String::from_utf8_lossy(&screen).find(text)
+        });
+        found.await.with_context(|| format!("{:?}", String::from_utf8_lossy(&screen)))
+    };
+    let mut child = console(
+        "trap 'exit 9' INT; echo ready; read x </dev/tty; echo got $x $(stty size); while :; do sleep 0.1; done",
+    )?;
+    shows(terminal, "ready\r\n").await?;
+    terminal.write_all(b"hello\r")?;
+    shows(terminal, "got hello 31 99\r\n").await?;
+    terminal.write_all(b"\x03")?;
+    assert_eq!(timeout(PATIENCE, child.wait()).await??.code(), Some(9));
+
+    let mut child = console("PS1=prompt exec sh")?;
+    shows(terminal, "prompt").await?;
+    child.kill().await?;
+    says(&stage, "runs list", "stopped").await.map(drop)
+}
