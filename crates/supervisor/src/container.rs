@@ -23,7 +23,7 @@ use std::{
 };
 
 use nix::sched::{CloneFlags, unshare};
-use ports::supervisor::{Container, StopSignal};
+use ports::supervisor::{Container, Limits, StopSignal};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     io::{FdFlags, fcntl_setfd},
@@ -56,8 +56,8 @@ pub struct Spec {
     pub stop_signal: StopSignal,
     /// Whether init passes signals on. Otherwise their sender addresses every process.
     pub forwards_signals: bool,
-    /// `RLIMIT_NPROC`.
-    pub processes: Option<u64>,
+    /// Only those that are resource limits of a process count. runc would change the inherited ones.
+    pub limits: Limits,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -80,7 +80,7 @@ impl Spec {
             mode,
             stop_signal: StopSignal::Term,
             forwards_signals: false,
-            processes: None,
+            limits: Limits::default(),
         }
     }
 

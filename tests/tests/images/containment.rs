@@ -79,16 +79,22 @@ async fn writable_folders_start_as_in_the_image_and_persistent_ones_stay() -> Re
 #[tokio::test(flavor = "multi_thread")]
 async fn a_host_without_a_working_runc_refuses_before_it_drains_and_runc_gets_no_variables() -> Result<()> {
     let mut stage = Stage::headless(2, "")?;
-    let (tools, runc) = (open_folder(&stage, "tools")?, sh("command -v runc")?);
-    stage.fleet.agents[1].environment.push(("PATH".into(), tools.display().to_string()));
-    let stage = start(stage, "").await?;
-    let mut daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config);
-    daemon.environment.push(("PATH".into(), tools.display().to_string()));
+    let (folders, runc) =
+        ([open_folder(&stage, "tools1")?, open_folder(&stage, "tools2")?], sh("command -v runc")?);
+    for (agent, folder) in stage.fleet.agents.iter_mut().zip(&folders) {
+        agent.environment.push(("PATH".into(), folder.display().to_string()));
+    }
+    let mut stage = start(stage, "").await?;
+    let leader = stage.leader().await?;
+    let (tools, other) = (&folders[1 - leader], &stage.fleet.agents[1 - leader]);
+    let mut daemon = OneDaemon::new(stage.agent_program(), &other.config);
+    daemon.environment.clone_from(&other.environment);
     assert!(daemon.checks().await?.said.contains("runc is not installed; "));
 
     let config = json!({ "Cmd": ["sleep", "1000"], "Env": ["PATH=/bin", "LD_PRELOAD=/lib/evil.so"] });
     let push = format!("push {}", save(&stage, &image("one", HEADLESS, &config))?);
-    ends_with(&stage, &[], 1, &push, (5, "runc is not installed")).await?;
+    ends_with(&stage, &[], leader, &push, (5, "runc is not installed")).await?;
+    std::os::unix::fs::symlink(runc.trim(), folders[leader].join("runc"))?;
     done(&stage, &[0], &push).await?;
     says(&stage, "status", "runc is not installed").await?;
     script(
@@ -104,7 +110,7 @@ async fn a_host_without_a_working_runc_refuses_before_it_drains_and_runc_gets_no
     )?;
     fs::rename(tools.join("new"), tools.join("runc"))?;
     done(&stage, &[0], "watch").await?;
-    let host = &stage.fleet.agents[1].host;
+    let host = &other.host;
     let logs = done(&stage, &[0], &format!("logs --host {host}")).await?;
     assert!(logs.contains("│ 0\n"), "{logs}");
     Ok(())
@@ -112,13 +118,18 @@ async fn a_host_without_a_working_runc_refuses_before_it_drains_and_runc_gets_no
 
 /// Gives the agent a network of its own, with a stand-in at the metadata service's address.
 const ISOLATED: &str = r#"ip link set lo up && ip address add 169.254.169.254/32 dev lo &&
-    { setpriv --pdeathsig KILL busybox httpd -f -p 169.254.169.254:80 -h /proc/self/fdinfo & exec "$@"; }"#;
+    { setpriv --pdeathsig KILL busybox httpd -f -p 169.254.169.254:80 -h /etc & exec "$@"; }"#;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rule_for_the_metadata_service_covers_every_user_of_an_image() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     sh(&format!("chmod 755 {}", stage.dir().display()))?;
     configure(&stage, "user = 'nobody'\nmetadata = false")?;
+    // Without TLS, root may deploy through the socket, which is reachable from this network.
+    sh(&format!(
+        "sed -i '/^\\[transport]/,/^\\[inventory]/{{/inventory/!d}}' {}",
+        stage.fleet.agents[0].config.display()
+    ))?;
     stage.fleet.agents[0].under = ["unshare", "--net", "sh", "-c", ISOLATED, "sh"].map(String::from).into();
     stage.fleet.start(0)?;
     let socket = stage.fleet.agents[0].state.join("agent.sock");
@@ -127,7 +138,7 @@ async fn the_rule_for_the_metadata_service_covers_every_user_of_an_image() -> Re
         let plain = [("DEPLOYINATOR_TLS".into(), String::new())];
         within(&arguments, async || ends_with(&stage, &plain, 0, &arguments, (0, says)).await.ok()).await
     };
-    let ask = "for user in root app; do su $user -c 'wget -qO- 169.254.169.254/0' 2>&1 | grep -o 'pos:\\|refused'; done | xargs echo got";
+    let ask = "for user in root app; do su $user -c 'wget -qO- 169.254.169.254/group' 2>&1 | grep -o '^root\\|refused'; done | xargs echo got";
     let config = json!({ "Cmd": ["sh", "-c", format!("{ask}; exec sleep 1000")], "User": "" });
     let policy = stage.dir().join("policy.toml");
     fs::write(&policy, "soak = '100ms'")?;
@@ -143,5 +154,5 @@ async fn the_rule_for_the_metadata_service_covers_every_user_of_an_image() -> Re
     comes_to("logs", "got refused refused").await?;
     OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config).replace("metadata = false", "")?;
     comes_to("restart --wait", "").await?;
-    comes_to("logs", "got pos: pos:").await.map(drop)
+    comes_to("logs", "got root root").await.map(drop)
 }

@@ -7,9 +7,7 @@ use rustix::process::{Pid, Signal};
 use serde_json::json;
 use tests::{Files, OneDaemon, Stage, Web, answer_at, done, ends_with, keeper_of, says, signal, within};
 
-use crate::fixture::{
-    HEADLESS, WEB, completed, deploy, image, inside, open_folder, pids, save, sh, shell, start,
-};
+use crate::fixture::{HEADLESS, WEB, completed, deploy, image, open_folder, pids, save, sh, shell, start};
 
 async fn serves(stage: &Stage, port: u16, release: &str) -> Result<()> {
     let answer = async || answer_at(stage.fleet.agents[0].address.ip(), port).await.ok();
@@ -101,8 +99,6 @@ async fn an_archive_in_a_channel_rolls_out_once_it_is_signed() -> Result<()> {
     let stage = start(stage, &keys).await?;
     pointer.say(&files.put(save(&stage, &image("one", WEB, &json!({})))?.as_ref())?);
     says(&stage, "status", "deployinator sign img-").await?;
-    done(&stage, &[0], &format!("sign --key {dir}/ann --yes")).await?;
-    says(&stage, "status", "running img-").await?;
-    assert_eq!(inside(&stage, "cat name").await?, "one");
-    Ok(())
+    done(&stage, &[0], &format!("sign img- --key {dir}/ann --yes")).await?;
+    serves(&stage, 8100, "img-").await
 }

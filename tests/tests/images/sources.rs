@@ -24,14 +24,18 @@ fn sleeper(name: &str, manifest: &str) -> fake::Image {
 /// Starts a registry on the first host's address. Also returns the variable with which skopeo accepts its plain HTTP.
 async fn registry(stage: &Stage) -> Result<(Child, SocketAddr, (String, String))> {
     let address = TcpListener::bind((stage.fleet.agents[0].address.ip(), 0))?.local_addr()?;
-    let (dir, config, trust) =
-        (stage.dir().display(), stage.dir().join("registry.yml"), stage.dir().join("registries.conf"));
+    let (dir, config, trust) = (
+        stage.dir().display(),
+        stage.dir().join("registry.yml"),
+        stage.dir().join(".config/containers/registries.conf"),
+    );
     fs::write(
         &config,
         format!(
             "{{ version: 0.1, storage: {{ filesystem: {{ rootdirectory: {dir}/registry }} }}, http: {{ addr: '{address}' }} }}"
         ),
     )?;
+    fs::create_dir_all(stage.dir().join(".config/containers"))?;
     fs::write(&trust, format!("[[registry]]\nlocation = '{address}'\ninsecure = true"))?;
     let mut command = Command::new("docker-registry");
     let child = command
@@ -42,7 +46,7 @@ async fn registry(stage: &Stage) -> Result<(Child, SocketAddr, (String, String))
         .kill_on_drop(true)
         .spawn()?;
     within("the registry listens", async || TcpStream::connect(address).await.ok()).await?;
-    Ok((child, address, ("CONTAINERS_REGISTRIES_CONF".into(), trust.display().to_string())))
+    Ok((child, address, ("HOME".into(), dir.to_string())))
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -88,7 +88,7 @@ async fn releases_share_layers_and_unused_ones_are_removed() -> Result<()> {
     let stage = start(stage, "").await?;
     let (state, config) = (stage.fleet.agents[0].state.clone(), json!({ "Cmd": ["sleep", "1000"] }));
     let mut inodes = Vec::new();
-    for name in ["one", "two", "three", "four"] {
+    for name in ["one", "two", "three", "four", "five"] {
         deploy(&stage, name, HEADLESS, &config).await?;
         inodes.push(state.join("current/web/bin/demo-service").metadata()?.ino());
     }
@@ -96,12 +96,13 @@ async fn releases_share_layers_and_unused_ones_are_removed() -> Result<()> {
     assert_eq!(inodes.len(), 1);
     let count = |folder: &str| fs::read_dir(state.join(folder)).map_or(0, Iterator::count);
     let counts = || ["images/web/releases", "images/web/layers"].map(count);
-    within("two releases and three layers remain", async || (counts() == [2, 3]).then_some(())).await?;
+    // The last collection also kept the release that was then the rollback's target.
+    within("three releases and four layers remain", async || (counts() == [3, 4]).then_some(())).await?;
 
     // An unpacked release that is lost is unpacked again.
     done(&stage, &[0], "stop web --reason test --yes --wait").await?;
     fs::remove_dir_all(state.join("images/web/releases"))?;
     done(&stage, &[0], "start web --wait").await?;
-    assert_eq!(inside(&stage, "cat name").await?, "four");
+    assert_eq!(inside(&stage, "cat name").await?, "five");
     Ok(())
 }

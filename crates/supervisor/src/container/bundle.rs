@@ -18,14 +18,14 @@ use nix::{
     mount::{MsFlags, mount},
     sched::{CloneFlags, unshare},
 };
-use ports::supervisor::{Container, Mount};
+use ports::supervisor::{Container, Limits, Mount};
 use rustix::fs::{Mode as FileMode, OFlags};
 use serde_json::{Value, json};
 
 use super::{Mode, Spec};
 
-/// Any directory that every account can reach would do.
-const BUNDLE: &str = "/tmp";
+/// A directory that every account can reach, and that hides nothing that runc needs.
+const BUNDLE: &str = "/dev/shm";
 const NOTIFY_TARGET: &str = "/run/deployinator";
 /// Name resolution works as on the host.
 const HOST_FILES: [&str; 3] = ["/etc/resolv.conf", "/etc/hosts", "/etc/hostname"];
@@ -185,7 +185,9 @@ fn configuration(
     let Container { first_id, uid, gid, groups, .. } = &spec.container;
     let ids = json!([{ "containerID": 0, "hostID": first_id, "size": Container::IDS }]);
     let held: &[&str] = if *uid == 0 { &CAPABILITIES } else { &[] };
-    let limits = spec.processes.map(|max| json!({ "type": "RLIMIT_NPROC", "soft": max, "hard": max }));
+    let Limits { open_files, core_bytes, processes, .. } = spec.limits;
+    let limits = [("RLIMIT_NOFILE", open_files), ("RLIMIT_CORE", core_bytes), ("RLIMIT_NPROC", processes)];
+    let limits = limits.map(|(kind, max)| max.map(|max| json!({ "type": kind, "soft": max, "hard": max })));
     json!({
         "ociVersion": "1.0.2",
         "root": { "path": "root", "readonly": true },
@@ -197,7 +199,7 @@ fn configuration(
             "user": { "uid": uid, "gid": gid, "additionalGids": groups },
             "capabilities": { "bounding": CAPABILITIES, "permitted": held, "effective": held },
             "noNewPrivileges": true,
-            "rlimits": limits.as_slice(),
+            "rlimits": limits.iter().flatten().collect::<Vec<_>>(),
         },
         "mounts": mounts,
         "linux": {

@@ -43,6 +43,8 @@ fn in_new_namespace(argv: &[OsString]) -> io::Result<u8> {
 }
 
 fn as_init(argv: &[OsString]) -> io::Result<u8> {
+    // Otherwise it is named after `/proc/self/exe`.
+    let _ = rustix::thread::set_name(c"deployinatord-i");
     let mut report = take_report()?;
     let spec: Spec = serde_json::from_str(&env::var(SPEC_VARIABLE).map_err(io::Error::other)?)?;
     let started = start(&spec, argv).inspect_err(|error| {

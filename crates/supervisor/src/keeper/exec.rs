@@ -183,7 +183,7 @@ fn spawn_container(
     let spec = Spec {
         stop_signal: launch.manner.stop_signal,
         forwards_signals: launch.manner.kill_mode == KillMode::Mixed,
-        processes,
+        limits: Limits { processes, ..launch.manner.limits },
         ..Spec::new(container.clone(), launch.working_directory.clone(), mode)
     };
     let mut command = container::command();

@@ -18,9 +18,11 @@ impl Keeper {
     /// Starts the current run of `writer`. The run is first persisted as [`Stage::Begun`]; only a service with `keep`
     /// starts if that write fails. On error, the caller must restore the record and publish it.
     pub(super) fn start_run(&mut self, writer: Writer) -> Result<Identity, Reply> {
-        let Some(launch) = self.run(writer).map(|run: &Run| run.launch.clone()) else {
+        let Some(mut launch) = self.run(writer).map(|run: &Run| run.launch.clone()) else {
             return Err(Reply::fault("start a program", &io::Error::other("no run was recorded")));
         };
+        // The record keeps it outside the launch, and a container's init needs it.
+        launch.manner.kill_mode = self.kill_mode(writer);
         let attempted = format!("start {}", launch.program.display());
         let environment = exec::prepare(&launch).map_err(|problem| Reply::Fault {
             permanent: true,

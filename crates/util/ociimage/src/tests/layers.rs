@@ -110,7 +110,7 @@ fn assert_safe(tree: &Tree) {
 }
 
 #[test]
-fn mutated_layers_give_a_safe_tree_or_an_error() {
+fn fuzzed_layers_give_a_safe_tree_or_an_error() {
     const NAMES: [&str; 10] =
         ["a", "a/b", "a/b/c", "l", "l/b", "l/b/x", "/", "a/.wh.b", "l/.wh..wh..opq", "a/.."];
     const KINDS: [EntryType; 5] =
