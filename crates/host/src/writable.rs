@@ -8,6 +8,7 @@
 //! temporary name, before the service has access.
 
 mod image;
+mod ownership;
 #[cfg(test)]
 mod tests;
 
@@ -23,8 +24,6 @@ use std::{
 use config::Definition;
 use model::{Release, ReleaseId, ServiceName};
 use ports::supervisor::Account;
-
-use crate::images::Images;
 
 const MIRRORS: &str = "mirrors";
 const DATA: &str = "data";
@@ -119,21 +118,6 @@ impl Folders<'_> {
         ))
     }
 
-    fn foreign_folder(&self, definition: &Definition) -> Option<String> {
-        let user = &self.account.filter(|account| account.uid != 0)?.user;
-        let is_foreign = |path: &PathBuf| {
-            fs::metadata(path).is_ok_and(|it| !self.may_own(it.uid()) && it.mode() & 0o022 == 0)
-        };
-        let path =
-            definition.persistent.iter().map(|folder| self.data_of(self.service, folder)).find(is_foreign)?;
-        // The account of an image has no name, only ids.
-        let owner = if user.contains(':') { user.clone() } else { format!("{user}:") };
-        Some(format!(
-            "the persistent folder {0} belongs to another account; give it to {user}: chown -R {owner} {0}/",
-            path.display()
-        ))
-    }
-
     /// A home directory for an account that has none.
     pub(crate) fn home(&self) -> io::Result<PathBuf> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
@@ -147,12 +131,6 @@ impl Folders<'_> {
 
     fn uid(&self) -> u32 {
         self.account.map_or_else(|| rustix::process::geteuid().as_raw(), |account| account.uid)
-    }
-
-    /// The root user of an image can use the folders of all its users.
-    fn may_own(&self, owner: u32) -> bool {
-        let ids = Images::of(self.state, self.service).ids();
-        owner == self.uid() || ids.is_some_and(|ids| ids.start == self.uid() && ids.contains(&owner))
     }
 
     fn data_of(&self, service: &ServiceName, folder: &Path) -> PathBuf {

@@ -3,11 +3,13 @@
 use std::{fs, os::unix::fs::MetadataExt as _};
 
 use anyhow::Result;
+use demo::programs::Programs;
+use ociimage::fake::Layer;
 use serde_json::json;
 use tests::{OneDaemon, Stage, done, ends_with, says, within};
 
 use crate::fixture::{
-    HEADLESS, configure, deploy, image, inside, open_folder, pids, save, script, sh, start,
+    HEADLESS, WEB, configure, deploy, image, inside, open_folder, pids, save, script, sh, start,
 };
 
 fn as_user(user: &str) -> serde_json::Value {
@@ -66,13 +68,78 @@ async fn writable_folders_start_as_in_the_image_and_persistent_ones_stay() -> Re
     deploy(&stage, "two", &manifest, &as_user("root")).await?;
     assert_eq!(inside(&stage, write).await?, "seed\n/data\n");
 
-    let other = save(&stage, &image("three", &manifest, &as_user("1001")))?;
-    done(&stage, &[0], &format!("push {other}")).await?;
-    let status = says(&stage, "status", "belongs to another account").await?;
-    let advice = status.split("chown -R ").nth(1).unwrap_or_default().split_whitespace().take(2);
-    sh(&format!("chown -R {}", advice.collect::<Vec<_>>().join(" ")))?;
+    // The same folder under its other name, for another user.
+    let renamed = manifest.replace("'/data'", "'data'");
+    let mut three =
+        image("three", "", &json!({ "Cmd": ["sleep", "1000"], "User": "1001", "WorkingDir": "/" }));
+    three.layers.push(Layer::default().file("deployinator.toml", 0o644, renamed).finish());
+    done(&stage, &[0], &format!("push {} --wait", save(&stage, &three)?)).await?;
+    assert_eq!(
+        inside(&stage, "stat -c %u /data/file; echo more >> /data/file; cat /data/file").await?,
+        "1001\n/data\nmore\n"
+    );
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_persistent_folder_follows_a_service_from_a_directory_to_an_image_and_back() -> Result<()> {
+    let stage = Stage::set(1).await?;
+    sh(&format!("chmod 755 {}", stage.dir().display()))?;
+    let stage = start(stage, "user = 'nobody'\nbeside = 8210").await?;
+    let folder = open_folder(&stage, "release")?;
+    let manifest = format!("{WEB}persistent = ['data']\n");
+    fs::write(folder.join("deployinator.toml"), format!("{manifest}command = ['./demo-service']"))?;
+    fs::copy(Programs::find()?.service, folder.join("demo-service"))?;
+    done(&stage, &[0], &format!("push {} --wait", folder.display())).await?;
+    inside(&stage, "mkdir -m 700 data/sub; echo one > data/sub/file; ln -s /etc/passwd data/link").await?;
+
+    let push = format!("push {}", save(&stage, &image("two", &manifest, &json!({})))?);
+    done(&stage, &[0], &push).await?;
+    says(&stage, "status", "cannot get the persistent folder").await?;
+    stage.set_policy("beside = false").await?;
     done(&stage, &[0], "watch").await?;
-    assert_eq!(inside(&stage, write).await?, "seed\n/data\n");
+    inside(&stage, "echo two >> data/sub/file").await?;
+
+    let bad = image("bad", &manifest, &json!({ "User": "7", "Cmd": ["touch", "data/bad", "/app/log"] }));
+    ends_with(&stage, &[], 0, &format!("push {} --wait", save(&stage, &bad)?), (1, "under writable")).await?;
+    done(&stage, &[0], "rollback --wait").await?;
+    assert_eq!(inside(&stage, "echo three >> data/sub/file; cat data/sub/file").await?, "one\ntwo\nthree\n");
+    assert_eq!(fs::metadata("/etc/passwd")?.uid(), 0);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_writable_folder_that_is_a_link_never_copies_the_hosts_files() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    // The lookup of this link is given up.
+    let mut endless = image("one", HEADLESS, &as_user("app"));
+    endless.layers.push(Layer::default().link("tmp", &format!("{}/etc/ssl", "/..".repeat(1100))).finish());
+    ends_with(
+        &stage,
+        &[],
+        0,
+        &format!("push {}", save(&stage, &endless)?),
+        (5, "/tmp cannot be made a writable folder"),
+    )
+    .await?;
+    let mut linked = image("two", &format!("{HEADLESS}writable = ['keys']"), &as_user("app"));
+    linked.layers.push(Layer::default().link("app/keys", "../../../etc/ssl").finish());
+    done(&stage, &[0], &format!("push {} --wait", save(&stage, &linked)?)).await?;
+    assert_eq!(inside(&stage, "touch keys/own; ls /etc/ssl").await?, "own\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_probe_whose_container_cannot_start_does_not_quarantine_the_release() -> Result<()> {
+    let stage = Stage::headless(1, "")?;
+    let shared = open_folder(&stage, "shared")?;
+    let stage = start(stage, &format!("mounts = ['{}:/shared']", shared.display())).await?;
+    let manifest = format!("{HEADLESS}soak = '10m'\nprobe = {{ kind = 'command', command = ['true'] }}");
+    done(&stage, &[0], &format!("push {}", save(&stage, &image("one", &manifest, &as_user("app")))?)).await?;
+    says(&stage, "status", "soaking").await?;
+    fs::remove_dir(&shared)?;
+    says(&stage, "status", &format!("run true: open {}", shared.display())).await?;
+    assert!(tests::web(&stage.fleet.status().await?).is_some_and(|web| web.quarantine.is_empty()));
     Ok(())
 }
 

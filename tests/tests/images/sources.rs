@@ -110,6 +110,8 @@ async fn the_hosts_platform_is_chosen_and_another_one_is_refused() -> Result<()>
     fake::write_index(&layout, &[fake::add_blob(&layout, "index.v1+json", &platforms)]);
     done(&stage, &[0], &format!("push {} --wait", layout.display())).await?;
     assert_eq!(inside(&stage, "cat name").await?, "own");
+    let is_cleared = async || done(&stage, &[0], "status").await.ok().filter(|it| !it.contains("--platform"));
+    within("status forgets the refused image", is_cleared).await?;
     Ok(())
 }
 
@@ -131,6 +133,9 @@ async fn a_manifest_can_come_from_a_file_and_is_part_of_the_release() -> Result<
     );
     inside(&stage, "touch /data/file").await?;
 
+    let bare = save(&stage, &image("two", "", &config))?;
+    ends_with(&stage, &[], 0, &format!("push {bare} --dry-run"), (0, "but this image does not")).await?;
+
     let folder = stage.release(&demo::releases::Recipe::good("folder"))?;
     ends_with(
         &stage,
@@ -141,9 +146,9 @@ async fn a_manifest_can_come_from_a_file_and_is_part_of_the_release() -> Result<
     )
     .await?;
     fs::copy(&file, format!("{folder}/deployinator.toml"))?;
-    ends_with(&stage, &[], 0, &format!("push {folder}"), (5, "/data is not inside the release"))
-        .await
-        .map(drop)
+    ends_with(&stage, &[], 0, &format!("push {folder}"), (5, "/data is not inside the release")).await?;
+    sh(&format!("cd {folder}; rm -r bin deployinator.toml; touch Dockerfile"))?;
+    ends_with(&stage, &[], 0, &format!("push {folder}"), (5, "push its image")).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]

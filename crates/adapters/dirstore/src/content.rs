@@ -71,7 +71,10 @@ pub(crate) fn migrates(
             "has no bin/serve, but bin/apply: it is a system release, for `deployinator system push PATH`"
         }
         Target::Service if has("oci-layout") => {
-            "is an OCI layout, which hosts cannot read in place; push it from a machine that has it, without --no-upload"
+            "is an OCI layout, which cannot be packed, or read in place; push it from a machine that has it, or put it in a bucket as a .tar"
+        }
+        Target::Service if has("etc/passwd") && has("proc") => {
+            "looks like a root file system, as from `docker export`; push the output of `docker save` instead"
         }
         Target::Service if has(manifest::FILE) => {
             "has no bin/serve, and its deployinator.toml defines no services: that needs version = 1 before the first table, and a [service.NAME] table"

@@ -9,7 +9,7 @@ use ports::prober::ProbeFailure;
 use subprocess::process::{self, Stdout};
 use tokio::{sync::Mutex, task};
 
-use crate::{CommandContext, ResolveContext};
+use crate::{CommandContext, Launcher, ResolveContext};
 
 /// Maximum number of characters of the program's last output line to include in a failure.
 const REASON_LIMIT: usize = 300;
@@ -35,9 +35,15 @@ impl Runner {
         let resolve = self.context.clone();
         let found =
             task::spawn_blocking(move || resolve()).await.map_err(|error| failed(error.to_string()))?;
-        let command = command(program, arguments, &found.map_err(failed)?);
-        let finished = process::run(command, Stdout::Messages, timeout).await;
+        let context = found.map_err(failed)?;
+        let finished = process::run(command(program, arguments, &context), Stdout::Messages, timeout).await;
         let finished = finished.map_err(|error| failed(process::reason(&error)))?;
+        if let Some(Launcher { not_run: (code, prefix), .. }) = context.launcher
+            && finished.status.and_then(|status| status.code()) == Some(code.into())
+            && let Some(why) = finished.message.as_deref().and_then(|line| line.strip_prefix(prefix))
+        {
+            return Err(failed(why.to_owned()));
+        }
         let Some(how) = finished.failure() else { return Ok(()) };
         let quoted = |line: String| format!(": {}", line.chars().take(REASON_LIMIT).collect::<String>());
         Err(ProbeFailure::Failed(format!(
@@ -48,10 +54,9 @@ impl Runner {
 }
 
 fn command(program: &str, arguments: &[String], context: &CommandContext) -> Command {
-    let mut command =
-        Command::new(context.launcher.as_ref().map_or(Path::new(program), |(launcher, _)| launcher));
-    if let Some((_, first)) = &context.launcher {
-        command.args(first).arg(program);
+    let mut command = Command::new(context.launcher.as_ref().map_or(Path::new(program), |it| &it.program));
+    if let Some(launcher) = &context.launcher {
+        command.args([launcher.argument, program]);
     }
     if let Some(account) = &context.account {
         // This also drops all supplementary groups.

@@ -25,8 +25,17 @@ pub struct CommandContext {
     pub account: Option<Account>,
     /// Defaults to `/`.
     pub working_directory: Option<PathBuf>,
-    /// A program and its first arguments, which run the command.
-    pub launcher: Option<(PathBuf, Vec<String>)>,
+    pub launcher: Option<Launcher>,
+}
+
+/// A program that runs the command, for example in a container.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Launcher {
+    pub program: PathBuf,
+    /// Precedes the command.
+    pub argument: &'static str,
+    /// The exit code, and the start of the last line, with which it says that the command was not run.
+    pub not_run: (u8, &'static str),
 }
 
 /// Resolves a command probe's context, or returns an error message. May block.

@@ -121,6 +121,10 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
     let timed_out = |(_, failure): &(_, Failure)| {
         failure.phase == PhaseKind::Probing && failure.reason.contains(DEADLINE_MARKER)
     };
+    let is_read_only = |(_, failure): &(_, Failure)| {
+        rollout.target.as_ref().is_some_and(|it| it.id.is_image())
+            && failure.tail.to_lowercase().contains("read-only file system")
+    };
     let release = rollout.target.as_ref().map_or("RELEASE", |target| target.id.as_str());
     let lift =
         format!("`deployinator quarantine release {release} --service {} --reason WHY`", rollout.service);
@@ -140,6 +144,11 @@ fn retry_advice(rollout: &Rollout, outcome: &Outcome, why: &str) -> String {
         Outcome::FailedInMigration => {
             return format!(
                 "{fix}. If the cause was outside the release, such as a database outage: run {lift}, and push it again"
+            );
+        }
+        _ if rollout.failures.iter().any(is_read_only) => {
+            return format!(
+                "an image is read-only: list the folders that it writes to under writable in deployinator.toml; then {fix}"
             );
         }
         _ => return fix.to_owned(),

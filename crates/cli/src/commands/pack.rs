@@ -28,6 +28,12 @@ pub(super) async fn run(context: &mut Context, args: &Pack) -> Result<u8, Failur
         Failure::new(Exit::Rejected, format!("pack {}: {error}", args.dir.display()), Some(next))
     };
     let root = args.dir.canonicalize().map_err(read_error)?;
+    if !root.is_dir() {
+        let text = format!("pack {}: it is not a directory", args.dir.display());
+        let next =
+            "an archive, also one of an image, needs no packing: push it, or put it in a bucket as it is";
+        return Err(Failure::new(Exit::Rejected, text, Some(next)));
+    }
     let (folder, name) = match &args.to {
         Some(to) if !to.is_dir() => (parent_dir(to), to.file_name()),
         to => (to.clone().unwrap_or_default(), None),

@@ -118,7 +118,7 @@ async fn deliver_and_push(
     let push = PushRequest {
         service: services[0].to_string(),
         also: services[1..].iter().map(ToString::to_string).collect(),
-        source: delivery.uploads().first().map_or(source, Upload::pushed_source),
+        source: delivery.uploads().first().map_or_else(|| source.clone(), Upload::pushed_source),
         policy,
         downtime: args.downtime,
         by: Some(operator(args.by).into()),
@@ -126,12 +126,13 @@ async fn deliver_and_push(
         basis: None,
     };
     if args.dry_run {
-        let preview = context.client.preview_push(push).await.map_err(|error| delivery.explain(error))?;
+        let preview =
+            context.client.preview_push(push).await.map_err(|error| delivery.explain(&source, error))?;
         context.printer.preview(&preview);
         return Ok(preview.exit());
     }
     let changes = policy_changes(context, services, push.policy.as_ref()).await;
-    let pushed = context.client.push(push).await.map_err(|error| delivery.explain(error))?;
+    let pushed = context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
     delivery.warn_if_different(pushed.release.as_ref());
     if let Some(schema) = pushed.release.as_ref().and_then(render::schema_line) {
         context.printer.progress(&format!("schema: {schema}"));

@@ -36,7 +36,9 @@ fn folder(text: &str) -> Result<PathBuf, String> {
     let path: PathBuf = parts.clone().collect();
     let is_inside = parts.clone().all(|part| part != Component::ParentDir) && !text.starts_with('~');
     if !is_inside || path.file_name().is_none() {
-        return Err("must list folders inside the release, such as \"tmp\", without `..`".into());
+        return Err(
+            "must list folders inside the release, such as \"tmp\": not its root, and without `..`".into()
+        );
     }
     // Hosts store a persistent folder under its path, with `+` in place of `/`.
     if text.contains(['+', '*']) || text.contains(char::is_control) {

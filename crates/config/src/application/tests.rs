@@ -51,7 +51,7 @@ fn each_problem_names_its_line_and_the_way_out() {
         ("command = ['node app.js']", "service.web.command: no shell runs it"),
         ("command = ['../other/serve']", "service.web.command: the program must be a path in the release"),
         ("probe = { path = '/up' }", "service.web.probe.kind: is required"),
-        ("writable = ['/var/log']", "service.web.writable: must list folders inside the release"),
+        ("writable = ['/']", "service.web.writable: must list folders inside the release"),
         ("writable = ['tmp/../..']", "service.web.writable: must list folders inside the release"),
         ("writable = ['.']", "service.web.writable: must list folders inside the release"),
         ("persistent = ['a', 'a/b']", "service.web.persistent: a already covers a/b"),

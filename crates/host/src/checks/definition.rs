@@ -12,7 +12,7 @@ use ports::supervisor::Limits;
 use supervisor::{account, limits};
 
 use super::{image, listeners::variable, listeners_at, service::addresses, with_owner};
-use crate::{ledger, writable::Folders};
+use crate::{images::Images, ledger, writable::Folders};
 
 /// Why this host cannot run the service as the release defines it. `beside` is the policy key, if a push changes it.
 #[must_use]
@@ -58,8 +58,9 @@ pub fn obstacle(
         // A cgroup may enforce the other limits.
         let Limits { open_files, core_bytes, .. } = definition.limits;
         let excessive = || limits::obstacle(&Limits { open_files, core_bytes, ..Limits::default() }, None);
-        // An image's user is known only once it is unpacked.
-        let folders = || (!release.id.is_image()).then(|| folder_obstacle(settings, name, host, &definition)).flatten();
+        let has_batches = next.instances_at_once.is_some_and(|batch| batch < next.instances);
+        let runs_twice = is_serving && (overlaps || has_batches);
+        let folders = || folder_obstacle(settings, (name, host), (release, &definition), runs_twice);
         moved.or_else(taken).or_else(excessive).or_else(folders)
     })?;
     Some(match release.service(name) {
@@ -180,14 +181,31 @@ fn taken_port(
     Some(format!("port {port} is taken by {by}; choose another port"))
 }
 
+/// `runs_twice`: the old release still runs when the new one starts.
 fn folder_obstacle(
     settings: &Settings,
-    name: &ServiceName,
-    host: &Service,
-    definition: &Definition,
+    (name, host): (&ServiceName, &Service),
+    (release, definition): (&Release, &Definition),
+    runs_twice: bool,
 ) -> Option<String> {
     definition.persistent.first()?;
+    let check = |folders: &Folders<'_>, definition: &Definition| {
+        let moving = folders.to_take_over(definition).filter(|_| runs_twice).map(|path| {
+            format!(
+                "the release has another user, who cannot get the persistent folder {} while the old release runs; \
+                 push with a policy that has beside = false, and without instances_at_once",
+                path.display()
+            )
+        });
+        folders.obstacle(definition).or(moving)
+    };
+    if release.id.is_image() {
+        // Its user is known only once it is unpacked.
+        let images =
+            Some(Images::of(&settings.agent.state_dir, name)).filter(|it| it.root(&release.id).exists())?;
+        return images.open(&release.id).ok()?.folders(definition, check);
+    }
     let login = account::resolve(host.programs.user.as_deref(), host.programs.group.as_deref()).ok()?;
     let account = login.as_ref().map(|login| &login.account);
-    Folders { state: &settings.agent.state_dir, service: name, account }.obstacle(definition)
+    check(&Folders { state: &settings.agent.state_dir, service: name, account }, definition)
 }

@@ -58,8 +58,13 @@ pub(crate) fn check_image(
             .migrate
             .map(|it| image.config.argv(definition.entrypoint.as_deref(), Some(&it)));
         let migrate = migrate.filter(|argv| argv.first() != serve.first());
-        let spec =
-            Spec::new(image.container(programs.mounts.clone())?, image.config.working_directory, Mode::Trial);
+        // A persistent folder is created at its first start.
+        let folders = image.folder_mounts(definition)?.into_iter().filter(|it| it.source.exists()).collect();
+        let spec = Spec::new(
+            image.container([folders, programs.mounts.clone()].concat())?,
+            image.config.working_directory,
+            Mode::Trial,
+        );
         [serve].iter().chain(&migrate).try_for_each(|argv| trial(&spec, argv, &variables))
     };
     check().err().map(Findings::obstacle).unwrap_or_default()
@@ -74,17 +79,13 @@ fn obstacle(image: &Image, programs: &Programs, definition: &Definition) -> Opti
         ));
     }
     if definition.holds_socket.unwrap_or(programs.holds_socket)
-        && !Directory(&image.root).has_program("/bin/sh", Path::new("/"), "")
+        && Directory(&image.root).find_program("/bin/sh", Path::new("/"), "").is_none()
     {
         return Some(
             "a held socket needs /bin/sh in the image; add a shell, or remove socket = \"held\"".into(),
         );
     }
-    programs
-        .mounts
-        .iter()
-        .find_map(|mount| mount_obstacle(mount, image))
-        .or_else(|| image.folder_obstacle(definition))
+    programs.mounts.iter().find_map(|mount| mount_obstacle(mount, image))
 }
 
 fn mount_obstacle(Mount { source, is_writable, .. }: &Mount, image: &Image) -> Option<String> {

@@ -1,6 +1,6 @@
 //! Describes the processes of a release that is a container image.
 
-use std::path::PathBuf;
+use std::{io::ErrorKind, path::PathBuf};
 
 use config::{Definition, Tasks};
 use model::{Release, fleet::Task};
@@ -24,7 +24,7 @@ impl World {
     }
 
     fn container(&self, image: &Image, definition: &Definition) -> Result<Container, String> {
-        image.container([image.folder_mounts(definition), self.programs.mounts.clone()].concat())
+        image.container([image.folder_mounts(definition)?, self.programs.mounts.clone()].concat())
     }
 
     /// A process in the release's container. Creates its writable folders.
@@ -35,8 +35,7 @@ impl World {
         definition: Definition,
         tasks: &Tasks,
     ) -> Result<Process, Fault> {
-        let attempted = "prepare the container";
-        let failed = |why: String| Fault::new(FaultKind::Permanent, attempted, why);
+        let failed = |why: String| Fault::new(FaultKind::Permanent, "prepare the container", why);
         let image = self.image(release).map_err(failed)?;
         let definition = image.with_defaults(definition, &self.definitions.host_keys);
         let with_command =
@@ -54,10 +53,7 @@ impl World {
         };
         let (program, arguments) =
             argv.split_first().ok_or_else(|| failed("it has no command to run".into()))?;
-        let folders = (image.clone(), definition.clone());
-        let created = tokio::task::spawn_blocking(move || folders.0.create_folders(&folders.1)).await;
-        let created = created.map_err(|ended| Fault::new(FaultKind::Transient, attempted, ended))?;
-        created.map_err(|error| failed(format!("create the writable folders: {error}")))?;
+        create_folders(&image, &definition, self.may_take_over(&definition).await).await?;
         Ok(Process {
             program: PathBuf::from(program),
             arguments: arguments.to_vec(),
@@ -67,6 +63,14 @@ impl World {
             container: Some(self.container(&image, &definition).map_err(failed)?),
             definition,
         })
+    }
+
+    /// Creates the `writable` folders of a staged image now, so that copying their content does not prolong its start.
+    pub(super) async fn prepare_image(&self, release: &Release) -> Result<(), Fault> {
+        let read = || Ok((self.image(release)?, self.definitions.of(release)?));
+        let (image, definition) =
+            read().map_err(|why: String| Fault::new(FaultKind::Permanent, "read the image", why))?;
+        create_folders(&image, &Definition { persistent: Vec::new(), ..definition }, false).await
     }
 
     /// Makes a command probe run in a container like the service's.
@@ -82,4 +86,19 @@ impl World {
         context.container = Some(Spec::new(container, image.config.working_directory, Mode::Streams));
         Ok(())
     }
+}
+
+async fn create_folders(image: &Image, definition: &Definition, may_take_over: bool) -> Result<(), Fault> {
+    let (image, definition) = (image.clone(), definition.clone());
+    let create = move || {
+        image.folders(&definition, |folders, definition| {
+            folders.create_for_image(&image, definition)?;
+            if may_take_over { folders.take_over(definition) } else { Ok(()) }
+        })
+    };
+    let created = tokio::task::spawn_blocking(create).await.unwrap_or_else(|ended| Err(ended.into()));
+    created.map_err(|error| {
+        let kind = if error.kind() == ErrorKind::Other { FaultKind::Permanent } else { FaultKind::Transient };
+        Fault::new(kind, "create the service's writable folders", error)
+    })
 }

@@ -11,6 +11,7 @@ use config::{Definition, Tasks};
 use model::{
     Fence, Release,
     fleet::{Task, TaskStep},
+    host::Side,
 };
 use ports::{
     Fault, FaultKind,
@@ -153,7 +154,7 @@ impl World {
         let Some(service) = self.definitions.service.clone() else { return Ok(root) };
         let (state, release, definition) =
             (self.site.directories.state.clone(), release.clone(), definition.clone());
-        let mut own = login.clone();
+        let (mut own, may_take_over) = (login.clone(), self.may_take_over(&definition).await);
         let prepare = move || {
             let account = own.as_ref().map(|login| login.account.clone());
             let folders = Folders { state: &state, service: &service, account: account.as_ref() };
@@ -163,6 +164,9 @@ impl World {
             }
             let root =
                 if definition.has_folders() { folders.mirror(&release, &root, &definition)? } else { root };
+            if may_take_over {
+                folders.take_over(&definition)?;
+            }
             Ok::<_, io::Error>((root, own))
         };
         let attempted = "create the service's writable folders";
@@ -172,6 +176,17 @@ impl World {
             prepared.map_err(|error| Fault::new(FaultKind::Permanent, attempted, error))?;
         *login = with_home;
         Ok(root)
+    }
+
+    /// Whether the persistent folders may change their owner, because no process of the service needs them.
+    pub(super) async fn may_take_over(&self, definition: &Definition) -> bool {
+        // Only a service that has had an image can have folders to take over.
+        if definition.persistent.is_empty() || self.images().and_then(|images| images.ids()).is_none() {
+            return false;
+        }
+        let Ok(seen) = self.keeper(Duration::ZERO, self.supervisor.observe()).await else { return false };
+        let mut processes = [Side::A, Side::B].into_iter().flat_map(|side| seen.of(side).processes());
+        processes.all(|process| *process == ports::supervisor::Process::Stopped)
     }
 
     fn command(

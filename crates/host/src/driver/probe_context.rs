@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use config::Programs;
 use ports::fault::Chain;
-use probe::CommandContext;
+use probe::{CommandContext, Launcher};
 use supervisor::{account, container};
 
 use super::launch::add_login_defaults;
@@ -36,7 +36,11 @@ impl ProbeContext {
         Ok(match &self.container {
             Some(spec) => CommandContext {
                 environment: spec.environment(&environment).map_err(|error| message(&error))?,
-                launcher: Some((own_program::keeper(), vec![container::SUBCOMMAND.into()])),
+                launcher: Some(Launcher {
+                    program: own_program::keeper(),
+                    argument: container::SUBCOMMAND,
+                    not_run: (container::init::EXIT_NOT_STARTED, container::init::ERROR_PREFIX),
+                }),
                 ..CommandContext::default()
             },
             None => CommandContext {

@@ -15,7 +15,6 @@ mod unpack;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    io,
     path::{Path, PathBuf},
 };
 
@@ -69,7 +68,12 @@ impl Images {
             Ok::<_, ociimage::Error>((User::find(&config.user, &Directory(&root))?, config, root))
         };
         let (user, config, root) = read().map_err(|error| Chain(&error).to_string())?;
-        let lost = || format!("the record of its ids is missing or damaged; remove {}", self.dir().display());
+        let lost = || {
+            format!(
+                "the record of its ids is missing or damaged; stop the service, and remove {}",
+                self.dir().display()
+            )
+        };
         let first_id = self.ids().ok_or_else(lost)?.start;
         Ok(Image { images: self.clone(), release: release.clone(), config, root, first_id, user })
     }
@@ -97,27 +101,22 @@ impl Image {
         Account { user: format!("{uid}:{gid}"), uid, gid }
     }
 
-    fn folders<T>(&self, with: impl FnOnce(&Folders<'_>) -> T) -> T {
-        with(&Folders {
-            state: &self.images.state,
-            service: &self.images.service,
-            account: Some(&self.account()),
-        })
-    }
-
-    /// Why the service cannot use its persistent folders.
-    pub(crate) fn folder_obstacle(&self, definition: &Definition) -> Option<String> {
-        self.folders(|folders| folders.obstacle(definition))
-    }
-
-    /// Creates the service's writable folders. Blocks.
-    pub(crate) fn create_folders(&self, definition: &Definition) -> io::Result<()> {
-        self.folders(|folders| folders.create_for_image(self, definition))
+    /// Gives access to the service's folders as the image's user, with the names under which they are stored.
+    pub(crate) fn folders<T>(
+        &self,
+        definition: &Definition,
+        with: impl FnOnce(&Folders<'_>, &Definition) -> T,
+    ) -> T {
+        let account = self.account();
+        let folders =
+            Folders { state: &self.images.state, service: &self.images.service, account: Some(&account) };
+        with(&folders, &folders.with_stored_names(self, definition.clone()))
     }
 
     /// The mounts of the service's writable folders.
-    pub(crate) fn folder_mounts(&self, definition: &Definition) -> Vec<Mount> {
-        self.folders(|folders| folders.image_mounts(self, definition))
+    pub(crate) fn folder_mounts(&self, definition: &Definition) -> Result<Vec<Mount>, String> {
+        self.folders(definition, |folders, it| folders.image_mounts(self, it))
+            .map_err(|error| error.to_string())
     }
 
     /// The container with these mounts. Of two with the same target, the later one counts.

@@ -46,6 +46,9 @@ impl Images {
         let source = staged(&self.state, release.as_str());
         let read = Config::read(&source).and_then(|config| Ok((Tree::read(&source, &config)?, config)));
         let (tree, config) = read.map_err(|error| Fault::new(FaultKind::Permanent, attempted(), error))?;
+        // The client has checked this, unless the release was made by hand.
+        let checked = manifest::check_image(&source, &config, &tree);
+        checked.map_err(|why| Fault::new(FaultKind::Permanent, attempted(), why))?;
         let layers = config.layers.iter().enumerate().map(|(index, layer)| (layer.as_str(), index));
         let missing: BTreeMap<_, _> = layers.filter(|(layer, _)| !self.layer(layer).exists()).collect();
         let files = || missing.values().flat_map(|index| tree.files_of(*index));
@@ -171,7 +174,7 @@ fn times(metadata: &Metadata) -> Timestamps {
 
 /// Removes the unpacked releases that have left the store, and then their layers. It covers all services, including removed
 /// ones. Blocks.
-pub(crate) fn collect(state: &Path) -> io::Result<()> {
+pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()> {
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let draft = state.join(IMAGES).join(DRAFT);
     remove(&draft)?;
@@ -183,7 +186,9 @@ pub(crate) fn collect(state: &Path) -> io::Result<()> {
         let (dir, mut needed) = (state.join(IMAGES).join(service), BTreeSet::new());
         for release in names(&dir.join(RELEASES))? {
             match staged(state, &release) {
-                source if !source.try_exists()? => discard(dir.join(RELEASES).join(release))?,
+                source if !source.try_exists()? && keep.iter().all(|id| release != id.as_str()) => {
+                    discard(dir.join(RELEASES).join(release))?;
+                }
                 // The release keeps its files even without the layer's folder.
                 source => needed
                     .extend(Config::read(&source).unwrap_or_default().layers.into_iter().map(OsString::from)),

@@ -1,5 +1,7 @@
 //! Unpacks a staged image for the service that uses the store.
 
+use std::collections::BTreeSet;
+
 use model::ReleaseId;
 use ports::{Fault, FaultKind, ReleaseStore as _};
 use tokio::task::spawn_blocking;
@@ -27,10 +29,11 @@ impl HostStore {
         unpacked.map_err(|ended| Fault::new(FaultKind::Transient, "unpack the image", ended))?
     }
 
-    pub(super) async fn collect_images(&self) -> Result<(), Fault> {
+    pub(super) async fn collect_images(&self, keep: BTreeSet<ReleaseId>) -> Result<(), Fault> {
         let state = self.state_dir.clone();
-        let collected =
-            spawn_blocking(move || images::collect(&state)).await.unwrap_or_else(|ended| Err(ended.into()));
+        let collected = spawn_blocking(move || images::collect(&state, &keep))
+            .await
+            .unwrap_or_else(|ended| Err(ended.into()));
         collected.map_err(|error| Fault::new(FaultKind::Transient, "remove unused images", error))
     }
 }

@@ -307,6 +307,6 @@ impl ReleaseStore for HostStore {
         for keep in [&(keep | &completed.unwrap_or_default()), keep] {
             removed.extend(self.port().collect(keep).await?);
         }
-        self.collect_images().await.map(|()| removed)
+        self.collect_images(keep.clone()).await.map(|()| removed)
     }
 }

@@ -1,6 +1,7 @@
 //! The writable folders of a container image. They are mounted into it, so it needs no mirror.
 
 use std::{
+    collections::HashMap,
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, lchown, symlink},
@@ -17,21 +18,39 @@ use crate::images::Image;
 
 /// Every image can write there. It is on the disk, and shared with command probes, like a host's.
 const TEMPORARY: &str = "/tmp";
+/// The disk space that a copy must leave free, as for a release.
+const RESERVE_BYTES: u64 = 64 << 20;
 
 impl Folders<'_> {
-    pub(crate) fn image_mounts(&self, image: &Image, definition: &Definition) -> Vec<Mount> {
+    /// Renames each persistent folder that an earlier release named differently: by its absolute path, or relative to
+    /// the working directory.
+    pub(crate) fn with_stored_names(&self, image: &Image, mut definition: Definition) -> Definition {
+        let directory = &image.config.working_directory;
+        let exists = |folder: &Path| self.data_of(self.service, folder).symlink_metadata().is_ok();
+        for folder in definition.persistent.iter_mut().filter(|folder| !exists(folder)) {
+            let other =
+                folder.strip_prefix(directory).map_or_else(|_| directory.join(&folder), Path::to_owned);
+            // With a nested folder under the other name, the usual check finds the data that would be hidden.
+            if other.file_name().is_some() && (exists(&other) || self.hidden_data(&other).is_some()) {
+                *folder = other;
+            }
+        }
+        definition
+    }
+
+    pub(crate) fn image_mounts(&self, image: &Image, definition: &Definition) -> io::Result<Vec<Mount>> {
         let mirror = mirror_of(self.state, self.service, &image.release);
-        let writable = writable_targets(image, definition);
+        let writable = writable_targets(image, definition)?;
         let is_outermost =
             |target: &&PathBuf| !writable.iter().any(|outer| outer != *target && target.starts_with(outer));
+        let mount = |source, target| Mount { source, target, is_writable: true };
         let writable =
-            writable.iter().filter(is_outermost).map(|it| (mirror.join(flat_name(it)), it.clone()));
-        let persistent =
-            definition.persistent.iter().map(|it| (self.data_of(self.service, it), target_of(image, it)));
-        writable
-            .chain(persistent)
-            .map(|(source, target)| Mount { source, target, is_writable: true })
-            .collect()
+            writable.iter().filter(is_outermost).map(|it| Ok(mount(mirror.join(flat_name(it)), it.clone())));
+        let persistent = definition
+            .persistent
+            .iter()
+            .map(|it| Ok(mount(self.data_of(self.service, it), target_of(image, it)?)));
+        writable.chain(persistent).collect()
     }
 
     /// Creates the missing folders, with the image's content, as Docker does for a volume.
@@ -45,47 +64,63 @@ impl Folders<'_> {
         if !mirror.exists() {
             create_folder(&mirror, 0o700).map_err(at(&mirror))?;
         }
-        let inner = writable_targets(image, definition);
-        for Mount { source, target, .. } in self.image_mounts(image, definition) {
-            if source.symlink_metadata().is_ok() {
-                continue;
+        let inner = writable_targets(image, definition)?;
+        for Mount { source, target, .. } in self.image_mounts(image, definition)? {
+            if source.symlink_metadata().is_err() {
+                Self::create_parents(&source)?;
+                // Only root can enter the mirror, but other accounts could reach a persistent folder.
+                let mask = if source.starts_with(&mirror) { 0o1777 } else { 0o770 };
+                replace_with_folder(&source, |draft| {
+                    self.fill_from_image(draft, (image, &target), &inner, mask)
+                })?;
+                atomicfile::sync_parent(&source)?;
             }
-            Self::create_parents(&source)?;
-            let own = image.root.join(target.strip_prefix("/").unwrap_or(&target));
-            // Only root can enter the mirror, but other accounts could reach a persistent folder.
-            let mask = if source.starts_with(&mirror) { 0o1777 } else { 0o770 };
-            replace_with_folder(&source, |draft| {
-                copy_content(&own, draft)?;
-                let mut inside = inner.iter().filter_map(|it| it.strip_prefix(&target).ok());
-                inside.try_for_each(|folder| create_below(draft, folder))?;
-                let found = own.symlink_metadata().ok().filter(fs::Metadata::is_dir);
-                let mode = found.as_ref().map_or(0o755, |found| found.mode() | 0o700);
-                let mode = if target == Path::new(TEMPORARY) { 0o1777 } else { mode };
-                fs::set_permissions(draft, Permissions::from_mode(mode & mask))?;
-                // A program that starts as root may change to the user that the image gave the folder to.
-                match found.filter(|_| self.uid() == image.first_id) {
-                    Some(found) => adopt_new(draft, (found.uid(), found.gid())),
-                    None => self.hand_over(draft),
-                }
-            })?;
-            atomicfile::sync_parent(&source)?;
         }
         Ok(())
     }
+
+    /// `inner` are the writable folders, some of which may be inside `target`.
+    fn fill_from_image(
+        &self,
+        draft: &Path,
+        (image, target): (&Image, &Path),
+        inner: &[PathBuf],
+        mask: u32,
+    ) -> io::Result<()> {
+        let own = image.root.join(target.strip_prefix("/").unwrap_or(target));
+        let found = own.symlink_metadata().ok().filter(fs::Metadata::is_dir);
+        let mut copy = FolderCopy::default();
+        found.iter().try_for_each(|_| copy.content(&own, draft))?;
+        inner
+            .iter()
+            .filter_map(|it| it.strip_prefix(target).ok())
+            .try_for_each(|it| create_below(draft, it))?;
+        let mode = found.as_ref().map_or(0o755, |found| found.mode() | 0o700);
+        let mode = if target == Path::new(TEMPORARY) { 0o1777 } else { mode };
+        fs::set_permissions(draft, Permissions::from_mode(mode & mask))?;
+        // A program that starts as root may change to the user that the image gave the folder to.
+        match found.filter(|_| self.uid() == image.first_id) {
+            Some(found) => adopt_new(draft, (found.uid(), found.gid()))?,
+            None => self.hand_over(draft)?,
+        }
+        if copy.files.is_empty() { Ok(()) } else { Ok(rustix::fs::syncfs(File::open(draft)?)?) }
+    }
 }
 
-/// The absolute path in the image, without links.
-fn target_of(image: &Image, folder: &Path) -> PathBuf {
-    let named = image.config.working_directory.join(folder);
-    Directory(&image.root).resolve(&named).map_or(named, |resolved| Path::new("/").join(resolved))
+/// The absolute path in the image. It has no links, so it is safe to open below the image's root.
+fn target_of(image: &Image, folder: &Path) -> io::Result<PathBuf> {
+    let resolved = Directory(&image.root).resolve(&image.config.working_directory.join(folder));
+    let resolved = resolved
+        .ok_or_else(|| io::Error::other(format!("{} is a loop of links in the image", folder.display())))?;
+    Ok(Path::new("/").join(resolved))
 }
 
-fn writable_targets(image: &Image, definition: &Definition) -> Vec<PathBuf> {
+fn writable_targets(image: &Image, definition: &Definition) -> io::Result<Vec<PathBuf>> {
     let folders = definition.writable.iter().map(PathBuf::as_path).chain([Path::new(TEMPORARY)]);
-    let mut targets: Vec<PathBuf> = folders.map(|folder| target_of(image, folder)).collect();
+    let mut targets = folders.map(|folder| target_of(image, folder)).collect::<io::Result<Vec<_>>>()?;
     targets.sort();
     targets.dedup();
-    targets
+    Ok(targets)
 }
 
 /// Gives `owner` the folders that were created rather than copied, which belong to the host's root.
@@ -97,24 +132,38 @@ fn adopt_new(path: &Path, owner: (u32, u32)) -> io::Result<()> {
     if found.uid() == 0 { lchown(path, Some(owner.0), Some(owner.1)) } else { Ok(()) }
 }
 
-fn copy_content(from: &Path, to: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(from).into_iter().flatten() {
-        let entry = entry?;
-        let (found, copy) = (entry.metadata()?, to.join(entry.file_name()));
-        if found.is_dir() {
-            create_folder(&copy, found.mode() & 0o1777)?;
-            copy_content(&entry.path(), &copy)?;
-        } else if found.is_file() {
-            fs::copy(entry.path(), &copy)?;
-            let file = File::open(&copy)?;
-            file.set_modified(found.modified()?)?;
-            file.sync_all()?;
-        } else if found.is_symlink() {
-            symlink(fs::read_link(entry.path())?, &copy)?;
-        } else {
-            continue;
+/// A copy of a folder that keeps hard links, so it is never larger than the image.
+#[derive(Default)]
+struct FolderCopy {
+    /// By the inode of their original.
+    files: HashMap<u64, PathBuf>,
+}
+
+impl FolderCopy {
+    fn content(&mut self, from: &Path, to: &Path) -> io::Result<()> {
+        for entry in fs::read_dir(from)? {
+            let entry = entry?;
+            let (found, copy) = (entry.metadata()?, to.join(entry.file_name()));
+            if found.is_dir() {
+                create_folder(&copy, found.mode() & 0o1777)?;
+                self.content(&entry.path(), &copy)?;
+            } else if let Some(first) = self.files.get(&found.ino()) {
+                fs::hard_link(first, &copy)?;
+            } else if found.is_file() {
+                let disk = rustix::fs::statvfs(to)?;
+                if disk.f_bavail.saturating_mul(disk.f_frsize) < found.len() + RESERVE_BYTES {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+                fs::copy(entry.path(), &copy)?;
+                File::open(&copy)?.set_modified(found.modified()?)?;
+                self.files.insert(found.ino(), copy.clone());
+            } else if found.is_symlink() {
+                symlink(fs::read_link(entry.path())?, &copy)?;
+            } else {
+                continue;
+            }
+            lchown(&copy, Some(found.uid()), Some(found.gid()))?;
         }
-        lchown(&copy, Some(found.uid()), Some(found.gid()))?;
+        Ok(())
     }
-    Ok(())
 }

@@ -7,6 +7,7 @@ use std::{
     io::{self, Write as _},
     os::unix::process::ExitStatusExt as _,
     process::{Command, ExitCode, ExitStatus},
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use nix::{
@@ -21,8 +22,9 @@ use crate::keeper::signal_number;
 /// Begins the last line of init's standard error if the container could not be started.
 pub const ERROR_PREFIX: &str = "deployinator: cannot start the container: ";
 /// The exit code if the container could not be started, as with `docker run`.
-const EXIT_NOT_STARTED: u8 = 125;
+pub const EXIT_NOT_STARTED: u8 = 125;
 const CONTAINER_NAME: &str = "deployinator";
+const MAX_ERROR_CHARS: usize = 400;
 const PID_FILE: &str = "pid";
 const LOG_FILE: &str = "runc.log";
 
@@ -79,39 +81,50 @@ fn start(spec: &Spec, argv: &[OsString]) -> io::Result<Started> {
         env::vars().filter_map(|(name, value)| Some((name.strip_prefix(VARIABLE_PREFIX)?.to_owned(), value)));
     let argv: Vec<String> = argv.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let dir = bundle::create(spec, &argv, variables.collect())?;
-    let mut runc = Command::new(&spec.container.runtime);
-    // With `--rootless`, runc accepts that it cannot create a cgroup.
-    runc.args(["--rootless=true", "--root", "state", "--log", LOG_FILE, "--log-format", "json"]);
-    runc.args(match spec.mode {
-        Mode::Streams => &["run", "--detach"][..],
-        Mode::Terminal => &["run"],
-        Mode::Trial => &["create"],
-    });
-    runc.args(["--no-new-keyring", "--pid-file", PID_FILE, CONTAINER_NAME]).env_clear().current_dir(dir);
-    let runtime = spec.container.runtime.display();
-    let mut runc = runc.spawn().map_err(|error| io::Error::other(format!("run {runtime}: {error}")))?;
-    // Only now, because a child would inherit the mask. The kernel drops the signals that process 1 does not block.
+    vary_pids();
+    let runc = |arguments: &[&str]| {
+        let mut runc = Command::new(&spec.container.runtime);
+        // With `--rootless`, runc accepts that it cannot create a cgroup.
+        runc.args(["--rootless=true", "--root", "state", "--log", LOG_FILE, "--log-format", "json"]);
+        let spawned = runc.args(arguments).arg(CONTAINER_NAME).env_clear().current_dir(dir).spawn();
+        spawned
+            .map_err(|error| io::Error::other(format!("run {}: {error}", spec.container.runtime.display())))
+    };
+    let verb = if spec.mode == Mode::Terminal { "run" } else { "create" };
+    let mut first = runc(&[verb, "--no-new-keyring", "--pid-file", PID_FILE])?;
+    // Only now, because the program would inherit the mask. The kernel drops the signals that process 1 does not block.
     let _ = SigSet::all().thread_block();
     if spec.mode == Mode::Terminal {
-        return Ok(Started::Running(Pid::from_raw(runc.id().cast_signed())));
+        return Ok(Started::Running(Pid::from_raw(first.id().cast_signed())));
     }
-    let status = runc.wait().ok();
-    let pid = fs::read_to_string(dir.join(PID_FILE)).ok().and_then(|pid| pid.trim().parse().ok());
-    let problem = fs::read_to_string(dir.join(LOG_FILE)).ok().and_then(|log| last_error(&log));
-    match (status.and_then(|status| status.code()), pid, problem) {
-        (Some(0), _, _) if spec.mode == Mode::Trial => Ok(Started::Ended(0)),
-        (Some(0), Some(pid), _) => Ok(Started::Running(Pid::from_raw(pid))),
-        (Some(1..), None, Some(problem)) => Err(io::Error::other(problem)),
-        // runc was killed, perhaps after the program had started.
-        _ => Ok(Started::Ended(EXIT_NOT_STARTED)),
+    let status = first.wait()?;
+    if !status.success() {
+        let problem = fs::read_to_string(dir.join(LOG_FILE)).ok().and_then(|log| last_error(&log));
+        return Err(io::Error::other(problem.unwrap_or_else(|| format!("runc ended with {status}"))));
     }
+    if spec.mode == Mode::Trial {
+        return Ok(Started::Ended(0));
+    }
+    let pid = fs::read_to_string(dir.join(PID_FILE))?.trim().parse().map_err(io::Error::other)?;
+    // The program may run as soon as this command does, so its failure is no longer an error.
+    Ok(match runc(&["start"])?.wait() {
+        Ok(status) if status.success() => Started::Running(Pid::from_raw(pid)),
+        _ => Started::Ended(EXIT_NOT_STARTED),
+    })
+}
+
+/// Otherwise every start would get the same pid, and a server would take an old pid file for that of a running copy.
+fn vary_pids() {
+    let micros = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().subsec_micros();
+    // Some kernels lack this file.
+    let _ = fs::write("/proc/sys/kernel/ns_last_pid", (100 + micros % 30_000).to_string());
 }
 
 fn last_error(log: &str) -> Option<String> {
     let mut entries =
         log.lines().rev().filter_map(|line| serde_json::from_str::<serde_json::Value>(line).ok());
     let entry = entries.find(|entry| entry["level"] == "error")?;
-    Some(entry["msg"].as_str()?.to_owned())
+    Some(entry["msg"].as_str()?.chars().take(MAX_ERROR_CHARS).collect())
 }
 
 /// Reaps processes until the program has exited. During a stop, the other processes may finish too.

@@ -51,7 +51,13 @@ impl Keeper {
                 slot.alive && slot.owned && slot.identity.is_some_and(|identity| identity.pid == pid)
             };
             if let Some(writer) = BOTH.into_iter().find(is_main) {
-                self.on_exit(writer, exit(status)).await;
+                let is_container = self.run(writer).is_some_and(|run| run.launch.manner.container.is_some());
+                let exit = match exit(status) {
+                    // A container's init cannot end by the signal that ended its program.
+                    Exit::Code(code @ 129..=159) if is_container => Exit::Signal(code - 128),
+                    exit => exit,
+                };
+                self.on_exit(writer, exit).await;
             }
         }
     }

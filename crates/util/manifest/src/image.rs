@@ -9,6 +9,8 @@ use ports::{ProbeSpec, supervisor::StopSignal};
 
 use crate::{Error, FILE, Manifest, read, tables::CORRECT_IT};
 
+/// The kernel reads this much of a script's first line.
+const SCRIPT_HEAD_BYTES: u64 = 256;
 /// The runtime mounts its own file systems there.
 const SYSTEM_FOLDERS: [&str; 3] = ["proc", "sys", "dev"];
 /// Every container can write there.
@@ -46,6 +48,7 @@ pub fn check_image(root: &Path, config: &Config, files: &impl Files) -> Result<(
         return Err(format!("its WORKDIR {:?} is not a directory", config.working_directory));
     }
     let image = Image { config, files, manifest: &manifest };
+    image.check_folder(Path::new(TEMPORARY_FOLDERS[0]))?;
     let Some(application) = manifest.application().map_err(in_file)? else { return image.check_alone() };
     for (service, definition) in application.record.services.iter().zip(&application.services) {
         let ServiceDefinition { name, line, .. } = service;
@@ -118,8 +121,8 @@ impl<F: Files> Image<'_, F> {
         let variables = self.manifest.environment("", service.map(|service| &service.name));
         let path = variables.get("PATH").or(self.config.environment.get("PATH"));
         let (directory, path) = (&self.config.working_directory, path.map_or(DEFAULT_PATH, String::as_str));
-        if self.files.has_program(program, directory, path) {
-            return Ok(());
+        if let Some(file) = self.files.find_program(program, directory, path) {
+            return self.check_interpreter(program, &file);
         }
         let replaced = (command.is_some_and(|command| command == argv) && entrypoint.is_none())
             .then(|| self.config.entrypoint.first())
@@ -136,6 +139,26 @@ impl<F: Files> Image<'_, F> {
             ),
             _ => format!("the image has no program {program:?}"),
         })
+    }
+
+    /// The kernel's own error would say that the script does not exist.
+    fn check_interpreter(&self, program: &str, file: &Path) -> Result<(), String> {
+        let head = self.files.read(file, SCRIPT_HEAD_BYTES).ok().flatten().unwrap_or_default();
+        let head = String::from_utf8_lossy(&head);
+        let line = head.strip_prefix("#!").and_then(|rest| Some(rest.split_once('\n')?.0));
+        let Some(interpreter) = line.and_then(|line| line.split([' ', '\t']).find(|word| !word.is_empty()))
+        else {
+            return Ok(());
+        };
+        match self.files.find(&self.config.working_directory.join(interpreter)) {
+            Some(_) => Ok(()),
+            None if interpreter.ends_with('\r') => {
+                Err(format!("{program:?} has Windows line endings; save it with LF"))
+            }
+            None => Err(format!(
+                "the image has no {interpreter:?}, the interpreter in the first line of {program:?}"
+            )),
+        }
     }
 
     fn check_folder(&self, folder: &Path) -> Result<(), String> {
@@ -170,7 +193,7 @@ pub(crate) fn likely_mistakes(root: &Path) -> Option<Vec<String>> {
         ("migrate", tasks.migrate.is_none()),
         ("contract", tasks.contract.is_none() && manifest.schema.is_some()),
     ] {
-        if is_unused && tree.has_program(&format!("bin/{key}"), directory, "") {
+        if is_unused && tree.find_program(&format!("bin/{key}"), directory, "").is_some() {
             found.push(format!(
                 "the image's bin/{key} does not run; to run it, set {key} = [\"bin/{key}\"] in {FILE}"
             ));

@@ -63,13 +63,11 @@ pub trait Files {
         file.map(|file| self.content(&file, limit)).transpose()
     }
 
-    /// Whether a process with this working directory and `PATH` finds `program`.
-    fn has_program(&self, program: &str, directory: &Path, path: &str) -> bool {
-        let is_executable = |file: PathBuf| self.find(&file) == Some(Found::File { is_executable: true });
-        match program.contains('/') {
-            true => is_executable(directory.join(program)),
-            false => path.split(':').any(|folder| is_executable(directory.join(folder).join(program))),
-        }
+    /// The file that a process with this working directory and `PATH` runs as `program`.
+    fn find_program(&self, program: &str, directory: &Path, path: &str) -> Option<PathBuf> {
+        let folders = if program.contains('/') { "" } else { path };
+        let mut files = folders.split(':').map(|folder| directory.join(folder).join(program));
+        files.find(|file| self.find(file) == Some(Found::File { is_executable: true }))
     }
 }
 

@@ -26,6 +26,9 @@ pub(super) enum Content {
 pub(super) fn detect(mut chunks: ChunkReader) -> io::Result<Content> {
     Ok(match chunks.peek(TAR_MAGIC_AT + TAR_MAGIC.len()) {
         [0x7f, b'E', b'L', b'F', ..] | [b'#', b'!', ..] => Content::Executable(chunks),
+        [0xfd, b'7', b'z', b'X', b'Z', ..] | [b'B', b'Z', b'h', _, b'1', b'A', b'Y', ..] => {
+            return Err(io::Error::other("xz and bzip2 are not supported; decompress it first"));
+        }
         start if start.starts_with(&GZIP) => {
             Content::Tar { stream: Box::new(Gunzip(Some(GzDecoder::new(chunks)))), bytes: None }
         }

@@ -1,6 +1,6 @@
 //! Reads the few facts that `init` needs from a Dockerfile.
 
-use std::path::Path;
+use std::{collections::BTreeMap, path::Path};
 
 use super::project::read;
 
@@ -9,6 +9,7 @@ use super::project::read;
 pub(super) struct Dockerfile {
     pub(super) name: &'static str,
     pub(super) ports: Vec<u16>,
+    pub(super) volumes: Vec<String>,
     /// It has `CMD` or `ENTRYPOINT`.
     pub(super) has_command: bool,
     /// It copies `deployinator.toml` or the whole project.
@@ -25,6 +26,7 @@ impl Dockerfile {
     fn parse(name: &'static str, text: &str) -> Self {
         let mut stages: Vec<(Option<&str>, Self)> = Vec::new();
         let text = text.replace("\r\n", "\n").replace("\\\n", " ");
+        let mut variables = BTreeMap::new();
         for line in text.lines() {
             let (flags, words): (Vec<&str>, Vec<&str>) =
                 line.split_whitespace().partition(|word| word.starts_with("--"));
@@ -39,9 +41,23 @@ impl Dockerfile {
             }
             let Some((_, current)) = stages.last_mut() else { continue };
             match (instruction.to_ascii_uppercase().as_str(), words) {
-                ("EXPOSE", _) => current
-                    .ports
-                    .extend(words.iter().filter_map(|it| it.trim_end_matches("/tcp").parse::<u16>().ok())),
+                ("ARG" | "ENV", [name, value]) if !name.contains('=') => {
+                    variables.insert(*name, expand(&variables, value));
+                }
+                ("ARG" | "ENV", _) => {
+                    for (name, value) in words.iter().filter_map(|word| word.split_once('=')) {
+                        variables.insert(name, expand(&variables, value));
+                    }
+                }
+                ("EXPOSE", _) => current.ports.extend(
+                    words
+                        .iter()
+                        .filter_map(|it| expand(&variables, it.trim_end_matches("/tcp")).parse::<u16>().ok()),
+                ),
+                ("VOLUME", _) => {
+                    let paths = words.iter().flat_map(|word| word.split(['[', ']', '"', ',']));
+                    current.volumes.extend(paths.filter(|path| path.starts_with('/')).map(str::to_owned));
+                }
                 ("CMD" | "ENTRYPOINT", _) => current.has_command = true,
                 ("COPY" | "ADD", [from @ .., to]) => {
                     current.copies_manifest |= match source {
@@ -55,4 +71,11 @@ impl Dockerfile {
         }
         Self { name, ..stages.pop().unwrap_or_default().1 }
     }
+}
+
+/// Replaces a word that is a single variable.
+fn expand<'a>(variables: &BTreeMap<&str, &'a str>, word: &'a str) -> &'a str {
+    let word = word.trim_matches('"');
+    let name = word.strip_prefix('$').map(|name| name.trim_matches(['{', '}']));
+    name.and_then(|name| variables.get(name).copied()).unwrap_or(word)
 }

@@ -59,7 +59,7 @@ impl Project {
 
     /// The image brings its own variables and command. The framework still supplies migration, workers and folders.
     fn add_dockerfile(&mut self, dockerfile: &Dockerfile) {
-        let Dockerfile { name, ports, has_command, copies_manifest } = dockerfile;
+        let Dockerfile { name, ports, volumes, has_command, copies_manifest } = dockerfile;
         self.kind =
             if self.kind.is_empty() { format!("a {name}") } else { format!("a {name} with {}", self.kind) };
         self.is_image = true;
@@ -77,11 +77,17 @@ impl Project {
             Some(low) => {
                 Some(format!("an image cannot listen on port {low}: the application must listen on PORT"))
             }
-            None if self.port.is_none() => Some(format!("the {name} has no EXPOSE: check the port")),
+            None if self.port.is_none() => {
+                Some(format!("the {name} exposes no port: check the one in the file"))
+            }
             None => None,
         });
         if !copies_manifest {
             self.notes.push(format!("add `COPY {} .` to the {name}, after its last WORKDIR", manifest::FILE));
+        }
+        if !volumes.is_empty() {
+            let volumes = model::output::neutral(&volumes.join(", ")).to_string();
+            self.notes.push(format!("a VOLUME has no effect: list {volumes} under persistent or writable"));
         }
         self.notes.push("an image is read-only, except for /tmp: list other folders under writable".into());
     }

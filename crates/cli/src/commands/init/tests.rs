@@ -48,7 +48,7 @@ fn each_kind_of_project_gets_its_commands() {
 
 #[test]
 fn a_dockerfile_supplies_the_command_and_the_port() {
-    let stages = "FROM node AS build\r\nEXPOSE 9229\r\nFROM node\r\nexpose 80 \\\r\n  3000/tcp\r\nCMD [\"node\", \"a.js\"]";
+    let stages = "FROM node AS build\r\nEXPOSE 9229\r\nFROM node\r\nARG P=3000\r\nENV PORT=$P\r\nexpose 80 \\\r\n  ${PORT}/tcp\r\nCMD [\"node\", \"a.js\"]";
     let text =
         manifest(&[("Dockerfile", stages), ("package.json", r#"{"scripts": {"start": "node a.js"}}"#)]);
     assert!(

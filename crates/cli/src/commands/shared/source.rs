@@ -37,12 +37,12 @@ pub(crate) fn resolve(argument: &Path, sha256: Option<&str>) -> Result<String, F
         return Ok(image.to_owned());
     }
     let failed = |why: String| {
-        let next = "push a directory with an executable bin/serve (bin/apply for a system), an archive of one, an executable, a Nix store path, or an image such as docker-daemon:NAME";
+        let next = "push a directory with an executable bin/serve (bin/apply for a system), an archive of one, an executable, a Nix store path, or an image such as docker-daemon:NAME or docker://REGISTRY/NAME";
         Failure::new(Exit::Rejected, format!("push {}: {why}", argument.display()), Some(next))
     };
     if input::is_stdin(argument) {
         return input::text(argument).and_then(|text| parse_stdin(&text)).map_err(|why| {
-            let next = "pipe in a path, or the output of `nix build --json` for one package";
+            let next = "pipe in a path, or the output of `nix build --json` for one package; an archive must be a file";
             Failure::new(Exit::Rejected, format!("push from standard input: {why}"), Some(next))
         });
     }

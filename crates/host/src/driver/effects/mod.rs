@@ -119,7 +119,8 @@ impl World {
         let result =
             with_timeout(STAGE_TIMEOUT, "stage the release", self.store.stage(release, &progress)).await;
         self.staging.end();
-        result
+        result?;
+        if release.id.is_image() { self.prepare_image(release).await } else { Ok(()) }
     }
 
     async fn query_health(&self, ticket: Ticket, age: Duration) -> Event {
@@ -244,7 +245,7 @@ impl World {
     }
 
     /// Calls the keeper with a timeout.
-    async fn keeper<T>(
+    pub(super) async fn keeper<T>(
         &self,
         grace: Duration,
         call: impl Future<Output = Result<T, SupervisorError>>,

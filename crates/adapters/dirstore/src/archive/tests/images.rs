@@ -117,7 +117,9 @@ async fn a_wrong_or_oversized_layer_is_refused() {
 async fn an_image_that_cannot_run_is_refused() {
     let host = TestStore::new();
     let service = "version = 1\n[service.web]\n";
-    let cases: [(Value, String, &str); 10] = [
+    let cases: [(Value, String, &str); 12] = [
+        (json!({ "Cmd": ["/bash.sh"] }), String::new(), "has no \"/bin/bash\", the interpreter"),
+        (json!({ "Cmd": ["/crlf.sh"] }), String::new(), "Windows line endings"),
         (json!({}), String::new(), "has no CMD or ENTRYPOINT"),
         (json!({ "Cmd": ["node"] }), String::new(), "has no program \"node\""),
         (json!({ "Cmd": ["/app/data"] }), String::new(), "is not executable"),
@@ -142,7 +144,12 @@ async fn an_image_that_cannot_run_is_refused() {
         ),
     ];
     for (config, manifest, expected) in cases {
-        let top = Layer::default().file(manifest::FILE, 0o644, manifest).finish();
+        let scripts = Layer::default().file("bash.sh", 0o755, "#!/bin/bash -e\n").file(
+            "crlf.sh",
+            0o755,
+            "#!/bin/sh\r\n",
+        );
+        let top = scripts.file(manifest::FILE, 0o644, manifest).finish();
         let problem = host.refusal(&host.origin.put(Image::new(config, vec![base(), top]).saved())).await;
         assert!(problem.contains(expected), "{problem} does not say {expected}");
     }

@@ -65,6 +65,26 @@ pub(super) async fn before_upload(
     Ok(Some(folder))
 }
 
+/// Replaces the advice of a refused push, if the source is a project that is meant to be pushed as an image.
+pub(super) fn advise_image(source: &str, failure: Failure) -> Failure {
+    if failure.exit != Exit::Rejected || !is_only_a_dockerfile(Path::new(source)) {
+        return failure;
+    }
+    let next = format!(
+        "it has a Dockerfile, so push its image: `docker build -t app {source} && deployinator push docker-daemon:app`"
+    );
+    Failure { next: Some(next), ..failure }
+}
+
+fn is_only_a_dockerfile(root: &Path) -> bool {
+    let has = |name: &str| root.join(name).exists();
+    let manifest = manifest::read(root, None).unwrap_or_default();
+    let application = manifest.application().ok().flatten();
+    let has_commands =
+        application.is_some_and(|it| it.services.iter().all(|service| service.command.is_some()));
+    (has("Dockerfile") || has("Containerfile")) && !has("bin/serve") && !has("bin/apply") && !has_commands
+}
+
 pub(super) async fn warn(client: &Client, folder: Arc<Folder>) {
     let cluster = cluster_name(client, folder.root()).await;
     blocking(move || folder.warnings(cluster.as_deref()))

@@ -4,13 +4,13 @@ use std::{fs, path::Path};
 
 use api::{Client, Exit};
 use dirstore::ImageOptions;
-use model::fleet::LEVEL_4;
+use model::{ServiceName, fleet::LEVEL_4};
 use ociimage::{Config, Platform, Selection};
 
 use super::local::{Local, scratch_failure};
 use crate::{
     args::Push,
-    commands::shared::{fleet_level, image_source::ImageSource, scratch::Scratch},
+    commands::shared::{application, fleet_level, image_source::ImageSource, scratch::Scratch},
     failure::Failure,
     render,
 };
@@ -61,6 +61,25 @@ pub(in crate::commands::push) async fn open(
         ));
     }
     Ok(local)
+}
+
+/// Warns if an image without services replaces one that defined them, as after a forgotten `--manifest`.
+pub(super) async fn warn_of_lost_manifest(client: &Client, services: &[ServiceName], local: &Local) {
+    if !local.unpacked().is_some_and(|root| application::defined_in(&root).is_ok_and(|it| it.is_empty())) {
+        return;
+    }
+    let Ok(status) = client.status(None).await else { return };
+    let was_defined = |name: &&ServiceName| {
+        let completed = status.service(name.as_str()).and_then(|service| service.completed.as_ref());
+        completed.is_some_and(|release| application::defined_by(release).contains(name))
+    };
+    for name in services.iter().filter(was_defined) {
+        render::warn(&format!(
+            "the current release defines {name} in its {}, but this image does not. It will run the image's own command, \
+             without migration, writable or persistent folders. If that is a mistake, COPY the file or pass --manifest",
+            manifest::FILE
+        ));
+    }
 }
 
 /// For a source that is not a local image.

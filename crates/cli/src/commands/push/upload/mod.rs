@@ -69,7 +69,7 @@ pub(super) async fn deliver(
     let (is_image, is_service) = (ImageSource::parse(source).is_some(), !services[0].is_system());
     if is_image && (args.no_upload || !is_service) {
         let text = format!("push {source}: a container image can only be uploaded, and only for a service");
-        return Err(Failure::new(Exit::Usage, text, Some("use `deployinator push`, without --no-upload")));
+        return Err(Failure::new(Exit::Usage, text, Some("push it to a service, without --no-upload")));
     }
     let may_be_image = is_image || (is_service && !is_closure && Path::new(source).is_file());
     if !may_be_image {
@@ -83,7 +83,10 @@ pub(super) async fn deliver(
     let has_rules = folder.as_ref().is_some_and(|folder| folder.has_rules());
     let local = match (opened, &folder) {
         (Some(local), _) => Ok(local),
-        (None, Some(folder)) => Local::from_folder(folder.clone(), Target::of(&services[0])).await,
+        (None, Some(folder)) => {
+            let read = Local::from_folder(folder.clone(), Target::of(&services[0])).await;
+            read.map_err(|failure| checks::advise_image(source, failure))
+        }
         (None, None) if may_be_image => image::open(client, source, args).await,
         (None, None) => Local::open(source, Target::of(&services[0]), args.nix_key.as_deref()).await,
     };
@@ -112,6 +115,7 @@ pub(super) async fn deliver(
         checks::warn(client, blocking(move || Folder::unpacked(&root)).await.into()).await;
     }
     if local.id.is_image() {
+        image::warn_of_lost_manifest(client, services, &local).await;
         return deliver_required(client, services, local, "a container image").await;
     }
     let mut uploads = Vec::new();
@@ -214,12 +218,13 @@ impl Delivery {
     }
 
     /// If the push was rejected, appends the reason why nothing was uploaded.
-    pub(super) fn explain(&self, error: api::ClientError) -> Failure {
+    pub(super) fn explain(&self, source: &str, error: api::ClientError) -> Failure {
         let failure = Failure::from(error);
         match self {
             Self::NotUploaded { why, local: Some(_) } if failure.exit == Exit::Rejected => {
                 Failure { text: format!("{} (not uploaded: {why})", failure.text), ..failure }
             }
+            Self::NotUploaded { local: None, .. } => checks::advise_image(source, failure),
             _ => failure,
         }
     }
