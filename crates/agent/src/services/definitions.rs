@@ -68,7 +68,7 @@ pub(super) fn unshared_notice(name: &ServiceName, roster: &RunningServices) -> O
     roster.range(..name).find_map(|(other, running)| {
         let (_, theirs) = running.world.definitions.front().filter(|_| release.service(other).is_some())?;
         let folder = definition.persistent.iter().find(|folder| theirs.persistent.contains(folder))?;
-        (own.table.settings.programs.user != running.table.settings.programs.user).then(|| {
+        (release.id.is_image() || own.table.settings.programs.user != running.table.settings.programs.user).then(|| {
             format!(
                 "keeps separate persistent folders {} for {other} and {name}, because their accounts differ",
                 folder.display()
