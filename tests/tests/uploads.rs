@@ -92,7 +92,7 @@ async fn local_archives_and_executables_are_uploaded_but_not_a_directory_that_th
         &[],
         0,
         &format!("push {root}/NAME"),
-        (5, "not a .tar.zst, a .tar.gz or a Linux executable"),
+        (5, "not a .tar.zst, a .tar.gz, a .tar or a Linux executable"),
     )
     .await?;
     done(&stage, &[0], &format!("push {root}/bin/serve --wait")).await?;

@@ -95,7 +95,7 @@ fn report(case: &str, costs: &[Costs], section: &mut Section, table: &mut Table)
         section.figures.push(Figure::new(what, format!("{ratio:.2}"), costs.len()).number(ratio, "ratio"));
     }
     let ways = [
-        ("`deployinator push`", (|it| it.ours) as fn(&Costs) -> Cost),
+        ("`deployinator push ARCHIVE`", (|it| it.ours) as fn(&Costs) -> Cost),
         ("`skopeo copy` to the registry", |it| it.upload),
         ("then `skopeo copy` and `umoci unpack` on each host", |it| it.pull),
     ];
