@@ -313,13 +313,14 @@ async fn a_check_says_who_the_instance_is() -> Result<()> {
     let mut daemon = OneDaemon::new(stage.agent_program(), &agent.config);
     daemon.environment.clone_from(&agent.environment);
     let ended = daemon.checks().await?;
-    let expected =
-        format!("ok: host {} of cluster demo, at {} in eu-central-1a\n", agent.host, agent.address);
-    assert!(ended.code == 0 && ended.said.ends_with(&expected), "{ended:?}");
+    let expected = format!("ok: host {} of cluster demo, at {} in eu-central-1a", agent.host, agent.address);
+    // The comments that follow the result depend on what this machine has installed.
+    let ends_ok = |said: &str| said.lines().rfind(|line| !line.starts_with('#')) == Some(&expected);
+    assert!(ended.code == 0 && ends_ok(&ended.said), "{ended:?}");
     assert!(!ended.said.contains("Auto Scaling"), "{ended:?}");
     scaling::belongs_to_group(&cloud, &agent.host, &ScalingOptions::default()).await?;
     let ended = daemon.checks().await?;
-    assert!(ended.code == 0 && ended.said.ends_with(&expected), "a warning is no failure: {ended:?}");
+    assert!(ended.code == 0 && ends_ok(&ended.said), "a warning is no failure: {ended:?}");
     let warning = "warning: Auto Scaling group web has no termination hook";
     assert!(ended.said.contains(warning), "{ended:?}");
     cloud.control.add_fault(&Fault::of("imds:*", FaultKind::Denied)).await?;
