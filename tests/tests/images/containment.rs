@@ -1,4 +1,4 @@
-//! What a container can and cannot reach on its host.
+//! Container isolation, and writable folders.
 
 use std::{fs, os::unix::fs::MetadataExt as _};
 
@@ -91,7 +91,11 @@ async fn a_persistent_folder_follows_a_service_from_a_directory_to_an_image_and_
     fs::write(folder.join("deployinator.toml"), format!("{manifest}command = ['./demo-service']"))?;
     fs::copy(Programs::find()?.service, folder.join("demo-service"))?;
     done(&stage, &[0], &format!("push {} --wait", folder.display())).await?;
-    inside(&stage, "mkdir -m 700 data/sub; echo one > data/sub/file; ln -s /etc/passwd data/link").await?;
+    // It has the same owner as the data, so it would change owner too if the agent followed the link.
+    let outside = open_folder(&stage, "outside")?.join("file").display().to_string();
+    let write = "mkdir -m 700 data/sub; echo one > data/sub/file";
+    inside(&stage, &format!("{write}; touch {outside}; ln -s {outside} data/link")).await?;
+    let owner = fs::metadata(&outside)?.uid();
 
     let push = format!("push {}", save(&stage, &image("two", &manifest, &json!({})))?);
     done(&stage, &[0], &push).await?;
@@ -99,19 +103,20 @@ async fn a_persistent_folder_follows_a_service_from_a_directory_to_an_image_and_
     stage.set_policy("beside = false").await?;
     done(&stage, &[0], "watch").await?;
     inside(&stage, "echo two >> data/sub/file").await?;
+    assert_eq!(fs::metadata(&outside)?.uid(), owner);
 
     let bad = image("bad", &manifest, &json!({ "User": "7", "Cmd": ["touch", "data/bad", "/app/log"] }));
     ends_with(&stage, &[], 0, &format!("push {} --wait", save(&stage, &bad)?), (1, "under writable")).await?;
     done(&stage, &[0], "rollback --wait").await?;
     assert_eq!(inside(&stage, "echo three >> data/sub/file; cat data/sub/file").await?, "one\ntwo\nthree\n");
-    assert_eq!(fs::metadata("/etc/passwd")?.uid(), 0);
+    assert_eq!(fs::metadata(&outside)?.uid(), owner);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_writable_folder_that_is_a_link_never_copies_the_hosts_files() -> Result<()> {
     let stage = start(Stage::headless(1, "")?, "").await?;
-    // The lookup of this link is given up.
+    // Resolving this link exceeds the step limit.
     let mut endless = image("one", HEADLESS, &as_user("app"));
     endless.layers.push(Layer::default().link("tmp", &format!("{}/etc/ssl", "/..".repeat(1100))).finish());
     ends_with(
