@@ -18,8 +18,6 @@ use crate::images::Image;
 
 /// Every image can write there. It is on the disk, and shared with command probes, like a host's.
 const TEMPORARY: &str = "/tmp";
-/// The disk space that a copy must leave free, as for a release.
-const RESERVE_BYTES: u64 = 64 << 20;
 
 impl Folders<'_> {
     /// Renames each persistent folder that an earlier release named differently: by its absolute path, or relative to
@@ -151,7 +149,8 @@ impl FolderCopy {
                 fs::hard_link(first, &copy)?;
             } else if found.is_file() {
                 let disk = rustix::fs::statvfs(to)?;
-                if disk.f_bavail.saturating_mul(disk.f_frsize) < found.len() + RESERVE_BYTES {
+                let needed = found.len() + dirstore::Limits::default().reserve_bytes;
+                if disk.f_bavail.saturating_mul(disk.f_frsize) < needed {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
                 fs::copy(entry.path(), &copy)?;
