@@ -106,7 +106,7 @@ fn start(spec: &Spec, argv: &[OsString]) -> io::Result<Started> {
         return Ok(Started::Ended(0));
     }
     let pid = fs::read_to_string(dir.join(PID_FILE))?.trim().parse().map_err(io::Error::other)?;
-    // The program may run as soon as this command does, so its failure is no longer an error.
+    // This command may fail after it has started the program, so a failure counts as an exit.
     Ok(match runc(&["start"])?.wait() {
         Ok(status) if status.success() => Started::Running(Pid::from_raw(pid)),
         _ => Started::Ended(EXIT_NOT_STARTED),

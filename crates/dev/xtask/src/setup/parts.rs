@@ -2,15 +2,15 @@
 
 use super::{CLOUD_INIT, PYTHON_WORKS, SSH_SERVER, SSHD};
 
-/// What some tests need.
+/// The prerequisites of one kind of test.
 pub(super) struct Part {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
     /// Debian's packages.
     pub(super) packages: &'static [&'static str],
-    /// Where these are, nothing is installed.
+    /// Nothing is installed if these programs exist and `works` succeeds.
     pub(super) programs: &'static [&'static str],
-    /// And where this command succeeds; none where it is empty.
+    /// A command that checks the installation. May be empty.
     pub(super) works: &'static [&'static str],
 }
 
