@@ -13,7 +13,6 @@ mod parcel;
 mod store;
 #[cfg(test)]
 mod tests;
-mod tree;
 mod unpack;
 
 use ports::channel::Address;

@@ -25,6 +25,10 @@ fn of(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
     }
 }
 
+pub(crate) fn has(path: &Path) -> Result<bool, StoreError> {
+    Ok(of(path)?.is_some())
+}
+
 /// Copies capabilities between files. A later write or chown clears them.
 pub(crate) fn copy(from: &Path, to: &Path) -> Result<(), StoreError> {
     let Some(value) = of(from)? else { return Ok(()) };

@@ -16,9 +16,6 @@ pub(crate) enum StoreError {
     /// The source no longer matches the release id that was resolved, possibly on another host.
     #[error("{} now contains {found}: it was changed since the push, or differs on this host", path.display())]
     SourceMismatch { path: PathBuf, found: ReleaseId },
-    /// A new copy differs from its source.
-    #[error("the copy in {} differs from its source: its content hash is {found}", path.display())]
-    BadCopy { path: PathBuf, found: ReleaseId },
     /// A release was modified after staging.
     #[error("{} was changed after it was staged: {why}", path.display())]
     Tampered { path: PathBuf, why: String },
@@ -66,7 +63,7 @@ impl StoreError {
 
     pub(crate) fn kind(&self) -> FaultKind {
         match self {
-            Self::ChangedDuringRead(_) | Self::BadCopy { .. } | Self::NoSpace { .. } => FaultKind::Transient,
+            Self::ChangedDuringRead(_) | Self::NoSpace { .. } => FaultKind::Transient,
             Self::Unrepairable { source, .. } => source.kind(),
             Self::Origin(fault) => fault.kind,
             Self::InvalidRelease(_)

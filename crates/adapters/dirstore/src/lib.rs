@@ -1,14 +1,15 @@
 //! A release store for directories and archives.
 //!
 //! A release is a directory with `bin/serve`, or with a manifest that defines services. Its id is a hash of its content, independent of its location and packaging
-//! (see `archive`). Staging makes a read-only copy in a temporary directory, flushes and hashes it, and renames it to
+//! (see `archive`). Staging makes a read-only copy in a temporary directory, hashes and flushes it, and renames it to
 //! `ID`, so a staged release is always complete. The release is hashed again before every use, at a cost proportional
 //! to its size.
 //!
 //! A service that runs as root can write to its release. Added files are left alone, and modified files are restored
 //! before the next start (`repair`, `originals`). A file is never removed until its replacement is available.
 //!
-//! A container image is such a directory too (see the crate `ociimage`). Releases share its layers (`layers`).
+//! A release shares its unchanged files with the previous one where that is safe (`sharing`). A container image is such a
+//! directory too (see the crate `ociimage`). Releases share its layers (`layers`).
 //!
 //! A release is limited to 100,000 entries and 8 GiB, and must leave 64 MiB of disk space free. `bin/serve` must be a
 //! regular file. See `links` for the symlink rules, and `uses` for private files and modification times.
@@ -16,23 +17,27 @@
 //! Out of scope:
 //! - Owners, times, extended attributes and permissions other than the executable bit are not part of the id.
 //! - Hashes are not cached, except those of layers, because a cache could miss a modified file.
-//! - Files are not hard-linked, except layers, because they would change with their source.
+//! - Files are not hard-linked to their source, because they would change with it.
 //! - Immutable flags and read-only mounts would get in the way of older agents, and of deleting the state directory.
 
 mod archive;
 mod capabilities;
 mod content;
 mod error;
+mod flush;
 mod layers;
 mod limits;
 mod links;
 mod listing;
 mod order;
 mod originals;
+mod parallel;
 mod read;
 mod release_dir;
 mod repair;
+mod sharing;
 mod summary;
+mod tree;
 mod uses;
 mod write;
 
@@ -53,7 +58,7 @@ pub use limits::Limits;
 pub use listing::digest;
 pub use read::Filter;
 
-use crate::{error::StoreError, release_dir::ReleaseDir};
+use crate::{error::StoreError, listing::Listing, release_dir::ReleaseDir};
 
 /// A host's staged releases. Only one store may use a directory at a time.
 #[derive(Debug, Clone)]
@@ -61,6 +66,10 @@ pub struct Store {
     release_dir: Arc<ReleaseDir>,
     /// Serializes staging and garbage collection.
     write_lock: Arc<Mutex<()>>,
+    /// The service that stages through this clone. A copied release may share files with the one that it last started.
+    service: Option<ServiceName>,
+    /// That service cannot modify a release, so it may start before the repair copies exist.
+    is_read_only: bool,
 }
 
 impl Store {
@@ -99,11 +108,22 @@ impl Store {
         let attempted = format!("open the releases in {}", folder.display());
         let release_dir = ReleaseDir::open(folder, keep_releases, limits, target)
             .map_err(|error| error.into_fault(&attempted))?;
-        Ok(Self { release_dir: Arc::new(release_dir), write_lock: Arc::default() })
+        Ok(Self {
+            release_dir: Arc::new(release_dir),
+            write_lock: Arc::default(),
+            service: None,
+            is_read_only: false,
+        })
+    }
+
+    /// The same store, as `service` uses it. `is_read_only` says that its account cannot write to releases.
+    #[must_use]
+    pub fn used_by(&self, service: &ServiceName, is_read_only: bool) -> Self {
+        Self { service: Some(service.clone()), is_read_only, ..self.clone() }
     }
 
     /// Gives the uid `user` read access to the release's private files, replacing the previous grant for `service`.
-    /// `None` means the agent's own user.
+    /// `None` means the agent's own user. If that user can write to the release, it stops sharing files with others.
     ///
     /// # Errors
     /// The ACLs cannot be set.
@@ -155,6 +175,14 @@ impl Store {
     /// It does not fit.
     pub fn make_room(&self, entries: usize, bytes: u64) -> Result<(), Fault> {
         self.release_dir.make_room(entries, bytes).map_err(|error| error.into_fault("make room on the disk"))
+    }
+
+    async fn keep_originals(self, id: ReleaseId, listing: Listing) -> Result<(), Fault> {
+        let keep = move |release_dir: &ReleaseDir| {
+            release_dir.keep_originals(&id, &listing);
+            Ok(())
+        };
+        self.change("keep a copy".to_owned(), keep).await
     }
 
     /// Runs `work` on a blocking thread while holding the write lock.
@@ -220,8 +248,16 @@ impl ReleaseStore for Store {
 
     async fn stage(&self, release: &Release, progress: &Progress) -> Result<(), Fault> {
         let attempted = format!("stage {} from {}", release.id, release.source);
-        let (release, progress) = (release.clone(), progress.clone());
-        self.change(attempted, move |release_dir| release_dir.stage(&release, &progress)).await
+        let (id, release, progress) = (release.id.clone(), release.clone(), progress.clone());
+        let service = self.service.clone();
+        let stage = move |release_dir: &ReleaseDir| release_dir.stage(&release, service.as_ref(), &progress);
+        let Some(listing) = self.change(attempted, stage).await? else { return Ok(()) };
+        let keep = self.clone().keep_originals(id, listing);
+        if self.is_read_only {
+            tokio::spawn(keep);
+            return Ok(());
+        }
+        keep.await
     }
 
     async fn verify(&self, release: &ReleaseId) -> Result<PathBuf, Fault> {

@@ -102,6 +102,10 @@ impl Listing {
         self.0.iter().filter(|listed| matches!(listed.mark, EntryTag::File | EntryTag::Program))
     }
 
+    pub(crate) fn find(&self, path: &Path) -> Option<&ListingEntry> {
+        self.0.get(self.0.binary_search_by(|it| content::order(&it.path, path)).ok()?)
+    }
+
     /// The first 160 bits of the listing's SHA-256.
     pub(crate) fn id(&self) -> ReleaseId {
         self.id_of(&self.text())
@@ -114,8 +118,7 @@ impl Listing {
 
     /// The equivalent of [`ociimage::is_release`].
     pub(crate) fn is_image(&self) -> bool {
-        let has =
-            |path: &str| self.0.binary_search_by(|it| content::order(&it.path, Path::new(path))).is_ok();
+        let has = |path: &str| self.find(Path::new(path)).is_some();
         has(ociimage::CONFIG_FILE) && !has("bin/serve") && !has("bin/apply")
     }
 
@@ -169,7 +172,8 @@ pub fn digest(list: &[u8]) -> String {
 }
 
 pub(crate) fn hex(hash: &FileHash) -> String {
-    hash.iter().map(|byte| format!("{byte:02x}")).collect()
+    let digits = hash.iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    digits.filter_map(|digit| char::from_digit(digit.into(), 16)).collect()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! without copies and can only be repaired from its source.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeSet, HashSet},
     ffi::OsString,
     fs::{self, DirBuilder, Permissions},
     io::{self, ErrorKind},
@@ -80,25 +80,19 @@ impl Originals {
         write::replace(&path, &listing.to_bytes())
     }
 
-    /// The total size and number of files in `root` that have no copy yet.
-    pub(crate) fn missing(&self, root: &Path, listing: &Listing) -> (u64, usize) {
-        let missing = self
-            .without_copy(listing)
-            .filter_map(|listed| fs::symlink_metadata(root.join(&listed.path)).ok());
-        missing.fold((0, 0), |(bytes, count), found| (bytes + found.len(), count + 1))
+    /// The files and links that have no copy yet, one for each content.
+    pub(crate) fn without_copy<'a>(&self, listing: &'a Listing) -> Result<Vec<&'a ListingEntry>, StoreError> {
+        let mut known: HashSet<OsString> = names(&self.folder.join("files"))?.into_iter().collect();
+        let is_missing = |listed: &&ListingEntry| {
+            listed.mark != EntryTag::Directory && known.insert(hex(&listed.content).into())
+        };
+        Ok(listing.0.iter().filter(is_missing).collect())
     }
 
-    fn without_copy<'a>(&'a self, listing: &'a Listing) -> impl Iterator<Item = &'a ListingEntry> {
-        listing
-            .0
-            .iter()
-            .filter(|listed| listed.mark != EntryTag::Directory && !self.file(&listed.content).exists())
-    }
-
-    /// Makes the missing copies. They are not flushed, because each is verified before use.
-    pub(crate) fn copy(&self, root: &Path, listing: &Listing) -> Result<(), StoreError> {
+    /// Copies entries from below `root`. The copies are not flushed, because each is verified before use.
+    pub(crate) fn copy(&self, root: &Path, entries: &[&ListingEntry]) -> Result<(), StoreError> {
         let temp_path = self.temp_path();
-        for listed in self.without_copy(listing) {
+        for listed in entries {
             let (from, to) = (root.join(&listed.path), self.file(&listed.content));
             write::remove(&temp_path)?;
             if listed.mark == EntryTag::Link {
@@ -165,13 +159,13 @@ impl Originals {
 
     /// Removes data that only deleted releases needed.
     pub(crate) fn sweep(&self, on_disk: &BTreeSet<ReleaseId>) -> Result<(), StoreError> {
-        let mut needed = BTreeSet::new();
+        let mut needed = HashSet::new();
         for name in names(&self.folder.join("lists"))? {
             let release = name.to_str().and_then(|name| name.parse::<ReleaseId>().ok());
             match release.filter(|release| on_disk.contains(release)) {
                 Some(release) => {
                     let listing = self.listing(&release)?.unwrap_or_default();
-                    needed.extend(listing.0.iter().map(|listed| self.file(&listed.content)));
+                    needed.extend(listing.0.iter().map(|listed| OsString::from(hex(&listed.content))));
                 }
                 None => write::remove(&self.folder.join("lists").join(name))?,
             }
@@ -182,9 +176,8 @@ impl Originals {
             }
         }
         for name in names(&self.folder.join("files"))? {
-            let path = self.folder.join("files").join(name);
-            if !needed.contains(&path) {
-                write::remove(&path)?;
+            if !needed.contains(&name) {
+                write::remove(&self.folder.join("files").join(name))?;
             }
         }
         Ok(())

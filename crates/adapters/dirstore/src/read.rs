@@ -1,10 +1,11 @@
 //! Scans and hashes a directory.
 
 use std::{
-    fs::{self, File, Metadata, OpenOptions},
-    io::{ErrorKind, Read},
+    fs::{self, DirEntry, File, Metadata, OpenOptions},
+    io::{self, ErrorKind, Read},
     os::unix::fs::{FileTypeExt, OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
 };
 
 use ports::store::Target;
@@ -17,9 +18,10 @@ use crate::{
     limits::Limits,
     links,
     listing::{FileHash, Listing, ListingEntry},
+    parallel,
 };
 
-const BUFFER_BYTES: usize = 128 * 1024;
+const BUFFER_BYTES: u64 = 128 * 1024;
 
 /// Scans and validates the release in `root`. Returns its entries, and whether it has a migration.
 pub(crate) fn release(
@@ -92,8 +94,8 @@ pub(crate) fn scan_filtered(
     while let Some(folder) = folders.pop() {
         let path = root.join(&folder);
         for found in fs::read_dir(&path).map_err(StoreError::io("list", &path))? {
-            let name = found.map_err(StoreError::io("list", &path))?.file_name();
-            let Some(entry) = read_entry(root, folder.join(name), include)? else { continue };
+            let found = found.map_err(StoreError::io("list", &path))?;
+            let Some(entry) = read_entry(&found, folder.join(found.file_name()), include)? else { continue };
             match entry.kind {
                 Kind::Directory => folders.push(entry.path.clone()),
                 Kind::File { bytes: more, .. } => bytes = bytes.saturating_add(more),
@@ -109,9 +111,9 @@ pub(crate) fn scan_filtered(
     Ok(entries)
 }
 
-fn read_entry(root: &Path, path: PathBuf, include: Filter<'_>) -> Result<Option<Entry>, StoreError> {
-    let full_path = root.join(&path);
-    let found = match fs::symlink_metadata(&full_path) {
+fn read_entry(listed: &DirEntry, path: PathBuf, include: Filter<'_>) -> Result<Option<Entry>, StoreError> {
+    let full_path = listed.path();
+    let found = match listed.metadata() {
         // A temporary file can vanish after the listing, and may have been excluded anyway.
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         found => found.map_err(StoreError::io("inspect", &full_path))?,
@@ -168,42 +170,52 @@ pub(crate) fn list(root: &Path, entries: &[Entry]) -> Result<Listing, StoreError
 pub(crate) fn list_counting(
     root: &Path,
     entries: &[Entry],
-    mut count: impl FnMut(u64),
+    count: impl FnMut(u64) + Send,
 ) -> Result<Listing, StoreError> {
-    let listed = entries.iter().map(|entry| {
+    let count = Mutex::new(count);
+    let listed = parallel::map(entries, |entry| {
         let content = match entry.kind {
             Kind::File { .. } => file(root, entry, |chunk| {
-                count(chunk.len() as u64);
+                count.lock().unwrap_or_else(PoisonError::into_inner)(chunk.len() as u64);
                 Ok(())
             })?,
             Kind::Directory | Kind::Link { .. } => [0; 32],
         };
         Ok(ListingEntry::new(entry, content))
     });
-    Ok(Listing(listed.collect::<Result<_, StoreError>>()?))
+    Ok(Listing(listed.into_iter().collect::<Result<_, StoreError>>()?))
 }
 
 /// Hashes the file at `path`. `None` if there is no regular file.
 pub(crate) fn content(path: &Path) -> Result<Option<FileHash>, StoreError> {
-    let (mut file, found) = match open(path) {
-        Err(StoreError::ChangedDuringRead(_)) => return Ok(None),
-        opened => opened?,
-    };
-    if !found.is_file() {
-        return Ok(None);
+    let Some((file, found)) = open_regular(path)? else { return Ok(None) };
+    hash(&file, found.len()).map(Some).map_err(StoreError::io("read", path))
+}
+
+/// Like [`open`]. `None` if there is no regular file.
+pub(crate) fn open_regular(path: &Path) -> Result<Option<(File, Metadata)>, StoreError> {
+    match open(path) {
+        Err(StoreError::ChangedDuringRead(_)) => Ok(None),
+        opened => Ok(Some(opened?).filter(|(_, found)| found.is_file())),
     }
-    // Stop at the initial length, in case the file is still growing.
-    let mut read = file.by_ref().take(found.len());
-    let mut hash = Sha256::new();
-    let mut buffer = vec![0; BUFFER_BYTES];
+}
+
+/// Hashes at most `length` bytes, because the file may still be growing.
+pub(crate) fn hash(file: &File, length: u64) -> io::Result<FileHash> {
+    let (mut read, mut hash, mut buffer) = (file.take(length), Sha256::new(), buffer_for(length));
     loop {
         match read.read(&mut buffer) {
-            Ok(0) => return Ok(Some(hash.finalize().into())),
+            Ok(0) => return Ok(hash.finalize().into()),
             Ok(count) => hash.update(&buffer[..count]),
             Err(error) if error.kind() == ErrorKind::Interrupted => (),
-            Err(error) => return Err(StoreError::io("read", path)(error)),
+            Err(error) => return Err(error),
         }
     }
+}
+
+/// Most files are small, and clearing a large buffer for each would cost more than hashing it.
+fn buffer_for(length: u64) -> Vec<u8> {
+    vec![0; length.clamp(1, BUFFER_BYTES) as usize]
 }
 
 /// Streams the file to `sink` and returns its hash. Fails if its type, size or executable bit changed since the scan.
@@ -219,7 +231,7 @@ pub(crate) fn file(
         return Err(StoreError::ChangedDuringRead(path));
     }
     let mut hash = Sha256::new();
-    let mut buffer = vec![0; BUFFER_BYTES];
+    let mut buffer = buffer_for(found.len());
     let mut left = found.len();
     loop {
         let count = match file.read(&mut buffer) {

@@ -6,6 +6,7 @@
 //! - `.tmp-…`: entries being created or removed
 
 mod staging;
+mod starting;
 
 use std::{
     collections::BTreeSet,
@@ -13,11 +14,10 @@ use std::{
     io::ErrorKind,
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{SystemTime, UNIX_EPOCH},
+    sync::{Mutex, MutexGuard, OnceLock, PoisonError},
 };
 
-use model::{ReleaseId, ServiceName};
+use model::ReleaseId;
 use ports::store::Target;
 
 use crate::{
@@ -25,12 +25,12 @@ use crate::{
     content::Entry,
     error::StoreError,
     limits::{Disk, Limits},
-    listing::{Listing, ListingEntry},
+    listing::Listing,
     order::{Order, surplus},
     originals::Originals,
     read, repair,
     summary::Summary,
-    uses::{self, Uses},
+    uses::Uses,
     write,
 };
 
@@ -50,6 +50,7 @@ pub(crate) struct ReleaseDir {
     modified: Mutex<BTreeSet<ReleaseId>>,
     /// Serializes in-place changes to staged releases.
     repair_lock: Mutex<()>,
+    has_reflinks: OnceLock<bool>,
 }
 
 impl ReleaseDir {
@@ -71,9 +72,20 @@ impl ReleaseDir {
             }
         }
         let originals = Originals::open(&folder)?;
-        let (corrupt, modified, repair_lock) = Default::default();
+        let (corrupt, modified, repair_lock, has_reflinks) = Default::default();
         let order = Order(folder.clone());
-        Ok(Self { folder, keep, limits, target, order, originals, corrupt, modified, repair_lock })
+        Ok(Self {
+            folder,
+            keep,
+            limits,
+            target,
+            order,
+            originals,
+            corrupt,
+            modified,
+            repair_lock,
+            has_reflinks,
+        })
     }
 
     /// Validates and hashes the release in `source`.
@@ -160,85 +172,6 @@ impl ReleaseDir {
         Err(StoreError::Tampered { path: root, why: found })
     }
 
-    /// Gives `user` read access to the release's private files. `None` means the agent's own user.
-    pub(crate) fn grant_access(
-        &self,
-        id: &ReleaseId,
-        service: &ServiceName,
-        user: Option<u32>,
-    ) -> Result<(), StoreError> {
-        let Some(listing) = self.originals.listing(id)? else { return Ok(()) };
-        if !listing.0.iter().any(ListingEntry::is_private) {
-            return Ok(());
-        }
-        let _guard = self.repair_lock();
-        let path = self.originals.uses();
-        let before = Uses::read(&path)?;
-        let mut uses = before.clone();
-        let readers = uses.grant_access(id, service, user);
-        if uses != before {
-            uses.write(&path)?;
-        }
-        uses::grant(&self.root_of(id), &listing, &readers)
-    }
-
-    /// Prepares a verified release for `service`, which runs as `user`.
-    pub(crate) fn begin(
-        &self,
-        id: &ReleaseId,
-        service: &ServiceName,
-        user: Option<u32>,
-    ) -> Result<(), StoreError> {
-        if self.modified().contains(id) {
-            self.repair(id)?;
-            self.modified().remove(id);
-        }
-        // A service runs an image from its own unpacked copy.
-        if id.is_image() {
-            return Ok(());
-        }
-        self.grant_access(id, service, user)?;
-        if let Err(trouble) = self.set_mtimes(id, service) {
-            // HTTP caches may serve stale pages for longer, but that should not block the start.
-            tracing::warn!(release = %id, "failed to update the release's modification times: {trouble}");
-        }
-        Ok(())
-    }
-
-    fn repair(&self, id: &ReleaseId) -> Result<(), StoreError> {
-        let Some(listing) = self.originals.listing(id)? else { return Ok(()) };
-        let _guard = self.repair_lock();
-        let temp_path = self.folder.join(format!("{UNFINISHED}mended"));
-        let mended = repair::repair(
-            &self.root_of(id),
-            &listing,
-            &self.originals,
-            &self.originals.aside(id),
-            &temp_path,
-        )?;
-        tracing::warn!(release = %id, ?mended, "restored modified files in a staged release");
-        Ok(())
-    }
-
-    fn set_mtimes(&self, id: &ReleaseId, service: &ServiceName) -> Result<(), StoreError> {
-        let _guard = self.repair_lock();
-        let path = self.originals.uses();
-        let mut uses = Uses::read(&path)?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let now_secs = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let Some(at_secs) = uses.begin(id, service, now_secs) else { return Ok(()) };
-        let root = self.root_of(id);
-        let listing = match self.originals.listing(id)? {
-            Some(listing) => listing,
-            None => {
-                let entries = read::scan(&root, &self.limits)?;
-                Listing(entries.iter().map(|entry| ListingEntry::new(entry, [0; 32])).collect())
-            }
-        };
-        uses::set_mtimes(&root, &listing, at_secs)?;
-        uses.write(&path)
-    }
-
     /// The releases on disk, except those known to be corrupt.
     pub(crate) fn staged(&self) -> Result<BTreeSet<ReleaseId>, StoreError> {
         let mut staged = self.on_disk()?;
@@ -316,11 +249,15 @@ impl ReleaseDir {
     }
 
     fn temp_dir(&self, id: &ReleaseId) -> PathBuf {
-        self.folder.join(format!("{UNFINISHED}{id}"))
+        self.temp_path(id.as_str())
+    }
+
+    fn temp_path(&self, name: &str) -> PathBuf {
+        self.folder.join(format!("{UNFINISHED}{name}"))
     }
 
     /// The temporary directory for an archive whose release id is not yet known. `number` must be unique.
     pub(crate) fn unpack_dir(&self, number: u64) -> PathBuf {
-        self.folder.join(format!("{UNFINISHED}archive-{number}"))
+        self.temp_path(&format!("archive-{number}"))
     }
 }

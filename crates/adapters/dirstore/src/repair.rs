@@ -14,7 +14,7 @@ use crate::{
     error::StoreError,
     listing::{EntryTag, Listing, ListingEntry, hash_of},
     originals::Originals,
-    read, write,
+    parallel, read, write,
 };
 
 /// Whether any entry was modified. Fails if a modified entry has no repair copy.
@@ -26,13 +26,13 @@ pub(crate) fn needs_repair(
     let mut modified = false;
     // Entries below a replaced directory count as modified, even if they look intact through a symlink.
     let mut gone: Vec<&Path> = Vec::new();
-    for listed in &listing.0 {
+    let intact = parallel::map(&listing.0, |listed| match listing.is_layer(listed) {
+        true => Ok(originals.layers.of(&root.join(&listed.path))? == Some(listed.content)),
+        false => is_intact(root, listed),
+    });
+    for (listed, is_intact) in listing.0.iter().zip(intact) {
         let is_within = gone.iter().any(|folder| listed.path.starts_with(folder));
-        let is_intact = || match listing.is_layer(listed) {
-            true => Ok(originals.layers.of(&root.join(&listed.path))? == Some(listed.content)),
-            false => is_intact(root, listed),
-        };
-        if !is_within && is_intact()? {
+        if !is_within && is_intact? {
             continue;
         }
         if !originals.has(listed)? {

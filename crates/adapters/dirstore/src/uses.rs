@@ -1,4 +1,4 @@
-//! Tracks which users may read each release's private files, and which release each service last started.
+//! Tracks which accounts use each release, and which release each service last started.
 //!
 //! **Private files.** A file that was not world-readable in the source is owned by the agent after staging. An ACL
 //! (`acl(5)`) grants read access to the user of each service that runs the release. Those users cannot modify the file,
@@ -7,13 +7,14 @@
 //! **Modification times.** Web servers send a file's mtime as `Last-Modified`, and many return 304 to a client that has
 //! a later one. With preserved or fixed mtimes, caches would keep serving the bad page after a rollback. So when a
 //! service switches to a release, its files get the current time, at least one second later than any previous switch.
-//! Restarting the same release keeps the mtimes, so caches stay valid.
+//! Restarting the same release keeps the mtimes, so caches stay valid. So does a file that is hard-linked to the previous
+//! release, which may still be running.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, Permissions},
     io::ErrorKind,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
     path::{Path, PathBuf},
 };
 
@@ -27,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     error::StoreError,
     listing::{Listing, ListingEntry},
+    parallel,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -72,11 +74,27 @@ impl Uses {
         user: Option<u32>,
     ) -> BTreeSet<u32> {
         let readers = self.readers.entry(release.clone()).or_default();
-        match user {
-            Some(user) => readers.insert(service.clone(), user),
-            None => readers.remove(service),
-        };
+        readers.insert(service.clone(), user.unwrap_or_else(|| rustix::process::geteuid().as_raw()));
         readers.values().copied().collect()
+    }
+
+    /// Whether a service is known to be able to write to the release.
+    pub(crate) fn has_writer(&self, release: &ReleaseId) -> bool {
+        self.readers.get(release).is_some_and(|readers| readers.values().copied().any(can_write))
+    }
+
+    /// Whether the release is in use, and only by accounts that cannot write to it.
+    pub(crate) fn is_read_only(&self, release: &ReleaseId) -> bool {
+        let Some(readers) = self.readers.get(release).filter(|readers| !readers.is_empty()) else {
+            return false;
+        };
+        // Agents before 0.4.0 did not record every account.
+        let mut running = self.begun.iter().filter(|(_, last)| last.release == *release);
+        running.all(|(service, _)| readers.contains_key(service)) && !self.has_writer(release)
+    }
+
+    pub(crate) fn last_started(&self, service: &ServiceName) -> Option<&ReleaseId> {
+        self.begun.get(service).map(|last| &last.release)
     }
 
     /// Records a start. Returns the new mtime in Unix seconds, or `None` if the service last ran the same release.
@@ -98,10 +116,14 @@ impl Uses {
     }
 }
 
+/// Root can write to any file, and the agent's user owns those of the releases.
+fn can_write(user: u32) -> bool {
+    user == 0 || user == rustix::process::geteuid().as_raw()
+}
+
 /// Restricts the release's private entries to `users`, root and the agent.
 pub(crate) fn grant(root: &Path, listing: &Listing, users: &BTreeSet<u32>) -> Result<(), StoreError> {
-    let own = rustix::process::geteuid().as_raw();
-    let users: Vec<u32> = users.iter().copied().filter(|user| *user != 0 && *user != own).collect();
+    let users: Vec<u32> = users.iter().copied().filter(|user| !can_write(*user)).collect();
     listing.0.iter().filter(|listed| listed.is_private()).try_for_each(|listed| {
         let path = root.join(&listed.path);
         if users.is_empty() { clear_acl(&path, listed) } else { set_acl(&path, listed, &users) }
@@ -152,15 +174,27 @@ fn encode_acl(listed: &ListingEntry, users: &[u32]) -> Vec<u8> {
     list
 }
 
-/// Sets the mtime of the release's root and of all listed entries.
-pub(crate) fn set_mtimes(root: &Path, listing: &Listing, at_secs: i64) -> Result<(), StoreError> {
+/// Sets the mtime of the release's root and of its entries, except files that it shares with the release in `previous`.
+pub(crate) fn set_mtimes(
+    root: &Path,
+    listing: &Listing,
+    previous: Option<&Path>,
+    at_secs: i64,
+) -> Result<(), StoreError> {
     let times = Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec { tv_sec: at_secs, tv_nsec: 0 },
     };
-    let paths = listing.0.iter().map(|listed| root.join(&listed.path));
-    paths.chain([root.to_owned()]).try_for_each(|path: PathBuf| {
+    let set = |path: PathBuf| {
         rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)
             .map_err(|error| StoreError::io("set the modification time of", path)(error.into()))
-    })
+    };
+    let linked_inode =
+        |path: PathBuf| path.symlink_metadata().ok().filter(|it| 1 < it.nlink()).map(|it| it.ino());
+    let results = parallel::map(&listing.0, |listed| {
+        let old = previous.and_then(|previous| linked_inode(previous.join(&listed.path)));
+        let path = root.join(&listed.path);
+        if old.is_some() && old == linked_inode(path.clone()) { Ok(()) } else { set(path) }
+    });
+    results.into_iter().collect::<Result<(), _>>().and_then(|()| set(root.to_owned()))
 }

@@ -1,77 +1,16 @@
-//! Copies and removes directory trees.
+//! Creates, flushes and removes files and directories.
 
 use std::{
     fs::{self, File, OpenOptions, Permissions},
-    io::{ErrorKind, Write},
-    os::unix::fs::{OpenOptionsExt, PermissionsExt, symlink},
+    io::ErrorKind,
+    os::unix::fs::{OpenOptionsExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
-use model::StageProgress;
-use ports::store::Progress;
-
-use crate::{
-    capabilities,
-    content::{self, Entry, Kind},
-    error::StoreError,
-    listing::{EntryTag, Listing, ListingEntry},
-    read,
-};
+use crate::{capabilities, error::StoreError, listing::ListingEntry};
 
 /// The mode of a release's root directory.
 pub(crate) const READ_ONLY: u32 = 0o555;
-
-/// Copies the scanned `entries` to the new directory `to`, read-only and flushed. Returns the listing of the data
-/// actually read, which the caller must check against the release id.
-pub(crate) fn copy(
-    from: &Path,
-    entries: &[Entry],
-    to: &Path,
-    progress: &Progress,
-) -> Result<Listing, StoreError> {
-    fs::create_dir(to).map_err(StoreError::io("create", to))?;
-    let mut listing = Listing::default();
-    let mut so_far = StageProgress { bytes: content::bytes(entries), ..StageProgress::default() };
-    for entry in entries {
-        let target = to.join(&entry.path);
-        let content = match &entry.kind {
-            Kind::Directory => {
-                fs::create_dir(&target).map_err(StoreError::io("create", target))?;
-                [0; 32]
-            }
-            Kind::Link { target: leads_to } => {
-                symlink(leads_to, &target).map_err(StoreError::io("create the link", target))?;
-                [0; 32]
-            }
-            Kind::File { .. } => {
-                let mut file = create(&target, 0o600)?;
-                let content = read::file(from, entry, |bytes| {
-                    file.write_all(bytes).map_err(StoreError::io("write", &target))?;
-                    so_far.bytes_done += bytes.len() as u64;
-                    progress.report(so_far);
-                    Ok(())
-                })?;
-                let mode = ListingEntry::new(entry, content).mode();
-                file.set_permissions(Permissions::from_mode(mode))
-                    .map_err(StoreError::io("make read-only", &target))?;
-                capabilities::copy(&from.join(&entry.path), &target)?;
-                file.sync_all().map_err(StoreError::io("flush", target))?;
-                content
-            }
-        };
-        listing.0.push(ListingEntry::new(entry, content));
-    }
-    let folders = listing.0.iter().filter(|listed| listed.mark == EntryTag::Directory);
-    let folders = folders.map(|listed| (to.join(&listed.path), listed.mode()));
-    // Process children before their parents, because a read-only directory cannot be modified.
-    for (folder, mode) in
-        std::iter::once((to.to_owned(), READ_ONLY)).chain(folders).collect::<Vec<_>>().iter().rev()
-    {
-        flush_folder(folder)?;
-        make_read_only(folder, *mode)?;
-    }
-    Ok(listing)
-}
 
 /// Sets a directory's final, read-only mode.
 pub(crate) fn make_read_only(folder: &Path, mode: u32) -> Result<(), StoreError> {

@@ -219,7 +219,12 @@ impl HostStore {
             sources: configured.sources.clone(),
             own,
         };
-        Arc::new(Self { user: Some(user), ..self.clone() })
+        let is_read_only = user.user.as_deref().is_some_and(|name| !["root", "0"].contains(&name));
+        let kind = match &self.kind {
+            Kind::Directory(store) => Kind::Directory(store.used_by(service, is_read_only)),
+            nix @ Kind::Nix(_) => nix.clone(),
+        };
+        Arc::new(Self { kind, user: Some(user), ..self.clone() })
     }
 }
 

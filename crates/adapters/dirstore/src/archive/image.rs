@@ -9,14 +9,12 @@ use std::{
 use model::StageProgress;
 use ociimage::{Blob, Files as _, Layout, Platform, Selection};
 
-use super::{
-    fetches::TempFolder,
-    tree::{Bounds, PRIVATE, Tree},
-};
+use super::fetches::TempFolder;
 use crate::{
     error::StoreError,
     listing::{FileHash, Listing, hex},
     release_dir::ReleaseDir,
+    tree::{Bounds, PRIVATE, Tree},
 };
 
 /// The choices for a source that turns out to be an image.

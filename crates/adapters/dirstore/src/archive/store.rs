@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use model::{Release, ReleaseId, StageProgress};
+use model::{Release, ReleaseId, ServiceName, StageProgress};
 use ports::{
     Fault, Origin, ReleaseStore,
     fault::Chain,
@@ -46,6 +46,12 @@ pub struct Archives {
 impl Archives {
     pub fn new(directories: Store, origin: Arc<dyn Origin>) -> Self {
         Self { directories, origin, fetches: Arc::default() }
+    }
+
+    /// See [`Store::used_by`].
+    #[must_use]
+    pub fn used_by(&self, service: &ServiceName, is_read_only: bool) -> Self {
+        Self { directories: self.directories.used_by(service, is_read_only), ..self.clone() }
     }
 
     /// The underlying store. Every staged release is a directory, regardless of its source.
@@ -247,15 +253,8 @@ impl ReleaseStore for Archives {
         self.directories.change(attempted, adopt).await?;
         self.fetches.forget(&release.source);
         self.fetches.forget(&upload);
-        let (id, directories) = (release.id.clone(), self.directories.clone());
         // Make the repair copies in the background, so that they do not delay the service's start.
-        tokio::spawn(async move {
-            let keep = move |release_dir: &ReleaseDir| {
-                release_dir.keep_originals(&id, &fetched.listing);
-                Ok(())
-            };
-            directories.change("keep a copy".to_owned(), keep).await
-        });
+        tokio::spawn(self.directories.clone().keep_originals(release.id.clone(), fetched.listing.clone()));
         Ok(())
     }
 

@@ -35,6 +35,7 @@ mod images;
 mod limits;
 mod packing;
 mod parcels;
+mod sharing;
 
 const KEEP: usize = 3;
 /// The chunk size of responses.

@@ -14,13 +14,13 @@ use super::{
     chunk_reader::ChunkReader,
     format::{self, Content},
     image::{self, ImageOptions},
-    tree::{Bounds, Tree, read_error, relative_path},
 };
 use crate::{
     error::StoreError,
     limits::{Limits, format_bytes},
     listing::Listing,
     release_dir::ReleaseDir,
+    tree::{Bounds, Tree, read_error, relative_path},
 };
 
 /// An archive with a higher compression ratio is treated as a decompression bomb.

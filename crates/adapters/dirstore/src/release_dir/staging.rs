@@ -2,35 +2,45 @@
 
 use std::{fs, path::Path};
 
-use model::{Release, ReleaseId};
+use model::{Release, ReleaseId, ServiceName, StageProgress};
 use ports::store::Progress;
 
 use super::ReleaseDir;
 use crate::{
-    content,
+    capabilities,
+    content::{self, Entry, Kind},
     error::StoreError,
     layers,
     limits::{Disk, Limits},
-    listing::Listing,
-    read, write,
+    listing::{Listing, ListingEntry},
+    read,
+    sharing::{self, Donor, Method},
+    tree::Tree,
+    uses::Uses,
+    write,
 };
 
 impl ReleaseDir {
-    pub(crate) fn stage(&self, release: &Release, progress: &Progress) -> Result<(), StoreError> {
+    /// Copies a release from its source, for `service`. Returns its listing, unless it was staged before.
+    pub(crate) fn stage(
+        &self,
+        release: &Release,
+        service: Option<&ServiceName>,
+        progress: &Progress,
+    ) -> Result<Option<Listing>, StoreError> {
         let (id, source) = (&release.id, Path::new(&release.source));
         if !self.needs_install(id, source)? {
-            return Ok(());
+            return Ok(None);
         }
         let temp_dir = self.temp_dir(id);
         write::remove(&temp_dir)?;
-        let made = self.copy(id, source, &temp_dir, progress);
+        let made = self.copy(id, source, service, &temp_dir, progress);
         let placed = made.and_then(|listing| self.install(id, &listing, &temp_dir).map(|()| listing));
         if placed.is_err() {
             // Report the original error. If cleanup fails, the next attempt repeats it.
             let _ = write::remove(&temp_dir);
         }
-        self.keep_originals(id, &placed?);
-        Ok(())
+        placed.map(Some)
     }
 
     /// Whether the release is staged and usable. If so, marks it as the most recently staged.
@@ -72,15 +82,51 @@ impl ReleaseDir {
         &self,
         id: &ReleaseId,
         source: &Path,
+        service: Option<&ServiceName>,
         temp_dir: &Path,
         progress: &Progress,
     ) -> Result<Listing, StoreError> {
         let (entries, _) = self.scan_source(source)?;
-        self.make_room(entries.len(), content::bytes(&entries))?;
-        let listing = write::copy(source, &entries, temp_dir, progress)?;
-        check_id(source, &listing, id)?;
-        let found = read::list(temp_dir, &read::scan(temp_dir, &self.limits)?)?.id();
-        if found == *id { Ok(listing) } else { Err(StoreError::BadCopy { path: temp_dir.to_owned(), found }) }
+        let uses = Uses::read(&self.originals.uses())?;
+        let base = service.and_then(|service| uses.last_started(service));
+        let base = base.and_then(|base| Some((self.donor(base, id)?, self.listing(base).ok()?)));
+        let mut so_far = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };
+        self.make_room(entries.len(), so_far.bytes)?;
+        let mut count = |bytes| {
+            so_far.bytes_done += bytes;
+            progress.report(so_far);
+        };
+        let mut tree = Tree::new(temp_dir, self)?;
+        for entry in &entries {
+            let mode = ListingEntry::new(entry, [0; 32]).mode();
+            match &entry.kind {
+                Kind::Directory => tree.folder(&entry.path, mode)?,
+                Kind::Link { target } => tree.link(&entry.path, target)?,
+                Kind::File { bytes, .. }
+                    if let Some((donor, listing)) = &base
+                        && let Some(listed) = listing.find(&entry.path)
+                        && is_unchanged(source, entry, listed)?
+                        && tree.share(&entry.path, mode, donor, listed)? =>
+                {
+                    count(*bytes);
+                }
+                Kind::File { .. } => tree.copy(source, entry, &mut count)?,
+            }
+        }
+        let (listing, _) = tree.end()?;
+        check_id(source, &listing, id).map(|()| listing)
+    }
+
+    /// The staged release `base` as a donor for the release `new`. `None` if its files must be copied.
+    pub(crate) fn donor(&self, base: &ReleaseId, new: &ReleaseId) -> Option<Donor> {
+        let may_link = |uses: Uses| uses.is_read_only(base) && !uses.has_writer(new);
+        let method = match *self.has_reflinks.get_or_init(|| sharing::has_reflinks(&self.temp_path("probe")))
+        {
+            true => Method::Reflink,
+            false if Uses::read(&self.originals.uses()).is_ok_and(may_link) => Method::HardLink,
+            false => return None,
+        };
+        Some(Donor { root: self.root_of(base), method })
     }
 
     fn install(&self, id: &ReleaseId, listing: &Listing, finished: &Path) -> Result<(), StoreError> {
@@ -102,10 +148,10 @@ impl ReleaseDir {
         let listing = read::list(source, &self.scan_source(source)?.0)?;
         check_id(source, &listing, id)?;
         self.originals.discard_damaged(&listing)?;
-        let (bytes, files) = self.originals.missing(source, &listing);
-        self.check_space(files, bytes)?;
+        let missing = self.originals.without_copy(&listing)?;
+        self.check_space(missing.len(), bytes_of(source, &missing))?;
         self.originals.record(id, &listing)?;
-        self.originals.copy(source, &listing)?;
+        self.originals.copy(source, &missing)?;
         self.verify(id)?;
         self.order.record(id, &self.on_disk()?)
     }
@@ -113,13 +159,14 @@ impl ReleaseDir {
     /// Makes repair copies if there is enough space. A failure is only logged, because the release can run without them.
     pub(crate) fn keep_originals(&self, id: &ReleaseId, listing: &Listing) {
         let root = self.root_of(id);
-        let shared = layers::share(&self.originals, &root, listing);
-        let (bytes, files) = self.originals.missing(&root, listing);
-        let has_room = shared
-            .and_then(|()| Disk::of(&self.folder))
-            .and_then(|disk| self.has_space(&self.limits.for_repair_copies(disk.total), &disk, files, bytes));
-        let kept = has_room.and_then(|()| self.originals.copy(&root, listing));
-        if let Err(trouble) = kept {
+        let keep = || {
+            layers::share(&self.originals, &root, listing)?;
+            let (missing, disk) = (self.originals.without_copy(listing)?, Disk::of(&self.folder)?);
+            let limits = self.limits.for_repair_copies(disk.total);
+            self.has_space(&limits, &disk, missing.len(), bytes_of(&root, &missing))?;
+            self.originals.copy(&root, &missing)
+        };
+        if let Err(trouble) = keep() {
             tracing::warn!(release = %id, "failed to keep a copy of the release for repairs: {trouble}");
         }
     }
@@ -133,7 +180,7 @@ impl ReleaseDir {
         self.check_space(entries, bytes)
     }
 
-    fn check_space(&self, entries: usize, bytes: u64) -> Result<(), StoreError> {
+    pub(super) fn check_space(&self, entries: usize, bytes: u64) -> Result<(), StoreError> {
         self.has_space(&self.limits, &Disk::of(&self.folder)?, entries, bytes)
     }
 
@@ -143,6 +190,20 @@ impl ReleaseDir {
             None => Ok(()),
         }
     }
+}
+
+fn bytes_of(root: &Path, entries: &[&ListingEntry]) -> u64 {
+    entries
+        .iter()
+        .filter_map(|listed| root.join(&listed.path).symlink_metadata().ok())
+        .map(|found| found.len())
+        .sum()
+}
+
+/// Whether the scanned file has the content of `listed`, and nothing else that a copy would keep.
+fn is_unchanged(source: &Path, entry: &Entry, listed: &ListingEntry) -> Result<bool, StoreError> {
+    Ok(read::file(source, entry, |_| Ok(()))? == listed.content
+        && !capabilities::has(&source.join(&entry.path))?)
 }
 
 /// Checks that the listing matches the pushed release id.

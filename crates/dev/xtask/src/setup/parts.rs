@@ -31,7 +31,7 @@ pub(super) const PARTS: [Part; 13] = [
     },
     Part {
         name: "test",
-        about: "OpenSSH, curl, jq, nftables, zstd, and Python with gRPC, for the tests of signatures, access, userdata, examples and benchmarks",
+        about: "OpenSSH, curl, jq, nftables, xfsprogs, zstd, and Python with gRPC, for the tests of signatures, access, uploads, userdata, examples and benchmarks",
         packages: &[
             "openssh-client",
             SSH_SERVER,
@@ -45,9 +45,22 @@ pub(super) const PARTS: [Part; 13] = [
             "python3-cryptography",
             "python3-grpcio",
             "python3-protobuf",
+            "xfsprogs",
             "zstd",
         ],
-        programs: &["ssh-keygen", SSHD, "curl", "ip", "jq", "nft", "openssl", "protoc", "python3", "zstd"],
+        programs: &[
+            "ssh-keygen",
+            SSHD,
+            "curl",
+            "ip",
+            "jq",
+            "nft",
+            "openssl",
+            "protoc",
+            "python3",
+            "/usr/sbin/mkfs.xfs",
+            "zstd",
+        ],
         works: &["/usr/bin/python3", "-c", "import cryptography, google.protobuf, grpc"],
     },
     Part {

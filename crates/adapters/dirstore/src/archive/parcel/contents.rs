@@ -42,6 +42,14 @@ impl<'a> Contents<'a> {
         self.original(listed).unwrap_or_else(|| self.root.join(&listed.path))
     }
 
+    pub(super) fn size(&self, listed: &ListingEntry) -> Result<u64, StoreError> {
+        match self.path(listed).symlink_metadata() {
+            Ok(found) if found.is_file() => Ok(found.len()),
+            // Opening the file gives the right error.
+            _ => self.open(listed).map(|(_, bytes)| bytes),
+        }
+    }
+
     /// Opens a file, and returns its length too.
     pub(super) fn open(&self, listed: &ListingEntry) -> Result<(File, u64), StoreError> {
         let path = self.path(listed);

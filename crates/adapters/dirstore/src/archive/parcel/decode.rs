@@ -11,15 +11,14 @@ use model::ReleaseId;
 
 use super::{BASE_FILE, DIRECTORY, FILE, LINK, MAGIC, contents::Contents};
 use crate::{
-    archive::{
-        tree::{Bounds, Tree, relative_path},
-        unpack::{MAX_TOTAL_NAME_BYTES, reject_invalid_name},
-    },
+    archive::unpack::{MAX_TOTAL_NAME_BYTES, reject_invalid_name},
     error::StoreError,
     layers::LayerHashes,
     limits::format_bytes,
     listing::{Listing, ListingEntry},
     release_dir::ReleaseDir,
+    sharing::Donor,
+    tree::{Bounds, Tree, relative_path},
 };
 
 /// Unpacks into the new folder `to`. Returns the listing, and whether the release has a migration.
@@ -34,12 +33,15 @@ pub(super) fn decode(
     if input.array::<{ MAGIC.len() }>()? != MAGIC {
         return Err(damaged("unknown format"));
     }
-    let base = open_base(release_dir, bases, &input.text()?)?;
+    let base = find_base(bases, &input.text()?)?;
+    let donor = base.and_then(|base| release_dir.donor(base, release));
+    let base = base.map(|base| Contents::staged(release_dir, base)).transpose()?;
     let entries = usize::try_from(u64::from_le_bytes(input.array()?)).unwrap_or(usize::MAX);
     let bytes = u64::from_le_bytes(input.array()?);
     if let Some(problem) = release_dir.limits.problem(entries, bytes) {
         return Err(StoreError::InvalidRelease(problem));
     }
+    // It is not known yet how much can be shared.
     release_dir.make_room(entries, bytes)?;
     let bounds = Announced { release_dir, entries, bytes };
     let base_files =
@@ -48,6 +50,7 @@ pub(super) fn decode(
         input,
         tree: Tree::new(to, &bounds)?,
         base_files,
+        donor,
         next_base_file: 0,
         layers: release.is_image().then_some(&release_dir.originals.layers),
     };
@@ -57,15 +60,11 @@ pub(super) fn decode(
     decoder.tree.end()
 }
 
-/// Opens the parcel's base release, which must be in `bases`. Release ids are public, so accepting any base would
+/// Finds the parcel's base release, which must be in `bases`. Release ids are public, so accepting any base would
 /// expose the files of other services.
-fn open_base<'a>(
-    release_dir: &'a ReleaseDir,
-    bases: &[ReleaseId],
-    named: &Path,
-) -> Result<Option<Contents<'a>>, StoreError> {
+fn find_base<'a>(bases: &'a [ReleaseId], named: &Path) -> Result<Option<&'a ReleaseId>, StoreError> {
     match bases.iter().find(|base| named.as_os_str() == base.as_str()) {
-        Some(base) => Contents::staged(release_dir, base).map(Some),
+        Some(base) => Ok(Some(base)),
         None if named.as_os_str().is_empty() => Ok(None),
         None => Err(StoreError::InvalidRelease(format!(
             "it uses files of {named:?}, which is not a release of this service"
@@ -96,6 +95,7 @@ struct Decoder<'a, R> {
     input: Input<R>,
     tree: Tree<'a>,
     base_files: Vec<(&'a Contents<'a>, &'a ListingEntry)>,
+    donor: Option<Donor>,
     next_base_file: i64,
     /// Present if the release is an image.
     layers: Option<&'a LayerHashes>,
@@ -123,6 +123,11 @@ impl<R: Read> Decoder<'_, R> {
                     let file = base.path(listed);
                     base.check(listed, layers.of(&file)?.unwrap_or_default())?;
                     return self.tree.layer(&path, &file, listed.content);
+                }
+                if let Some(donor) = &self.donor
+                    && self.tree.share(&path, mode, donor, listed)?
+                {
+                    return Ok(());
                 }
                 base.check(listed, self.tree.file(&path, mode, None, base.open(listed)?.0)?)
             }

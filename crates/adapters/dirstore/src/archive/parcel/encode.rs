@@ -30,11 +30,13 @@ pub(super) fn encode(
     let mut index = BaseIndex::new(base);
     let (mut unpacked_bytes, mut so_far) = (0, StageProgress::default());
     for file in release.listing.files() {
-        let (_, bytes) = release.open(file)?;
+        let bytes = release.size(file)?;
         unpacked_bytes += bytes;
         so_far.bytes += if index.contains(file) { 0 } else { bytes };
-        let path = release.root.join(&file.path);
-        if file.mark == EntryTag::Program && path.exists() {
+        if file.mark == EntryTag::Program
+            && let path = release.root.join(&file.path)
+            && path.exists()
+        {
             capabilities::refuse(&path, &file.path, CAPABILITIES_ADVICE)?;
         }
     }

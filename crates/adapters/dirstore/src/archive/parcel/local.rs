@@ -47,7 +47,7 @@ impl LocalRelease {
         root: &Path,
         include: Filter<'_>,
         target: Target,
-        mut progress: impl FnMut(StageProgress),
+        mut progress: impl FnMut(StageProgress) + Send,
     ) -> Result<Self, NotARelease> {
         Self::new(root, root, list_directory(root, include, target, &mut progress))
     }
@@ -122,7 +122,7 @@ fn list_directory(
     root: &Path,
     include: Filter<'_>,
     target: Target,
-    progress: &mut dyn FnMut(StageProgress),
+    progress: &mut (dyn FnMut(StageProgress) + Send),
 ) -> Result<Listing, StoreError> {
     let entries = read::release_for_upload(root, include, target)?;
     let mut so_far = StageProgress { bytes: content::bytes(&entries), ..StageProgress::default() };

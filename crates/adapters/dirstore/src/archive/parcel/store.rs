@@ -39,9 +39,14 @@ impl Parcels for Archives {
         let (release_dir, bases) = (self.directories().release_dir.clone(), bases.to_vec());
         let is_repeated = bases.contains(release);
         let find = move || {
-            let intact = bases
-                .iter()
-                .find_map(|base| release_dir.verify(base).and_then(|_| release_dir.listing(base)).ok());
+            let intact = bases.iter().find_map(|base| {
+                let listing = release_dir.listing(base).ok()?;
+                // The import hashes each file and falls back on its repair copy, so hashing it here too would add little.
+                let has_copies = !is_repeated
+                    && !base.is_image()
+                    && release_dir.originals.without_copy(&listing).is_ok_and(|missing| missing.is_empty());
+                (has_copies || release_dir.verify(base).is_ok()).then_some(listing)
+            });
             // The import reads the repair copies, which `verify` skips. Check them only if this push may be a repair.
             if let Some(listing) = intact.as_ref().filter(|_| is_repeated) {
                 release_dir.originals.discard_damaged(listing)?;

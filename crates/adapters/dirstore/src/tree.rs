@@ -1,4 +1,4 @@
-//! Writes an archive's entries to a directory.
+//! Writes a release's entries to a new directory.
 //!
 //! Guarantees: nothing is written outside the root, because every parent directory is created here. The size limits are
 //! never exceeded.
@@ -9,20 +9,21 @@ use std::{
     io::{ErrorKind, Read, Write as _},
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Component, Path, PathBuf},
-    sync::mpsc::{SyncSender, sync_channel},
-    thread::JoinHandle,
 };
 
 use ports::store::Target;
 use sha2::{Digest as _, Sha256};
 
 use crate::{
+    capabilities,
     content::{self, Entry, Kind},
     error::StoreError,
+    flush::Flusher,
     layers, links,
     listing::{EntryTag, FileHash, Listing, ListingEntry},
     read,
     release_dir::ReleaseDir,
+    sharing::Donor,
     write,
 };
 
@@ -35,10 +36,10 @@ const DEPTH: usize = 256;
 const FLUSH_INTERVAL_BYTES: u64 = 32 << 20;
 
 /// The mode of an image's files, which only the agent reads.
-pub(super) const PRIVATE: u32 = 0o400;
+pub(crate) const PRIVATE: u32 = 0o400;
 
 /// Limits on an unpacked tree.
-pub(super) trait Bounds {
+pub(crate) trait Bounds {
     /// The limit that a tree of this size exceeds, if any. `name_bytes` counts paths and the targets of links.
     fn problem(&self, entries: usize, bytes: u64, name_bytes: u64) -> Option<String>;
     /// The store that receives the tree. `None` on a client, which unpacks a release only to upload it.
@@ -53,12 +54,25 @@ pub(super) trait Bounds {
     }
 }
 
+/// The store's own limits.
+impl Bounds for ReleaseDir {
+    fn problem(&self, entries: usize, bytes: u64, _name_bytes: u64) -> Option<String> {
+        self.limits.problem(entries, bytes)
+    }
+
+    fn release_dir(&self) -> Option<&ReleaseDir> {
+        Some(self)
+    }
+}
+
 /// A partially unpacked directory tree.
-pub(super) struct Tree<'a> {
+pub(crate) struct Tree<'a> {
     root: &'a Path,
     bounds: &'a dyn Bounds,
     found: HashMap<PathBuf, (Entry, FileHash)>,
     bytes: u64,
+    /// The part of `bytes` that takes new disk space.
+    written_bytes: u64,
     name_bytes: u64,
     /// A client's temporary copy needs none.
     flusher: Option<Flusher>,
@@ -67,14 +81,14 @@ pub(super) struct Tree<'a> {
 
 impl<'a> Tree<'a> {
     /// Creates `root`, which must not exist.
-    pub(super) fn new(root: &'a Path, bounds: &'a dyn Bounds) -> Result<Self, StoreError> {
+    pub(crate) fn new(root: &'a Path, bounds: &'a dyn Bounds) -> Result<Self, StoreError> {
         fs::create_dir(root).map_err(StoreError::io("create", root))?;
         let flusher = bounds.release_dir().map(|_| Flusher::begin(root)).transpose()?;
         let (found, buffer) = (HashMap::new(), vec![0; BUFFER_BYTES]);
-        Ok(Self { root, bounds, found, bytes: 0, name_bytes: 0, flusher, buffer })
+        Ok(Self { root, bounds, found, bytes: 0, written_bytes: 0, name_bytes: 0, flusher, buffer })
     }
 
-    pub(super) fn folder(&mut self, path: &Path, mode: u32) -> Result<(), StoreError> {
+    pub(crate) fn folder(&mut self, path: &Path, mode: u32) -> Result<(), StoreError> {
         if path.as_os_str().is_empty() {
             return Ok(());
         }
@@ -93,7 +107,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Writes a file, and checks its size against `length` if given.
-    pub(super) fn file(
+    pub(crate) fn file(
         &mut self,
         path: &Path,
         mode: u32,
@@ -123,8 +137,46 @@ impl<'a> Tree<'a> {
         self.finish(path, &file, mode, bytes, hash).map(|()| hash)
     }
 
+    /// Copies a scanned file from below `source`, with its capabilities.
+    pub(crate) fn copy(
+        &mut self,
+        source: &Path,
+        entry: &Entry,
+        mut count: impl FnMut(u64),
+    ) -> Result<(), StoreError> {
+        self.create_parents(&entry.path)?;
+        let target = self.root.join(&entry.path);
+        let (mut file, mut bytes) = (write::create(&target, 0o600)?, 0);
+        let hash = read::file(source, entry, |chunk| {
+            bytes += chunk.len() as u64;
+            count(chunk.len() as u64);
+            self.grow(chunk.len() as u64)?;
+            file.write_all(chunk).map_err(StoreError::io("write", &target))
+        })?;
+        self.finish(&entry.path, &file, ListingEntry::new(entry, hash).mode(), bytes, hash)?;
+        capabilities::copy(&source.join(&entry.path), &target)
+    }
+
+    /// Adds a file that shares its disk space with the donor's file `listed`. Returns false if it must be copied instead.
+    pub(crate) fn share(
+        &mut self,
+        path: &Path,
+        mode: u32,
+        donor: &Donor,
+        listed: &ListingEntry,
+    ) -> Result<bool, StoreError> {
+        self.create_parents(path)?;
+        let kind = |bytes| Kind::File { executable: mode & 0o100 != 0, bytes };
+        let entry = Entry { path: path.to_owned(), kind: kind(0), others: read::others(&kind(0), mode) };
+        let Some(bytes) = donor.share(listed, self.root, &ListingEntry::new(&entry, listed.content))? else {
+            return Ok(false);
+        };
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.record(path, kind(bytes), mode, listed.content).map(|()| true)
+    }
+
     /// Unpacks a hard link as a copy of the earlier file `first`.
-    pub(super) fn hard_link(&mut self, path: &Path, first: &Path) -> Result<(), StoreError> {
+    pub(crate) fn hard_link(&mut self, path: &Path, first: &Path) -> Result<(), StoreError> {
         let Some((Entry { kind: Kind::File { executable, bytes }, others, .. }, hash)) =
             self.found.get(first)
         else {
@@ -145,7 +197,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Adds a layer as a hard link to `file`, whose hash is known.
-    pub(super) fn layer(&mut self, path: &Path, file: &Path, hash: FileHash) -> Result<(), StoreError> {
+    pub(crate) fn layer(&mut self, path: &Path, file: &Path, hash: FileHash) -> Result<(), StoreError> {
         self.create_parents(path)?;
         let target = self.root.join(path);
         fs::hard_link(file, &target).map_err(StoreError::io("link", &target))?;
@@ -155,12 +207,12 @@ impl<'a> Tree<'a> {
     }
 
     /// The hash of each regular file.
-    pub(super) fn into_hashes(self) -> HashMap<PathBuf, FileHash> {
+    pub(crate) fn into_hashes(self) -> HashMap<PathBuf, FileHash> {
         let files = self.found.into_iter().filter(|(_, (entry, _))| matches!(entry.kind, Kind::File { .. }));
         files.map(|(path, (_, hash))| (path, hash)).collect()
     }
 
-    pub(super) fn link(&mut self, path: &Path, target: &Path) -> Result<(), StoreError> {
+    pub(crate) fn link(&mut self, path: &Path, target: &Path) -> Result<(), StoreError> {
         self.create_parents(path)?;
         let link = self.root.join(path);
         symlink(target, &link).map_err(StoreError::io("create the link", link))?;
@@ -190,10 +242,11 @@ impl<'a> Tree<'a> {
     }
 
     fn grow(&mut self, bytes: u64) -> Result<(), StoreError> {
-        let steps = self.bytes / FLUSH_INTERVAL_BYTES;
+        let steps = self.written_bytes / FLUSH_INTERVAL_BYTES;
         self.bytes = self.bytes.saturating_add(bytes);
+        self.written_bytes = self.written_bytes.saturating_add(bytes);
         self.check()?;
-        if steps < self.bytes / FLUSH_INTERVAL_BYTES {
+        if steps < self.written_bytes / FLUSH_INTERVAL_BYTES {
             self.flusher.iter().for_each(Flusher::request_flush);
             self.bounds.check_room(0)?;
         }
@@ -232,7 +285,7 @@ impl<'a> Tree<'a> {
     }
 
     /// Validates the tree, makes it read-only and flushes it. Returns the listing, and whether the release has a migration.
-    pub(super) fn end(self) -> Result<(Listing, bool), StoreError> {
+    pub(crate) fn end(self) -> Result<(Listing, bool), StoreError> {
         let mut found: Vec<(Entry, FileHash)> = self.found.into_values().collect();
         found.sort_unstable_by(|(one, _), (other, _)| content::order(&one.path, &other.path));
         let listing = Listing(found.iter().map(|(entry, hash)| ListingEntry::new(entry, *hash)).collect());
@@ -252,7 +305,7 @@ impl<'a> Tree<'a> {
 }
 
 /// Normalizes an entry's path, and rejects paths that escape the root. An empty result is the root itself.
-pub(super) fn relative_path(path: &Path) -> Result<PathBuf, StoreError> {
+pub(crate) fn relative_path(path: &Path) -> Result<PathBuf, StoreError> {
     if PATH_BYTES < path.as_os_str().len() {
         return Err(StoreError::InvalidRelease(format!("it has a path of more than {PATH_BYTES} bytes")));
     }
@@ -278,52 +331,9 @@ pub(super) fn relative_path(path: &Path) -> Result<PathBuf, StoreError> {
 }
 
 /// Converts a read error into an invalid-archive error.
-pub(super) fn read_error(error: &std::io::Error) -> StoreError {
+pub(crate) fn read_error(error: &std::io::Error) -> StoreError {
     StoreError::InvalidRelease(match error.kind() {
         ErrorKind::UnexpectedEof => "it is truncated".to_owned(),
         _ => format!("it is damaged or not a .tar.zst, a .tar.gz, a .tar or a Linux executable ({error})"),
     })
-}
-
-/// Flushes the file system that contains `folder`.
-fn flush(folder: &File) -> std::io::Result<()> {
-    #[cfg(target_os = "linux")]
-    return Ok(rustix::fs::syncfs(folder)?);
-    // On other operating systems only the CLI runs, which never gets here.
-    #[cfg(not(target_os = "linux"))]
-    folder.sync_all()
-}
-
-/// Flushes in the background during the download, so that the final flush is short. It syncs the whole file system,
-/// because an fsync per file would take minutes for many small files.
-struct Flusher {
-    steps: SyncSender<()>,
-    thread: JoinHandle<std::io::Result<()>>,
-}
-
-impl Flusher {
-    fn begin(root: &Path) -> Result<Self, StoreError> {
-        let folder = File::open(root).map_err(StoreError::io("open", root))?;
-        let (steps, taken) = sync_channel(1);
-        let thread =
-            std::thread::Builder::new().name("flush".into()).spawn(move || -> std::io::Result<()> {
-                for () in taken {
-                    flush(&folder)?;
-                }
-                flush(&folder)
-            });
-        Ok(Self { steps, thread: thread.map_err(StoreError::io("flush", root))? })
-    }
-
-    /// Requests a flush, unless one is already queued.
-    fn request_flush(&self) {
-        let _ = self.steps.try_send(());
-    }
-
-    fn end(self) -> std::io::Result<()> {
-        drop(self.steps);
-        self.thread
-            .join()
-            .unwrap_or_else(|_| Err(std::io::Error::other("the worker thread exited unexpectedly")))
-    }
 }

@@ -1,0 +1,212 @@
+//! Hard links between releases, and that they spread no damage.
+
+use std::{collections::BTreeSet, fs::File, os::unix::fs::MetadataExt as _, time::SystemTime};
+
+use model::ServiceName;
+use ports::{Parcels as _, parcels::Missing};
+
+use super::{
+    parcels::{open, parcel},
+    *,
+};
+
+const WWW: Option<u32> = Some(3_999_001);
+
+#[derive(Debug, Clone, Copy)]
+enum Way {
+    Upload,
+    OwnPath,
+}
+
+/// A store in which the service `web` runs a first release.
+struct Host {
+    fixture: TestStore,
+    source: PathBuf,
+    first: ReleaseId,
+    way: Way,
+}
+
+fn name(service: &str) -> ServiceName {
+    service.parse().unwrap()
+}
+
+/// One host for each way. Empty where releases get no hard links.
+async fn hosts(user: Option<u32>) -> Vec<Host> {
+    let mut hosts = Vec::new();
+    for way in [Way::Upload, Way::OwnPath] {
+        let fixture = TestStore::new();
+        if !rustix::process::geteuid().is_root() {
+            eprintln!("skipped: it needs root");
+            break;
+        }
+        if crate::sharing::has_reflinks(&fixture.folder.path().join("probe")) {
+            eprintln!("skipped: the temporary directory has reflinks");
+            break;
+        }
+        let source = fixture.release();
+        for (path, mode) in [("same", 0o644), ("private", 0o600), ("mode", 0o644), ("renamed", 0o644)] {
+            write(&source, path, &format!("the content of {path}"), mode);
+        }
+        let release = fixture.resolve(source.to_str().unwrap()).await;
+        fixture.store.directories().stage(&release, &Progress::ignored()).await.unwrap();
+        let host = Host { fixture, source, first: release.id, way };
+        host.start(&host.first, "web", user).await;
+        hosts.push(host);
+    }
+    hosts
+}
+
+impl Host {
+    fn path(&self, release: &ReleaseId, file: &str) -> PathBuf {
+        self.fixture.releases().join(release.as_str()).join(file)
+    }
+
+    async fn start(&self, release: &ReleaseId, service: &str, user: Option<u32>) {
+        self.fixture.store.verify(release).await.unwrap();
+        self.fixture.store.directories().begin(release, &name(service), user).await.unwrap();
+    }
+
+    /// Changes one file, stages the result, and waits for its repair copies.
+    async fn stage_next(&self) -> ReleaseId {
+        write(&self.source, "bin/serve", "#!/bin/sh\necho next\n", 0o755);
+        let (local, bases) = (open(&self.source), [self.first.clone()]);
+        let store = self.fixture.store.used_by(&name("web"), false);
+        match self.way {
+            Way::Upload => {
+                let Ok(Some(Missing::Files(base))) = store.missing(&local.id(), &bases, &[]).await else {
+                    panic!()
+                };
+                self.fixture.receive(&local.id(), &bases, parcel(&local, base.as_ref()).0).await.unwrap();
+            }
+            Way::OwnPath => {
+                let release = self.fixture.resolve(self.source.to_str().unwrap()).await;
+                store.stage(&release, &Progress::ignored()).await.unwrap();
+            }
+        }
+        store.collect(&BTreeSet::new()).await.unwrap();
+        local.id()
+    }
+
+    /// The files of a release that have a further hard link.
+    fn linked(&self, release: &ReleaseId) -> Vec<&'static str> {
+        let is_linked =
+            |file: &&str| self.path(release, file).metadata().is_ok_and(|found| 1 < found.nlink());
+        ["bin/serve", "mode", "moved", "noise", "private", "renamed", "same"]
+            .into_iter()
+            .filter(is_linked)
+            .collect()
+    }
+
+    fn text(&self, release: &ReleaseId, file: &str) -> String {
+        fs::read_to_string(self.path(release, file)).unwrap()
+    }
+
+    fn modified(&self, release: &ReleaseId, file: &str) -> SystemTime {
+        self.path(release, file).metadata().unwrap().modified().unwrap()
+    }
+
+    /// Overwrites the file `same` in place, and keeps its size and time.
+    fn damage(&self, release: &ReleaseId) {
+        let modified = self.modified(release, "same");
+        fs::write(self.path(release, "same"), "THE CONTENT OF SAME").unwrap();
+        File::open(self.path(release, "same")).unwrap().set_modified(modified).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn only_public_files_with_the_same_path_and_mode_are_linked_and_never_to_a_repair_copy() {
+    for host in hosts(WWW).await {
+        fs::set_permissions(host.source.join("mode"), Permissions::from_mode(0o755)).unwrap();
+        fs::rename(host.source.join("renamed"), host.source.join("moved")).unwrap();
+        let next = host.stage_next().await;
+        assert_eq!(host.linked(&next), ["noise", "same"], "{:?}", host.way);
+        assert_eq!(host.path(&host.first, "mode").metadata().unwrap().mode() & 0o777, 0o444);
+        let copies = fs::read_dir(host.fixture.releases().join(".originals/files")).unwrap();
+        let links: BTreeSet<u64> = copies.map(|copy| copy.unwrap().metadata().unwrap().nlink()).collect();
+        assert_eq!(links, [1].into());
+    }
+}
+
+#[tokio::test]
+async fn nothing_is_linked_to_a_release_that_any_service_can_write_to() {
+    for (web, worker) in [(None, WWW), (Some(0), WWW), (WWW, None)] {
+        for host in hosts(web).await {
+            host.start(&host.first, "worker", worker).await;
+            assert_eq!(host.linked(&host.stage_next().await), [""; 0], "{web:?}, {worker:?}, {:?}", host.way);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_service_that_can_write_gets_copies_before_it_starts() {
+    for host in hosts(WWW).await {
+        let next = host.stage_next().await;
+        assert!(host.linked(&next).contains(&"same"));
+        let before = host.modified(&next, "same");
+        host.fixture.store.directories().grant_access(&next, &name("worker"), None).await.unwrap();
+        assert_eq!((host.linked(&next), host.modified(&next, "same")), (vec![], before));
+        host.start(&next, "worker", None).await;
+        host.damage(&next);
+        assert_eq!(host.text(&host.first, "same"), "the content of same");
+    }
+}
+
+#[tokio::test]
+async fn a_damaged_file_is_not_passed_on() {
+    for host in hosts(WWW).await {
+        host.damage(&host.first);
+        fs::set_permissions(host.path(&host.first, "mode"), Permissions::from_mode(0o666)).unwrap();
+        let next = host.stage_next().await;
+        assert_eq!(host.text(&next, "same"), "the content of same", "{:?}", host.way);
+        assert_eq!(host.linked(&next), ["noise", "renamed"]);
+    }
+}
+
+#[tokio::test]
+async fn a_shared_file_that_an_operator_overwrites_is_restored_in_each_release() {
+    for host in hosts(WWW).await {
+        let next = host.stage_next().await;
+        host.damage(&host.first);
+        for release in [&next, &host.first] {
+            assert_eq!(host.text(release, "same"), "THE CONTENT OF SAME");
+            host.start(release, "web", WWW).await;
+            assert_eq!(host.text(release, "same"), "the content of same");
+        }
+    }
+}
+
+#[tokio::test]
+async fn the_serving_release_keeps_its_times_while_the_next_is_staged_and_started() {
+    for host in hosts(WWW).await {
+        let before = ["same", "bin/serve"].map(|file| host.modified(&host.first, file));
+        let next = host.stage_next().await;
+        host.start(&next, "web", WWW).await;
+        assert_eq!(["same", "bin/serve"].map(|file| host.modified(&host.first, file)), before);
+        assert!(host.linked(&next).contains(&"same") && before[1] < host.modified(&next, "bin/serve"));
+    }
+}
+
+#[tokio::test]
+async fn capabilities_neither_leak_into_the_next_release_nor_get_lost() {
+    let (name, flags) = ("security.capability", rustix::fs::XattrFlags::empty());
+    let port_80 = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    for mut host in hosts(WWW).await {
+        for program in ["bin/had", "bin/gets"] {
+            write(&host.source, program, program, 0o755);
+        }
+        rustix::fs::setxattr(host.source.join("bin/had"), name, &port_80, flags).unwrap();
+        let release = host.fixture.resolve(host.source.to_str().unwrap()).await;
+        host.fixture.store.directories().stage(&release, &Progress::ignored()).await.unwrap();
+        host.start(&release.id, "web", WWW).await;
+        host.first = release.id;
+        rustix::fs::removexattr(host.source.join("bin/had"), name).unwrap();
+        let keeps_capabilities = matches!(host.way, Way::OwnPath);
+        if keeps_capabilities {
+            rustix::fs::setxattr(host.source.join("bin/gets"), name, &port_80, flags).unwrap();
+        }
+        let next = host.stage_next().await;
+        let has = |release, file| crate::capabilities::has(&host.path(release, file)).unwrap();
+        let found = [has(&next, "bin/had"), has(&next, "bin/gets"), has(&host.first, "bin/gets")];
+        assert_eq!(found, [false, keeps_capabilities, false]);
+    }
+}

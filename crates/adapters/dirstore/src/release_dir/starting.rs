@@ -1,0 +1,120 @@
+//! Prepares a staged release for a service: its account's access, repairs and modification times.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use model::{ReleaseId, ServiceName};
+use ports::fault::Chain;
+
+use super::ReleaseDir;
+use crate::{
+    error::StoreError,
+    listing::{Listing, ListingEntry},
+    read, repair, sharing,
+    uses::{self, Uses},
+    write,
+};
+
+impl ReleaseDir {
+    /// Gives `user` read access to the release's private files. `None` means the agent's own user.
+    pub(crate) fn grant_access(
+        &self,
+        id: &ReleaseId,
+        service: &ServiceName,
+        user: Option<u32>,
+    ) -> Result<(), StoreError> {
+        let Some(listing) = self.originals.listing(id)? else { return Ok(()) };
+        let _guard = self.repair_lock();
+        let path = self.originals.uses();
+        let before = Uses::read(&path)?;
+        let mut uses = before.clone();
+        let readers = uses.grant_access(id, service, user);
+        if uses.has_writer(id)
+            && !before.has_writer(id)
+            && let Err(trouble) = self.unshare(id, &listing)
+        {
+            // A write would still be found and repaired before another release starts, so this must not block a start.
+            tracing::warn!(release = %id, "{service} can write to files that other releases share: {}", Chain(&trouble));
+        }
+        // A full disk must not block a start for a record that only decides whether later releases are linked.
+        if uses != before
+            && let Err(trouble) = uses.write(&path)
+            && listing.0.iter().any(ListingEntry::is_private)
+        {
+            return Err(trouble);
+        }
+        uses::grant(&self.root_of(id), &listing, &readers)
+    }
+
+    fn unshare(&self, id: &ReleaseId, listing: &Listing) -> Result<(), StoreError> {
+        // Only root makes hard links between releases, and an image's layers are not the service's to write.
+        if id.is_image() || !rustix::process::geteuid().is_root() {
+            return Ok(());
+        }
+        let files = sharing::linked_files(&self.root_of(id), listing);
+        if files.is_empty() {
+            return Ok(());
+        }
+        self.check_space(files.len(), files.iter().map(|(_, found)| found.len()).sum())?;
+        let temp_dir = self.temp_path("unshared");
+        let unshared = sharing::unshare(&files, &temp_dir);
+        write::remove(&temp_dir).and(unshared)
+    }
+
+    /// Prepares a verified release for `service`, which runs as `user`.
+    pub(crate) fn begin(
+        &self,
+        id: &ReleaseId,
+        service: &ServiceName,
+        user: Option<u32>,
+    ) -> Result<(), StoreError> {
+        if self.modified().contains(id) {
+            self.repair(id)?;
+            self.modified().remove(id);
+        }
+        // A service runs an image from its own unpacked copy.
+        if id.is_image() {
+            return Ok(());
+        }
+        self.grant_access(id, service, user)?;
+        if let Err(trouble) = self.set_mtimes(id, service) {
+            // HTTP caches may serve stale pages for longer, but that should not block the start.
+            tracing::warn!(release = %id, "failed to update the release's modification times: {trouble}");
+        }
+        Ok(())
+    }
+
+    fn repair(&self, id: &ReleaseId) -> Result<(), StoreError> {
+        let Some(listing) = self.originals.listing(id)? else { return Ok(()) };
+        let _guard = self.repair_lock();
+        let temp_path = self.temp_path("mended");
+        let mended = repair::repair(
+            &self.root_of(id),
+            &listing,
+            &self.originals,
+            &self.originals.aside(id),
+            &temp_path,
+        )?;
+        tracing::warn!(release = %id, ?mended, "restored modified files in a staged release");
+        Ok(())
+    }
+
+    fn set_mtimes(&self, id: &ReleaseId, service: &ServiceName) -> Result<(), StoreError> {
+        let _guard = self.repair_lock();
+        let path = self.originals.uses();
+        let mut uses = Uses::read(&path)?;
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let now_secs = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
+        let previous = uses.last_started(service).map(|previous| self.root_of(previous));
+        let Some(at_secs) = uses.begin(id, service, now_secs) else { return Ok(()) };
+        let root = self.root_of(id);
+        let listing = match self.originals.listing(id)? {
+            Some(listing) => listing,
+            None => {
+                let entries = read::scan(&root, &self.limits)?;
+                Listing(entries.iter().map(|entry| ListingEntry::new(entry, [0; 32])).collect())
+            }
+        };
+        uses::set_mtimes(&root, &listing, previous.as_deref(), at_secs)?;
+        uses.write(&path)
+    }
+}

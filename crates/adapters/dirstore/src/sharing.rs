@@ -1,0 +1,125 @@
+//! Lets a new release share the disk space of unchanged files with an older one, its *donor*.
+//!
+//! Damage must not spread, so every shared file is hashed first. A reflink is then as safe as a copy. A hard link is the
+//! same file in both releases, so it is made only if:
+//!
+//! - no service that uses either release can write to it. If such a service comes later, it gets [copies](unshare);
+//! - its path and mode are the same, and it has neither an ACL nor capabilities, which belong to one release.
+//!
+//! A repair copy is never linked to.
+
+use std::{
+    fs::{self, File, Metadata, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+};
+
+use crate::{
+    capabilities,
+    error::StoreError,
+    flush::flush,
+    listing::{EntryTag, Listing, ListingEntry},
+    read, write,
+};
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Method {
+    Reflink,
+    HardLink,
+}
+
+/// A staged release whose files a new one may share.
+pub(crate) struct Donor {
+    pub(crate) root: PathBuf,
+    pub(crate) method: Method,
+}
+
+impl Donor {
+    /// Creates `new` below `root` from this release's file `own`, and returns its size. Returns `None`, and creates
+    /// nothing, if the file is damaged or cannot be shared.
+    pub(crate) fn share(
+        &self,
+        own: &ListingEntry,
+        root: &Path,
+        new: &ListingEntry,
+    ) -> Result<Option<u64>, StoreError> {
+        let (from, to) = (self.root.join(&own.path), root.join(&new.path));
+        let shared = match self.method {
+            Method::Reflink => reflink(&from, &to, new),
+            Method::HardLink if own == new && !new.is_private() => hard_link(&from, &to, new),
+            Method::HardLink => return Ok(None),
+        };
+        // After an error the caller copies the file, which works or reports a lasting cause.
+        let intact = shared
+            .ok()
+            .flatten()
+            .filter(|(file, found)| read::hash(file, found.len()).is_ok_and(|hash| hash == new.content));
+        match intact {
+            Some((_, found)) => Ok(Some(found.len())),
+            None => write::remove(&to).map(|()| None),
+        }
+    }
+}
+
+/// Returns the source, because its pages may be cached and those of a clone are not.
+fn reflink(from: &Path, to: &Path, new: &ListingEntry) -> Result<Option<(File, Metadata)>, StoreError> {
+    let Some((source, found)) = read::open_regular(from)? else { return Ok(None) };
+    let target = write::create(to, 0o600)?;
+    clone(&source, &target)
+        .and_then(|()| target.set_permissions(Permissions::from_mode(new.mode())))
+        .map_err(StoreError::io("clone", from))?;
+    Ok(Some((source, found)))
+}
+
+fn hard_link(from: &Path, to: &Path, new: &ListingEntry) -> Result<Option<(File, Metadata)>, StoreError> {
+    fs::hard_link(from, to).map_err(StoreError::io("link", to))?;
+    if new.mark == EntryTag::Program && capabilities::has(to)? {
+        return Ok(None);
+    }
+    // Only an agent that is root has services with other accounts.
+    Ok(read::open_regular(to)?.filter(|(_, found)| found.mode() & 0o7777 == new.mode() && found.uid() == 0))
+}
+
+fn clone(source: &File, target: &File) -> io::Result<()> {
+    #[cfg(target_os = "linux")]
+    return Ok(rustix::fs::ioctl_ficlone(target, source)?);
+    #[cfg(not(target_os = "linux"))]
+    Err(io::ErrorKind::Unsupported.into())
+}
+
+/// Whether the file system supports reflinks. `temp_dir` is an unused path on it.
+pub(crate) fn has_reflinks(temp_dir: &Path) -> bool {
+    let attempt = || {
+        fs::create_dir(temp_dir)?;
+        clone(&File::create_new(temp_dir.join("source"))?, &File::create_new(temp_dir.join("target"))?)
+    };
+    let works = attempt().is_ok();
+    // Leftovers are removed when the agent next starts.
+    let _ = write::remove(temp_dir);
+    works
+}
+
+/// The files of the release in `root` that have further hard links.
+pub(crate) fn linked_files(root: &Path, listing: &Listing) -> Vec<(PathBuf, Metadata)> {
+    let files = listing.files().map(|listed| root.join(&listed.path));
+    let found = files.filter_map(|path| path.symlink_metadata().ok().map(|found| (path, found)));
+    found.filter(|(_, found)| found.is_file() && 1 < found.nlink()).collect()
+}
+
+/// Replaces linked files by copies with the same mode and time. Prepares them in the new directory `temp_dir`.
+pub(crate) fn unshare(files: &[(PathBuf, Metadata)], temp_dir: &Path) -> Result<(), StoreError> {
+    fs::DirBuilder::new().mode(0o700).create(temp_dir).map_err(StoreError::io("create", temp_dir))?;
+    let copy = |number: usize| temp_dir.join(number.to_string());
+    for (number, (path, found)) in files.iter().enumerate() {
+        fs::copy(path, copy(number))
+            .and_then(|_| File::open(copy(number))?.set_modified(found.modified()?))
+            .map_err(StoreError::io("copy", path))?;
+        capabilities::copy(path, &copy(number))?;
+    }
+    // A power cut must not replace a file by an unwritten copy.
+    File::open(temp_dir).and_then(|folder| flush(&folder)).map_err(StoreError::io("flush", temp_dir))?;
+    files.iter().enumerate().try_for_each(|(number, (path, _))| {
+        fs::rename(copy(number), path).map_err(StoreError::io("replace", path))
+    })
+}

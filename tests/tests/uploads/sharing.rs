@@ -1,0 +1,88 @@
+//! A small change takes little disk space: through reflinks, or through hard links for a service with its own account.
+
+use std::{
+    fs::{self, File, Permissions},
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use anyhow::{Result, ensure};
+use tests::{Stage, done, skipped, with_own_mounts};
+
+use super::{UPLOADS_ONLY, last_pushed, release, started};
+
+/// Pushes the release in `root` with this version of one small file. Returns the path of its staged large file.
+async fn push_version(stage: &Stage, root: &str, version: &str) -> Result<PathBuf> {
+    fs::write(format!("{root}/version"), version)?;
+    done(stage, &[0], &format!("push {root} --wait")).await?;
+    Ok(stage.fleet.agents[0].state.join("releases").join(last_pushed(stage, 0).await?.id).join("data"))
+}
+
+/// Whether all of the file's disk space is shared with another file.
+fn is_cloned(file: &Path) -> Result<bool> {
+    let listed = Command::new("xfs_io").args(["-r", "-c", "fiemap -v"]).arg(file).output()?;
+    let listed = String::from_utf8(listed.stdout)?;
+    let flags =
+        listed.lines().filter_map(|line| u32::from_str_radix(line.rsplit_once("0x")?.1.trim(), 16).ok());
+    let flags: Vec<u32> = flags.collect();
+    ensure!(!flags.is_empty(), "no extents in {listed:?}");
+    Ok(flags.iter().all(|flags| flags & 0x2000 != 0))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reflinks_share_space_but_not_writes() -> Result<()> {
+    with_own_mounts("uploads::sharing::reflinks_share_space_but_not_writes", async || {
+        let stage = Stage::set_with(1, UPLOADS_ONLY).await?;
+        let (image, state) = (stage.dir().join("xfs"), stage.fleet.agents[0].state.clone());
+        File::create(&image)?.set_len(500 << 20)?;
+        fs::create_dir_all(&state)?;
+        let mount = Command::new("sh")
+            .args(["-c", "mkfs.xfs -q \"$0\" && mount -o loop \"$0\" \"$1\""])
+            .args([&image, &state])
+            .output()?;
+        if !mount.status.success() {
+            skipped(&format!("XFS cannot be mounted: {}", String::from_utf8_lossy(&mount.stderr)));
+            return Ok(());
+        }
+        let stage = started(stage).await?;
+        let root = release(&stage, "release-1", 5)?;
+        let (first, second) =
+            (push_version(&stage, &root, "1").await?, push_version(&stage, &root, "2").await?);
+        assert!(is_cloned(&second)?);
+        fs::write(&second, "overwritten")?;
+        assert!(fs::read(first)? == fs::read(format!("{root}/data"))?);
+        let third = push_version(&stage, &root, "3").await?;
+        assert!(fs::read(third)? == fs::read(format!("{root}/data"))?);
+        ensure!(Command::new("umount").arg("--lazy").arg(&state).status()?.success());
+        Ok(())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_with_its_own_account_gets_hard_links_by_either_way() -> Result<()> {
+    let name = "uploads::sharing::a_service_with_its_own_account_gets_hard_links_by_either_way";
+    if !rustix::process::geteuid().is_root() {
+        skipped("another account needs root");
+        return Ok(());
+    }
+    with_own_mounts(name, async || {
+        for sources in [UPLOADS_ONLY, ""] {
+            let stage = Stage::set_with(1, &format!("{sources}user = 'nobody'\n")).await?;
+            // This file system has no reflinks.
+            let _disk = tests::Disk::of(&stage.fleet.agents[0])?;
+            for folder in [stage.dir(), &stage.fleet.agents[0].state] {
+                fs::set_permissions(folder, Permissions::from_mode(0o755))?;
+            }
+            let stage = started(stage).await?;
+            let root = release(&stage, "release-1", 1)?;
+            fs::remove_file(format!("{root}/bin/migrate"))?;
+            let (first, second) =
+                (push_version(&stage, &root, "1").await?, push_version(&stage, &root, "2").await?);
+            assert_eq!(first.metadata()?.ino(), second.metadata()?.ino(), "{sources}");
+        }
+        Ok(())
+    })
+    .await
+}
