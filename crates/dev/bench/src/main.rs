@@ -112,12 +112,14 @@ enum Part {
     Scale,
     /// Uploads and transfers between hosts, compared with one origin and with rsync. Needs root.
     Spread,
+    /// Releases of many files, whole and after a small change, compared with rsync. Needs root.
+    Files,
     /// A container image, compared with a registry, skopeo and umoci. Needs root.
     Image,
 }
 
 impl Part {
-    const ALL: [Self; 14] = [
+    const ALL: [Self; 15] = [
         Self::Overhead,
         Self::Handoff,
         Self::Push,
@@ -131,6 +133,7 @@ impl Part {
         Self::Peers,
         Self::Scale,
         Self::Spread,
+        Self::Files,
         Self::Image,
     ];
 
@@ -149,6 +152,7 @@ impl Part {
             Self::Peers => "Beside a script and Ansible",
             Self::Scale => "Many agents",
             Self::Spread => "Uploads and transfers between hosts",
+            Self::Files => "Releases of many files",
             Self::Image => "Container images",
         }
     }
@@ -197,6 +201,7 @@ impl Run {
             Part::Peers => peers::measure(self).await,
             Part::Scale => scale::measure(self).await,
             Part::Spread => spread::measure(self).await,
+            Part::Files => spread::files::measure(self).await,
             Part::Image => spread::image::measure(self).await,
         }?;
         section.load[1] = report::load();

@@ -3,6 +3,7 @@
 mod baseline;
 mod change;
 mod cluster;
+pub(crate) mod files;
 pub(crate) mod image;
 mod memory;
 mod network;
@@ -22,17 +23,23 @@ const TOOLS: [&str; 6] = ["ip", "tc", "unshare", "nsenter", "curl", "rsync"];
 
 pub(crate) async fn measure(run: &Run) -> Result<Section> {
     let mut section = run.section();
-    if let Err(error) = check_requirements().await {
-        let tools = TOOLS.join(", ");
-        section.notes.push(format!(
-            "Not measured: {error:#}. This part needs root, a kernel with veth, bridge and tbf, and these programs: {tools}."
-        ));
+    if !can_measure(&mut section).await {
         return Ok(section);
     }
     speed::measure(run, &mut section).await.context("measure the transfer time")?;
     change::measure(run, &mut section).await.context("measure a small change")?;
     memory::measure(run, &mut section).await.context("measure memory")?;
     Ok(section)
+}
+
+/// If a requirement is missing, says so in the section.
+async fn can_measure(section: &mut Section) -> bool {
+    let Err(error) = check_requirements().await else { return true };
+    let tools = TOOLS.join(", ");
+    section.notes.push(format!(
+        "Not measured: {error:#}. This part needs root, a kernel with veth, bridge and tbf, and these programs: {tools}."
+    ));
+    false
 }
 
 async fn check_requirements() -> Result<()> {

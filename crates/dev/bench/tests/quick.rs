@@ -9,7 +9,7 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with how many figures it has at least.
-const PARTS: [(&str, usize); 14] = [
+const PARTS: [(&str, usize); 15] = [
     ("overhead", 6),
     ("handoff", 1),
     ("push", 2),
@@ -25,6 +25,7 @@ const PARTS: [(&str, usize); 14] = [
     ("scale", 4),
     // Needs root and rsync.
     ("spread", 0),
+    ("files", 0),
     // Needs the base image of `cargo xtask bench`.
     ("image", 0),
 ];

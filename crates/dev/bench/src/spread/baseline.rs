@@ -74,10 +74,16 @@ impl<'a> Rsync<'a> {
     }
 
     pub(super) async fn copy_to_all(&self, release: &Path) -> Result<Duration> {
+        self.copy_version(release, 1).await
+    }
+
+    /// Copies into a folder for this version. Unchanged files become hard links to those of the version before.
+    pub(super) async fn copy_version(&self, release: &Path, version: usize) -> Result<Duration> {
         time_all((1..=self.daemons.len()).map(|number| {
             let mut rsync = self.network.client.command("rsync");
             rsync.args(["-rpz", "--checksum", "--whole-file"]).arg(release);
-            rsync.arg(format!("rsync://{}/hosts/{number}/", address(number)));
+            rsync.args((1 < version).then(|| format!("--link-dest=../{number}-{}", version - 1)));
+            rsync.arg(format!("rsync://{}/hosts/{number}-{version}/", address(number)));
             rsync
         }))
         .await

@@ -2,7 +2,8 @@
 
 use std::{
     ffi::OsStr,
-    fs,
+    fs::{self, Permissions},
+    os::unix::fs::PermissionsExt as _,
     process::Stdio,
     time::{Duration, SystemTime},
 };
@@ -47,16 +48,24 @@ pub(super) struct Cluster<'a> {
 
 impl<'a> Cluster<'a> {
     pub(super) async fn start(run: &Run, network: &'a Network) -> Result<Self> {
+        // The hosts share the client's file system, and would otherwise read the release in place.
+        Self::start_with(run, network, format!("sources = [\"upload\", \"http://{CLIENT_ADDRESS}/\"]\n"))
+            .await
+    }
+
+    /// `service` has further lines for the service's table.
+    pub(super) async fn start_with(run: &Run, network: &'a Network, service: String) -> Result<Self> {
         let shape = Shape {
             hosts: network.hosts.len(),
             base_address: Some(CLIENT_ADDRESS),
             unprobed: true,
             agent: "log = \"info,host::driver=debug\"\nlog_format = \"json\"\n".into(),
-            // The hosts share the client's file system, and would otherwise read the release in place.
-            service: format!("sources = [\"upload\", \"http://{CLIENT_ADDRESS}/\"]\n"),
+            service,
             ..Shape::default()
         };
         let dir = scratch_dir(run)?;
+        // The service may have its own account.
+        fs::set_permissions(dir.path(), Permissions::from_mode(0o755))?;
         let mut cluster = Self { fleet: Fleet::new(dir.path(), &shape, Programs::find()?)?, network, dir };
         for (agent, host) in cluster.fleet.agents.iter_mut().zip(&network.hosts) {
             agent.under = host.prefix().into();

@@ -27,9 +27,8 @@ const COPIES_TARGET: f64 = 1.1;
 
 /// One push to a new cluster.
 struct Transfer {
-    /// These three are counted from the start of the command.
+    /// These two are counted from the start of the command.
     uploaded: Option<Duration>,
-    received: Duration,
     staged: Duration,
     /// Sent by the client or the web server.
     source_copies: f64,
@@ -46,8 +45,7 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
         [
             "hosts",
             "upload",
-            "spread",
-            "unpacking",
+            "after the upload",
             "`push DIR` in total",
             "`push URL` in total",
             "all from one origin",
@@ -64,20 +62,14 @@ pub(super) async fn measure(run: &Run, section: &mut Section) -> Result<()> {
         network.limit(LINK_MBIT).await?;
         let (upload, archive) = push_both(run, &network, bytes).await?;
         let uploaded = upload.uploaded.context("the push uploaded nothing")?;
-        let (spread, unpacking) =
-            (upload.received.saturating_sub(uploaded), upload.staged.saturating_sub(upload.received));
-        let ours = [uploaded, spread, unpacking, upload.staged, archive.staged].map(|it| ratio(it, bytes));
+        let rest = upload.staged.saturating_sub(uploaded);
+        let ours = [uploaded, rest, upload.staged, archive.staged].map(|it| ratio(it, bytes));
         let ratios = ours.into_iter().chain(baselines(run, &network, baseline_bytes).await?);
         times.row([hosts.to_string()].into_iter().chain(ratios.map(|it| format!("{it:.2}"))));
         copies.row(upload.copies_row("`push DIR`"));
         copies.row(archive.copies_row("`push URL`"));
         for (what, value, target) in [
-            (
-                "first host → staged on all, divided by size / link rate",
-                ratio(spread + unpacking, bytes),
-                TIME_TARGET,
-            ),
-            ("the same including the upload", ratio(upload.staged, bytes), TIME_TARGET),
+            ("push → staged on all, divided by size / link rate", ratio(upload.staged, bytes), TIME_TARGET),
             (
                 "copies sent by the busiest host",
                 upload.most_copies().max(archive.most_copies()),
@@ -144,16 +136,12 @@ impl Transfer {
         let sent = async { cluster.wait_for_logs(&[RECEIVED, STAGED]).await.and_then(|()| network.sent()) };
         let (uploaded, after) = tokio::try_join!(cluster.push(source), sent)?;
         cluster.wait_for_logs(&[STAGED]).await?;
-        let last = |text| {
-            let at = cluster.logged(text)?.into_iter().max();
-            at.map(|at| since(began, at)).with_context(|| format!("no agent logged `{text}`"))
-        };
+        let staged = cluster.logged(STAGED)?.into_iter().max().context("no host has staged the release")?;
         let mut copies =
             after.iter().zip(before).map(|(after, before)| (after - before) as f64 / bytes as f64);
         Ok(Self {
             uploaded: uploaded.map(|at| since(began, at)),
-            received: last(RECEIVED)?,
-            staged: last(STAGED)?,
+            staged: since(began, staged),
             source_copies: copies.next().context("read the client's counter")?,
             host_copies: copies.collect(),
             elections: cluster.logged(ELECTED)?.into_iter().filter(|at| began < *at).count(),
