@@ -101,10 +101,13 @@ impl Traffic {
             *count = count.saturating_sub(self.calls.get(action).copied().unwrap_or_default());
         }
         calls.retain(|_, count| 0 < *count);
+        // These use no API quota, and grow with a rollout's duration, because hosts poll every 2 s.
+        let metadata: u64 =
+            calls.extract_if(.., |action, _| action.starts_with("imds:")).map(|(_, count)| count).sum();
         let by_action: Vec<_> = calls.iter().map(|(action, count)| format!("{count} {action}")).collect();
         println!(
             "figures: {name}: {} hosts, {:.1} s, {} requests ({} by HAProxy; {} long, {} uploads), {} failed, {least} hosts in service at \
-             the least, {} calls of AWS ({})",
+             the least, {} calls of AWS ({}), {metadata} of the metadata service",
             lab.hosts.len(),
             took.as_secs_f64(),
             sum(|totals| totals.requests),
@@ -125,11 +128,11 @@ fn load(lab: &Lab, front: SocketAddr) -> Load {
     Load::start(LoadOptions { long_ms: lab.long_ms.clone(), keep: lab.lag.map(|_| KEEP), ..options })
 }
 
-/// The hosts' API calls so far, by action. Requests to the metadata service are left out, because they use no API quota.
+/// The hosts' API calls so far, by action.
 async fn calls(lab: &Lab) -> Result<BTreeMap<String, u64>> {
     let calls = lab.cloud.calls().await.context("read the calls")?;
     let mut by_action = BTreeMap::new();
-    for call in calls.into_iter().filter(|call| !call.action.starts_with("imds:")) {
+    for call in calls {
         *by_action.entry(call.action).or_default() += call.calls;
     }
     Ok(by_action)
