@@ -3,7 +3,9 @@
 mod access;
 mod checkouts;
 mod faults;
+mod prefetch;
 mod repairs;
+mod sharing;
 
 use std::{fs, io::Read as _, path::Path, process::Command};
 

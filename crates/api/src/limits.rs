@@ -24,6 +24,13 @@ const MAX_LARGE_REQUEST_BYTES: usize = 4 << 20;
 /// Exceeds the number of hosts and positions that a log request may have.
 const MAX_FIELDS: usize = 40_000;
 
+/// The size of the pieces in which hosts pass on a packed release. Each host on the way adds the transfer time of one
+/// piece, so pieces must be small compared to the whole.
+#[must_use]
+pub fn piece_bytes(parcel_bytes: u64) -> u64 {
+    (parcel_bytes / 512).clamp(16 << 10, 256 << 10)
+}
+
 /// Called for each refusal, with the request's extensions.
 pub type OnRefusal = fn(Call, &Extensions, &Status);
 

@@ -14,7 +14,7 @@ use tokio::{
 use super::{UPLOADS_ONLY, fleet, has, last_pushed, release, started};
 
 /// Forwards one connection to `agent`, and cuts it after the client has sent `limit` bytes.
-async fn forward(listener: &TcpListener, agent: SocketAddr, limit: u64) -> Result<()> {
+pub(super) async fn forward(listener: &TcpListener, agent: SocketAddr, limit: u64) -> Result<()> {
     let (from_client, mut to_client) = timeout(PATIENCE, listener.accept()).await??.0.into_split();
     let (mut from_agent, mut to_agent) = TcpStream::connect(agent).await?.into_split();
     let mut from_client = from_client.take(limit);
@@ -24,7 +24,7 @@ async fn forward(listener: &TcpListener, agent: SocketAddr, limit: u64) -> Resul
     }
 }
 
-fn push(stage: &Stage, root: &str, agents: &[SocketAddr]) -> Result<Child> {
+pub(super) fn push(stage: &Stage, root: &str, agents: &[SocketAddr]) -> Result<Child> {
     let mut command = Command::from(stage.fleet.cli());
     let agents: Vec<String> = agents.iter().map(ToString::to_string).collect();
     command.env("DEPLOYINATOR_AGENTS", agents.join(",")).env("TMPDIR", stage.dir());

@@ -22,6 +22,7 @@ use super::{
     Distribution, LEADER_TIMEOUT,
     download::{DownloadError, download},
     lock,
+    parcel::Parcel,
     spool::Spool,
     tracker::{OfferRoute, Peer, Question, Route},
 };
@@ -41,7 +42,7 @@ const MAX_REMEMBERED: usize = 64;
 /// For each store and release, the error of the last fetch. Its lock is held during a fetch.
 pub(super) type Fetches = Mutex<HashMap<(Target, ReleaseId), Arc<tokio::sync::Mutex<String>>>>;
 
-type AnyError = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type AnyError = Box<dyn std::error::Error + Send + Sync>;
 
 #[ports::async_trait]
 impl PeerSource for Distribution {
@@ -106,6 +107,9 @@ impl Distribution {
             return Ok(());
         }
         let route = self.locate(service, id).await?;
+        if self.join_prefetch(service, release, route.offer.as_ref(), progress).await {
+            return Ok(());
+        }
         let mut holders = route.holders.iter();
         let has_own_parcel = own.is_some();
         let mut downloaded = match own {
@@ -116,7 +120,7 @@ impl Distribution {
         loop {
             match downloaded {
                 Ok(spool) => {
-                    tracing::info!(release = %id, bytes = spool.len()?, "received a release from other hosts");
+                    log_received(id, &spool)?;
                     let Err(error) = store.import(id, &route.bases, Box::new(spool.at(0))).await else {
                         return Ok(());
                     };
@@ -140,7 +144,7 @@ impl Distribution {
     }
 
     /// Asks the leader for a route, and waits while the seed packs.
-    async fn locate(&self, service: &ServiceName, release: &ReleaseId) -> Result<Route, String> {
+    pub(super) async fn locate(&self, service: &ServiceName, release: &ReleaseId) -> Result<Route, String> {
         let began = Instant::now();
         loop {
             let route = self
@@ -156,24 +160,29 @@ impl Distribution {
         }
     }
 
-    async fn download_offer(
+    pub(super) async fn download_offer(
         &self,
         offer: Option<OfferRoute>,
         progress: &Progress,
     ) -> Result<Spool, DownloadError> {
-        let Some(OfferRoute { parcel: Some(digest), sources }) = offer else {
+        let Some(OfferRoute { parcel: Some(digest), sources, .. }) = offer else {
             return Err(DownloadError::NoSource);
         };
         let sources =
             sources.map(|peers| peers.iter().map(|peer| (peer.host.clone(), self.connect(peer))).collect());
         let parcel = download(digest, &sources, self.context.state.path(), &self.parcels, progress).await?;
         let spool = parcel.spool.clone();
+        self.linger(parcel);
+        Ok(spool)
+    }
+
+    /// Keeps a parcel available until no host has used it for a while.
+    pub(super) fn linger(&self, parcel: Arc<Parcel>) {
         self.context.tasks.spawn("release relay", async move {
             while let Some(left) = LINGER.checked_sub(parcel.idle_for()) {
                 sleep(left).await;
             }
         });
-        Ok(spool)
     }
 
     async fn download_export(
@@ -196,4 +205,8 @@ impl Distribution {
         }
         Ok(spool)
     }
+}
+
+pub(super) fn log_received(release: &ReleaseId, spool: &Spool) -> std::io::Result<()> {
+    spool.len().map(|bytes| tracing::info!(%release, bytes, "received a release from other hosts"))
 }

@@ -2,7 +2,7 @@
 //!
 //! The agent that receives an upload or fetches an archive is the release's *seed*. It packs a parcel, and offers it at the leader's
 //! [`tracker`]. The service's hosts [`download`] its pieces along two trees, and pass each piece on as it arrives. A host that comes
-//! later asks any host that has the release to export it.
+//! later asks any host that has the release to export it. Hosts [`prefetch`] an upload while it is still running.
 //!
 //! The members of a system index are distributed as separate releases.
 //!
@@ -11,6 +11,7 @@
 mod download;
 mod fetch;
 mod parcel;
+mod prefetch;
 pub(crate) mod refusal;
 mod repair;
 mod seed;
@@ -51,14 +52,15 @@ pub(crate) struct Distribution {
     uploads: uploads::Uploads,
     seeds: seed::Seeds,
     fetches: fetch::Fetches,
+    prefetches: prefetch::Prefetches,
     pub(crate) parcels: serve::Registry,
     exports: serve::ExportLimit,
 }
 
 impl Distribution {
     pub(crate) fn new(context: Arc<Context>, link: Link) -> Arc<Self> {
-        let (tracker, uploads, seeds, fetches, parcels, exports) = Default::default();
-        Arc::new(Self { context, link, tracker, uploads, seeds, fetches, parcels, exports })
+        let (tracker, uploads, seeds, fetches, prefetches, parcels, exports) = Default::default();
+        Arc::new(Self { context, link, tracker, uploads, seeds, fetches, prefetches, parcels, exports })
     }
 
     /// Answers a query as the leader.

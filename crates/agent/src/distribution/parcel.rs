@@ -15,11 +15,6 @@ use super::{lock, spool::Spool};
 /// A SHA-256.
 pub(super) type Digest = [u8; 32];
 
-/// Each level of a tree adds the transfer time of one piece, so pieces must be small compared to the parcel.
-const TARGET_PIECES: u64 = 512;
-const MIN_PIECE_BYTES: u64 = 16 << 10;
-const MAX_PIECE_BYTES: u64 = 256 << 10;
-
 /// The size of a parcel, and the hashes of its pieces.
 pub(super) struct Manifest {
     pub(super) bytes: u64,
@@ -27,6 +22,12 @@ pub(super) struct Manifest {
 }
 
 impl Manifest {
+    /// Returns `None` unless there is one hash for each piece.
+    pub(super) fn new(bytes: u64, hashes: &[u8]) -> Option<Self> {
+        let manifest = Self { bytes, hashes: hashes.as_chunks().0.to_vec() };
+        (manifest.hashes.len() == manifest.pieces()).then_some(manifest)
+    }
+
     pub(super) fn encode(&self) -> Vec<u8> {
         [&self.bytes.to_le_bytes(), self.hashes.as_flattened()].concat()
     }
@@ -34,16 +35,15 @@ impl Manifest {
     /// Returns `None` unless the bytes are the manifest of the parcel `digest`.
     pub(super) fn decode(encoded: &[u8], digest: &Digest) -> Option<Self> {
         let (bytes, hashes) = encoded.split_first_chunk()?;
-        let manifest = Self { bytes: u64::from_le_bytes(*bytes), hashes: hashes.as_chunks().0.to_vec() };
-        (manifest.digest() == *digest && manifest.hashes.len() == manifest.pieces()).then_some(manifest)
+        Self::new(u64::from_le_bytes(*bytes), hashes).filter(|manifest| manifest.digest() == *digest)
     }
 
-    fn digest(&self) -> Digest {
+    pub(super) fn digest(&self) -> Digest {
         Sha256::digest(self.encode()).into()
     }
 
     fn piece_bytes(&self) -> u64 {
-        (self.bytes / TARGET_PIECES).clamp(MIN_PIECE_BYTES, MAX_PIECE_BYTES)
+        api::limits::piece_bytes(self.bytes)
     }
 
     pub(super) fn pieces(&self) -> usize {
@@ -96,6 +96,18 @@ impl Parcel {
     pub(super) fn empty(dir: &Path, manifest: Manifest) -> io::Result<Arc<Self>> {
         let spool = Spool::create(dir, manifest.bytes)?;
         Ok(Self::new(manifest, spool, false))
+    }
+
+    /// A parcel whose file an upload fills from its start. Only the receivers of its pieces check their hashes.
+    pub(super) fn arriving(manifest: Manifest, spool: Spool) -> Arc<Self> {
+        Self::new(manifest, spool, false)
+    }
+
+    /// Marks the pieces within the first `bytes` as present.
+    pub(super) fn extend_to(&self, bytes: u64) {
+        let whole = usize::try_from(bytes / self.manifest.piece_bytes()).unwrap_or(usize::MAX);
+        let pieces = if bytes < self.manifest.bytes { whole } else { self.manifest.pieces() };
+        self.present.send_modify(|present| present[..pieces].fill(true));
     }
 
     pub(super) async fn read(self: Arc<Self>, piece: usize) -> io::Result<Vec<u8>> {

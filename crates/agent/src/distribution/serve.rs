@@ -1,14 +1,13 @@
 //! Sends pieces and whole releases to other hosts.
 
 use std::{
-    collections::HashMap,
     io::{self, Write},
     sync::{Arc, Weak},
     time::Duration,
 };
 
 use api::v1::{Chunk, PiecesRequest};
-use futures_util::stream::{self, BoxStream, StreamExt as _};
+use futures_util::stream::{self, BoxStream, FuturesUnordered, StreamExt as _};
 use host::store::HostStore;
 use model::{HostId, ReleaseId, ServiceName};
 use ports::{ReleaseStore as _, fault::Chain, parcels::Extent};
@@ -33,22 +32,27 @@ const MAX_EXPORTS: usize = 2;
 
 pub(crate) type Chunks = BoxStream<'static, Result<Chunk, Status>>;
 
-/// Weak references to the parcels that this host has or is receiving.
+/// Weak references to the parcels that this host has or is receiving. Several may have the same digest, such as an
+/// abandoned upload and a later download.
 #[derive(Default)]
-pub(crate) struct Registry(watch::Sender<HashMap<Digest, Weak<Parcel>>>);
+pub(crate) struct Registry(watch::Sender<Vec<Weak<Parcel>>>);
+
+fn with_digest(parcels: &[Weak<Parcel>], digest: &[u8]) -> Vec<Arc<Parcel>> {
+    parcels.iter().filter_map(Weak::upgrade).filter(|parcel| parcel.digest == digest).collect()
+}
 
 impl Registry {
     pub(super) fn add(&self, parcel: &Arc<Parcel>) {
         self.0.send_modify(|parcels| {
-            parcels.retain(|_, parcel| 0 < parcel.strong_count());
-            parcels.insert(parcel.digest, Arc::downgrade(parcel));
+            parcels.retain(|parcel| 0 < parcel.strong_count());
+            parcels.push(Arc::downgrade(parcel));
         });
     }
 
     async fn find(&self, digest: &[u8]) -> Result<Arc<Parcel>, Status> {
         let (mut parcels, mut found) = (self.0.subscribe(), None);
         let appears = parcels.wait_for(|parcels| {
-            found = parcels.get(digest).and_then(Weak::upgrade);
+            found = with_digest(parcels, digest).pop();
             found.is_some()
         });
         drop(timeout(START_TIMEOUT, appears).await);
@@ -64,20 +68,39 @@ impl Registry {
         if request.pieces.iter().any(|piece| parcel.manifest.pieces() <= *piece as usize) {
             return Err(Status::invalid_argument("the parcel has no such piece"));
         }
-        // A weak reference, so that the stream ends when this host abandons its own download.
-        let state =
-            (Arc::downgrade(&parcel), parcel.present.subscribe(), request.pieces.into_iter().peekable());
-        let chunks = stream::try_unfold(state, |(parcel, mut present, mut wanted)| async move {
+        let (digest, state) = (parcel.digest, (self.0.subscribe(), request.pieces.into_iter().peekable()));
+        let chunks = stream::try_unfold(state, move |(parcels, mut wanted)| async move {
             let Some(piece) = wanted.peek().map(|piece| *piece as usize) else { return Ok(None) };
             let mut data = Vec::new();
-            if timeout(KEEPALIVE_INTERVAL, present.wait_for(|present| present[piece])).await.is_ok() {
-                let parcel = parcel.upgrade().ok_or_else(|| Status::aborted("its own download failed"))?;
-                data = parcel.read(piece).await?;
+            if let Ok(parcel) = timeout(KEEPALIVE_INTERVAL, first_with(&parcels, &digest, piece)).await {
+                data = parcel.ok_or_else(|| Status::aborted("its own download failed"))?.read(piece).await?;
                 wanted.next();
             }
-            Ok(Some((Chunk { data }, (parcel, present, wanted))))
+            Ok(Some((Chunk { data }, (parcels, wanted))))
         });
         Ok(chunks.boxed())
+    }
+}
+
+/// Waits until one of the parcels with this digest has the piece. `None` once this host has abandoned them all.
+async fn first_with(
+    parcels: &watch::Receiver<Vec<Weak<Parcel>>>,
+    digest: &Digest,
+    piece: usize,
+) -> Option<Arc<Parcel>> {
+    let wait = |parcel: Arc<Parcel>| {
+        let (mut present, parcel) = (parcel.present.subscribe(), Arc::downgrade(&parcel));
+        async move {
+            present.wait_for(|present| present[piece]).await.ok()?;
+            parcel.upgrade()
+        }
+    };
+    let mut waits: FuturesUnordered<_> =
+        with_digest(&parcels.borrow(), digest).into_iter().map(wait).collect();
+    loop {
+        if let Some(parcel) = waits.next().await? {
+            return Some(parcel);
+        }
     }
 }
 

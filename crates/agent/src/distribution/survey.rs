@@ -1,6 +1,6 @@
 //! Asks a service's hosts whether they have a release.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use api::v1::{CheckRequest, HostCopy, transfer_client::TransferClient};
 use futures_util::future::join_all;
@@ -16,7 +16,7 @@ pub(super) const MAX_SURVEYED: usize = 16;
 impl Distribution {
     /// A host that does not answer within `limit` is listed with an error.
     pub(crate) async fn survey(
-        &self,
+        self: &Arc<Self>,
         hosts: &[Peer],
         request: &CheckRequest,
         limit: Duration,
@@ -33,7 +33,7 @@ impl Distribution {
         join_all(asked).await.into_iter().zip(hosts).map(or_error).collect()
     }
 
-    async fn check_on(&self, peer: &Peer, request: &CheckRequest) -> Result<HostCopy, Status> {
+    async fn check_on(self: &Arc<Self>, peer: &Peer, request: &CheckRequest) -> Result<HostCopy, Status> {
         if peer.host == *self.link.host() {
             return self.check(request).await;
         }
@@ -42,10 +42,13 @@ impl Distribution {
     }
 
     /// This host's response to a survey.
-    pub(crate) async fn check(&self, request: &CheckRequest) -> Result<HostCopy, Status> {
+    pub(crate) async fn check(self: &Arc<Self>, request: &CheckRequest) -> Result<HostCopy, Status> {
         let (service, release) = parse_key(&request.service, &request.release)?;
         if request.repair {
             self.repair(&service, &release).await?;
+        }
+        if request.prefetch {
+            self.prefetch((service.clone(), release.clone())).await;
         }
         if request.source.is_empty() {
             return Ok(self.copy(&service, &release).await);

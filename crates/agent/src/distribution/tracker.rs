@@ -37,6 +37,9 @@ pub(super) enum Question {
     /// Offers a release that the caller seeds; `parcel` is `None` until it is packed. The response says whether all
     /// hosts have staged the release.
     Offer { release: Release, parcel: Option<Digest> },
+    /// Offers the pieces of an upload that the caller is still receiving. The response lists the service's hosts.
+    /// Leaders before 0.4.0 refuse it.
+    Announce { release: ReleaseId, parcel: Digest },
     /// Requests the caller's [`Route`] for a release.
     Locate { release: ReleaseId },
 }
@@ -74,6 +77,9 @@ pub(super) struct OfferRoute {
     pub(super) parcel: Option<Digest>,
     /// For each tree, the host's parent, its further ancestors, and the seed.
     pub(super) sources: [Vec<Peer>; TREES],
+    /// The seed is still receiving the parcel.
+    #[serde(default)]
+    pub(super) is_arriving: bool,
 }
 
 #[derive(Default)]
@@ -83,7 +89,8 @@ pub(super) struct Tracker {
 
 struct Offer {
     seed: Peer,
-    release: Release,
+    /// `None` for an announced upload, which is not verified and so cannot be pushed.
+    release: Option<Release>,
     parcel: Option<Digest>,
     renewed: Instant,
     /// The hosts in the trees. Fixed at the first request, so that all hosts get the same trees.
@@ -100,6 +107,13 @@ struct ServiceView<'a> {
 impl ServiceView<'_> {
     fn peer(&self, host: &HostId) -> Option<Peer> {
         Some(Peer { host: host.clone(), address: self.fleet.hosts.get(host)?.address })
+    }
+
+    /// Fails unless the host runs the service.
+    fn member(&self, host: &HostId) -> Result<Peer, Status> {
+        let peer =
+            self.peer(host).filter(|_| self.fleet.declaring(self.name).any(|(other, _)| other == host));
+        peer.ok_or_else(|| Status::not_found(format!("{host} does not run {}", self.name)))
     }
 
     fn hosts(&self) -> impl Iterator<Item = Peer> {
@@ -141,6 +155,12 @@ impl Tracker {
         let answer = match &query.question {
             Question::Describe => serde_json::to_vec(&self.describe(&service)),
             Question::Locate { release } => serde_json::to_vec(&self.locate(&service, caller, release)?),
+            Question::Announce { release, parcel } => {
+                let (seed, parcel) = (service.member(caller)?, Some(*parcel));
+                let offer = Offer { seed, release: None, parcel, renewed: Instant::now(), receivers: None };
+                self.offer((query.service.clone(), release.clone()), offer);
+                serde_json::to_vec(&service.hosts().collect::<Vec<_>>())
+            }
             Question::Offer { release, parcel } => {
                 let seed =
                     service.peer(caller).ok_or_else(|| Status::not_found("the host is not enrolled"))?;
@@ -148,7 +168,7 @@ impl Tracker {
                 let key = (query.service.clone(), release.id.clone());
                 self.offer(
                     key,
-                    Offer { seed, release: as_upload(release), parcel, renewed, receivers: None },
+                    Offer { seed, release: Some(as_upload(release)), parcel, renewed, receivers: None },
                 );
                 serde_json::to_vec(&service.hosts().all(|peer| service.has_staged(&peer, &release.id)))
             }
@@ -156,10 +176,12 @@ impl Tracker {
         answer.map_err(|error| Status::internal(error.to_string()))
     }
 
-    /// Records an offer. The first host to offer a release stays its seed for as long as it renews the offer.
+    /// Records an offer. The first host to offer a release stays its seed for as long as it renews the offer. An
+    /// announcement gives way to any other offer.
     fn offer(&mut self, key: Key, new: Offer) {
         match self.offers.get_mut(&key) {
-            Some(offer) if offer.seed == new.seed => {
+            Some(offer) if offer.release.is_none() => *offer = new,
+            Some(offer) if offer.seed == new.seed && new.release.is_some() => {
                 (offer.parcel, offer.renewed) = (new.parcel, new.renewed);
             }
             Some(_) => (),
@@ -177,7 +199,8 @@ impl Tracker {
 
     fn describe(&self, service: &ServiceView<'_>) -> ServiceInfo {
         let offers = self.offers.iter().filter(|((name, _), _)| name == service.name);
-        let offered = offers.map(|((_, release), offer)| (release.clone(), offer.release.clone()));
+        let offered =
+            offers.filter_map(|((_, release), offer)| Some((release.clone(), offer.release.clone()?)));
         let last_completed = service.fleet.services.get(service.name).and_then(|it| it.last_completed());
         ServiceInfo {
             hosts: service.hosts().collect(),
@@ -193,9 +216,7 @@ impl Tracker {
         caller: &HostId,
         release: &ReleaseId,
     ) -> Result<Route, Status> {
-        if !service.fleet.declaring(service.name).any(|(host, _)| host == caller) {
-            return Err(Status::not_found(format!("{caller} does not run {}", service.name)));
-        }
+        service.member(caller)?;
         let offer = self.offers.get_mut(&(service.name.clone(), release.clone()));
         let seed = offer.as_ref().map(|offer| offer.seed.clone());
         let mut holders: Vec<Peer> = service.hosts().filter(|peer| peer.host != *caller).collect();
@@ -225,7 +246,7 @@ impl Offer {
             .unwrap_or_default();
         let sources = ancestors
             .map(|chain| chain.into_iter().map(|at| &receivers[at]).chain([&self.seed]).cloned().collect());
-        OfferRoute { parcel: self.parcel, sources }
+        OfferRoute { parcel: self.parcel, sources, is_arriving: self.release.is_none() }
     }
 
     /// Only some hosts want a member of an index, so they form one binary tree in the order in which they ask.
@@ -236,7 +257,11 @@ impl Offer {
         let position = receivers.iter().position(|peer| Some(peer) == caller);
         let ancestors = std::iter::successors(position, |at| (at / 2).checked_sub(1)).skip(1);
         let chain: Vec<Peer> = ancestors.map(|at| &receivers[at]).chain([&self.seed]).cloned().collect();
-        OfferRoute { parcel: self.parcel, sources: std::array::from_fn(|_| chain.clone()) }
+        OfferRoute {
+            parcel: self.parcel,
+            sources: std::array::from_fn(|_| chain.clone()),
+            is_arriving: false,
+        }
     }
 }
 
@@ -260,7 +285,10 @@ mod tests {
                 secrets: None,
             };
             let renewed = began + Duration::from_millis(number as u64);
-            tracker.offer(key(number), Offer { seed, release, parcel: None, renewed, receivers: None });
+            tracker.offer(
+                key(number),
+                Offer { seed, release: Some(release), parcel: None, renewed, receivers: None },
+            );
         }
         let offered = [0, 1, MAX_OFFERS_PER_HOST].map(|number| tracker.offers.contains_key(&key(number)));
         assert_eq!(offered, [false, true, true]);

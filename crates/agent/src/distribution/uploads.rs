@@ -26,13 +26,16 @@ use tokio::{
 use tonic::{Code, Status};
 
 use super::{
-    Distribution, Key, LEADER_TIMEOUT, lock, parcel::Digest, refusal::not_a_release, seed::Content,
+    Distribution, Key, LEADER_TIMEOUT, lock,
+    parcel::{Digest, Manifest, Parcel},
+    refusal::not_a_release,
+    seed::Content,
     spool::Spool,
 };
 
 /// How long an interrupted upload can be resumed.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(3600);
-const MAX_UPLOADS_PER_SERVICE: usize = 4;
+pub(super) const MAX_UPLOADS_PER_SERVICE: usize = 4;
 /// At the limit, a new upload replaces one that has been idle for this long.
 const EVICTION_AGE: Duration = Duration::from_secs(30);
 /// How long one call waits for the import.
@@ -47,6 +50,8 @@ pub(super) struct Upload {
     bytes: u64,
     received: tokio::sync::Mutex<u64>,
     last_used: Mutex<Instant>,
+    /// The file as other hosts read it, if the client lets them.
+    announced: Mutex<Option<Arc<Parcel>>>,
     /// The result of the import.
     result: watch::Sender<Option<Result<(), Status>>>,
 }
@@ -70,7 +75,7 @@ pub(crate) fn parse_key(service: &str, release: &str) -> Result<(ServiceName, Re
 
 impl Distribution {
     /// The reason that this host refuses uploads for a service, if any.
-    fn upload_obstacle(&self, (service, release): &Key) -> Option<String> {
+    pub(super) fn upload_obstacle(&self, (service, release): &Key) -> Option<String> {
         let settings = self.context.configuration.settings();
         if settings.release_rules(service).is_none() {
             return Some(format!("{} does not run {service}", self.link.host()));
@@ -151,7 +156,14 @@ impl Distribution {
             request.sha256.try_into().map_err(|_| refusal::rejected("sha256 must have 32 bytes", None))?;
         let id = (key, digest);
         let upload = self.open_upload(&id, request.bytes)?;
+        let is_query = request.data.is_empty();
         let offset = self.append(&id, &upload, request.offset, request.data).await?;
+        if is_query && offset < upload.bytes {
+            let mut announced = lock(&upload.announced);
+            let manifest = Manifest::new(upload.bytes, &request.piece_hashes);
+            *announced = manifest.and_then(|it| self.announce(&id.0, it, &upload.spool, announced.take()));
+            announced.iter().for_each(|parcel| parcel.extend_to(offset));
+        }
         if offset == upload.bytes {
             drop(timeout(IMPORT_WAIT, upload.result.subscribe().wait_for(Option::is_some)).await);
         }
@@ -207,6 +219,7 @@ impl Distribution {
             bytes,
             received: tokio::sync::Mutex::new(0),
             last_used: Mutex::new(Instant::now()),
+            announced: Mutex::default(),
             result: watch::Sender::new(None),
         });
         uploads.insert(id.clone(), upload.clone());
@@ -241,6 +254,7 @@ impl Distribution {
             return Err(self.disk_failure(&error));
         }
         *received = end;
+        lock(&upload.announced).iter().for_each(|parcel| parcel.extend_to(end));
         if end == upload.bytes {
             let (this, id, upload) = (self.clone(), id.clone(), upload.clone());
             self.context.tasks.spawn("upload import", async move {

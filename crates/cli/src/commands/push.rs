@@ -108,7 +108,8 @@ async fn deliver_and_push(
         Source::Fleet(promotion) => {
             let local = promotion.download(context).await?;
             let delivery =
-                upload::deliver_required(&context.client, services, local.into(), "a promotion").await?;
+                upload::deliver_required(&context.client, services, local.into(), "a promotion", &args)
+                    .await?;
             (String::new(), delivery, promotion.inherit_provenance(args.from))
         }
     };

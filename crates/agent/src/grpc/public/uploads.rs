@@ -38,8 +38,12 @@ impl Dispatcher {
         incoming: Incoming<v1::PlanUploadRequest>,
     ) -> Result<v1::PlanUploadResponse, Status> {
         let v1::PlanUploadRequest { service, release, source, force, .. } = incoming.message.clone();
-        let check =
-            v1::CheckRequest { service: service.clone(), release, source: source.clone(), repair: false };
+        let check = v1::CheckRequest {
+            service: service.clone(),
+            release,
+            source: source.clone(),
+            ..Default::default()
+        };
         let push = Push::try_from(v1::PushRequest { service, source, ..Default::default() })?;
         incoming.audit.set_source(&push.source);
         let membership = self.membership()?;

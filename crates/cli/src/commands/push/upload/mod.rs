@@ -49,6 +49,8 @@ pub(super) struct Upload {
     also: Vec<ServiceName>,
     /// One upload has served all services, so the others only need their plan.
     is_shared: bool,
+    /// Only the receiving host gets the upload.
+    is_dry_run: bool,
     /// One line for the user about the last upload. Empty if another service's upload was shared.
     pub(super) summary: String,
 }
@@ -116,15 +118,15 @@ pub(super) async fn deliver(
     }
     if local.id.is_image() {
         image::warn_of_lost_manifest(client, services, &local).await;
-        return deliver_required(client, services, local, "a container image").await;
+        return deliver_required(client, services, local, "a container image", args).await;
     }
     let mut uploads = Vec::new();
     for service in services {
-        let mut upload = Upload::new(client, service, source.into(), local.clone());
+        let mut upload = Upload::new(client, service, source.into(), local.clone(), args);
         if service.is_system() {
             for (path, name) in local.members()? {
                 let member = Local::open(&path, Target::System, args.nix_key.as_deref()).await?;
-                upload.members.push((name, Upload::new(client, service, path, member.into())));
+                upload.members.push((name, Upload::new(client, service, path, member.into(), args)));
             }
         }
         uploads.push(upload);
@@ -149,10 +151,11 @@ pub(super) async fn deliver_required(
     services: &[ServiceName],
     local: Arc<Local>,
     what: &str,
+    args: &Push,
 ) -> Result<Delivery, Failure> {
     let source = local.id.upload_source();
     let upload =
-        |service| Upload { force: true, ..Upload::new(client, service, source.clone(), local.clone()) };
+        |service| Upload { force: true, ..Upload::new(client, service, source.clone(), local.clone(), args) };
     match run_all(services.iter().map(upload).collect(), &local).await? {
         Delivery::NotUploaded { why, .. } => {
             let text = format!("push {}: {what} needs an upload, but {why}", local.id);
@@ -231,7 +234,7 @@ impl Delivery {
 }
 
 impl Upload {
-    fn new(client: &Client, service: &ServiceName, source: String, local: Arc<Local>) -> Self {
+    fn new(client: &Client, service: &ServiceName, source: String, local: Arc<Local>, args: &Push) -> Self {
         let (client, service) = (client.clone(), service.clone());
         Self {
             client,
@@ -242,6 +245,7 @@ impl Upload {
             force: false,
             also: Vec::new(),
             is_shared: false,
+            is_dry_run: args.dry_run,
             summary: String::new(),
         }
     }
@@ -293,6 +297,7 @@ impl Upload {
                 &self.client,
                 &parcel,
                 v1::UploadRequest { service, release, host, also, ..Default::default() },
+                !self.is_dry_run,
             )
             .await
             {

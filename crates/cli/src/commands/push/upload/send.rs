@@ -58,19 +58,24 @@ impl fmt::Display for Sent {
     }
 }
 
-/// Returns when the host has verified the release. `request` names the service, release and host.
+/// Returns when the host has verified the release. `request` names the service, release and host. With `spreads`, other
+/// hosts fetch the chunks while they arrive.
 pub(super) async fn send(
     client: &Client,
     parcel: &File,
     mut request: UploadRequest,
+    spreads: bool,
 ) -> Result<Sent, SendError> {
     let bytes = parcel.metadata()?.len();
-    (request.bytes, request.sha256) = (bytes, sha256(parcel, bytes).await?);
+    let (sha256, piece_hashes) = hash(parcel, bytes).await?;
+    (request.bytes, request.sha256) = (bytes, sha256);
     let (mut meter, mut answered) = (ProgressMeter::begin(), Instant::now());
     // The first call has no data. It finds the offset to resume at, and measures the round trip.
     let (mut chunk_bytes, mut round_trip, mut resumed_at) = (0, Duration::MAX, None);
     loop {
         request.data = read(parcel, request.offset, chunk_bytes.min(bytes - request.offset))?;
+        let announces = spreads && chunk_bytes == 0;
+        request.piece_hashes = if announces { piece_hashes.clone() } else { Vec::new() };
         let began = Instant::now();
         let response = match client.upload(&request).await {
             Ok(response) => response,
@@ -126,12 +131,15 @@ fn read(file: &File, offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
     file.read_exact_at(&mut data, offset).map(|()| data)
 }
 
-async fn sha256(file: &File, bytes: u64) -> io::Result<Vec<u8>> {
-    let mut hash = Sha256::new();
-    for offset in (0..bytes).step_by(MAX_CHUNK_BYTES as usize) {
-        hash.update(read(file, offset, MAX_CHUNK_BYTES.min(bytes - offset))?);
+/// Returns the SHA-256 of the file, and those of its pieces.
+async fn hash(file: &File, bytes: u64) -> io::Result<(Vec<u8>, Vec<u8>)> {
+    let (mut whole, mut pieces, piece_bytes) = (Sha256::new(), Vec::new(), api::limits::piece_bytes(bytes));
+    for offset in (0..bytes).step_by(piece_bytes as usize) {
+        let piece = read(file, offset, piece_bytes.min(bytes - offset))?;
+        whole.update(&piece);
+        pieces.extend(Sha256::digest(&piece));
         // Lets the connection answer keepalives.
         tokio::task::yield_now().await;
     }
-    Ok(hash.finalize().to_vec())
+    Ok((whole.finalize().to_vec(), pieces))
 }

@@ -1,0 +1,168 @@
+//! Spreads an upload while it is still running, so that the upload and its spread overlap.
+//!
+//! The seed announces the parcel to the leader, and tells the service's hosts. Each downloads and imports it as it would
+//! after a push, and leaves the unpacked copy in its store, where it expires unless a push follows. Nothing is staged
+//! here. If any step fails, the host fetches the release after the push.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex},
+    time::Duration,
+};
+
+use api::v1::CheckRequest;
+use futures_util::{StreamExt as _, stream};
+use model::{HostId, Release, ReleaseId, ServiceName, StageProgress};
+use ports::{ReleaseStore as _, fault::Chain, store::Progress};
+use tokio::sync::watch;
+
+use super::{
+    Distribution, Key, LEADER_TIMEOUT,
+    fetch::{AnyError, log_received},
+    lock,
+    parcel::{Digest, Manifest, Parcel},
+    spool::Spool,
+    tracker::{OfferRoute, Peer, Question, Route},
+    uploads::MAX_UPLOADS_PER_SERVICE,
+};
+use crate::cluster::link::within;
+
+/// A smaller upload has ended before the hosts hear of it.
+const MIN_BYTES: u64 = 64 << 10;
+const MAX_CONCURRENT_NOTICES: usize = 64;
+const NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The running prefetches. A release has at most one, because a host's services share their store.
+pub(super) type Prefetches = Mutex<HashMap<ReleaseId, Prefetch>>;
+
+/// Dropping this cancels the prefetch.
+pub(super) struct Prefetch {
+    service: ServiceName,
+    origin: Option<(HostId, Digest)>,
+    progress: watch::Receiver<StageProgress>,
+}
+
+/// The seed of an offer, and its parcel.
+fn origin(offer: &OfferRoute) -> Option<(HostId, Digest)> {
+    Some((offer.sources[0].last()?.host.clone(), offer.parcel?))
+}
+
+/// The upload of a store path has only what the seed lacks, and only some hosts want a system's members.
+fn suits_other_hosts(service: &ServiceName, release: &ReleaseId) -> bool {
+    !service.is_system() && (release.is_image() || release.as_str().starts_with(ReleaseId::DIRECTORY_PREFIX))
+}
+
+impl Distribution {
+    /// Lets the service's other hosts read an upload from `spool`. `earlier` is the result for the same upload before
+    /// it was interrupted.
+    pub(super) fn announce(
+        self: &Arc<Self>,
+        key: &Key,
+        manifest: Manifest,
+        spool: &Spool,
+        earlier: Option<Arc<Parcel>>,
+    ) -> Option<Arc<Parcel>> {
+        if manifest.bytes < MIN_BYTES || !suits_other_hosts(&key.0, &key.1) {
+            return None;
+        }
+        lock(&self.prefetches).remove(&key.1);
+        let parcel = earlier.filter(|parcel| parcel.digest == manifest.digest()).unwrap_or_else(|| {
+            let parcel = Parcel::arriving(manifest, spool.clone());
+            self.parcels.add(&parcel);
+            parcel
+        });
+        parcel.touch();
+        self.linger(parcel.clone());
+        self.context
+            .tasks
+            .spawn("upload announcement", self.clone().notify_hosts(key.clone(), parcel.digest));
+        Some(parcel)
+    }
+
+    async fn notify_hosts(self: Arc<Self>, (service, release): Key, parcel: Digest) {
+        let question = Question::Announce { release: release.clone(), parcel };
+        let mut hosts: Vec<Peer> = self.ask(&service, question, LEADER_TIMEOUT).await.unwrap_or_default();
+        hosts.retain(|peer| peer.host != *self.link.host());
+        let (service, release) = (service.to_string(), release.to_string());
+        let request = CheckRequest { service, release, prefetch: true, ..Default::default() };
+        let notify = |peer: Peer| {
+            let (mut client, request) = (self.connect(&peer), request.clone());
+            async move { drop(within(NOTICE_TIMEOUT, client.check(request)).await) }
+        };
+        stream::iter(hosts).for_each_concurrent(MAX_CONCURRENT_NOTICES, notify).await;
+    }
+
+    /// Starts to fetch an announced upload, if this host would accept that upload itself.
+    pub(super) async fn prefetch(self: &Arc<Self>, key: Key) {
+        let (service, release) = &key;
+        if self.upload_obstacle(&key).is_some()
+            || !suits_other_hosts(service, release)
+            || self.context.store.staged().await.is_ok_and(|staged| staged.contains(release))
+        {
+            return;
+        }
+        // Any host can send this request, so the leader must confirm the upload.
+        let question = Question::Locate { release: release.clone() };
+        let Ok(route) = self.ask::<Route>(service, question, LEADER_TIMEOUT).await else { return };
+        // The upload of a release that was pushed before may rely on the seed's old copy of it.
+        let Some(offer) = route.offer.as_ref().filter(|it| it.is_arriving && !route.bases.contains(release))
+        else {
+            return;
+        };
+        let (origin, mut prefetches) = (origin(offer), lock(&self.prefetches));
+        let others = prefetches.iter().filter(|(id, other)| other.service == *service && *id != release);
+        if MAX_UPLOADS_PER_SERVICE <= others.count()
+            || prefetches.get(release).is_some_and(|it| it.origin == origin)
+        {
+            return;
+        }
+        let (sender, progress) = watch::channel(StageProgress::default());
+        prefetches.insert(release.clone(), Prefetch { service: service.clone(), origin, progress });
+        let this = self.clone();
+        self.context.tasks.spawn("upload prefetch", async move {
+            let fetched = tokio::select! {
+                fetched = this.download_and_import(&key.1, route, sender.clone()) => fetched,
+                () = sender.closed() => Ok(()),
+            };
+            if let Err(error) = fetched {
+                tracing::info!(release = %key.1, "cannot fetch a running upload: {}", Chain(&*error));
+            }
+            let own = sender.subscribe();
+            lock(&this.prefetches).retain(|_, prefetch| !prefetch.progress.same_channel(&own));
+        });
+    }
+
+    async fn download_and_import(
+        &self,
+        release: &ReleaseId,
+        route: Route,
+        progress: watch::Sender<StageProgress>,
+    ) -> Result<(), AnyError> {
+        let progress = Progress::new(move |so_far| progress.send_modify(|last| *last = so_far));
+        let spool = self.download_offer(route.offer, &progress).await?;
+        log_received(release, &spool)?;
+        self.context.store.parcels().import(release, &route.bases, Box::new(spool.at(0))).await?;
+        Ok(())
+    }
+
+    /// Waits for the prefetch of a pushed release, and returns whether the store can stage it now. A prefetch from
+    /// another upload than the offered one is cancelled, because that upload may never end.
+    pub(super) async fn join_prefetch(
+        &self,
+        service: &ServiceName,
+        release: &Release,
+        offer: Option<&OfferRoute>,
+        progress: &Progress,
+    ) -> bool {
+        if !suits_other_hosts(service, &release.id) {
+            return false;
+        }
+        let running = lock(&self.prefetches).remove(&release.id);
+        if let Some(mut prefetch) = running.filter(|it| it.origin == offer.and_then(origin)) {
+            while prefetch.progress.changed().await.is_ok() {
+                progress.report(*prefetch.progress.borrow_and_update());
+            }
+        }
+        self.context.store.parcels().is_available(&release.id, &release.id.upload_source()).await
+    }
+}
