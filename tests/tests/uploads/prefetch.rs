@@ -2,7 +2,8 @@
 
 use std::fs;
 
-use anyhow::Result;
+use anyhow::{Context as _, Result};
+use api::v1;
 use tests::{OneDaemon, Stage, done, ends_with, within};
 use tokio::net::TcpListener;
 
@@ -49,7 +50,17 @@ async fn pieces_reach_only_the_hosts_that_accept_uploads_and_are_not_fetched_aga
     let root = release(&stage, "release-1", 6)?;
     upload_half(&stage, &root).await?;
     has_pieces(&stage, 1).await?;
-    assert_eq!(stage.history_at(0).await?, []);
+    let log = fs::read_to_string(&stage.fleet.agents[0].log)?;
+    let source = log.split('"').find(|word| word.starts_with("upload://")).context("an audit line")?;
+    let push_unfinished =
+        v1::PushRequest { service: "web".into(), source: source.into(), ..Default::default() };
+    let mut client = tests::client(stage.fleet.agents[0].address).await?;
+    let refused = client
+        .push(v1::PushRequest { by: tests::by("test"), ..push_unfinished })
+        .await
+        .unwrap_err()
+        .to_string();
+    assert!(refused.contains("was not uploaded"), "{refused}");
 
     let _resumed = push(&stage, &root, &[stage.fleet.agents[0].address])?;
     let id = within("the push is recorded", async || last_pushed(&stage, 0).await.ok()).await?.id;

@@ -61,8 +61,8 @@ async fn reflinks_share_space_but_not_writes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_with_its_own_account_gets_hard_links_by_either_way() -> Result<()> {
-    let name = "uploads::sharing::a_service_with_its_own_account_gets_hard_links_by_either_way";
+async fn a_service_with_its_own_account_gets_hard_links_from_either_source() -> Result<()> {
+    let name = "uploads::sharing::a_service_with_its_own_account_gets_hard_links_from_either_source";
     if !rustix::process::geteuid().is_root() {
         skipped("another account needs root");
         return Ok(());

@@ -126,7 +126,7 @@ impl Store {
     /// `None` means the agent's own user. If that user can write to the release, it stops sharing files with others.
     ///
     /// # Errors
-    /// The ACLs cannot be set.
+    /// The ACLs cannot be set, or there is no room for copies of the shared files.
     pub async fn grant_access(
         &self,
         release: &ReleaseId,
@@ -135,7 +135,7 @@ impl Store {
     ) -> Result<(), Fault> {
         let (release_dir, id, service) = (Arc::clone(&self.release_dir), release.clone(), service.clone());
         let attempted = format!("let the service read the staged {release}");
-        blocking(&attempted, move || release_dir.grant_access(&id, &service, user)).await
+        blocking(&attempted, move || release_dir.grant_access(&id, &service, user, Err)).await
     }
 
     /// Prepares a verified release for `service`: restores modified files, grants `user` access, and updates modification

@@ -50,7 +50,7 @@ impl Donor {
             Method::HardLink if own == new && !new.is_private() => hard_link(&from, &to, new),
             Method::HardLink => return Ok(None),
         };
-        // After an error the caller copies the file, which works or reports a lasting cause.
+        // After an error the caller copies the file, which works or reports a persistent error.
         let intact = shared
             .ok()
             .flatten()
@@ -69,7 +69,8 @@ fn reflink(from: &Path, to: &Path, new: &ListingEntry) -> Result<Option<(File, M
     clone(&source, &target)
         .and_then(|()| target.set_permissions(Permissions::from_mode(new.mode())))
         .map_err(StoreError::io("clone", from))?;
-    Ok(Some((source, found)))
+    let cloned = target.metadata().map_err(StoreError::io("inspect", to))?;
+    Ok((cloned.len() == found.len()).then_some((source, found)))
 }
 
 fn hard_link(from: &Path, to: &Path, new: &ListingEntry) -> Result<Option<(File, Metadata)>, StoreError> {

@@ -7,8 +7,8 @@
 //! **Modification times.** Web servers send a file's mtime as `Last-Modified`, and many return 304 to a client that has
 //! a later one. With preserved or fixed mtimes, caches would keep serving the bad page after a rollback. So when a
 //! service switches to a release, its files get the current time, at least one second later than any previous switch.
-//! Restarting the same release keeps the mtimes, so caches stay valid. So does a file that is hard-linked to the previous
-//! release, which may still be running.
+//! Restarting the same release keeps the mtimes, so caches stay valid. A file that is hard-linked to the previous
+//! release keeps its mtime too, because that release may still be running.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -78,6 +78,10 @@ impl Uses {
         readers.values().copied().collect()
     }
 
+    pub(crate) fn revoke_access(&mut self, release: &ReleaseId, service: &ServiceName) {
+        self.readers.get_mut(release).and_then(|readers| readers.remove(service));
+    }
+
     /// Whether a service is known to be able to write to the release.
     pub(crate) fn has_writer(&self, release: &ReleaseId) -> bool {
         self.readers.get(release).is_some_and(|readers| readers.values().copied().any(can_write))
@@ -88,7 +92,7 @@ impl Uses {
         let Some(readers) = self.readers.get(release).filter(|readers| !readers.is_empty()) else {
             return false;
         };
-        // Agents before 0.4.0 did not record every account.
+        // A service without a record may run as root.
         let mut running = self.begun.iter().filter(|(_, last)| last.release == *release);
         running.all(|(service, _)| readers.contains_key(service)) && !self.has_writer(release)
     }

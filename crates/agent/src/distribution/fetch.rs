@@ -107,7 +107,7 @@ impl Distribution {
             return Ok(());
         }
         let route = self.locate(service, id).await?;
-        if self.join_prefetch(service, release, route.offer.as_ref(), progress).await {
+        if !service.is_system() && self.join_prefetch(id, route.offer.as_ref(), progress).await {
             return Ok(());
         }
         let mut holders = route.holders.iter();

@@ -12,9 +12,9 @@ use std::{
 
 use api::v1::CheckRequest;
 use futures_util::{StreamExt as _, stream};
-use model::{HostId, Release, ReleaseId, ServiceName, StageProgress};
+use model::{HostId, ReleaseId, ServiceName, StageProgress};
 use ports::{ReleaseStore as _, fault::Chain, store::Progress};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::sleep};
 
 use super::{
     Distribution, Key, LEADER_TIMEOUT,
@@ -27,19 +27,30 @@ use super::{
 };
 use crate::cluster::link::within;
 
-/// A smaller upload has ended before the hosts hear of it.
+/// A smaller upload ends before the hosts are notified.
 const MIN_BYTES: u64 = 64 << 10;
 const MAX_CONCURRENT_NOTICES: usize = 64;
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
+/// An upload that resumes sooner is not announced again, because the hosts are still waiting for it.
+const REPEAT_AFTER: Duration = Duration::from_secs(10);
+/// As long as the store keeps an unpacked copy.
+const RESULT_LIFETIME: Duration = Duration::from_secs(600);
 
-/// The running prefetches. A release has at most one, because a host's services share their store.
+/// The running and successful prefetches. A release has at most one, because a host's services share their store.
 pub(super) type Prefetches = Mutex<HashMap<ReleaseId, Prefetch>>;
 
 /// Dropping this cancels the prefetch.
 pub(super) struct Prefetch {
     service: ServiceName,
     origin: Option<(HostId, Digest)>,
-    progress: watch::Receiver<StageProgress>,
+    /// The channel closes when the prefetch ends.
+    state: watch::Receiver<State>,
+}
+
+#[derive(Default)]
+struct State {
+    so_far: StageProgress,
+    is_imported: bool,
 }
 
 /// The seed of an offer, and its parcel.
@@ -48,7 +59,7 @@ fn origin(offer: &OfferRoute) -> Option<(HostId, Digest)> {
 }
 
 /// The upload of a store path has only what the seed lacks, and only some hosts want a system's members.
-fn suits_other_hosts(service: &ServiceName, release: &ReleaseId) -> bool {
+fn can_prefetch(service: &ServiceName, release: &ReleaseId) -> bool {
     !service.is_system() && (release.is_image() || release.as_str().starts_with(ReleaseId::DIRECTORY_PREFIX))
 }
 
@@ -62,11 +73,14 @@ impl Distribution {
         spool: &Spool,
         earlier: Option<Arc<Parcel>>,
     ) -> Option<Arc<Parcel>> {
-        if manifest.bytes < MIN_BYTES || !suits_other_hosts(&key.0, &key.1) {
+        if manifest.bytes < MIN_BYTES || !can_prefetch(&key.0, &key.1) {
             return None;
         }
+        if earlier.as_ref().is_some_and(|parcel| parcel.idle_for() < REPEAT_AFTER) {
+            return earlier;
+        }
         lock(&self.prefetches).remove(&key.1);
-        let parcel = earlier.filter(|parcel| parcel.digest == manifest.digest()).unwrap_or_else(|| {
+        let parcel = earlier.unwrap_or_else(|| {
             let parcel = Parcel::arriving(manifest, spool.clone());
             self.parcels.add(&parcel);
             parcel
@@ -96,7 +110,7 @@ impl Distribution {
     pub(super) async fn prefetch(self: &Arc<Self>, key: Key) {
         let (service, release) = &key;
         if self.upload_obstacle(&key).is_some()
-            || !suits_other_hosts(service, release)
+            || !can_prefetch(service, release)
             || self.context.store.staged().await.is_ok_and(|staged| staged.contains(release))
         {
             return;
@@ -104,65 +118,66 @@ impl Distribution {
         // Any host can send this request, so the leader must confirm the upload.
         let question = Question::Locate { release: release.clone() };
         let Ok(route) = self.ask::<Route>(service, question, LEADER_TIMEOUT).await else { return };
-        // The upload of a release that was pushed before may rely on the seed's old copy of it.
-        let Some(offer) = route.offer.as_ref().filter(|it| it.is_arriving && !route.bases.contains(release))
-        else {
-            return;
-        };
+        let Some(offer) = route.offer.as_ref().filter(|offer| offer.is_arriving) else { return };
         let (origin, mut prefetches) = (origin(offer), lock(&self.prefetches));
-        let others = prefetches.iter().filter(|(id, other)| other.service == *service && *id != release);
-        if MAX_UPLOADS_PER_SERVICE <= others.count()
+        let running = prefetches.iter().filter(|(id, other)| {
+            other.service == *service && *id != release && !other.state.borrow().is_imported
+        });
+        if MAX_UPLOADS_PER_SERVICE <= running.count()
             || prefetches.get(release).is_some_and(|it| it.origin == origin)
         {
             return;
         }
-        let (sender, progress) = watch::channel(StageProgress::default());
-        prefetches.insert(release.clone(), Prefetch { service: service.clone(), origin, progress });
-        let this = self.clone();
-        self.context.tasks.spawn("upload prefetch", async move {
-            let fetched = tokio::select! {
-                fetched = this.download_and_import(&key.1, route, sender.clone()) => fetched,
-                () = sender.closed() => Ok(()),
-            };
-            if let Err(error) = fetched {
-                tracing::info!(release = %key.1, "cannot fetch a running upload: {}", Chain(&*error));
-            }
-            let own = sender.subscribe();
-            lock(&this.prefetches).retain(|_, prefetch| !prefetch.progress.same_channel(&own));
-        });
+        let (sender, state) = watch::channel(State::default());
+        prefetches.insert(release.clone(), Prefetch { service: service.clone(), origin, state });
+        self.context.tasks.spawn("upload prefetch", self.clone().run_prefetch(key.1, route, sender));
+    }
+
+    async fn run_prefetch(self: Arc<Self>, release: ReleaseId, route: Route, state: watch::Sender<State>) {
+        let fetched = tokio::select! {
+            fetched = self.download_and_import(&release, route, state.clone()) => fetched,
+            () = state.closed() => return,
+        };
+        state.send_modify(|state| state.is_imported = fetched.is_ok());
+        let own = state.subscribe();
+        drop(state);
+        match fetched {
+            Ok(()) => sleep(RESULT_LIFETIME).await,
+            Err(error) => tracing::info!(%release, "cannot fetch a running upload: {}", Chain(&*error)),
+        }
+        lock(&self.prefetches).retain(|_, prefetch| !prefetch.state.same_channel(&own));
     }
 
     async fn download_and_import(
         &self,
         release: &ReleaseId,
         route: Route,
-        progress: watch::Sender<StageProgress>,
+        state: watch::Sender<State>,
     ) -> Result<(), AnyError> {
-        let progress = Progress::new(move |so_far| progress.send_modify(|last| *last = so_far));
+        let progress = Progress::new(move |so_far| state.send_modify(|state| state.so_far = so_far));
         let spool = self.download_offer(route.offer, &progress).await?;
         log_received(release, &spool)?;
         self.context.store.parcels().import(release, &route.bases, Box::new(spool.at(0))).await?;
         Ok(())
     }
 
-    /// Waits for the prefetch of a pushed release, and returns whether the store can stage it now. A prefetch from
-    /// another upload than the offered one is cancelled, because that upload may never end.
+    /// Waits for the prefetch of a pushed release, and returns whether the store can stage it now. A prefetch of another
+    /// upload than the offered one is dropped: that upload may never end, or have other permissions.
     pub(super) async fn join_prefetch(
         &self,
-        service: &ServiceName,
-        release: &Release,
+        release: &ReleaseId,
         offer: Option<&OfferRoute>,
         progress: &Progress,
     ) -> bool {
-        if !suits_other_hosts(service, &release.id) {
+        // A new leader has no offers until the seeds repeat them.
+        let is_offered = |prefetch: &Prefetch| offer.is_none_or(|offer| origin(offer) == prefetch.origin);
+        let Some(mut prefetch) = lock(&self.prefetches).remove(release).filter(is_offered) else {
             return false;
+        };
+        while prefetch.state.changed().await.is_ok() {
+            progress.report(prefetch.state.borrow_and_update().so_far);
         }
-        let running = lock(&self.prefetches).remove(&release.id);
-        if let Some(mut prefetch) = running.filter(|it| it.origin == offer.and_then(origin)) {
-            while prefetch.progress.changed().await.is_ok() {
-                progress.report(*prefetch.progress.borrow_and_update());
-            }
-        }
-        self.context.store.parcels().is_available(&release.id, &release.id.upload_source()).await
+        let is_imported = prefetch.state.borrow().is_imported;
+        is_imported && self.context.store.parcels().is_available(release, &release.upload_source()).await
     }
 }

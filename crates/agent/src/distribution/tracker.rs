@@ -37,7 +37,7 @@ pub(super) enum Question {
     /// Offers a release that the caller seeds; `parcel` is `None` until it is packed. The response says whether all
     /// hosts have staged the release.
     Offer { release: Release, parcel: Option<Digest> },
-    /// Offers the pieces of an upload that the caller is still receiving. The response lists the service's hosts.
+    /// Offers the pieces of an upload that the caller is still receiving. The response lists the hosts to notify.
     /// Leaders before 0.4.0 refuse it.
     Announce { release: ReleaseId, parcel: Digest },
     /// Requests the caller's [`Route`] for a release.
@@ -155,6 +155,10 @@ impl Tracker {
         let answer = match &query.question {
             Question::Describe => serde_json::to_vec(&self.describe(&service)),
             Question::Locate { release } => serde_json::to_vec(&self.locate(&service, caller, release)?),
+            // Hosts that need a known release must not wait for an upload, which may also rely on the seed's old copy.
+            Question::Announce { release, .. } if service.releases().any(|known| known.id == *release) => {
+                serde_json::to_vec::<[Peer]>(&[])
+            }
             Question::Announce { release, parcel } => {
                 let (seed, parcel) = (service.member(caller)?, Some(*parcel));
                 let offer = Offer { seed, release: None, parcel, renewed: Instant::now(), receivers: None };

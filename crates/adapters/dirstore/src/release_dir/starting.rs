@@ -15,12 +15,14 @@ use crate::{
 };
 
 impl ReleaseDir {
-    /// Gives `user` read access to the release's private files. `None` means the agent's own user.
+    /// Gives `user` read access to the release's private files. `None` means the agent's own user. A user who can write
+    /// gets copies of the files that other releases share; `unshare_failed` decides whether it is an error if that fails.
     pub(crate) fn grant_access(
         &self,
         id: &ReleaseId,
         service: &ServiceName,
         user: Option<u32>,
+        unshare_failed: impl FnOnce(StoreError) -> Result<(), StoreError>,
     ) -> Result<(), StoreError> {
         let Some(listing) = self.originals.listing(id)? else { return Ok(()) };
         let _guard = self.repair_lock();
@@ -32,8 +34,9 @@ impl ReleaseDir {
             && !before.has_writer(id)
             && let Err(trouble) = self.unshare(id, &listing)
         {
-            // A write would still be found and repaired before another release starts, so this must not block a start.
-            tracing::warn!(release = %id, "{service} can write to files that other releases share: {}", Chain(&trouble));
+            unshare_failed(trouble)?;
+            // Without a record, the next start tries again.
+            uses.revoke_access(id, service);
         }
         // A full disk must not block a start for a record that only decides whether later releases are linked.
         if uses != before
@@ -75,7 +78,11 @@ impl ReleaseDir {
         if id.is_image() {
             return Ok(());
         }
-        self.grant_access(id, service, user)?;
+        // This may be a rollback on a full disk, which must not be blocked.
+        self.grant_access(id, service, user, |trouble| {
+            tracing::warn!(release = %id, "{service} can write to files that other releases share: {}", Chain(&trouble));
+            Ok(())
+        })?;
         if let Err(trouble) = self.set_mtimes(id, service) {
             // HTTP caches may serve stale pages for longer, but that should not block the start.
             tracing::warn!(release = %id, "failed to update the release's modification times: {trouble}");

@@ -13,7 +13,7 @@ use super::{
 const WWW: Option<u32> = Some(3_999_001);
 
 #[derive(Debug, Clone, Copy)]
-enum Way {
+enum Delivery {
     Upload,
     OwnPath,
 }
@@ -23,17 +23,17 @@ struct Host {
     fixture: TestStore,
     source: PathBuf,
     first: ReleaseId,
-    way: Way,
+    delivery: Delivery,
 }
 
 fn name(service: &str) -> ServiceName {
     service.parse().unwrap()
 }
 
-/// One host for each way. Empty where releases get no hard links.
+/// One host for each delivery. Empty where releases get no hard links.
 async fn hosts(user: Option<u32>) -> Vec<Host> {
     let mut hosts = Vec::new();
-    for way in [Way::Upload, Way::OwnPath] {
+    for delivery in [Delivery::Upload, Delivery::OwnPath] {
         let fixture = TestStore::new();
         if !rustix::process::geteuid().is_root() {
             eprintln!("skipped: it needs root");
@@ -49,7 +49,7 @@ async fn hosts(user: Option<u32>) -> Vec<Host> {
         }
         let release = fixture.resolve(source.to_str().unwrap()).await;
         fixture.store.directories().stage(&release, &Progress::ignored()).await.unwrap();
-        let host = Host { fixture, source, first: release.id, way };
+        let host = Host { fixture, source, first: release.id, delivery };
         host.start(&host.first, "web", user).await;
         hosts.push(host);
     }
@@ -71,14 +71,14 @@ impl Host {
         write(&self.source, "bin/serve", "#!/bin/sh\necho next\n", 0o755);
         let (local, bases) = (open(&self.source), [self.first.clone()]);
         let store = self.fixture.store.used_by(&name("web"), false);
-        match self.way {
-            Way::Upload => {
+        match self.delivery {
+            Delivery::Upload => {
                 let Ok(Some(Missing::Files(base))) = store.missing(&local.id(), &bases, &[]).await else {
                     panic!()
                 };
                 self.fixture.receive(&local.id(), &bases, parcel(&local, base.as_ref()).0).await.unwrap();
             }
-            Way::OwnPath => {
+            Delivery::OwnPath => {
                 let release = self.fixture.resolve(self.source.to_str().unwrap()).await;
                 store.stage(&release, &Progress::ignored()).await.unwrap();
             }
@@ -119,7 +119,7 @@ async fn only_public_files_with_the_same_path_and_mode_are_linked_and_never_to_a
         fs::set_permissions(host.source.join("mode"), Permissions::from_mode(0o755)).unwrap();
         fs::rename(host.source.join("renamed"), host.source.join("moved")).unwrap();
         let next = host.stage_next().await;
-        assert_eq!(host.linked(&next), ["noise", "same"], "{:?}", host.way);
+        assert_eq!(host.linked(&next), ["noise", "same"], "{:?}", host.delivery);
         assert_eq!(host.path(&host.first, "mode").metadata().unwrap().mode() & 0o777, 0o444);
         let copies = fs::read_dir(host.fixture.releases().join(".originals/files")).unwrap();
         let links: BTreeSet<u64> = copies.map(|copy| copy.unwrap().metadata().unwrap().nlink()).collect();
@@ -132,7 +132,12 @@ async fn nothing_is_linked_to_a_release_that_any_service_can_write_to() {
     for (web, worker) in [(None, WWW), (Some(0), WWW), (WWW, None)] {
         for host in hosts(web).await {
             host.start(&host.first, "worker", worker).await;
-            assert_eq!(host.linked(&host.stage_next().await), [""; 0], "{web:?}, {worker:?}, {:?}", host.way);
+            assert_eq!(
+                host.linked(&host.stage_next().await),
+                [""; 0],
+                "{web:?}, {worker:?}, {:?}",
+                host.delivery
+            );
         }
     }
 }
@@ -152,12 +157,27 @@ async fn a_service_that_can_write_gets_copies_before_it_starts() {
 }
 
 #[tokio::test]
+async fn without_room_for_copies_staging_fails_and_each_start_tries_again() {
+    for host in hosts(WWW).await {
+        let (next, worker) = (host.stage_next().await, name("worker"));
+        let no_room = Limits { reserve_bytes: u64::MAX, ..Limits::default() };
+        let full = Store::with_limits(host.fixture.releases(), KEEP, no_room).unwrap();
+        let refused = full.grant_access(&next, &worker, None).await.unwrap_err();
+        assert!(Chain(&refused).to_string().contains("of free space"));
+        full.begin(&next, &worker, None).await.unwrap();
+        assert!(host.linked(&next).contains(&"same"));
+        host.start(&next, "worker", None).await;
+        assert_eq!(host.linked(&next), [""; 0]);
+    }
+}
+
+#[tokio::test]
 async fn a_damaged_file_is_not_passed_on() {
     for host in hosts(WWW).await {
         host.damage(&host.first);
         fs::set_permissions(host.path(&host.first, "mode"), Permissions::from_mode(0o666)).unwrap();
         let next = host.stage_next().await;
-        assert_eq!(host.text(&next, "same"), "the content of same", "{:?}", host.way);
+        assert_eq!(host.text(&next, "same"), "the content of same", "{:?}", host.delivery);
         assert_eq!(host.linked(&next), ["noise", "renamed"]);
     }
 }
@@ -200,7 +220,7 @@ async fn capabilities_neither_leak_into_the_next_release_nor_get_lost() {
         host.start(&release.id, "web", WWW).await;
         host.first = release.id;
         rustix::fs::removexattr(host.source.join("bin/had"), name).unwrap();
-        let keeps_capabilities = matches!(host.way, Way::OwnPath);
+        let keeps_capabilities = matches!(host.delivery, Delivery::OwnPath);
         if keeps_capabilities {
             rustix::fs::setxattr(host.source.join("bin/gets"), name, &port_80, flags).unwrap();
         }
