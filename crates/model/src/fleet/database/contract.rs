@@ -237,6 +237,7 @@ impl ServiceContext<'_> {
             EventKind::Task { task: Task::Contract, release: release.clone(), state: state.clone() },
         );
         self.set_contract_state(state);
+        self.cancel_contract_if_ahead();
         Some(Ok(Reply::Done))
     }
 

@@ -202,9 +202,8 @@ impl ServiceContext<'_> {
             undone.push(id.clone());
         }
         if LEVEL_4 <= self.level {
-            let service = &mut *self.service;
-            service.mark_ahead(|_, release| undone.contains(&release.id));
-            service.contract.take_if(|contract| service.ahead.contains(&contract.release.id));
+            self.service.mark_ahead(|_, release| undone.contains(&release.id));
+            self.cancel_contract_if_ahead();
         }
         let unknown = self.service.active().filter(|active| {
             matches!(active.phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. })
@@ -214,6 +213,13 @@ impl ServiceContext<'_> {
             // There is no result left to resolve, so the operator chooses between `resume` and `abort`.
             self.halt(id, Halting::Rolling, Halt::NoWayBack { cause: "the database was restored".into() });
         }
+    }
+
+    /// Cancels a waiting contract whose release is ahead of the database. It stays due. A contract that has failed or
+    /// whose result is unknown is kept until an operator resolves it, because the backup may contain its effects (P2).
+    pub(super) fn cancel_contract_if_ahead(&mut self) {
+        let Service { contract, ahead, .. } = &mut *self.service;
+        contract.take_if(|it| it.state == MigrationState::Never && ahead.contains(&it.release.id));
     }
 
     /// Takes back the effect of an earlier restore that went further back than this backup.

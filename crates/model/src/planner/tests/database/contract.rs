@@ -115,3 +115,48 @@ fn its_timer_waits_for_a_window_but_an_operator_does_not() {
     rig.assert_held("gate_closed");
     assert_eq!(rig.ask(WEB, Request::Contract), "h1 bin/contract");
 }
+
+/// The contract of `b` has ended with `end`. A restore has then undone the migration of the hotfix `m1`.
+fn restored_after(end: MigrationEnd) -> Rig {
+    let mut rig = Rig::new();
+    rig.ask(WEB, push(contracting("b")));
+    rig.hangs = "h1 bin/contract";
+    rig.ask(WEB, Request::Contract);
+    rig.end_task(end);
+    rig.ask(WEB, push(contracting("m1")));
+    rig.ask(WEB, Request::SetSchema { generation: 1, undo: vec![plain("m1").id], keep_migrations: false });
+    rig
+}
+
+#[test]
+fn a_restore_of_its_own_generation_does_not_replace_a_verdict() {
+    let reason = || "it was stopped".to_owned();
+    for end in [MigrationEnd::Unknown { reason: reason() }, MigrationEnd::Failed { reason: reason() }] {
+        for (request, release) in [(push(contracting("m1")), "m1"), (Request::Revert(Revert::default()), "b")]
+        {
+            let mut rig = restored_after(end.clone());
+            rig.ask(WEB, request);
+            assert_eq!(rig.wait(DAY), "");
+            rig.assert_held("contract_failed");
+            assert_eq!(rig.ask(WEB, resolve(release, Verdict::Retry)), "h1 bin/contract");
+        }
+    }
+}
+
+#[test]
+fn a_retry_after_a_restore_waits_for_a_release_that_fits() {
+    let mut rig = restored_after(MigrationEnd::Unknown { reason: "it was stopped".into() });
+    assert_eq!(rig.ask(WEB, resolve("m1", Verdict::Retry)), "");
+    assert_eq!(rig.refusal(WEB, push(schema(2, 1))), Rejection::ContractSkipped { generation: 1 }.into());
+    assert_eq!(rig.ask(WEB, push(contracting("m1"))), "h1 bin/migrate, h1 m1, h2 m1");
+    assert_eq!(rig.wait(DAY), "h1 bin/contract");
+}
+
+#[test]
+fn it_can_be_resolved_as_succeeded_after_a_restore() {
+    let mut rig = restored_after(MigrationEnd::Unknown { reason: "it was stopped".into() });
+    rig.ask(WEB, resolve("m1", Verdict::Succeeded));
+    rig.ask(WEB, push(contracting("m1")));
+    assert_eq!(rig.wait(DAY), "");
+    assert_eq!(rig.ask(WEB, push(schema(2, 1))), "h1 bin/migrate, h1 m2, h2 m2");
+}
