@@ -1,8 +1,9 @@
 //! Tracks how many more hosts a plan may take out of service. The fleet machine checks the limits again.
 
+use super::Member;
 use crate::{
-    HostId, RolloutId, ServiceName,
-    fleet::{Availability, Fleet, HostService, PhaseKind, Service},
+    HostId, RolloutId,
+    fleet::{Availability, HostService, PhaseKind, Service},
 };
 
 /// The remaining slots and `max_unavailable` budget (P1) of one service.
@@ -25,9 +26,8 @@ pub(super) enum CapacityLimit {
 }
 
 impl CapacityBudget {
-    pub(super) fn new(fleet: &Fleet, name: &ServiceName, service: &Service) -> Self {
-        let summed: Vec<_> =
-            fleet.declaring(name).filter(|(_, here)| here.counts_toward_capacity()).collect();
+    pub(super) fn new(members: &[Member<'_>], service: &Service) -> Self {
+        let summed: Vec<_> = members.iter().filter(|(_, here)| here.counts_toward_capacity()).collect();
         let out = summed
             .iter()
             .filter(|(_, here)| here.is_out())

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{ServicePlanner, Why};
 use crate::{
-    HostId, Release,
+    HostId, Release, ServiceName,
     fleet::{
         Contract, LEVEL_3, MigrationState, Obstacle, PhaseKind, Rollout, RolloutPhase, Step, Task, Timer,
     },
@@ -24,7 +24,7 @@ impl ServicePlanner<'_> {
         if self.budget.holders.iter().any(|(_, phase)| will_free_slot(*phase)) {
             return;
         }
-        let stopped = self.fleet.declaring(self.name).find(|(host, here)| {
+        let stopped = self.members().find(|(host, here)| {
             (!has_budget || here.is_stuck())
                 && rollout.may_swap_in(host, here)
                 && self.sightings.heard(host)
@@ -55,7 +55,7 @@ impl ServicePlanner<'_> {
         if !self.is_unblocked(Some(rollout), self.view.check_stop(rollout)) || !self.may_stop_hosts(rollout) {
             return false;
         }
-        for (host, here) in self.fleet.declaring(self.name) {
+        for (host, here) in self.members() {
             if here.awaits_stop() && !self.is_silent(host) && self.may_leave(host, here) {
                 self.steps.push(Step::StopHost { rollout: rollout.id, host: host.clone() });
             }
@@ -87,11 +87,15 @@ impl ServicePlanner<'_> {
         left.is_none()
     }
 
+    fn backup_service(&self) -> Option<&ServiceName> {
+        *self.backup_service.get_or_init(|| self.view.backup_service())
+    }
+
     /// Fails for a host without `before_migrate` if other hosts have it.
     pub(super) fn check_backs_up(&self, host: &HostId, release: &Release) -> Result<(), Obstacle> {
         let is_exempt = self.service.migrates_per(release) == MigratePer::Host
             || self.here(host).is_some_and(|it| it.declaration.backs_up);
-        match self.backup_service {
+        match self.backup_service() {
             Some(service) if !is_exempt => Err(Obstacle::NoBackupHost { service: service.clone() }),
             _ => Ok(()),
         }
@@ -103,10 +107,7 @@ impl ServicePlanner<'_> {
         if self.check_backs_up(host, release).is_ok() {
             return host.clone();
         }
-        let mut eligible = self
-            .fleet
-            .declaring(self.name)
-            .filter(|(_, it)| it.declaration.backs_up && it.excluded.is_none());
+        let mut eligible = self.members().filter(|(_, it)| it.declaration.backs_up && it.excluded.is_none());
         eligible.find(|(other, _)| !self.is_silent(other)).map_or(host, |(other, _)| other).clone()
     }
 
@@ -115,7 +116,7 @@ impl ServicePlanner<'_> {
     pub(super) fn check_migrator(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         let is_eligible = |it: &&Rollout| {
             it.phase == RolloutPhase::Migrating
-                && (self.backup_service.is_none() || self.view.can_back_up(it))
+                && (self.backup_service().is_none() || self.view.can_back_up(it))
         };
         match self.view.joint_members(rollout).find(is_eligible) {
             Some(first) if first.service != *self.name => {
@@ -170,7 +171,7 @@ impl ServicePlanner<'_> {
         if !self.is_unblocked(None, self.view.check_task(Task::Contract, release)) {
             return;
         }
-        let included = self.fleet.declaring(self.name).filter(|(_, here)| here.excluded.is_none());
+        let included = self.members().filter(|(_, here)| here.excluded.is_none());
         let best = included.min_by_key(|(host, here)| {
             let is_away = self.changes_system(host) || self.is_silent(host) || !self.sightings.heard(host);
             (

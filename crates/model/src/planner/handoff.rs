@@ -55,7 +55,7 @@ impl ServicePlanner<'_> {
         }
         // Use a scratch planner, because these holds and steps do not apply yet.
         let mut scratch =
-            ServicePlanner::new(self.fleet, self.name, self.service, self.sightings, self.silent, self.now);
+            ServicePlanner::new(self.fleet, self.name, self.service, self.sightings, self.index, self.now);
         scratch.next_wave(&assumed, later);
         for step in scratch.steps {
             match step {

@@ -33,7 +33,7 @@ impl ServicePlanner<'_> {
         // A rollout without hosts adopts joiners even while held. Otherwise it would never reach its gate and report the hold.
         let adopting_rollout =
             active.filter(|rollout| is_progressing || rollout.has_no_hosts() || lacks_fallback);
-        for (host, here) in self.fleet.declaring(self.name) {
+        for (host, here) in self.members() {
             let free = here.change.is_none() && here.excluded.is_none() && here.parked.is_none();
             let cannot_wait = is_held && !is_down && self.waits_without_release(host, here);
             if !free || self.is_silent(host) || (self.is_in_rollout(host) && !cannot_wait) {

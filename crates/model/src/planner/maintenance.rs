@@ -32,7 +32,7 @@ impl ServicePlanner<'_> {
     /// Takes drained hosts out of service, or all hosts if the service is stopped.
     pub(super) fn maintain(&mut self) {
         let slots = self.budget.limit;
-        for (host, here) in self.fleet.declaring(self.name) {
+        for (host, here) in self.members() {
             if self.service.stopped.is_some() {
                 if here.awaits_stop() && self.may_leave(host, here) {
                     self.steps.push(Step::Park { host: host.clone() });

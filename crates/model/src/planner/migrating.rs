@@ -82,7 +82,7 @@ impl ServicePlanner<'_> {
         }
         // A migration must be compatible with the release in service, but may break an older one that is still
         // retiring.
-        let retiring = self.fleet.declaring(self.name).find_map(|(other, here)| {
+        let retiring = self.members().find_map(|(other, here)| {
             let shares = other == host || self.service.policy.migrate == MigratePer::Fleet;
             let counts = shares && here.excluded.is_none() && !self.is_silent(other);
             let release = here.overlap.retiring.as_ref().filter(|_| counts)?;

@@ -11,6 +11,7 @@ mod database;
 mod gates;
 mod handoff;
 pub mod hold;
+mod host_index;
 mod joiners;
 mod maintenance;
 mod migrating;
@@ -23,9 +24,12 @@ mod system;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{cell::OnceCell, collections::BTreeSet, time::Duration};
 
-use self::budget::CapacityBudget;
+use self::{
+    budget::CapacityBudget,
+    host_index::{HostIndex, Member},
+};
 pub use self::{
     gates::{
         AlarmQuery, AlarmReading, AlarmStatus, GateState, GateStatus, WINDOW_READING_TTL, WindowReading,
@@ -61,8 +65,8 @@ pub struct Plan {
 #[must_use]
 pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
     let mut plan = Plan { wake: sightings.next_silence(fleet, now), ..Plan::default() };
-    let silent: BTreeSet<HostId> = sightings.silent(fleet, now);
-    for host in &silent {
+    let index = HostIndex::new(fleet, sightings, now);
+    for host in &index.silent {
         let known = fleet.hosts.get(host).into_iter().flat_map(|host| host.services.values());
         if known.into_iter().any(|here| here.availability != Availability::Unknown) {
             plan.acts.push(Act::Silent { host: host.clone() });
@@ -78,7 +82,7 @@ pub fn plan(fleet: &Fleet, sightings: &Sightings, now: Timestamp) -> Plan {
             None => plan.acts.push(Act::RaiseLevel { level }),
         }
     }
-    let planner = |(name, service)| ServicePlanner::new(fleet, name, service, sightings, &silent, now);
+    let planner = |(name, service)| ServicePlanner::new(fleet, name, service, sightings, &index, now);
     let mut planners: Vec<ServicePlanner> = fleet.services.iter().map(planner).collect();
     planners.iter_mut().for_each(ServicePlanner::plan_rollouts_and_drains);
     let drains = maintenance::drain_hosts(fleet, &mut planners);
@@ -119,10 +123,11 @@ struct ServicePlanner<'a> {
     name: &'a ServiceName,
     service: &'a Service,
     view: View<'a>,
-    /// A service on the same database whose hosts have `before_migrate`.
-    backup_service: Option<&'a ServiceName>,
+    /// A service on the same database whose hosts have `before_migrate`. Few plans need it.
+    backup_service: OnceCell<Option<&'a ServiceName>>,
     sightings: &'a Sightings,
-    silent: &'a BTreeSet<HostId>,
+    index: &'a HostIndex<'a>,
+    members: &'a [Member<'a>],
     now: Timestamp,
     budget: CapacityBudget,
     steps: Vec<Step>,
@@ -141,21 +146,21 @@ impl<'a> ServicePlanner<'a> {
         name: &'a ServiceName,
         service: &'a Service,
         sightings: &'a Sightings,
-        silent: &'a BTreeSet<HostId>,
+        index: &'a HostIndex<'a>,
         now: Timestamp,
     ) -> Self {
-        let budget = CapacityBudget::new(fleet, name, service);
-        let view = fleet.view(name, service);
+        let members = index.members(name);
         Self {
-            backup_service: view.backup_service(),
-            view,
+            backup_service: OnceCell::new(),
+            view: fleet.view(name, service),
             fleet,
             name,
             service,
             sightings,
-            silent,
+            index,
+            members,
             now,
-            budget,
+            budget: CapacityBudget::new(members, service),
             steps: Vec::new(),
             next: handoff::NextHosts::default(),
             joint_drains: Vec::new(),
@@ -264,9 +269,11 @@ impl<'a> ServicePlanner<'a> {
 
     /// Records a hold while a new leader waits for first status reports, which takes at most `silent_after`.
     fn hold_for_first_reports(&mut self) {
-        let members = self.fleet.declaring(self.name).map(|(host, _)| host);
-        let left = self.sightings.first_report_wait(members, self.now);
-        if left.is_some() && self.service.active.is_some() {
+        if self.service.active.is_none() {
+            return;
+        }
+        let left = self.sightings.first_report_wait(self.members().map(|(host, _)| host), self.now);
+        if left.is_some() {
             self.hold_until(None, Why::LeaderLearning, left);
         }
     }
@@ -315,13 +322,17 @@ impl<'a> ServicePlanner<'a> {
         }
     }
 
+    fn members(&self) -> impl Iterator<Item = Member<'a>> + use<'a> {
+        self.members.iter().copied()
+    }
+
     fn here(&self, host: &HostId) -> Option<&'a HostService> {
-        let record = self.fleet.hosts.get(host).filter(|record| record.departed.is_none())?;
-        record.services.get(self.name).map(Box::as_ref)
+        let position = self.members.binary_search_by_key(&host, |(member, _)| member).ok()?;
+        Some(self.members[position].1)
     }
 
     fn is_silent(&self, host: &HostId) -> bool {
-        self.silent.contains(host)
+        self.index.silent.contains(host)
     }
 
     fn is_staged(&self, host: &HostId, release: &Release) -> bool {
@@ -358,7 +369,7 @@ impl<'a> ServicePlanner<'a> {
 
     /// Records a hold for every host with a change in progress.
     fn hold_changing_hosts(&mut self, rollout: Option<&Rollout>) {
-        for (host, here) in self.fleet.declaring(self.name) {
+        for (host, here) in self.members() {
             if self.is_changing(here) {
                 let why = self.why_changing(host, here);
                 self.hold_until(rollout, why, self.lost_in(host, here).filter(|left| !left.is_zero()));

@@ -106,7 +106,7 @@ impl ServicePlanner<'_> {
     }
 
     fn keeps_generation_below(&self, generation: u32) -> bool {
-        self.fleet.declaring(self.name).any(|(host, here)| {
+        self.members().any(|(host, here)| {
             here.current
                 .as_ref()
                 .is_some_and(|it| it.generation() < generation && self.keeps_release(self.name, host, &it.id))

@@ -14,7 +14,7 @@ pub(super) fn wave_is_done(rollout: &Rollout) -> bool {
     wave.is_some() && !parts.any(|part| matches!(part.state, PartState::Pending | PartState::Changing))
 }
 
-impl ServicePlanner<'_> {
+impl<'a> ServicePlanner<'a> {
     pub(super) fn roll(&mut self, rollout: &Rollout) {
         self.hold_changing_hosts(Some(rollout));
         if self.halt_if_lost(rollout)
@@ -178,13 +178,17 @@ impl ServicePlanner<'_> {
     /// Grants as many slots as capacity allows. Returns whether all hosts are blocked by capacity alone.
     fn grant_each(&mut self, rollout: &Rollout, hosts: &[&HostId]) -> bool {
         let slots = rollout.slots(&self.service.policy, self.budget.limit);
+        let only_serving = self.only_serving_host();
         let mut blocked = true;
         for host in hosts {
-            if !self.is_ready(rollout, host) {
+            // The new host's change has its own hold.
+            let waits = only_serving == Some(host) && self.awaits_new_host(rollout, host);
+            let Some(here) = self.here(host).filter(|here| !waits && self.is_ready(rollout, host, here))
+            else {
                 blocked = false;
-            } else if self.here(host).is_some_and(|here| rollout.takes_over(here))
-                || self.reserve_capacity(Some(rollout), host, slots)
-            {
+                continue;
+            };
+            if rollout.takes_over(here) || self.reserve_capacity(Some(rollout), host, slots) {
                 self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 blocked = false;
             } else if self.next.hosts.len() < MAX_SUCCESSORS {
@@ -211,13 +215,9 @@ impl ServicePlanner<'_> {
     }
 
     /// Whether the host is ready for its change. Otherwise records a hold.
-    fn is_ready(&mut self, rollout: &Rollout, host: &HostId) -> bool {
-        let Some(here) = self.here(host) else { return false };
+    fn is_ready(&mut self, rollout: &Rollout, host: &HostId, here: &HostService) -> bool {
         if here.change.is_some() && !rollout.takes_over(here) {
             return false; // The hold is already recorded.
-        }
-        if self.awaits_new_host(rollout, host, here) {
-            return false; // The new host's change has its own hold.
         }
         if !self.is_responsive(Some(rollout), host)
             || !self.has_drained(Some(rollout), host, rollout.target.as_ref())
@@ -230,17 +230,23 @@ impl ServicePlanner<'_> {
             return false;
         }
         let Some(target) = &rollout.target else { return true };
-        if !self.is_staged(host, target) {
+        if !self.service.is_staged(host, here, target) {
             self.hold(Some(rollout), self.why_not_staged(host, target));
             return false;
         }
         self.migrate_on(Some(rollout), host, target)
     }
 
-    /// Whether this is the only host in service, and a new host is about to join it. A new host uses no budget, so
-    /// nothing else keeps both from being out at once. A rollback does not wait.
-    fn awaits_new_host(&self, rollout: &Rollout, host: &HostId, here: &HostService) -> bool {
-        let others = || self.fleet.declaring(self.name).filter(|(other, _)| *other != host);
+    fn only_serving_host(&self) -> Option<&'a HostId> {
+        let mut serving = self.members().filter(|(_, here)| here.availability == Availability::In);
+        let (host, _) = serving.next()?;
+        serving.next().is_none().then_some(host)
+    }
+
+    /// Whether a new host is about to join `host`, the only one in service. A new host uses no budget, so nothing else
+    /// keeps both from being out at once. A rollback does not wait.
+    fn awaits_new_host(&self, rollout: &Rollout, host: &HostId) -> bool {
+        let mut others = self.members().filter(|(other, _)| *other != host);
         let is_starting = |(other, new): (&HostId, &HostService)| {
             let is_granted =
                 || self.steps.iter().any(|step| matches!(step, Step::Grant { host, .. } if host == other));
@@ -251,11 +257,7 @@ impl ServicePlanner<'_> {
                 && !self.is_silent(other)
                 && new.change.as_ref().map_or_else(is_granted, |change| is_moving(change.phase))
         };
-        here.availability == Availability::In
-            && !self.name.is_system()
-            && !rollout.goes_back()
-            && others().all(|(_, other)| other.availability != Availability::In)
-            && others().any(is_starting)
+        !self.name.is_system() && !rollout.goes_back() && others.any(is_starting)
     }
 
     /// Reserves a slot and budget for the host, or records a hold. Returns whether it succeeded.
@@ -318,10 +320,7 @@ impl ServicePlanner<'_> {
             let part = rollout.parts.get(host).map(|part| part.state);
             here.change.is_none() && part == Some(PartState::Pending)
         };
-        let out = self
-            .fleet
-            .declaring(self.name)
-            .filter(|(_, here)| here.counts_toward_capacity() && here.is_out());
+        let out = self.members().filter(|(_, here)| here.counts_toward_capacity() && here.is_out());
         let mut blockers = out.filter(|(host, here)| !waits(host, here));
         // A system rollback may instead be waiting for a service or a voter, which is temporary.
         let blocked = blocked && !(self.name.is_system() && self.budget.holders.is_empty());

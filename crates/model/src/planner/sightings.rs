@@ -172,13 +172,14 @@ impl Sightings {
         for (host, _) in fleet.present() {
             self.known.entry(host.clone()).or_insert(now);
         }
+        self.abandoned.retain(|(name, host), _| {
+            let record = fleet.hosts.get(host).filter(|record| record.departed.is_none());
+            record.and_then(|record| record.services.get(name)).is_none_or(|here| 0 < here.abandoned)
+        });
         for (host, record) in fleet.present() {
-            for (name, here) in &record.services {
+            for (name, here) in record.services.iter().filter(|(_, here)| 0 < here.abandoned) {
                 let key = (name.clone(), host.clone());
-                let known = self.abandoned.get(&key).map(|(times, _)| *times);
-                if here.abandoned == 0 {
-                    self.abandoned.remove(&key);
-                } else if known != Some(here.abandoned) {
+                if self.abandoned.get(&key).is_none_or(|(times, _)| *times != here.abandoned) {
                     self.abandoned.insert(key, (here.abandoned, now));
                 }
             }

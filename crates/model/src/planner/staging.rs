@@ -98,7 +98,7 @@ impl ServicePlanner<'_> {
     /// hold.
     fn configurations_agree(&mut self, rollout: &Rollout) -> bool {
         // Excluded hosts are not in the rollout, so their configuration is ignored.
-        let included = self.fleet.declaring(self.name).filter(|(_, here)| here.excluded.is_none());
+        let included = self.members().filter(|(_, here)| here.excluded.is_none());
         let declarations: Vec<_> = included.map(|(host, here)| (host, &here.declaration)).collect();
         if declarations.windows(2).all(|pair| pair[0].1 == pair[1].1) {
             return true;

@@ -11,13 +11,13 @@ use crate::{
 
 impl ServicePlanner<'_> {
     pub(super) fn changes_system(&self, host: &HostId) -> bool {
-        self.fleet.hosts.get(host).is_some_and(|record| record.system_change().is_some())
+        self.index.changing_system.contains(host)
     }
 
     /// For `@system`: whether one of the host's services is unavailable. Such a host uses up the budget that a healthy
     /// canary would need.
     pub(super) fn has_unavailable_service(&self, host: &HostId) -> bool {
-        let record = self.fleet.hosts.get(host).filter(|_| self.name.is_system());
+        let record = if self.name.is_system() { self.fleet.hosts.get(host) } else { None };
         record.into_iter().flat_map(|record| record.services.values()).any(|here| {
             here.counts_toward_capacity() && here.change.is_none() && here.availability == Availability::Out
         })
@@ -86,7 +86,7 @@ impl ServicePlanner<'_> {
             if rolls || stops || here.is_busy(host, service) || here.awaits_drain(service) {
                 return Err(SystemWait::ServicesFirst(name.clone()));
             }
-            let budget = CapacityBudget::new(self.fleet, name, service);
+            let budget = CapacityBudget::new(self.index.members(name), service);
             if here.change.is_none() && budget.check(here, budget.limit).is_err() {
                 let out: Vec<HostId> = budget.out.into_iter().map(|(host, _)| host).collect();
                 return Err(match out.iter().find(|other| self.changes_system(other)) {
@@ -143,7 +143,7 @@ impl ServicePlanner<'_> {
         let is_lost = |(host, here): &(&HostId, &HostService)| {
             rollout.has_host(host) && self.lost_in(host, here) == Some(Duration::ZERO)
         };
-        let Some((host, _)) = self.fleet.declaring(self.name).find(is_lost) else { return false };
+        let Some((host, _)) = self.members().find(is_lost) else { return false };
         let reason = "it has not come back from its trial; reset the machine, or check its console".into();
         self.steps.push(Step::Halt { rollout: rollout.id, why: Halt::Trial { host: host.clone(), reason } });
         true

@@ -80,7 +80,7 @@ impl ServicePlanner<'_> {
             &rollout.service,
             gates.service,
             self.sightings,
-            self.silent,
+            self.index,
             self.now,
         );
         planner.roll(rollout);

@@ -47,7 +47,7 @@ fn report_unavailable(play: &mut Harness, name: &str) {
 
 fn budget(fleet: &Fleet) -> CapacityBudget {
     let name = "web".parse().unwrap();
-    CapacityBudget::new(fleet, &name, &fleet.services[&name])
+    CapacityBudget::new(&fleet.declaring(&name).collect::<Vec<_>>(), &fleet.services[&name])
 }
 
 #[test]

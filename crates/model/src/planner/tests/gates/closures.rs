@@ -183,9 +183,9 @@ fn the_system_does_not_wait_for_a_first_wave_that_is_held_as_a_later_one() {
     assert!(rig.holds().contains(&("gate_approval", true)), "{:?}", rig.holds());
     let is_free = |rig: &Rig| {
         let (Harness { fleet, sightings, now, .. }, name) = (&rig.play, web());
-        let silent = sightings.silent(fleet, *now);
+        let index = crate::planner::HostIndex::new(fleet, sightings, *now);
         let planner =
-            crate::planner::ServicePlanner::new(fleet, &name, rig.service(), sightings, &silent, *now);
+            crate::planner::ServicePlanner::new(fleet, &name, rig.service(), sightings, &index, *now);
         planner.check_host_slot(&"h3".parse().unwrap()).is_ok()
     };
     assert!(is_free(&rig));
