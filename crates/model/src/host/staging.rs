@@ -129,7 +129,7 @@ impl Host {
     }
 
     pub(super) fn stage(&mut self, now: Timestamp) {
-        if self.assigned.is_some() {
+        if self.assigned.is_some() && !self.staging.failed.is_empty() {
             let wanted: BTreeSet<_> = self.required_releases().map(|release| release.id.clone()).collect();
             self.staging.failed.retain(|id, _| wanted.contains(id));
         }

@@ -124,7 +124,9 @@ impl Host {
 
     /// Whether the agent has missed its deadline by more than [`FREEZE_THRESHOLD`].
     pub(crate) fn was_frozen(&self, now: Timestamp) -> bool {
-        self.seen.observed.is_some() && self.deadline().is_some_and(|due| FREEZE_THRESHOLD < now.since(due))
+        let is_missed = |due| FREEZE_THRESHOLD < now.since(due);
+        // Every deadline is later than the last event, so most events need not compute it.
+        self.seen.observed.is_some() && is_missed(self.at) && self.deadline().is_some_and(is_missed)
     }
 
     /// Discounts the time since the last event, and discards earlier results. Must run before the next event is handled,

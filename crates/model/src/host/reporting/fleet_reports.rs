@@ -258,14 +258,13 @@ impl Host {
             };
             return Some((report, Kind::Correction(Topic::Availability)));
         }
-        let staged = self.seen.staged.iter().flatten();
-        let wanted = |id: &&ReleaseId| assigned.stage.iter().any(|release| release.id == **id);
-        let newly_staged = staged.filter(wanted).find(|id| {
+        let newly_staged = assigned.stage.iter().map(|release| &release.id).filter(|id| {
             !assigned.staged.contains(*id)
+                && self.is_staged(id)
                 && unreported(&Topic::Staged((*id).clone()))
                 && self.is_startable(id)
         });
-        if let Some(release) = newly_staged.cloned() {
+        if let Some(release) = newly_staged.min().cloned() {
             let kind = Kind::Correction(Topic::Staged(release.clone()));
             return Some((Report::Staged { release }, kind));
         }
