@@ -96,10 +96,10 @@ impl Service {
 
     /// The releases that every host should have staged.
     #[must_use]
-    pub fn wanted(&self) -> Vec<Release> {
+    pub fn wanted(&self) -> Vec<&Release> {
         let active = self.active();
         let next = self.next().filter(|next| next.phase == RolloutPhase::Staging);
-        let mut wanted: Vec<Release> = Vec::new();
+        let mut wanted: Vec<&Release> = Vec::new();
         let releases = [
             active.and_then(|rollout| rollout.target.as_ref()),
             active.and_then(|rollout| rollout.before.as_ref()),
@@ -110,13 +110,11 @@ impl Service {
             if !wanted.iter().any(|it| it.has_same_code(release))
                 && !self.quarantine.contains_key(&release.id)
             {
-                wanted.push(release.clone());
+                wanted.push(release);
             }
         }
-        let contract = self.contract.iter().map(|contract| contract.release.clone());
-        wanted.extend(
-            contract.filter(|release| !wanted.iter().any(|it| it.has_same_code(release))).collect::<Vec<_>>(),
-        );
+        let contract = self.contract.as_ref().map(|contract| &contract.release);
+        wanted.extend(contract.filter(|release| !wanted.iter().any(|it| it.has_same_code(release))));
         wanted
     }
 

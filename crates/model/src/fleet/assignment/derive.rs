@@ -132,8 +132,12 @@ impl Fleet {
             let wanted = service.wanted();
             let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
             let last = completed_in_use(service);
-            let all =
-                wanted.iter().chain(changing).chain(&here.current).chain(last).chain(queued_upload(service));
+            let all = wanted
+                .into_iter()
+                .chain(changing)
+                .chain(&here.current)
+                .chain(last)
+                .chain(queued_upload(service));
             kept.extend(all.map(|release| release.id.clone()).chain(here.overlap.retiring.clone()));
         }
         kept
@@ -187,7 +191,7 @@ impl Fleet {
             signatures: signatures.collect(),
             overlap: (OVERLAP_LEVEL <= self.level).then(|| here.overlap.clone()),
             keep,
-            stage: wanted,
+            stage: wanted.into_iter().cloned().collect(),
             migrate,
             held_by_system: here.is_held_by_system(),
             change,

@@ -108,9 +108,9 @@ impl ServiceContext<'_> {
         for release in self.migrating_releases() {
             self.mark_release_migrations_unknown(&release, from);
         }
-        for release in
-            self.service.wanted().into_iter().chain(self.service.next().and_then(|next| next.target.clone()))
-        {
+        let next = self.service.next().and_then(|next| next.target.as_ref());
+        let in_use: Vec<Release> = self.service.wanted().into_iter().chain(next).cloned().collect();
+        for release in in_use {
             self.presume_applied(&release);
         }
         self.pause_after_recovery(from);

@@ -97,7 +97,8 @@ impl ServiceContext<'_> {
 
     /// P9: clears the staged flag of releases that hosts need not keep, as those can be garbage-collected at any time.
     pub(in crate::fleet) fn prune_staged(&mut self) {
-        let wanted: Vec<ReleaseId> = self.service.wanted().into_iter().map(|release| release.id).collect();
+        let wanted: Vec<ReleaseId> =
+            self.service.wanted().into_iter().map(|release| release.id.clone()).collect();
         for record in self.hosts.values_mut() {
             let Some(here) = record.services.get(self.name) else { continue };
             let changing = here.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();

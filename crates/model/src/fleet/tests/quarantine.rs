@@ -23,7 +23,7 @@ fn a_failed_release_is_rolled_back_and_condemned() {
     assert_eq!(lab.service().quarantine[&id("b")].rollout, Some(rollout));
     assert_refused(&lab.push("b"), "quarantined");
     assert_eq!(lab.service().last_completed(), Some(&release("a")));
-    assert!(!lab.service().wanted().contains(&release("b")));
+    assert!(!lab.service().wanted().contains(&&release("b")));
 }
 
 #[test]
