@@ -45,7 +45,7 @@ async fn reflinks_share_space_but_not_writes() -> Result<()> {
             skipped(&format!("XFS cannot be mounted: {}", String::from_utf8_lossy(&mount.stderr)));
             return Ok(());
         }
-        let stage = started(stage).await?;
+        let mut stage = started(stage).await?;
         let root = release(&stage, "release-1", 5)?;
         let (first, second) =
             (push_version(&stage, &root, "1").await?, push_version(&stage, &root, "2").await?);
@@ -54,6 +54,9 @@ async fn reflinks_share_space_but_not_writes() -> Result<()> {
         assert!(fs::read(first)? == fs::read(format!("{root}/data"))?);
         let third = push_version(&stage, &root, "3").await?;
         assert!(fs::read(third)? == fs::read(format!("{root}/data"))?);
+        // After the unmount, the service's processes could not be found by their directory.
+        stage.fleet.kill(0)?;
+        demo::reaper::kill_using_dir(&state);
         ensure!(Command::new("umount").arg("--lazy").arg(&state).status()?.success());
         Ok(())
     })

@@ -10,6 +10,10 @@ use std::{
 const MAX_THREADS: usize = 4;
 const BATCH_ITEMS: usize = 64;
 
+pub(crate) fn threads() -> usize {
+    thread::available_parallelism().map_or(1, NonZeroUsize::get).min(MAX_THREADS)
+}
+
 /// Applies `work` to all items, and returns the results in their order.
 pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) -> Vec<R> {
     let mut results: Vec<Option<R>> = items.iter().map(|_| None).collect();
@@ -20,9 +24,8 @@ pub(crate) fn map<T: Sync, R: Send>(items: &[T], work: impl Fn(&T) -> R + Sync) 
             results.iter_mut().zip(items).for_each(|(result, item)| *result = Some(work(item)));
         }
     };
-    let cores = thread::available_parallelism().map_or(1, NonZeroUsize::get);
     thread::scope(|scope| {
-        for _ in 1..cores.min(MAX_THREADS).min(items.len() / BATCH_ITEMS) {
+        for _ in 1..threads().min(items.len() / BATCH_ITEMS) {
             // If a thread cannot be started, the others do its share.
             drop(thread::Builder::new().spawn_scoped(scope, run));
         }

@@ -6,9 +6,11 @@
 use std::{
     fs::{self, Permissions},
     io::ErrorKind,
-    os::unix::fs::PermissionsExt as _,
+    os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
     path::{Path, PathBuf},
 };
+
+use rustix::process::geteuid;
 
 use crate::{
     error::StoreError,
@@ -16,6 +18,14 @@ use crate::{
     originals::Originals,
     parallel, read, write,
 };
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Condition {
+    Intact,
+    /// A hard-linked file has another mode or owner. That may have been meant for another release.
+    WrongAccess,
+    Modified,
+}
 
 /// Whether any entry was modified. Fails if a modified entry has no repair copy.
 pub(crate) fn needs_repair(
@@ -26,13 +36,18 @@ pub(crate) fn needs_repair(
     let mut modified = false;
     // Entries below a replaced directory count as modified, even if they look intact through a symlink.
     let mut gone: Vec<&Path> = Vec::new();
-    let intact = parallel::map(&listing.0, |listed| match listing.is_layer(listed) {
-        true => Ok(originals.layers.of(&root.join(&listed.path))? == Some(listed.content)),
-        false => is_intact(root, listed),
+    let conditions = parallel::map(&listing.0, |listed| match listing.is_layer(listed) {
+        true if originals.layers.of(&root.join(&listed.path))? == Some(listed.content) => {
+            Ok(Condition::Intact)
+        }
+        true => Ok(Condition::Modified),
+        false => inspect(root, listed),
     });
-    for (listed, is_intact) in listing.0.iter().zip(intact) {
+    for (listed, condition) in listing.0.iter().zip(conditions) {
         let is_within = gone.iter().any(|folder| listed.path.starts_with(folder));
-        if !is_within && is_intact? {
+        let condition = if is_within { Condition::Modified } else { condition? };
+        modified |= condition != Condition::Intact;
+        if condition != Condition::Modified {
             continue;
         }
         if !originals.has(listed)? {
@@ -41,7 +56,6 @@ pub(crate) fn needs_repair(
         if !is_within && listed.mark == EntryTag::Directory {
             gone.push(&listed.path);
         }
-        modified = true;
     }
     Ok(modified)
 }
@@ -51,16 +65,16 @@ fn tampered(root: &Path, listed: &ListingEntry) -> StoreError {
     StoreError::Tampered { path: root.to_owned(), why }
 }
 
-fn is_intact(root: &Path, listed: &ListingEntry) -> Result<bool, StoreError> {
+fn inspect(root: &Path, listed: &ListingEntry) -> Result<Condition, StoreError> {
     let path = root.join(&listed.path);
     let found = match fs::symlink_metadata(&path) {
         Ok(found) => found,
         Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
-            return Ok(false);
+            return Ok(Condition::Modified);
         }
         Err(error) => return Err(StoreError::io("inspect", path)(error)),
     };
-    Ok(match listed.mark {
+    let is_intact = match listed.mark {
         EntryTag::Directory => found.is_dir(),
         EntryTag::Link if !found.is_symlink() => false,
         EntryTag::Link => {
@@ -73,6 +87,14 @@ fn is_intact(root: &Path, listed: &ListingEntry) -> Result<bool, StoreError> {
                 && executable == (listed.mark == EntryTag::Program)
                 && read::content(&path)? == Some(listed.content)
         }
+    };
+    // The mode of a private file depends on its ACL, and no other release shares it.
+    let is_shared = found.is_file() && 1 < found.nlink() && !listed.is_private();
+    let has_access = || (found.mode() & 0o7777, found.uid()) == (listed.mode(), geteuid().as_raw());
+    Ok(match is_intact {
+        false => Condition::Modified,
+        true if is_shared && !has_access() => Condition::WrongAccess,
+        true => Condition::Intact,
     })
 }
 
@@ -88,8 +110,14 @@ pub(crate) fn repair(
     let mut mended = Vec::new();
     // The listing order restores a directory before its contents.
     for listed in &listing.0 {
-        if is_intact(root, listed)? {
-            continue;
+        match inspect(root, listed)? {
+            Condition::Intact => continue,
+            Condition::WrongAccess => {
+                restore_access(&root.join(&listed.path), listed)?;
+                mended.push(listed.path.clone());
+                continue;
+            }
+            Condition::Modified => (),
         }
         write::remove(temp_path)?;
         if !originals.has(listed)? {
@@ -110,6 +138,16 @@ pub(crate) fn repair(
         mended.push(listed.path.clone());
     }
     Ok(mended)
+}
+
+fn restore_access(path: &Path, listed: &ListingEntry) -> Result<(), StoreError> {
+    let (file, found) = read::open(path)?;
+    let owner = geteuid().as_raw();
+    // Even a change to the same owner would clear the file's capabilities.
+    let owned = if found.uid() == owner { Ok(()) } else { fchown(&file, Some(owner), None) };
+    owned
+        .and_then(|()| file.set_permissions(Permissions::from_mode(listed.mode())))
+        .map_err(StoreError::io("restore the permissions of", path))
 }
 
 /// Keeps only the latest version of each path, so that a file modified on every start does not fill the disk.

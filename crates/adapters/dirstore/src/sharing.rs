@@ -23,6 +23,9 @@ use crate::{
     read, write,
 };
 
+/// How many files to share at once. They are read in parallel.
+pub(crate) const BATCH_FILES: usize = 2048;
+
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Method {
     Reflink,
@@ -33,6 +36,13 @@ pub(crate) enum Method {
 pub(crate) struct Donor {
     pub(crate) root: PathBuf,
     pub(crate) method: Method,
+}
+
+/// A file of a new release that has the content of the donor's `original`.
+pub(crate) struct Unchanged<'a> {
+    pub(crate) path: PathBuf,
+    pub(crate) mode: u32,
+    pub(crate) original: &'a ListingEntry,
 }
 
 impl Donor {

@@ -4,7 +4,7 @@
 //! never exceeded.
 
 use std::{
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     fs::{self, File, Permissions},
     io::{ErrorKind, Read, Write as _},
     os::unix::fs::{PermissionsExt as _, symlink},
@@ -21,9 +21,9 @@ use crate::{
     flush::Flusher,
     layers, links,
     listing::{EntryTag, FileHash, Listing, ListingEntry},
-    read,
+    parallel, read,
     release_dir::ReleaseDir,
-    sharing::Donor,
+    sharing::{Donor, Unchanged},
     write,
 };
 
@@ -157,22 +157,40 @@ impl<'a> Tree<'a> {
         capabilities::copy(&source.join(&entry.path), &target)
     }
 
-    /// Adds a file that shares its disk space with the donor's file `listed`. Returns false if it must be copied instead.
-    pub(crate) fn share(
+    /// Adds files that share their disk space with the donor's. Returns those that must be copied instead.
+    pub(crate) fn share<'w, 'l>(
         &mut self,
-        path: &Path,
-        mode: u32,
         donor: &Donor,
-        listed: &ListingEntry,
-    ) -> Result<bool, StoreError> {
-        self.create_parents(path)?;
-        let kind = |bytes| Kind::File { executable: mode & 0o100 != 0, bytes };
-        let entry = Entry { path: path.to_owned(), kind: kind(0), others: read::others(&kind(0), mode) };
-        let Some(bytes) = donor.share(listed, self.root, &ListingEntry::new(&entry, listed.content))? else {
-            return Ok(false);
-        };
-        self.bytes = self.bytes.saturating_add(bytes);
-        self.record(path, kind(bytes), mode, listed.content).map(|()| true)
+        files: &'w [Unchanged<'l>],
+    ) -> Result<Vec<&'w Unchanged<'l>>, StoreError> {
+        let mut paths = HashSet::new();
+        for file in files {
+            self.create_parents(&file.path)?;
+            if !paths.insert(&file.path) {
+                return Err(appears_twice(&file.path));
+            }
+        }
+        // One of the files may have the path of another one's parent.
+        if let Some(file) = files.iter().find(|file| self.has(&file.path)) {
+            return Err(appears_twice(&file.path));
+        }
+        let kind = |file: &Unchanged<'_>, bytes| Kind::File { executable: file.mode & 0o100 != 0, bytes };
+        let root = self.root;
+        let sizes = parallel::map(files, |file| {
+            let others = read::others(&kind(file, 0), file.mode);
+            let entry = Entry { path: file.path.clone(), kind: kind(file, 0), others };
+            donor.share(file.original, root, &ListingEntry::new(&entry, file.original.content))
+        });
+        let mut rest = Vec::new();
+        for (file, size) in files.iter().zip(sizes) {
+            let Some(bytes) = size? else {
+                rest.push(file);
+                continue;
+            };
+            self.bytes = self.bytes.saturating_add(bytes);
+            self.record(&file.path, kind(file, bytes), file.mode, file.original.content)?;
+        }
+        Ok(rest)
     }
 
     /// Unpacks a hard link as a copy of the earlier file `first`.
@@ -204,6 +222,10 @@ impl<'a> Tree<'a> {
         let (file, found) = read::open(&target)?;
         self.grow(found.len())?;
         self.finish(path, &file, PRIVATE, found.len(), hash)
+    }
+
+    pub(crate) fn has(&self, path: &Path) -> bool {
+        self.found.contains_key(path)
     }
 
     /// The hash of each regular file.
@@ -261,8 +283,8 @@ impl<'a> Tree<'a> {
 
     /// Creates the missing parents of a new entry. Rejects duplicates, and parents that are symlinks or files.
     fn create_parents(&mut self, path: &Path) -> Result<(), StoreError> {
-        if self.found.contains_key(path) {
-            return Err(StoreError::InvalidRelease(format!("{} appears twice", path.display())));
+        if self.has(path) {
+            return Err(appears_twice(path));
         }
         let mut missing = Vec::new();
         for around in path.ancestors().skip(1).filter(|around| !around.as_os_str().is_empty()) {
@@ -302,6 +324,10 @@ impl<'a> Tree<'a> {
         self.flusher.map_or(Ok(()), Flusher::end).map_err(StoreError::io("flush", self.root))?;
         Ok((listing, migrates))
     }
+}
+
+fn appears_twice(path: &Path) -> StoreError {
+    StoreError::InvalidRelease(format!("{} appears twice", path.display()))
 }
 
 /// Normalizes an entry's path, and rejects paths that escape the root. An empty result is the root itself.

@@ -7,14 +7,14 @@
 //! **Modification times.** Web servers send a file's mtime as `Last-Modified`, and many return 304 to a client that has
 //! a later one. With preserved or fixed mtimes, caches would keep serving the bad page after a rollback. So when a
 //! service switches to a release, its files get the current time, at least one second later than any previous switch.
-//! Restarting the same release keeps the mtimes, so caches stay valid. A file that is hard-linked to the previous
-//! release keeps its mtime too, because that release may still be running.
+//! This includes files that are hard-linked to other releases, because a URL may now lead to another unchanged file.
+//! Restarting the same release keeps the mtimes, so caches stay valid.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs::{self, Permissions},
     io::ErrorKind,
-    os::unix::fs::{MetadataExt as _, PermissionsExt as _},
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
 };
 
@@ -28,7 +28,6 @@ use serde::{Deserialize, Serialize};
 use crate::{
     error::StoreError,
     listing::{Listing, ListingEntry},
-    parallel,
 };
 
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -178,27 +177,15 @@ fn encode_acl(listed: &ListingEntry, users: &[u32]) -> Vec<u8> {
     list
 }
 
-/// Sets the mtime of the release's root and of its entries, except files that it shares with the release in `previous`.
-pub(crate) fn set_mtimes(
-    root: &Path,
-    listing: &Listing,
-    previous: Option<&Path>,
-    at_secs: i64,
-) -> Result<(), StoreError> {
+/// Sets the mtime of the release's root and of all listed entries.
+pub(crate) fn set_mtimes(root: &Path, listing: &Listing, at_secs: i64) -> Result<(), StoreError> {
     let times = Timestamps {
         last_access: Timespec { tv_sec: 0, tv_nsec: UTIME_OMIT },
         last_modification: Timespec { tv_sec: at_secs, tv_nsec: 0 },
     };
-    let set = |path: PathBuf| {
+    let paths = listing.0.iter().map(|listed| root.join(&listed.path));
+    paths.chain([root.to_owned()]).try_for_each(|path: PathBuf| {
         rustix::fs::utimensat(CWD, &path, &times, AtFlags::SYMLINK_NOFOLLOW)
             .map_err(|error| StoreError::io("set the modification time of", path)(error.into()))
-    };
-    let linked_inode =
-        |path: PathBuf| path.symlink_metadata().ok().filter(|it| 1 < it.nlink()).map(|it| it.ino());
-    let results = parallel::map(&listing.0, |listed| {
-        let old = previous.and_then(|previous| linked_inode(previous.join(&listed.path)));
-        let path = root.join(&listed.path);
-        if old.is_some() && old == linked_inode(path.clone()) { Ok(()) } else { set(path) }
-    });
-    results.into_iter().collect::<Result<(), _>>().and_then(|()| set(root.to_owned()))
+    })
 }

@@ -13,8 +13,8 @@ use crate::{
     layers,
     limits::{Disk, Limits},
     listing::{Listing, ListingEntry},
-    read,
-    sharing::{self, Donor, Method},
+    parallel, read,
+    sharing::{self, BATCH_FILES, Donor, Method, Unchanged},
     tree::Tree,
     uses::Uses,
     write,
@@ -97,20 +97,22 @@ impl ReleaseDir {
             progress.report(so_far);
         };
         let mut tree = Tree::new(temp_dir, self)?;
+        let mut files = Vec::new();
         for entry in &entries {
-            let mode = ListingEntry::new(entry, [0; 32]).mode();
             match &entry.kind {
-                Kind::Directory => tree.folder(&entry.path, mode)?,
+                Kind::Directory => tree.folder(&entry.path, staged_mode(entry))?,
                 Kind::Link { target } => tree.link(&entry.path, target)?,
-                Kind::File { bytes, .. }
-                    if let Some((donor, listing)) = &base
-                        && let Some(listed) = listing.find(&entry.path)
-                        && is_unchanged(source, entry, listed)?
-                        && tree.share(&entry.path, mode, donor, listed)? =>
-                {
-                    count(*bytes);
-                }
-                Kind::File { .. } => tree.copy(source, entry, &mut count)?,
+                Kind::File { bytes, .. } => files.push((entry, *bytes)),
+            }
+        }
+        for batch in files.chunks(BATCH_FILES) {
+            if let Some((donor, listing)) = &base {
+                let found =
+                    parallel::map(batch, |(entry, _)| find_unchanged(source, entry, listing).transpose());
+                tree.share(donor, &found.into_iter().flatten().collect::<Result<Vec<_>, _>>()?)?;
+            }
+            for (entry, bytes) in batch {
+                if tree.has(&entry.path) { count(*bytes) } else { tree.copy(source, entry, &mut count)? }
             }
         }
         let (listing, _) = tree.end()?;
@@ -200,10 +202,20 @@ fn bytes_of(root: &Path, entries: &[&ListingEntry]) -> u64 {
         .sum()
 }
 
-/// Whether the scanned file has the content of `listed`, and nothing else that a copy would keep.
-fn is_unchanged(source: &Path, entry: &Entry, listed: &ListingEntry) -> Result<bool, StoreError> {
-    Ok(read::file(source, entry, |_| Ok(()))? == listed.content
-        && !capabilities::has(&source.join(&entry.path))?)
+fn staged_mode(entry: &Entry) -> u32 {
+    ListingEntry::new(entry, [0; 32]).mode()
+}
+
+/// Finds a scanned file in `base`, unless its content differs or it has capabilities, which only a copy would keep.
+fn find_unchanged<'a>(
+    source: &Path,
+    entry: &Entry,
+    base: &'a Listing,
+) -> Result<Option<Unchanged<'a>>, StoreError> {
+    let Some(original) = base.find(&entry.path) else { return Ok(None) };
+    let is_same = read::file(source, entry, |_| Ok(()))? == original.content
+        && !capabilities::has(&source.join(&entry.path))?;
+    Ok(is_same.then(|| Unchanged { path: entry.path.clone(), mode: staged_mode(entry), original }))
 }
 
 /// Checks that the listing matches the pushed release id.

@@ -111,7 +111,6 @@ impl ReleaseDir {
         let mut uses = Uses::read(&path)?;
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let now_secs = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        let previous = uses.last_started(service).map(|previous| self.root_of(previous));
         let Some(at_secs) = uses.begin(id, service, now_secs) else { return Ok(()) };
         let root = self.root_of(id);
         let listing = match self.originals.listing(id)? {
@@ -121,7 +120,7 @@ impl ReleaseDir {
                 Listing(entries.iter().map(|entry| ListingEntry::new(entry, [0; 32])).collect())
             }
         };
-        uses::set_mtimes(&root, &listing, previous.as_deref(), at_secs)?;
+        uses::set_mtimes(&root, &listing, at_secs)?;
         uses.write(&path)
     }
 }

@@ -17,7 +17,7 @@ use crate::{
     limits::format_bytes,
     listing::{Listing, ListingEntry},
     release_dir::ReleaseDir,
-    sharing::Donor,
+    sharing::{BATCH_FILES, Donor, Unchanged},
     tree::{Bounds, Tree, relative_path},
 };
 
@@ -44,19 +44,20 @@ pub(super) fn decode(
     // It is not known yet how much can be shared.
     release_dir.make_room(entries, bytes)?;
     let bounds = Announced { release_dir, entries, bytes };
-    let base_files =
-        base.iter().flat_map(|base| base.listing.files().map(move |file| (base, file))).collect();
     let mut decoder = Decoder {
         input,
         tree: Tree::new(to, &bounds)?,
-        base_files,
+        base: base.as_ref(),
+        base_files: base.iter().flat_map(|base| base.listing.files()).collect(),
         donor,
+        unchanged: Vec::new(),
         next_base_file: 0,
         layers: release.is_image().then_some(&release_dir.originals.layers),
     };
     for _ in 0..entries {
         decoder.entry().map_err(reject_invalid_name)?;
     }
+    decoder.add_unchanged().map_err(reject_invalid_name)?;
     decoder.tree.end()
 }
 
@@ -94,8 +95,11 @@ impl<R: Read> Input<R> {
 struct Decoder<'a, R> {
     input: Input<R>,
     tree: Tree<'a>,
-    base_files: Vec<(&'a Contents<'a>, &'a ListingEntry)>,
+    base: Option<&'a Contents<'a>>,
+    base_files: Vec<&'a ListingEntry>,
     donor: Option<Donor>,
+    /// Files of the base that are not in the tree yet.
+    unchanged: Vec<Unchanged<'a>>,
     next_base_file: i64,
     /// Present if the release is an image.
     layers: Option<&'a LayerHashes>,
@@ -117,22 +121,30 @@ impl<R: Read> Decoder<'_, R> {
             BASE_FILE => {
                 let position = self.next_base_file.saturating_add(i64::from_le_bytes(self.input.array()?));
                 let found = usize::try_from(position).ok().and_then(|at| self.base_files.get(at));
-                let (base, listed) = found.ok_or_else(|| damaged("it refers to an unknown file"))?;
+                let (base, listed) =
+                    self.base.zip(found.copied()).ok_or_else(|| damaged("it refers to an unknown file"))?;
                 self.next_base_file = position + 1;
                 if let Some(layers) = self.layers.filter(|_| base.listing.is_layer(listed)) {
                     let file = base.path(listed);
                     base.check(listed, layers.of(&file)?.unwrap_or_default())?;
                     return self.tree.layer(&path, &file, listed.content);
                 }
-                if let Some(donor) = &self.donor
-                    && self.tree.share(&path, mode, donor, listed)?
-                {
-                    return Ok(());
-                }
-                base.check(listed, self.tree.file(&path, mode, None, base.open(listed)?.0)?)
+                self.unchanged.push(Unchanged { path, mode, original: listed });
+                if self.unchanged.len() < BATCH_FILES { Ok(()) } else { self.add_unchanged() }
             }
             _ => Err(damaged("unknown type of entry")),
         }
+    }
+
+    fn add_unchanged(&mut self) -> Result<(), StoreError> {
+        let (Some(base), files) = (self.base, std::mem::take(&mut self.unchanged)) else { return Ok(()) };
+        let to_copy = match &self.donor {
+            Some(donor) => self.tree.share(donor, &files)?,
+            None => files.iter().collect(),
+        };
+        to_copy.into_iter().try_for_each(|Unchanged { path, mode, original }| {
+            base.check(original, self.tree.file(path, *mode, None, base.open(original)?.0)?)
+        })
     }
 }
 

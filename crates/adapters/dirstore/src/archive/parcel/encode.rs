@@ -20,11 +20,13 @@ use crate::{
 const BUFFER_BYTES: usize = 128 << 10;
 pub(super) const CAPABILITIES_ADVICE: &str = "which cannot be transferred; remove them (setcap -r), or copy the directory to the same path on every host";
 
-/// Returns the number of files, or layers, whose content the parcel contains.
+/// Returns the number of files, or layers, whose content the parcel contains. `threads` compress beside the caller's
+/// thread; the bytes are the same for any number above 0.
 pub(super) fn encode(
     release: &Contents<'_>,
     base: Option<&Base>,
     to: impl Write,
+    threads: u32,
     progress: &mut dyn FnMut(StageProgress),
 ) -> Result<usize, StoreError> {
     let mut index = BaseIndex::new(base);
@@ -41,6 +43,7 @@ pub(super) fn encode(
         }
     }
     let mut out = Output(zstd::Encoder::new(to, zstd::DEFAULT_COMPRESSION_LEVEL).map_err(write_error)?);
+    out.0.multithread(threads).map_err(write_error)?;
     out.bytes(MAGIC)?;
     out.text(base.map_or("", |base| base.release.as_str()).as_bytes())?;
     out.bytes(&(release.listing.0.len() as u64).to_le_bytes())?;

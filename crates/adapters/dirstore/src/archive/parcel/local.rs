@@ -27,6 +27,7 @@ use crate::{
     capabilities, content,
     error::StoreError,
     listing::Listing,
+    parallel,
     read::{self, Filter},
 };
 
@@ -114,7 +115,9 @@ impl LocalRelease {
         to: impl Write,
         mut progress: impl FnMut(StageProgress),
     ) -> Result<usize, NotARelease> {
-        encode(&self.contents, base, to, &mut progress).map_err(|error| refusal("pack", &self.name, error))
+        let threads = parallel::threads() as u32;
+        encode(&self.contents, base, to, threads, &mut progress)
+            .map_err(|error| refusal("pack", &self.name, error))
     }
 }
 

@@ -113,7 +113,7 @@ impl Parcels for Archives {
                 Extent::Since(Some(base)) => release_dir.listing(&base).ok().as_ref().map(base_of),
                 Extent::Since(None) | Extent::Whole => None,
             };
-            encode(&contents, base.as_ref(), to, &mut drop).map(drop)
+            encode(&contents, base.as_ref(), to, 0, &mut drop).map(drop)
         };
         blocking(&format!("pack {release}"), pack).await
     }

@@ -9,6 +9,7 @@ use super::{
     parcels::{open, parcel},
     *,
 };
+use crate::sharing::{BATCH_FILES, has_reflinks};
 
 const WWW: Option<u32> = Some(3_999_001);
 
@@ -39,7 +40,7 @@ async fn hosts(user: Option<u32>) -> Vec<Host> {
             eprintln!("skipped: it needs root");
             break;
         }
-        if crate::sharing::has_reflinks(&fixture.folder.path().join("probe")) {
+        if has_reflinks(&fixture.folder.path().join("probe")) {
             eprintln!("skipped: the temporary directory has reflinks");
             break;
         }
@@ -64,6 +65,14 @@ impl Host {
     async fn start(&self, release: &ReleaseId, service: &str, user: Option<u32>) {
         self.fixture.store.verify(release).await.unwrap();
         self.fixture.store.directories().begin(release, &name(service), user).await.unwrap();
+    }
+
+    /// Makes the source's current content the first release.
+    async fn run_source(&mut self) {
+        let release = self.fixture.resolve(self.source.to_str().unwrap()).await;
+        self.fixture.store.directories().stage(&release, &Progress::ignored()).await.unwrap();
+        self.start(&release.id, "web", WWW).await;
+        self.first = release.id;
     }
 
     /// Changes one file, stages the result, and waits for its repair copies.
@@ -172,6 +181,20 @@ async fn without_room_for_copies_staging_fails_and_each_start_tries_again() {
 }
 
 #[tokio::test]
+async fn several_batches_of_files_are_shared_around_a_damaged_one() {
+    for mut host in hosts(WWW).await {
+        let files: Vec<String> = (0..BATCH_FILES + 100).map(|number| format!("file-{number}")).collect();
+        files.iter().for_each(|file| write(&host.source, file, file, 0o644));
+        host.run_source().await;
+        fs::write(host.path(&host.first, "file-700"), "damaged").unwrap();
+        let next = host.stage_next().await;
+        let is_copy = |file: &&String| host.path(&next, file).metadata().unwrap().nlink() == 1;
+        assert_eq!(files.iter().filter(is_copy).collect::<Vec<_>>(), ["file-700"]);
+        assert_eq!(host.text(&next, "file-700"), "file-700");
+    }
+}
+
+#[tokio::test]
 async fn a_damaged_file_is_not_passed_on() {
     for host in hosts(WWW).await {
         host.damage(&host.first);
@@ -196,13 +219,28 @@ async fn a_shared_file_that_an_operator_overwrites_is_restored_in_each_release()
 }
 
 #[tokio::test]
-async fn the_serving_release_keeps_its_times_while_the_next_is_staged_and_started() {
+async fn a_mode_or_owner_that_was_changed_in_one_release_is_restored_before_another_starts() {
     for host in hosts(WWW).await {
-        let before = ["same", "bin/serve"].map(|file| host.modified(&host.first, file));
         let next = host.stage_next().await;
         host.start(&next, "web", WWW).await;
-        assert_eq!(["same", "bin/serve"].map(|file| host.modified(&host.first, file)), before);
-        assert!(host.linked(&next).contains(&"same") && before[1] < host.modified(&next, "bin/serve"));
+        fs::set_permissions(host.path(&next, "same"), Permissions::from_mode(0o600)).unwrap();
+        std::os::unix::fs::chown(host.path(&next, "noise"), WWW, None).unwrap();
+        host.start(&host.first, "web", WWW).await;
+        for file in ["same", "noise"] {
+            let found = host.path(&host.first, file).metadata().unwrap();
+            assert_eq!((found.mode() & 0o777, found.uid()), (0o444, 0), "{file}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn staging_keeps_the_times_of_the_serving_release_and_a_start_renews_those_of_shared_files() {
+    for host in hosts(WWW).await {
+        let before = host.modified(&host.first, "same");
+        let next = host.stage_next().await;
+        assert!(host.linked(&next).contains(&"same") && host.modified(&host.first, "same") == before);
+        host.start(&next, "web", WWW).await;
+        assert!(before < host.modified(&next, "same"));
     }
 }
 
@@ -215,10 +253,7 @@ async fn capabilities_neither_leak_into_the_next_release_nor_get_lost() {
             write(&host.source, program, program, 0o755);
         }
         rustix::fs::setxattr(host.source.join("bin/had"), name, &port_80, flags).unwrap();
-        let release = host.fixture.resolve(host.source.to_str().unwrap()).await;
-        host.fixture.store.directories().stage(&release, &Progress::ignored()).await.unwrap();
-        host.start(&release.id, "web", WWW).await;
-        host.first = release.id;
+        host.run_source().await;
         rustix::fs::removexattr(host.source.join("bin/had"), name).unwrap();
         let keeps_capabilities = matches!(host.delivery, Delivery::OwnPath);
         if keeps_capabilities {

@@ -54,7 +54,11 @@ impl fmt::Display for Sent {
             _ => format!("{:.1} MB", bytes as f64 / 1e6),
         };
         f.write_str(&size(self.bytes))?;
-        if self.resumed_at == 0 { Ok(()) } else { write!(f, ", resumed at {}", size(self.resumed_at)) }
+        match self.resumed_at {
+            0 => Ok(()),
+            at if at == self.bytes => f.write_str(", already on the host"),
+            at => write!(f, ", resumed at {}", size(at)),
+        }
     }
 }
 
