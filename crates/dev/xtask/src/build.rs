@@ -15,14 +15,11 @@ use crate::shell::{Shell, describe};
 pub(crate) fn executable(
     shell: &Shell,
     packages: &[&str],
-    release: bool,
+    profile: &str,
     name: &str,
 ) -> Result<Option<PathBuf>> {
-    let mut command = shell.cargo(["build", "--quiet", "--bins"]);
+    let mut command = shell.cargo(["build", "--quiet", "--bins", "--profile", profile]);
     command.args(packages.iter().flat_map(|package| ["-p", package]));
-    if release {
-        command.arg("--release");
-    }
     built(shell, command, name)
 }
 
