@@ -324,7 +324,12 @@ fn run(path: &Path, settings: Settings) -> ExitCode {
     if std::process::id() == 1 {
         tracing::warn!("the agent is PID 1, so its exit kills all services; use `deployinatord init`");
     }
-    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    // Unoptimised code can need more than the default of 2 MiB.
+    if cfg!(debug_assertions) {
+        builder.thread_stack_size(8 << 20);
+    }
+    let runtime = match builder.worker_threads(2).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&error),
     };

@@ -15,11 +15,14 @@ use crate::shell::{Shell, describe};
 pub(crate) fn executable(
     shell: &Shell,
     packages: &[&str],
-    profile: &str,
+    release: bool,
     name: &str,
 ) -> Result<Option<PathBuf>> {
-    let mut command = shell.cargo(["build", "--quiet", "--bins", "--profile", profile]);
+    let mut command = shell.cargo(["build", "--quiet", "--bins"]);
     command.args(packages.iter().flat_map(|package| ["-p", package]));
+    if release {
+        command.arg("--release");
+    }
     built(shell, command, name)
 }
 

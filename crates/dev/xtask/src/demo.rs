@@ -26,7 +26,7 @@ pub(crate) fn demo(shell: &Shell, release: bool, args: &[OsString]) -> Result<Ex
         build::executable_with_aws(shell, release, DEMO)?
     } else {
         eprintln!("cargo demo: building; the first time takes minutes");
-        build::executable(shell, &PACKAGES, if release { "release" } else { "demo" }, DEMO)?
+        build::executable(shell, &PACKAGES, release, DEMO)?
     };
     let Some(binary) = binary else {
         return Ok(ExitCode::FAILURE);

@@ -104,7 +104,7 @@ pub(super) fn for_all(shell: &Shell, target_directory: &Path, triple: &str) -> R
     }
     built.speaking = built.programs();
     if !for_this {
-        let Some(cli) = build::executable(shell, &SPEAKING, "dev", "deployinator")? else { return Ok(None) };
+        let Some(cli) = build::executable(shell, &SPEAKING, false, "deployinator")? else { return Ok(None) };
         built.speaking = cli.parent().context("find the folder of the programs for this machine")?.to_owned();
     }
     Ok(Some(built))
