@@ -144,7 +144,7 @@ impl Distribution {
     }
 
     /// Asks the leader for a route, and waits while the seed packs.
-    pub(super) async fn locate(&self, service: &ServiceName, release: &ReleaseId) -> Result<Route, String> {
+    async fn locate(&self, service: &ServiceName, release: &ReleaseId) -> Result<Route, String> {
         let began = Instant::now();
         loop {
             let route = self

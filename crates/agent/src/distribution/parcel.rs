@@ -38,7 +38,7 @@ impl Manifest {
         Self::new(u64::from_le_bytes(*bytes), hashes).filter(|manifest| manifest.digest() == *digest)
     }
 
-    pub(super) fn digest(&self) -> Digest {
+    fn digest(&self) -> Digest {
         Sha256::digest(self.encode()).into()
     }
 
