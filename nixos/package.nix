@@ -33,6 +33,7 @@ rustPlatform.buildRustPackage {
   # Newer releases of nixpkgs have crates link the system's zstd and aws-lc. The tests ran with those of the lock file.
   dontCargoUseSystemLibs = true;
 
+  buildType = "dist";
   cargoBuildFlags = [
     "--bins"
     "--package=agent"
@@ -40,7 +41,7 @@ rustPlatform.buildRustPackage {
     "--package=supervisor"
   ];
   buildFeatures = lib.optionals withAws [ "agent/aws" "cli/aws" ];
-  # The tests start fleets, and `cargo verify` runs them.
+  # The tests start fleets, and `cargo test` runs them.
   doCheck = false;
 
   postInstall = ''

@@ -27,6 +27,9 @@ pub async fn with_own_mounts<F: Future<Output = Result<()>>>(
         skipped("this machine allows no mounts");
         return Ok(());
     };
+    // Build here, so that Cargo does not run in the namespace.
+    demo::programs::Programs::find()?;
+    command.env_remove("CARGO");
     command.arg(std::env::current_exe().context("find this program")?);
     command.args(["--exact", name, "--include-ignored", "--nocapture"]).env(INSIDE, "1");
     let mut child = tokio::process::Command::from(command);

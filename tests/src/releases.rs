@@ -1,33 +1,59 @@
 //! Tests that run once for each earlier release.
 
-/// Declares the tests `first::NAME`, `second::NAME` and `last::NAME` for each `async fn NAME(release: Released) -> Result<()>`.
+/// Declares the tests `first::NAME` to `last::NAME` for each `async fn NAME(release: Released) -> Result<()>` that
+/// starts the release's programs. `cargo test` ignores them.
 ///
 /// A prefix such as `below level 3:` selects releases by their fleet level.
 #[macro_export]
 macro_rules! for_each_release {
-    ($($name:ident),+) => {
-        $crate::for_each_release!(below level 3: $($name),+);
-        $crate::for_each_release!(from level 3: $($name),+);
+    ($($tests:tt)+) => {
+        $crate::release_modules!(
+            [ignore = "needs an older release"] [ignore = "needs the last release"] $($tests)+
+        );
     };
-    (below level 3: $($name:ident),+) => {
-        $crate::for_each_release!(@one first, FIRST, $($name),+);
-        $crate::for_each_release!(@one second, SECOND, $($name),+);
+}
+
+/// Like [`for_each_release`], for tests that need only a release's recorded data. `cargo test` runs them.
+#[macro_export]
+macro_rules! for_each_recording {
+    ($($tests:tt)+) => {
+        $crate::release_modules!([] [] $($tests)+);
     };
-    (from level 2: $($name:ident),+) => {
-        $crate::for_each_release!(@one second, SECOND, $($name),+);
-        $crate::for_each_release!(from level 3: $($name),+);
-    };
-    (from level 3: $($name:ident),+) => {
-        $crate::for_each_release!(@one last, LAST, $($name),+);
-    };
-    (@one $module:ident, $release:ident, $($name:ident),+) => {
-        mod $module {
-            $(
-                #[tokio::test(flavor = "multi_thread")]
-                async fn $name() -> anyhow::Result<()> {
-                    super::$name(demo::programs::Released::$release).await
-                }
-            )+
+}
+
+/// Takes the attribute for the tests of older releases, then that for the last release.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! release_modules {
+    (@test [$($attribute:meta)?] $release:ident $name:ident) => {
+        #[tokio::test(flavor = "multi_thread")]
+        $(#[$attribute])?
+        async fn $name() -> anyhow::Result<()> {
+            super::$name(demo::programs::Released::$release).await
         }
+    };
+    (@module $attribute:tt $module:ident $release:ident $($name:ident),+) => {
+        mod $module {
+            $($crate::release_modules!(@test $attribute $release $name);)+
+        }
+    };
+    ($older:tt $last:tt $($name:ident),+) => {
+        $crate::release_modules!(@module $older first FIRST $($name),+);
+        $crate::release_modules!($older $last from level 2: $($name),+);
+    };
+    ($older:tt $last:tt below level 3: $($name:ident),+) => {
+        $crate::release_modules!(@module $older first FIRST $($name),+);
+        $crate::release_modules!(@module $older second SECOND $($name),+);
+    };
+    ($older:tt $last:tt from level 2: $($name:ident),+) => {
+        $crate::release_modules!(@module $older second SECOND $($name),+);
+        $crate::release_modules!($older $last from level 3: $($name),+);
+    };
+    ($older:tt $last:tt from level 3: $($name:ident),+) => {
+        $crate::release_modules!(@module $older third THIRD $($name),+);
+        $crate::release_modules!($older $last from level 4: $($name),+);
+    };
+    ($older:tt $last:tt from level 4: $($name:ident),+) => {
+        $crate::release_modules!(@module $last last LAST $($name),+);
     };
 }

@@ -52,6 +52,7 @@ impl Job {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn the_action_checks_its_download_pushes_and_reports_the_result() -> Result<()> {
     let issuer = oidc::fake::Issuer::start().await?;
     let rule = "[people.ci]\nrole = 'deployer'\noidc.claims.repository_id = '7'";
@@ -104,6 +105,7 @@ async fn the_action_checks_its_download_pushes_and_reports_the_result() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() -> Result<()> {
     let issuer = oidc::fake::Issuer::start().await?;
     let rule = "[people.ci]\nrole = 'deployer'\noidc.claims.repository_id = '7'";
@@ -147,6 +149,7 @@ async fn an_outage_at_github_is_unavailability_and_spares_a_job_that_is_known() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn the_action_passes_services_and_downtime_to_the_cli() -> Result<()> {
     let mut stage = Stage::headless(1, "[service.worker]\nport = 8180\n")?;
     stage.fleet.start_all()?;

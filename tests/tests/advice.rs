@@ -98,6 +98,7 @@ async fn without_a_majority_the_status_names_the_way_out() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_release_that_starts_slowly_gets_its_time_as_its_failure_says() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let write = |name: &str, healthy: &str| {
@@ -119,6 +120,7 @@ async fn a_release_that_starts_slowly_gets_its_time_as_its_failure_says() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_second_roll_back_goes_on_and_the_release_that_was_left_is_gone_to_by_name() -> Result<()> {
     let (mut stage, first) = Stage::serving(1).await?;
     let mut ids = vec![first.release.context("a release")?.id];
@@ -146,6 +148,7 @@ async fn a_second_roll_back_goes_on_and_the_release_that_was_left_is_gone_to_by_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_roll_back_to_a_named_release_goes_there_from_the_middle_of_a_rollout() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let second = stage.serve(&Recipe::good("release-2")).await?.release.context("a release")?.id;

@@ -89,6 +89,7 @@ async fn a_new_port_and_probe_roll_out_survive_a_reboot_and_roll_back() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn each_process_is_probed_as_its_own_release_says() -> Result<()> {
     for (host, web) in [("beside = 8210", ""), ("", "instances = 2\ninstances_at_once = 1")] {
         let stage = start(Stage::set(1).await?, host).await?;
@@ -116,6 +117,7 @@ async fn each_process_is_probed_as_its_own_release_says() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
     let stage = start(Stage::set(1).await?, "beside = 8210").await?;
     let good = release(&stage, "good", &format!("port = 8200\n{HEALTHY}"))?;
@@ -152,6 +154,7 @@ async fn bad_definitions_are_refused_before_a_host_changes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_wins_and_status_names_the_differences() -> Result<()> {
     let stage = start(Stage::headless(2, "")?, "port = 8300").await?;
     let one = release(&stage, "one", &format!("port = 8200\n{HEALTHY}"))?;
@@ -191,6 +194,7 @@ async fn a_service_writes_to_its_own_folders_only() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn archives_are_uploaded_once_queue_and_are_promoted_without_their_source() -> Result<()> {
     let (staging, prod) =
         (start(Stage::headless(2, "")?, "").await?, start(Stage::headless(1, "")?, "").await?);
@@ -224,6 +228,7 @@ async fn archives_are_uploaded_once_queue_and_are_promoted_without_their_source(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn adding_and_dropping_a_worker_keeps_rollback_usable() -> Result<()> {
     let stage = start(Stage::set(1).await?, "").await?;
     let push = |name, worker| {
@@ -255,6 +260,7 @@ async fn adding_and_dropping_a_worker_keeps_rollback_usable() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_release_without_definitions_cannot_take_the_port_away() -> Result<()> {
     let stage = start(Stage::headless(1, "")?, "").await?;
     done(&stage, &[0], &format!("push {} --wait", release(&stage, "one", "port = 8200")?)).await?;

@@ -43,6 +43,7 @@ async fn an_archive_reaches_every_host_though_its_server_breaks_off_and_is_the_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn what_is_not_there_or_another_archive_is_rejected_with_the_way_out() -> Result<()> {
     let stage = Stage::formed(1).await?;
     let (_, archive) = packed(&stage, "release-1").await?;
@@ -61,6 +62,7 @@ async fn what_is_not_there_or_another_archive_is_rejected_with_the_way_out() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older release"]
 async fn who_pushes_an_archive_of_what_is_stuck_as_a_directory_is_told_to_abort_that() -> Result<()> {
     let mut stage = Stage::set(3).await?;
     // Without an older agent, the host would get the release from the others.
@@ -93,6 +95,7 @@ async fn who_pushes_an_archive_of_what_is_stuck_as_a_directory_is_told_to_abort_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_channel_may_name_an_archive() -> Result<()> {
     let pointer = Web::start().await?;
     let channel = format!("channel = {{ url = \"{}\", poll = \"200ms\" }}\n", pointer.url());
@@ -125,6 +128,7 @@ fn free_port() -> Result<u16> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Python"]
 async fn the_release_of_the_terraform_example_is_packed_and_answers() -> Result<()> {
     let python = Command::new("python3").arg("--version").output();
     if !python.is_ok_and(|said| said.status.success()) {

@@ -83,6 +83,7 @@ async fn one_host_answers_every_request_through_good_and_bad_releases() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_drain_holds_only_the_next_release_and_going_back_starts_nothing() -> Result<()> {
     let mut stage = after_first_overlap(2).await?;
     let pids = stage.pids().await?;
@@ -106,6 +107,7 @@ async fn a_drain_holds_only_the_next_release_and_going_back_starts_nothing() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_release_that_dies_in_its_soak_gives_way_to_the_old_process() -> Result<()> {
     let mut stage = serving(1, "", &Recipe::good("r1")).await?;
     let old = stage.pids().await?["h1"];
@@ -126,6 +128,7 @@ async fn a_release_that_dies_in_its_soak_gives_way_to_the_old_process() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_release_that_fails_its_soak_stays_registered_if_the_old_one_is_quarantined() -> Result<()> {
     let mut stage = serving(2, "", &Recipe::good("r1")).await?;
     let canary_only = v1::Policy { wave_soak_ms: Some(600_000), ..policy() };
@@ -150,6 +153,7 @@ async fn a_release_that_fails_its_soak_stays_registered_if_the_old_one_is_quaran
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_old_process_that_the_new_one_has_broken_is_started_anew() -> Result<()> {
     let mut stage = serving(1, "", &Recipe::good("r1")).await?;
     done(&stage, &[0], RESTART).await?;
@@ -164,6 +168,7 @@ async fn an_old_process_that_the_new_one_has_broken_is_started_anew() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_service_that_cannot_run_twice_is_found_out_and_no_release_is_blamed() -> Result<()> {
     let lock = tempfile::NamedTempFile::new()?;
     let first =
@@ -185,6 +190,7 @@ async fn a_service_that_cannot_run_twice_is_found_out_and_no_release_is_blamed()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_taken_port_holds_the_rollout_and_without_the_key_the_service_returns_to_its_port() -> Result<()> {
     let mut stage = serving(1, "", &Recipe::good("r1")).await?;
     let stranger = TcpListener::bind((stage.fleet.agents[0].address.ip(), BESIDE_PORT))?;
@@ -205,6 +211,7 @@ async fn a_taken_port_holds_the_rollout_and_without_the_key_the_service_returns_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older release"]
 async fn hosts_overlap_once_the_last_old_agent_is_gone_and_none_comes_back_in_between() -> Result<()> {
     let mut stage = Stage::plaintext(2).await?;
     let older = OneDaemon::new(&Released::FIRST.agent()?, &stage.fleet.agents[0].config);
@@ -242,6 +249,7 @@ async fn hosts_overlap_once_the_last_old_agent_is_gone_and_none_comes_back_in_be
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn the_ports_cannot_be_swapped_during_a_drain() -> Result<()> {
     let mut stage = after_first_overlap(1).await?;
     drain_for_ever(&stage);
@@ -257,6 +265,7 @@ async fn the_ports_cannot_be_swapped_during_a_drain() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_first_overlap_fails_if_the_new_release_ends_with_the_old_process() -> Result<()> {
     let stage = serving(1, "", &Recipe::good("r1")).await?;
     let old = tests::service_pid(&stage.fleet.agents[0])?;

@@ -53,6 +53,7 @@ async fn refusals(stage: &Stage) -> Result<Vec<String>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn what_is_new_in_a_channel_is_rolled_out_once_whoever_leads_and_whatever_is_asked_since() -> Result<()>
 {
     let pointer = Web::start().await?;
@@ -111,6 +112,7 @@ async fn what_is_new_in_a_channel_is_rolled_out_once_whoever_leads_and_whatever_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn what_cannot_be_pushed_is_told_once_and_pushed_when_it_can_be() -> Result<()> {
     const NOT_PUSHED: &str = "the channel's release was not pushed";
     let pointer = Web::start().await?;
@@ -156,6 +158,7 @@ async fn what_cannot_be_pushed_is_told_once_and_pushed_when_it_can_be() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_channel_that_cannot_be_read_is_told_of_and_disturbs_nothing() -> Result<()> {
     let pointer = Web::start().await?;
     pointer.fail(true);
@@ -196,6 +199,7 @@ async fn a_fleet_comes_from_nothing_to_in_service_by_a_file_alone() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_watch_reports_the_result_of_the_release_that_the_channel_names() -> Result<()> {
     let pointer = Web::start().await?;
     let stage = following(&pointer.url()).await?;

@@ -19,6 +19,7 @@ const MASTER: &str = r#"if [ -z "$WORKER" ]; then
 fi"#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn the_first_process_hears_its_signal_alone_though_the_agent_ignores_that() -> Result<()> {
     let mut stage = Stage::set_with(1, "stop_signal = \"SIGHUP\"\nkill_mode = \"mixed\"\n").await?;
     stage.fleet.agents[0].under = CARELESS.map(String::from).to_vec();

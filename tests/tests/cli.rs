@@ -111,6 +111,7 @@ async fn a_push_ends_with_how_the_rollout_ended() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_roll_back_that_fails_ends_with_its_own_code_and_the_host_keeps_its_slot() -> Result<()> {
     let flag = std::env::temp_dir().join(format!("deployinator-test-flag-{}", std::process::id()));
     let words = format!("if [ -e '{}' ]; then echo the old one is broken now; exit 9; fi", flag.display());
@@ -138,6 +139,7 @@ async fn a_roll_back_that_fails_ends_with_its_own_code_and_the_host_keeps_its_sl
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn what_cannot_be_asked_is_told_with_its_own_code() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let good = stage.release(&Recipe::good("release-2"))?;
@@ -177,6 +179,7 @@ async fn what_cannot_be_asked_is_told_with_its_own_code() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn rollback_watch_events_and_history_tell_the_same_story() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let second = stage.release(&Recipe::good("release-2"))?;

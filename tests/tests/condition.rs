@@ -28,6 +28,7 @@ async fn a_service_that_crashes_is_degraded_then_down_and_fails_the_check() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_command_with_nothing_to_do_fails_only_once_no_instance_serves() -> Result<()> {
     let mut stage = Stage::set_with(1, "instances = 2\n").await?;
     stage.fleet.start_all()?;

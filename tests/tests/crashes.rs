@@ -71,26 +71,31 @@ async fn dies_in_time(phase: HostPhase) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_holder_that_dies_while_it_drains_goes_on_where_it_was() -> Result<()> {
     the_holder_dies_while(HostPhase::Draining).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_holder_that_dies_while_it_starts_goes_on_where_it_was() -> Result<()> {
     the_holder_dies_while(HostPhase::Starting).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_holder_that_dies_while_it_probes_goes_on_where_it_was() -> Result<()> {
     the_holder_dies_while(HostPhase::Probing).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_holder_that_dies_while_it_soaks_goes_on_where_it_was() -> Result<()> {
     the_holder_dies_while(HostPhase::Soaking).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_rollout_goes_on_under_another_leader_when_its_leader_dies() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let load = stage.load()?;
@@ -181,6 +186,7 @@ async fn a_service_outlives_its_agent_and_its_keeper_with_the_same_pid() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_leader_that_is_stopped_in_order_hands_over_without_an_election() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let leader = stage.leader().await?;

@@ -36,6 +36,7 @@ async fn ends(stage: &mut Stage, number: usize) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_agent_whose_raft_file_is_damaged_names_it_and_joins_as_a_new_node_when_that_was_done()
 -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
@@ -115,6 +116,7 @@ async fn damaged(stage: &Stage, number: usize) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn the_only_voter_comes_back_from_a_backup_as_it_is_told_when_its_raft_file_is_damaged() -> Result<()> {
     let (mut stage, first) = Stage::serving(1).await?;
     let old = show(&stage, 0).await?.cluster;
@@ -145,6 +147,7 @@ async fn the_only_voter_comes_back_from_a_backup_as_it_is_told_when_its_raft_fil
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_majority_whose_raft_files_are_damaged_is_rebuilt_from_who_is_left_and_joins_again() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let old = show(&stage, 0).await?.cluster;

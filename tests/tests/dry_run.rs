@@ -89,6 +89,7 @@ async fn any_agent_says_what_a_push_would_do_and_it_does_that() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_dry_run_says_what_stands_against_a_push_and_ends_with_it() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let good = stage.release(&Recipe::good("release-2"))?;

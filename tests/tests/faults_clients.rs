@@ -48,6 +48,7 @@ async fn read_out(mut stream: Streaming<v1::WatchResponse>) -> Result<v1::Ended>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn clients_that_do_not_read_hold_up_nobody_and_are_told_all_when_they_read_again() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let rollout = Disturbed::push(&mut stage, slow(), policy()).await?;
@@ -113,6 +114,7 @@ fn check_refused(what: &str, refusal: &Status) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn what_is_too_large_is_refused_plainly_and_harms_nobody() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let mut rollout = Disturbed::push(&mut stage, slow(), policy()).await?;
@@ -169,6 +171,7 @@ async fn watch_in_crowds(agent: SocketAddr, rollout: u64, count: usize) -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test, needs all cores"]
 async fn a_thousand_watchers_of_one_agent_all_see_the_end_and_hold_up_nobody() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let leader = stage.leader().await?;
@@ -211,6 +214,7 @@ async fn follow(agent: SocketAddr, after: Option<v1::Cursor>, count: usize) -> R
 type Events = Streaming<v1::EventsResponse>;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn the_watcher_beyond_the_limit_is_told_so_and_has_room_when_another_leaves() -> Result<()> {
     let (stage, first) = Stage::serving(1).await?;
     let agent = stage.fleet.agents[0].address;
@@ -258,6 +262,7 @@ async fn the_watcher_beyond_the_limit_is_told_so_and_has_room_when_another_leave
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn connections_without_number_leave_an_agent_the_files_that_it_needs() -> Result<()> {
     let mut stage = Stage::set(3).await?;
     // Of these it takes 64 connections, and keeps the others for itself.
@@ -323,6 +328,7 @@ async fn push_on(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test, needs all cores"]
 async fn two_hundred_pushes_a_second_are_all_answered_truly() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let load = stage.load()?;

@@ -9,6 +9,7 @@ use tests::{Disturbed, PATIENCE, Stage, ahead_by_secs, keeper_of, policy, servic
 const HOUR_MS: i64 = 3_600_000;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn hosts_whose_clocks_are_hours_apart_roll_like_any_others() -> Result<()> {
     let (Some(one), Some(two)) = (ahead_by_secs(3_600), ahead_by_secs(7_200)) else { return Ok(()) };
     let clocks = vec![(one, -HOUR_MS), (Vec::new(), 0), (two, HOUR_MS)];

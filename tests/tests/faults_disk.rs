@@ -61,6 +61,7 @@ async fn a_disk_is_spoilt(of_leader: bool, spoil: fn(&mut Disk) -> Result<()>, w
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn a_holder_whose_disk_is_full_ends_and_goes_on_when_there_is_space() -> Result<()> {
     with_own_mounts("faults_disk::a_holder_whose_disk_is_full_ends_and_goes_on_when_there_is_space", || {
         a_disk_is_spoilt(false, |disk| disk.fill(), "No space left on device")
@@ -69,6 +70,7 @@ async fn a_holder_whose_disk_is_full_ends_and_goes_on_when_there_is_space() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn a_leader_whose_disk_is_full_ends_and_another_one_leads() -> Result<()> {
     with_own_mounts("faults_disk::a_leader_whose_disk_is_full_ends_and_another_one_leads", || {
         a_disk_is_spoilt(true, |disk| disk.fill(), "No space left on device")
@@ -77,6 +79,7 @@ async fn a_leader_whose_disk_is_full_ends_and_another_one_leads() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn a_holder_whose_disk_is_read_only_ends_and_goes_on_when_it_can_write() -> Result<()> {
     with_own_mounts(
         "faults_disk::a_holder_whose_disk_is_read_only_ends_and_goes_on_when_it_can_write",
@@ -86,6 +89,7 @@ async fn a_holder_whose_disk_is_read_only_ends_and_goes_on_when_it_can_write() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn a_release_that_does_not_fit_on_a_disk_holds_in_staging_and_is_staged_when_it_does() -> Result<()> {
     with_own_mounts(
         "faults_disk::a_release_that_does_not_fit_on_a_disk_holds_in_staging_and_is_staged_when_it_does",

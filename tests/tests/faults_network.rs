@@ -35,11 +35,13 @@ async fn a_leader_that_is_cut_off_is_replaced_and_the_rollout_goes_on() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_leader_that_hears_and_is_not_heard_is_replaced_and_the_rollout_goes_on() -> Result<()> {
     the_leader_is_lost_by(Wires::mute).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_leader_that_is_heard_and_does_not_hear_is_replaced_and_the_rollout_goes_on() -> Result<()> {
     the_leader_is_lost_by(Wires::deafen).await
 }
@@ -75,16 +77,19 @@ async fn the_holder_is_cut_off(recipe: Recipe) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_holder_that_is_cut_off_finishes_under_its_own_grant() -> Result<()> {
     the_holder_is_cut_off(slow()).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_holder_that_is_cut_off_with_a_bad_release_reverts_under_its_own_grant() -> Result<()> {
     the_holder_is_cut_off(Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_agent_that_has_not_seen_a_push_does_not_deny_its_rollout() -> Result<()> {
     let (mut stage, wires) = Stage::wired(3).await?;
     let leader = stage.leader().await?;
@@ -101,6 +106,7 @@ async fn an_agent_that_has_not_seen_a_push_does_not_deny_its_rollout() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_hundred_milliseconds_on_every_way_slow_a_rollout_and_break_nothing() -> Result<()> {
     let (mut stage, wires) = Stage::wired(3).await?;
     wires.delay(Duration::from_millis(200));
@@ -112,6 +118,7 @@ async fn two_hundred_milliseconds_on_every_way_slow_a_rollout_and_break_nothing(
 
 /// Voters that do not lead keep no connections to each other, and a new one takes longer here than a vote is waited for.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn voters_that_are_far_apart_elect_a_leader_over_new_connections() -> Result<()> {
     let (mut stage, wires) = Stage::wired(3).await?;
     let leader = stage.leader().await?;

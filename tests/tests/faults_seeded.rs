@@ -44,12 +44,14 @@ async fn blows(mut dice: Dice, bad: Option<Bad>, draw: fn(&mut Dice, usize) -> V
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn kills_in_a_good_rollout_change_nothing_about_its_end() -> Result<()> {
     let name = "kills_in_a_good_rollout_change_nothing_about_its_end";
     seeded(name, 1..=3, |dice| blows(dice, None, Blow::kills)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn kills_in_a_bad_rollout_change_nothing_about_its_end() -> Result<()> {
     let name = "kills_in_a_bad_rollout_change_nothing_about_its_end";
     seeded(name, 1..=3, |mut dice| {
@@ -60,6 +62,7 @@ async fn kills_in_a_bad_rollout_change_nothing_about_its_end() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn freezes_change_nothing_about_the_end_of_a_rollout() -> Result<()> {
     let name = "freezes_change_nothing_about_the_end_of_a_rollout";
     seeded(name, 1..=1, |mut dice| {
@@ -127,6 +130,7 @@ async fn spoil_a_disk(mut dice: Dice) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn spoilt_disks_change_nothing_about_the_end_of_a_rollout() -> Result<()> {
     let name = "spoilt_disks_change_nothing_about_the_end_of_a_rollout";
     with_own_mounts(&format!("faults_seeded::{name}"), || seeded(name, 1..=1, spoil_a_disk)).await
@@ -154,6 +158,7 @@ async fn flap(mut dice: Dice, wires: &Wires) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn links_that_come_and_go_change_nothing_about_the_end_of_a_rollout() -> Result<()> {
     let name = "links_that_come_and_go_change_nothing_about_the_end_of_a_rollout";
     seeded(name, 1..=1, |mut dice| async move {

@@ -47,27 +47,32 @@ fn slow() -> Recipe {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_frozen_leader_is_replaced_and_steps_back_when_it_thaws() -> Result<()> {
     one_is_frozen(slow(), |_, _, leader| Ok(leader)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_frozen_holder_of_a_good_release_condemns_nothing_when_it_thaws() -> Result<()> {
     one_is_frozen(Recipe { start_ms: 700, ..Recipe::good("release-2") }, |_, holder, _| Ok(holder)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_frozen_holder_of_a_bad_release_reverts_when_it_thaws() -> Result<()> {
     one_is_frozen(Recipe { bad: Some(Bad::Health), ..Recipe::good("release-2") }, |_, holder, _| Ok(holder))
         .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_frozen_voter_that_neither_leads_nor_holds_is_waited_for() -> Result<()> {
     one_is_frozen(slow(), |stage, holder, leader| stage.other_than(&[holder, leader])).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_frozen_majority_is_named_and_goes_on_when_it_thaws() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let mut rollout = Disturbed::push(&mut stage, slow(), policy()).await?;
@@ -132,12 +137,14 @@ async fn a_whole_host_is_frozen(phase: HostPhase, policy: v1::Policy) -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_whole_host_that_is_frozen_while_it_probes_condemns_nothing() -> Result<()> {
     let policy = v1::Policy { healthy_deadline_ms: Some(6_000), ..policy() };
     a_whole_host_is_frozen(HostPhase::Probing, policy).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_whole_host_that_is_frozen_while_it_soaks_condemns_nothing() -> Result<()> {
     a_whole_host_is_frozen(HostPhase::Soaking, v1::Policy { soak_ms: Some(3_000), ..policy() }).await
 }

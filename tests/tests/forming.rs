@@ -25,6 +25,7 @@ fn has(hosts: usize) -> impl Fn(&v1::StatusResponse) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn four_of_five_listed_hosts_form_and_serve_and_the_fifth_joins_when_it_starts() -> Result<()> {
     let mut stage = expecting_three(5).await?;
     // Too few to form a cluster while they are asked.
@@ -55,6 +56,7 @@ async fn four_of_five_listed_hosts_form_and_serve_and_the_fifth_joins_when_it_st
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_check_warns_of_expecting_half_of_a_fleet_that_is_listed() -> Result<()> {
     const WARNING: &str = "warning: cluster.bootstrap_expect: two clusters can form";
     let stage = expecting_three(6).await?;
@@ -68,6 +70,7 @@ async fn a_check_warns_of_expecting_half_of_a_fleet_that_is_listed() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_of_another_cluster_that_is_listed_too_is_named_with_the_way_out() -> Result<()> {
     let mut stage = Stage::set(2).await?;
     let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config);

@@ -55,6 +55,7 @@ async fn clients_that_come_between_two_processes_are_served_by_the_next_one() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_drain_closes_the_socket_at_once_and_an_admit_opens_it() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config)

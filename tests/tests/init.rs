@@ -45,6 +45,7 @@ async fn exit_code(stage: &mut Stage) -> Result<Option<i32>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn the_agent_is_restarted_and_orphans_are_reaped_while_the_service_runs() -> Result<()> {
     let Some(mut stage) = container("").await? else { return Ok(()) };
     let init = start(&mut stage).await?;
@@ -70,6 +71,7 @@ async fn the_agent_is_restarted_and_orphans_are_reaped_while_the_service_runs() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn a_service_stops_gracefully_and_returns_with_the_container() -> Result<()> {
     // With `mixed`, the shell's child must get no signal before the shell exits.
     for (stop, mode, expected) in [(Signal::TERM, "mixed", "0\n"), (Signal::INT, "control-group", "138\n")] {
@@ -103,6 +105,7 @@ async fn a_service_stops_gracefully_and_returns_with_the_container() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn init_needs_pid_1_and_a_valid_configuration() -> Result<()> {
     let Some(mut stage) = container("prot = 1\n").await? else { return Ok(()) };
     stage.fleet.start(0)?;

@@ -64,6 +64,7 @@ impl Site {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn only_a_verified_tarball_that_runs_replaces_the_programs() -> Result<()> {
     let site = Site::start(true).await?;
     site.install(&[], 69, "cannot download SHA256SUMS").await?;
@@ -91,6 +92,7 @@ async fn only_a_verified_tarball_that_runs_replaces_the_programs() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn plain_http_needs_a_checksum() -> Result<()> {
     let site = Site::start(false).await?;
     let sum = site.publish(ARCH, "echo first")?;

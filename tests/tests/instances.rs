@@ -84,11 +84,13 @@ async fn dies_in_time(phase: HostPhase, recipe: &Recipe) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_instances_roll_under_load_and_their_agent_dies_while_they_are_probed() -> Result<()> {
     the_holder_dies_while(HostPhase::Probing, Recipe { start_ms: 1000, ..Recipe::good("release-2") }).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_instances_roll_under_load_and_their_agent_dies_while_they_are_started() -> Result<()> {
     the_holder_dies_while(
         HostPhase::Starting,
@@ -98,6 +100,7 @@ async fn two_instances_roll_under_load_and_their_agent_dies_while_they_are_start
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn another_number_of_instances_disturbs_nothing_until_the_next_change() -> Result<()> {
     let mut stage = with_two_instances(2).await?;
     let load = stage.load()?;
@@ -158,6 +161,7 @@ async fn one_instance_that_dies_is_started_again_alone_and_the_host_is_out_meanw
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn fewer_instances_after_a_boot_leave_no_target_registered() -> Result<()> {
     let mut stage = with_two_instances(2).await?;
     assert_eq!(in_service(&stage), 4);

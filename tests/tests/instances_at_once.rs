@@ -54,6 +54,7 @@ fn pids(stage: &Stage) -> BTreeSet<u32> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_serve_through_a_rollout_a_restart_a_rollback_and_a_bad_release() -> Result<()> {
     let (stage, first) = behind_a_balancer().await?;
     let load = stage.load()?;
@@ -81,6 +82,7 @@ async fn two_serve_through_a_rollout_a_restart_a_rollback_and_a_bad_release() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_rollback_that_fails_exits_with_2_and_leaves_two_serving() -> Result<()> {
     let (stage, first) = behind_a_balancer().await?;
     let load = stage.load()?;
@@ -121,6 +123,7 @@ async fn a_killed_agent_continues_with_the_instance_that_status_names() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_reboot_in_the_middle_completes_the_change_on_all_instances() -> Result<()> {
     let (mut stage, _) = behind_a_balancer().await?;
     let push = stage.push(&stage.release(&gated(&stage, "release-2"))?, policy()).await?;
@@ -133,6 +136,7 @@ async fn a_reboot_in_the_middle_completes_the_change_on_all_instances() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn held_sockets_take_turns_without_a_balancer_and_a_new_count_stops_all() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);

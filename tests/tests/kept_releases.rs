@@ -18,6 +18,7 @@ fn id(push: &v1::PushResponse) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_service_that_writes_in_its_release_comes_back_after_a_reboot_without_what_was_pushed() -> Result<()>
 {
     let recipe = Recipe { first: WRITES.into(), ..Recipe::good("release-1") };
@@ -34,6 +35,7 @@ async fn a_service_that_writes_in_its_release_comes_back_after_a_reboot_without_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn after_many_failed_releases_there_is_still_one_to_go_back_to() -> Result<()> {
     let (mut stage, first) = Stage::serving(1).await?;
     stage.serve(&Recipe::good("release-2")).await?;

@@ -106,6 +106,7 @@ async fn lines_of_all_hosts_come_together_and_are_labelled() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn whoever_follows_sees_new_releases_and_what_was_brought_back() -> Result<()> {
     let (stage, first) = Stage::serving(3).await?;
     let old = first.release.context("a release")?.id;
@@ -146,6 +147,7 @@ async fn whoever_follows_sees_new_releases_and_what_was_brought_back() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_reader_goes_on_at_another_agent_and_sees_no_line_twice() -> Result<()> {
     let (mut stage, _) = Stage::serving_this(3, &ticking("release-1")).await?;
     let mut logs = Output::start(&stage, &["logs", "-f", "--service", "web"])?;
@@ -171,6 +173,7 @@ async fn a_reader_goes_on_at_another_agent_and_sees_no_line_twice() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_that_says_nothing_is_named_and_the_others_go_on() -> Result<()> {
     let (stage, _) = Stage::serving_this(3, &ticking("release-1")).await?;
     let mut logs = Output::start(&stage, &["logs", "-f", "--service", "web"])?;
@@ -199,6 +202,7 @@ async fn a_host_that_says_nothing_is_named_and_the_others_go_on() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_that_joins_is_followed_and_a_follower_shows_all_hosts() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let mut logs = Output::start(&stage, &["logs", "-f", "--service", "web"])?;
@@ -253,6 +257,7 @@ async fn configured(hosts: usize, service: &str, recipe: &Recipe) -> Result<Stag
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn instances_of_a_host_are_told_apart() -> Result<()> {
     let stage = configured(1, "instances = 2", &Recipe::good("release-1")).await?;
     let ran = run(&stage, &["--tail", "1"]).await?;
@@ -271,6 +276,7 @@ async fn chattering() -> Result<Stage> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_reader_that_does_not_read_costs_neither_memory_nor_others_their_lines() -> Result<()> {
     let stage = chattering().await?;
     let request =

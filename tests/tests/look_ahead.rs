@@ -41,6 +41,7 @@ async fn an_environment_file_that_is_gone_holds_a_push_and_costs_no_service() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_release_without_its_interpreter_is_held_and_a_better_one_takes_its_place() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let before = stage.pids().await?;

@@ -20,6 +20,7 @@ mod faults_seeded;
 mod faults_stop;
 mod forming;
 mod gates;
+mod handover;
 mod harness;
 mod held_socket;
 mod init;

@@ -56,6 +56,7 @@ async fn five_of_six() -> Result<(Stage, usize)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_voter_that_was_removed_while_it_was_away_comes_back_as_any_other_host() -> Result<()> {
     let (mut stage, follower) = five_of_six().await?;
     let pids = stage.pids().await?;
@@ -113,6 +114,7 @@ async fn serves(stage: &Stage, at: usize, name: &str, release: &str) -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_lost_leader_is_replaced_as_a_voter_once_its_host_is_removed_and_not_before() -> Result<()> {
     let (mut stage, follower) = five_of_six().await?;
     let leader = stage.leader().await?;
@@ -134,6 +136,7 @@ async fn a_lost_leader_is_replaced_as_a_voter_once_its_host_is_removed_and_not_b
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_whose_disk_was_emptied_is_another_host_and_takes_the_name_only_once_the_old_one_is_removed()
 -> Result<()> {
     let (mut stage, first) = Stage::serving(5).await?;
@@ -187,6 +190,7 @@ async fn retire(stage: &mut Stage, at: usize, number: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn all_hosts_are_replaced_one_by_one_while_rollouts_go_on() -> Result<()> {
     let (mut stage, first) = Stage::serving(5).await?;
     let load = stage.load()?;
@@ -239,6 +243,7 @@ async fn all_hosts_are_replaced_one_by_one_while_rollouts_go_on() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn one_host_alone_rolls_survives_its_agent_and_hands_everything_to_another() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let pids = stage.pids().await?;
@@ -259,6 +264,7 @@ async fn one_host_alone_rolls_survives_its_agent_and_hands_everything_to_another
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_fleet_forms_without_a_host_that_never_answers_and_that_host_joins_later() -> Result<()> {
     let mut stage = Stage::set(3).await?;
     stage.fleet.start(0)?;

@@ -67,6 +67,7 @@ async fn agents_answer_while_forming_and_without_a_majority() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn planned_downtime_and_a_stop_are_distinguished_from_an_outage() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     let address = enable_metrics(&stage)?[0];
@@ -88,6 +89,7 @@ async fn planned_downtime_and_a_stop_are_distinguished_from_an_outage() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn idle_connections_and_bad_requests_do_not_prevent_a_scrape() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     let address = enable_metrics(&stage)?[0];
@@ -113,6 +115,7 @@ async fn idle_connections_and_bad_requests_do_not_prevent_a_scrape() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_agent_whose_metrics_port_is_taken_runs_and_binds_it_later() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     let address = enable_metrics(&stage)?[0];

@@ -74,6 +74,7 @@ async fn a_migration_whose_end_nobody_saw_waits_for_an_operator() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_migration_per_host_runs_once_on_each_one_after_the_other() -> Result<()> {
     let (stage, _) = Stage::serving(3).await?;
     let source = stage.release(&Recipe { migrate_ms: 300, ..Recipe::good("release-2") })?;

@@ -69,6 +69,7 @@ fn break_service(stage: &Stage) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_receiver_that_was_down_while_leaders_were_killed_gets_every_message() -> Result<()> {
     let (mut late, live) = (Receiver::down()?, Receiver::up(ACCEPT)?);
     let mut stage = formed(3, &(late.webhook("late") + &live.webhook("live"))).await?;
@@ -121,6 +122,7 @@ async fn a_receiver_that_was_down_while_leaders_were_killed_gets_every_message()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn receivers_that_hang_throttle_or_reject_delay_nothing_else() -> Result<()> {
     let hanging = Receiver::up(|_, _| None)?;
     let busy = Receiver::up(|number, _| Some(if number == 1 { 429 } else { 200 }))?;
@@ -158,6 +160,7 @@ async fn receivers_that_hang_throttle_or_reject_delay_nothing_else() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_target_starts_when_it_is_added_and_lasts_while_any_host_has_it() -> Result<()> {
     let receiver = Receiver::up(ACCEPT)?;
     let (table, absent) = (receiver.webhook("team") + "events = ['ended']\n", "# no receiver\n");
@@ -187,6 +190,7 @@ async fn a_target_starts_when_it_is_added_and_lasts_while_any_host_has_it() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_restored_cluster_delivers_the_backups_messages_with_their_ids() -> Result<()> {
     let (mut late, live) = (Receiver::down()?, Receiver::up(ACCEPT)?);
     let mut stage = formed(1, &(late.webhook("late") + &live.webhook("live"))).await?;
@@ -208,6 +212,7 @@ async fn a_restored_cluster_delivers_the_backups_messages_with_their_ids() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older release"]
 async fn a_fleet_with_an_older_agent_says_why_it_sends_nothing() -> Result<()> {
     let receiver = Receiver::up(ACCEPT)?;
     let mut stage = Stage::headless(3, &receiver.slack("team"))?;
@@ -226,6 +231,7 @@ async fn a_fleet_with_an_older_agent_says_why_it_sends_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_test_message_and_check_find_mistakes_without_revealing_the_files() -> Result<()> {
     let receiver = Receiver::up(|number, _| Some(if number == 2 { 307 } else { 200 }))?;
     let stage = Stage::headless(1, &receiver.webhook("team"))?;

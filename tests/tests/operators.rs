@@ -7,6 +7,7 @@ use localbalancer::Faults;
 use tests::{PATIENCE, Stage, by, client, exit_of, hold, host, phase_of, policy, service_pid, web};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_balancer_that_throttles_fails_and_loses_answers_delays_a_rollout_and_fails_no_request()
 -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
@@ -35,6 +36,7 @@ async fn a_balancer_that_throttles_fails_and_loses_answers_delays_a_rollout_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_holder_that_is_gone_keeps_its_slot_until_an_operator_removes_the_host() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let source = stage.release(&Recipe { start_ms: 1000, ..Recipe::good("release-2") })?;
@@ -115,6 +117,7 @@ async fn a_restart_renews_every_process_under_the_same_slots() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_excluded_host_takes_no_part_and_joins_when_it_is_included() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let before = stage.pids().await?;

@@ -66,6 +66,7 @@ async fn after_a_boot_a_service_starts_once_the_one_before_it_is_healthy() -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_agent_that_is_started_again_without_a_boot_delays_nothing() -> Result<()> {
     let (mut stage, _) = web_after_db().await?;
     let before = service_pids(&stage.fleet.agents[0]);

@@ -15,6 +15,7 @@ fn id(push: &v1::PushResponse) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn pushing_the_target_again_joins_its_rollout_through_any_agent() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let source = stage.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;
@@ -43,6 +44,7 @@ async fn pushing_the_target_again_joins_its_rollout_through_any_agent() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_newer_push_takes_the_place_of_one_under_way() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let load = stage.load()?;
@@ -77,6 +79,7 @@ async fn a_newer_push_takes_the_place_of_one_under_way() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_push_during_a_roll_back_waits_for_its_end() -> Result<()> {
     let slow = Recipe { start_ms: 1500, ..Recipe::good("release-1") };
     let (mut stage, _) = Stage::serving_this(3, &slow).await?;
@@ -106,6 +109,7 @@ async fn a_push_during_a_roll_back_waits_for_its_end() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn what_is_no_release_is_refused_and_disturbs_nothing() -> Result<()> {
     let (mut stage, _) = Stage::serving(2).await?;
     let pids = stage.pids().await?;
@@ -155,6 +159,7 @@ async fn what_is_no_release_is_refused_and_disturbs_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_that_follows_answers_every_call() -> Result<()> {
     let (mut stage, _) = Stage::serving(4).await?;
     let show = client(stage.fleet.agents[0].address)
@@ -194,6 +199,7 @@ async fn a_host_that_follows_answers_every_call() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_watch_that_goes_on_at_another_agent_misses_and_repeats_nothing() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let source = stage.release(&Recipe { start_ms: 500, ..Recipe::good("release-2") })?;

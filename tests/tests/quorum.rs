@@ -9,6 +9,7 @@ use rustix::process::{Signal, kill_process};
 use tests::{PATIENCE, Stage, client, exit_of, host, next_of, policy, service_pid, show, web, within};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn without_a_majority_a_push_fails_soon_names_who_is_missing_and_services_run_on() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let load = stage.load()?;
@@ -119,6 +120,7 @@ async fn a_host_that_joins_gets_the_completed_release_and_never_a_failed_one() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_fleet_does_not_form_without_all_of_its_listed_hosts_and_names_who_is_missing() -> Result<()> {
     let mut stage = Stage::set(3).await?;
     stage.fleet.start(0)?;
@@ -164,6 +166,7 @@ async fn what_a_leader_took_and_could_not_commit_is_told_as_open_and_is_done_onc
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn what_the_last_voter_knows_is_passed_on_though_another_one_is_frozen() -> Result<()> {
     let (mut stage, _) = Stage::serving(4).await?;
     let voters = show(&stage, 0).await?.voters;

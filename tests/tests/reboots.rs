@@ -39,17 +39,20 @@ async fn with_a_spoilt_disk(spoil: fn(&Disk) -> Result<()>) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn with_a_full_disk() -> Result<()> {
     with_own_mounts("reboots::with_a_full_disk", || with_a_spoilt_disk(Disk::fill)).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn without_free_inodes() -> Result<()> {
     with_own_mounts("reboots::without_free_inodes", || with_a_spoilt_disk(|disk| disk.leave_room_for(0)))
         .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn with_unusable_tls_files_and_never_in_plaintext() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let release = completed(&stage).await?;
@@ -62,6 +65,7 @@ async fn with_unusable_tls_files_and_never_in_plaintext() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn voters_that_all_have_new_addresses_find_each_other_by_the_inventory() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let cluster = stage.fleet.status().await?.cluster;

@@ -26,6 +26,7 @@ async fn split(stage: &mut Stage, with: Option<usize>) -> Result<([usize; 2], [u
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_of_five_voters_go_on_in_the_middle_of_a_rollout_and_a_lost_one_that_returns_joins_them()
 -> Result<()> {
     let (mut stage, ..) = five(None).await?;
@@ -128,6 +129,7 @@ async fn two_of_five_voters_go_on_in_the_middle_of_a_rollout_and_a_lost_one_that
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_majority_that_was_not_lost_after_all_goes_over_to_the_cluster_that_took_its_place() -> Result<()> {
     let (mut stage, left, lost) = five(None).await?;
     let pids = stage.pids().await?;

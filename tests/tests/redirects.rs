@@ -32,6 +32,7 @@ async fn redirector(files: &Files) -> Result<(String, Arc<Mutex<Vec<String>>>)> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_download_follows_redirects_within_sources_and_resumes_through_them() -> Result<()> {
     let files = Files::start().await?;
     let (url, requests) = redirector(&files).await?;

@@ -43,6 +43,7 @@ async fn a_wrong_configuration_is_refused_with_every_problem_at_once() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_build_without_aws_refuses_the_same_settings_in_check_and_run() -> Result<()> {
     let (stage, mut daemon) = fresh(1)?;
     // If the program is an AWS build by mistake, the test must fail without reaching AWS.
@@ -83,6 +84,7 @@ async fn a_build_without_aws_refuses_the_same_settings_in_check_and_run() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn plaintext_beyond_loopback_is_refused_unless_it_is_allowed() -> Result<()> {
     let (_stage, daemon) = fresh(1)?;
     let text = fs::read_to_string(&daemon.config)?;
@@ -105,6 +107,7 @@ async fn plaintext_beyond_loopback_is_refused_unless_it_is_allowed() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_state_directory_that_is_not_its_own_is_refused() -> Result<()> {
     let (mut stage, daemon) = fresh(1)?;
     let state = stage.fleet.agents[0].state.clone();
@@ -147,6 +150,7 @@ async fn a_state_directory_that_is_not_its_own_is_refused() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_torn_file_is_never_guessed_at_and_the_service_runs_on() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let pids = stage.pids().await?;
@@ -182,6 +186,7 @@ async fn a_torn_file_is_never_guessed_at_and_the_service_runs_on() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_address_that_is_taken_is_named() -> Result<()> {
     let (stage, daemon) = fresh(1)?;
     let address = stage.fleet.agents[0].address;
@@ -197,6 +202,7 @@ fn log_of(path: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_agent_of_another_cluster_never_joins_and_says_so() -> Result<()> {
     let mut stage = Stage::headless(2, "")?;
     let stranger = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config);
@@ -223,6 +229,7 @@ async fn an_agent_of_another_cluster_never_joins_and_says_so() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_second_host_of_the_same_id_is_refused() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let pids = stage.pids().await?;

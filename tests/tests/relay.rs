@@ -123,6 +123,7 @@ async fn follows_own(stage: &mut Stage, voters: &[usize], follower: usize) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_returns_to_its_own_member_when_that_is_back_and_leaves_it_when_it_leads() -> Result<()> {
     let mut stage = Stage::formed(4).await?;
     let Roles { mut voters, follower, .. } = roles(&mut stage).await?;
@@ -143,6 +144,7 @@ async fn a_host_returns_to_its_own_member_when_that_is_back_and_leaves_it_when_i
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_host_whose_member_is_out_of_reach_turns_to_the_leader_last_and_leaves_it_for_any_member()
 -> Result<()> {
     let (mut stage, wires) = Stage::wired(4).await?;
@@ -174,6 +176,7 @@ async fn a_host_whose_member_is_out_of_reach_turns_to_the_leader_last_and_leaves
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn hosts_call_the_leader_themselves_where_it_takes_nothing_that_is_relayed() -> Result<()> {
     let (mut stage, wires) = Stage::wired(4).await?;
     let roles = roles(&mut stage).await?;
@@ -226,6 +229,7 @@ async fn agent(stage: &Stage, who: usize, at: usize) -> Result<AgentClient<Chann
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn only_members_of_a_large_fleet_speak_for_others_and_nothing_is_passed_on_twice() -> Result<()> {
     let mut stage = Stage::formed(4).await?;
     for is_large in [false, true] {

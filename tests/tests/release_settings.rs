@@ -39,6 +39,7 @@ async fn variables_and_the_link_roll_out_and_back_with_the_code() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_invalid_manifest_stops_nothing() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let pid = service_pid(&stage.fleet.agents[0])?;
@@ -50,6 +51,7 @@ async fn an_invalid_manifest_stops_nothing() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_command_replaces_bin_serve_and_is_checked_first() -> Result<()> {
     for socket in ["own", "held"] {
         let mut stage = Stage::headless(1, "")?;
@@ -79,6 +81,7 @@ async fn a_command_replaces_bin_serve_and_is_checked_first() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_drained_host_offers_no_release_below_the_floor() -> Result<()> {
     let (stage, _) = Stage::serving(2).await?;
     let drained = &stage.fleet.agents[1];
@@ -100,6 +103,7 @@ async fn a_drained_host_offers_no_release_below_the_floor() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_command_runs_during_a_downtime_and_an_undone_migration_runs_again() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let (source, gate) = (stage.release(&Recipe::good("two"))?, stage.dir().join("gate"));

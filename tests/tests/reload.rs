@@ -23,6 +23,7 @@ async fn stops_saying(stage: &Stage, words: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_restart_takes_up_a_changed_environment_and_port_which_the_status_names_until_then() -> Result<()> {
     let (stage, daemon) = serving().await?;
     let agent = &stage.fleet.agents[0];
@@ -62,6 +63,7 @@ async fn a_reload_takes_up_services_and_people_and_an_invalid_file_changes_nothi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_service_that_was_removed_but_still_runs_is_named() -> Result<()> {
     let (mut stage, daemon) = serving().await?;
     let pid = service_pid(&stage.fleet.agents[0])?;
@@ -78,6 +80,7 @@ async fn a_service_that_was_removed_but_still_runs_is_named() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_empty_policy_file_is_warned_of() -> Result<()> {
     let (stage, _) = serving().await?;
     let empty = stage.dir().join("policy.toml");
@@ -86,6 +89,7 @@ async fn an_empty_policy_file_is_warned_of() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_restart_waits_if_the_changed_settings_could_not_start() -> Result<()> {
     let (stage, daemon) = serving().await?;
     let pid = service_pid(&stage.fleet.agents[0])?;
@@ -97,6 +101,7 @@ async fn a_restart_waits_if_the_changed_settings_could_not_start() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_pending_setting_that_differs_holds_a_push_until_the_file_is_corrected() -> Result<()> {
     let (mut stage, _) = Stage::serving(2).await?;
     let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[1].config);
@@ -112,6 +117,7 @@ async fn a_pending_setting_that_differs_holds_a_push_until_the_file_is_corrected
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn status_warns_of_a_github_entry_until_it_names_a_repository() -> Result<()> {
     let (stage, daemon) = serving().await?;
     let entry = "[people.approver]\nrole = 'deployer'\noidc.issuer = 'https://token.actions.githubusercontent.com'\n\

@@ -87,6 +87,7 @@ async fn a_backup_brings_a_cluster_back_whose_disks_are_all_gone() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_cluster_of_empty_disks_that_lost_its_majority_is_rebuilt_first_and_gives_way_then() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let old = show(&stage, 0).await?.cluster;
@@ -148,6 +149,7 @@ pub(crate) fn names(stage: &Stage, numbers: impl IntoIterator<Item = usize>) -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn hosts_that_only_followed_bring_the_cluster_back_from_a_backup_and_do_so_again() -> Result<()> {
     let (mut stage, first) = Stage::serving(7).await?;
     let (lost, left) = five_vote(&stage, 0).await?;
@@ -212,6 +214,7 @@ async fn hosts_that_only_followed_bring_the_cluster_back_from_a_backup_and_do_so
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_cluster_that_was_rebuilt_and_lost_as_well_is_rebuilt_from_the_backup_of_the_first() -> Result<()> {
     let (mut stage, first) = Stage::serving(2).await?;
     let shown = show(&stage, 0).await?;

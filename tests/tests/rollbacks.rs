@@ -30,6 +30,7 @@ async fn completed(stage: &Stage) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn two_roll_backs_at_once_go_back_one_release() -> Result<()> {
     let (mut stage, ids) = after_three_releases().await?;
     let basis = Some(Basis { revision: stage.fleet.status().await?.revision, active: None });
@@ -47,6 +48,7 @@ async fn two_roll_backs_at_once_go_back_one_release() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_roll_back_names_the_migrations_that_it_crosses_and_runs_none() -> Result<()> {
     let (mut stage, ids) = after_three_releases().await?;
     let said = done(&stage, &[0], &format!("rollback --to {} --dry-run", ids[0])).await?;
@@ -62,6 +64,7 @@ async fn a_roll_back_names_the_migrations_that_it_crosses_and_runs_none() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn from_does_nothing_once_the_service_has_left_the_release() -> Result<()> {
     let (mut stage, ids) = after_three_releases().await?;
     let bad = stage.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-4") })?;

@@ -88,6 +88,7 @@ async fn a_release_that_exits_is_reverted_and_kept_from_use() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_release_that_never_gets_healthy_is_reverted_and_kept_from_use() -> Result<()> {
     fails_on_the_canary(Bad::Health, "503", "listens on").await
 }
@@ -121,6 +122,7 @@ async fn a_failed_migration_disturbs_no_host() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_first_rollout_that_fails_leaves_nothing_running() -> Result<()> {
     let mut stage = Stage::formed(3).await?;
     let source = stage.release(&Recipe { bad: Some(Bad::Exit), ..Recipe::good("release-1") })?;
@@ -183,6 +185,7 @@ async fn a_failure_under_on_failure_pause_halts_and_an_abort_rolls_back() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_changed_host_that_leaves_service_before_the_end_takes_the_fleet_back() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let first_words = "( sleep 1.2; kill -9 $$ ) &".to_owned();

@@ -76,6 +76,7 @@ async fn streams_and_exit_codes_pass_through_on_the_chosen_host() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_lost_connection_stops_the_command_without_ending_its_input() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let committed = stage.dir().join("committed");
@@ -96,6 +97,7 @@ async fn a_lost_connection_stops_the_command_without_ending_its_input() -> Resul
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_detached_command_survives_the_agent_and_rollouts_and_pins_its_release() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let link = stage.fleet.agents[0].state.join("current/web");
@@ -120,6 +122,7 @@ async fn a_detached_command_survives_the_agent_and_rollouts_and_pins_its_release
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_stopped_or_unobserved_command_never_counts_as_success() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     for end in [(130, "was stopped"), (69, "no recorded result")] {
@@ -137,6 +140,7 @@ async fn a_stopped_or_unobserved_command_never_counts_as_success() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn detached_output_is_limited() -> Result<()> {
     let mut stage = Stage::set_with(1, "log_limit_bytes = 65536\n").await?;
     stage.fleet.start_all()?;
@@ -150,6 +154,7 @@ async fn detached_output_is_limited() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_drained_host_runs_a_command_without_a_leader() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     done(&stage, &[0], "hosts drain h1 --wait").await?;
@@ -160,6 +165,7 @@ async fn a_drained_host_runs_a_command_without_a_leader() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn no_stdin_leaves_the_input_to_the_caller() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let (unread, mut input) = std::io::pipe()?;
@@ -172,6 +178,7 @@ async fn no_stdin_leaves_the_input_to_the_caller() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_quiet_command_is_not_followed_after_its_reader_has_left() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let script = "echo $$; exec sleep 600";

@@ -102,6 +102,7 @@ async fn a_rollback_below_the_floor_is_refused_and_no_host_starts_old_code() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_invalid_manifest_is_refused_by_path_and_by_upload() -> Result<()> {
     for (sources, option) in [("", "--no-upload"), ("sources = ['upload']\n", "--wait")] {
         let stage = started(Stage::set_with(1, sources).await?).await?;
@@ -134,6 +135,7 @@ async fn a_skipped_generation_needs_downtime() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_silent_host_holds_a_downtime_and_a_contract() -> Result<()> {
     let mut stage = started(Stage::set(3).await?).await?;
     push(&stage, &release(&stage, 1, 0)?, "web").await?;
@@ -161,6 +163,7 @@ async fn a_silent_host_holds_a_downtime_and_a_contract() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_hook_is_stopped_at_its_deadline_and_gets_no_variables_of_the_release() -> Result<()> {
     let stage = Stage::set(1).await?;
     let hook = format!("{}/hook", stage.dir().display());
@@ -197,6 +200,7 @@ async fn a_hook_is_stopped_at_its_deadline_and_gets_no_variables_of_the_release(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older release"]
 async fn a_fleet_with_an_older_agent_refuses_what_it_would_ignore() -> Result<()> {
     let mut stage = Stage::headless(3, &format!("[service.worker]\nport = {}\n", demo::fleet::BESIDE_PORT))?;
     stage.fleet.agents[0].program = Some(Released::SECOND.agent()?);
@@ -219,6 +223,7 @@ async fn a_fleet_with_an_older_agent_refuses_what_it_would_ignore() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
     let stage = started(Stage::headless(1, WORKER)?).await?;
     let (old, new) = (release(&stage, 1, 0)?, release(&stage, 2, 2)?);
@@ -234,6 +239,7 @@ async fn a_push_behind_a_partners_gate_is_reported_as_held() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn separate_pushes_share_migration_and_floor_by_schema_of() -> Result<()> {
     let mut stage = started(Stage::headless(1, WORKER)?).await?;
     set_policy(&stage, "worker", "schema_of = 'web'").await?;
@@ -271,6 +277,7 @@ async fn a_joint_push_rolls_both_back_when_the_second_service_fails() -> Result<
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_joint_push_of_an_archive_migrates_once() -> Result<()> {
     let (stage, files) = (started(Stage::headless(1, WORKER)?).await?, tests::Files::start().await?);
     set_policy(&stage, "worker", "").await?;
@@ -289,6 +296,7 @@ async fn a_joint_push_of_an_archive_migrates_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_joint_rollback_leaves_a_service_that_is_already_back() -> Result<()> {
     let stage = started(Stage::headless(1, WORKER)?).await?;
     set_policy(&stage, "worker", "").await?;

@@ -97,6 +97,7 @@ async fn a_wrong_value_stops_at_one_host_and_values_are_only_where_the_guide_say
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_staged_value_survives_a_rollback_and_a_reboot_without_the_cluster() -> Result<()> {
     let mut stage = formed(Stage::set(2).await?).await?;
     stage.serve(&recipe("one")).await?;
@@ -119,6 +120,7 @@ async fn a_staged_value_survives_a_rollback_and_a_reboot_without_the_cluster() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_new_host_gets_nothing_until_an_operator_grants_it() -> Result<()> {
     let mut stage = formed(Stage::headless(1, "[people]\nci.role = 'deployer'\n")?).await?;
     let command = import(&stage, "PASSWORD=marker-one", "")?;
@@ -152,6 +154,7 @@ async fn a_new_host_gets_nothing_until_an_operator_grants_it() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_that_missed_two_changes_catches_up() -> Result<()> {
     let mut stage = formed(Stage::set(3).await?).await?;
     done(&stage, &[0], &import(&stage, "PASSWORD=first", "")?).await?;
@@ -171,6 +174,7 @@ async fn a_host_that_missed_two_changes_catches_up() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn after_all_copies_are_lost_nothing_starts_until_they_are_set_again() -> Result<()> {
     let mut stage = formed(Stage::set(1).await?).await?;
     let (command, backup) = (import(&stage, "PASSWORD=first", "")?, stage.dir().join("backup"));
@@ -192,6 +196,7 @@ async fn after_all_copies_are_lost_nothing_starts_until_they_are_set_again() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn bad_input_changes_nothing_and_is_not_repeated() -> Result<()> {
     let stage = formed(Stage::headless(1, "")?).await?;
     let many: String = (0..=200).map(|number| format!("K{number}=hunter2\n")).collect();

@@ -118,6 +118,7 @@ async fn everybody_does_what_their_certificate_allows_and_is_told_what_is_missin
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_speaks_for_itself_only() -> Result<()> {
     let (stage, _) = Stage::serving(3).await?;
     let cluster = tests::show(&stage, 0).await?.cluster;
@@ -159,6 +160,7 @@ async fn a_host_speaks_for_itself_only() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_speaks_only_for_itself() -> Result<()> {
     let (mut stage, _) = Stage::serving(2).await?;
     let leader = stage.leader().await?;
@@ -217,6 +219,7 @@ async fn goes_over(stage: &mut Stage, number: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older release"]
 async fn a_fleet_of_the_first_release_goes_over_to_tls_in_the_middle_of_a_rollout() -> Result<()> {
     let mut stage = Stage::plaintext(4).await?;
     let old = Released::FIRST.agent()?;

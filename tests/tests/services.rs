@@ -30,6 +30,7 @@ async fn a_rollout_waits_until_the_service_says_that_it_is_ready() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_release_that_goes_to_the_background_is_told_to_stay_in_the_foreground() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let forks = Recipe { first: "export DEMO_FORK=1".into(), ..Recipe::good("release-2") };
@@ -46,6 +47,7 @@ fn probed(status: &v1::StatusResponse) -> Option<(bool, String)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_port_that_opens_late_is_waited_for_and_status_says_so() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let source = stage.release(&Recipe { start_ms: 4_000, ..Recipe::good("release-2") })?;
@@ -65,6 +67,7 @@ async fn a_port_that_opens_late_is_waited_for_and_status_says_so() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_release_that_closes_its_port_while_it_soaks_is_taken_back() -> Result<()> {
     let (mut stage, first) = Stage::serving(2).await?;
     let closes = Recipe { first: "export DEMO_CLOSE_MS=4000".into(), ..Recipe::good("release-2") };
@@ -90,6 +93,7 @@ async fn a_release_that_closes_its_port_while_it_soaks_is_taken_back() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_service_that_closes_its_port_long_after_its_rollout_is_told_as_not_healthy() -> Result<()> {
     let closes = Recipe { first: "export DEMO_CLOSE_MS=12000".into(), ..Recipe::good("release-1") };
     let (mut stage, first) = Stage::serving_this(1, &closes).await?;

@@ -96,6 +96,7 @@ async fn a_push_waits_for_two_people_and_a_reboot_does_not() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ssh-keygen"]
 async fn what_a_host_ran_before_counts_there_and_a_new_host_needs_signatures() -> Result<()> {
     let Some(mut stage) = stage()? else { return Ok(()) };
     stage.fleet.start_all()?;
@@ -124,6 +125,7 @@ async fn what_a_host_ran_before_counts_there_and_a_new_host_needs_signatures() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ssh-keygen"]
 async fn one_person_with_two_keys_counts_once_and_a_host_without_the_rule_is_named() -> Result<()> {
     let Some(mut stage) = stage()? else { return Ok(()) };
     let public = |file| fs::read_to_string(stage.dir().join(file));
@@ -143,6 +145,7 @@ async fn one_person_with_two_keys_counts_once_and_a_host_without_the_rule_is_nam
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ssh-keygen"]
 async fn on_a_desktop_the_passphrase_is_asked_for_at_the_terminal() -> Result<()> {
     let Some(mut stage) = stage()? else { return Ok(()) };
     let mut protect = Command::new("ssh-keygen");
@@ -176,6 +179,7 @@ async fn on_a_desktop_the_passphrase_is_asked_for_at_the_terminal() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ssh-keygen"]
 async fn a_crash_of_ssh_keygen_is_reported_as_such() -> Result<()> {
     let Some(mut stage) = stage()? else { return Ok(()) };
     // Like OpenSSH 8.7, it crashes where it would find the signer.
@@ -203,6 +207,7 @@ async fn a_crash_of_ssh_keygen_is_reported_as_such() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ssh-keygen"]
 async fn a_joint_push_does_not_migrate_until_each_service_has_its_signatures() -> Result<()> {
     let Some(mut stage) = stage()? else { return Ok(()) };
     require(&stage, 0)?

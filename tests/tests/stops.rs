@@ -32,6 +32,7 @@ async fn a_stopped_service_stays_stopped_through_reboots_and_new_hosts_until_it_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn of_two_hosts_that_are_drained_at_once_one_gets_the_slots_of_both_services() -> Result<()> {
     let mut stage = Stage::headless(3, "[service.jobs]\n")?;
     stage.fleet.start_all()?;
@@ -67,6 +68,7 @@ async fn of_two_hosts_that_are_drained_at_once_one_gets_the_slots_of_both_servic
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_drain_is_not_done_while_a_migration_runs_on_the_host() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let slow = stage.release(&Recipe { migrate_ms: 600_000, ..Recipe::good("release-2") })?;

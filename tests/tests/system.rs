@@ -42,6 +42,7 @@ fn person(stage: &Stage, name: &str) -> Result<Vec<(String, String)>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_role_for_all_services_does_not_cover_the_system() -> Result<()> {
     let people = "[people.bob]\nrole = 'operator'\n[people.eve]\nrole = 'operator'\n\
                   [people.ci]\nrole = 'deployer'\nservices = ['@system']\n";
@@ -124,6 +125,7 @@ async fn an_older_command_line_does_not_see_the_system(released: Released) -> Re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_witness_checks_only_an_enrolled_host_that_has_asked() -> Result<()> {
     let stage = started(Stage::plaintext(3).await?).await?;
     let cluster = stage.wait_at(0, "a status", |_| true).await?.cluster;

@@ -22,6 +22,7 @@ fn trusts(stage: &mut Stage, trusted: &NamedTempFile) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_channel_on_a_web_server_is_followed_when_its_certificate_is_one_that_the_host_trusts() -> Result<()>
 {
     let (known, untrusted) = (Certificate::new()?, Certificate::new()?);
@@ -55,6 +56,7 @@ async fn a_channel_on_a_web_server_is_followed_when_its_certificate_is_one_that_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_archive_on_a_web_server_reaches_every_host_though_it_breaks_off_if_its_certificate_is_trusted()
 -> Result<()> {
     let (known, untrusted) = (Certificate::new()?, Certificate::new()?);

@@ -21,6 +21,7 @@ async fn leader_amid(stage: &mut Stage) -> Result<usize> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn live_hosts_do_not_wait_for_the_slot_of_a_leader_that_died_before_its_turn() -> Result<()> {
     let (mut stage, _) = Stage::serving(5).await?;
     let leader = leader_amid(&mut stage).await?;

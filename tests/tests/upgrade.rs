@@ -294,6 +294,7 @@ for_each_release!(
 );
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_agent_whose_file_is_gone_starts_a_keeper_of_itself() -> Result<()> {
     // By itself in a folder: there is no smaller keeper beside it.
     let mut stage = Stage::set(1).await?;

@@ -76,6 +76,7 @@ async fn an_accepted_upload_is_on_three_hosts_and_the_next_one_sends_only_its_ch
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn local_archives_and_executables_are_uploaded_but_not_a_directory_that_the_hosts_have() -> Result<()> {
     let stage = started(Stage::set(2).await?).await?;
     let (root, zst) = packed(&stage, "release-1").await?;
@@ -104,6 +105,7 @@ async fn local_archives_and_executables_are_uploaded_but_not_a_directory_that_th
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn a_rollback_works_after_the_source_is_deleted_and_every_host_is_replaced() -> Result<()> {
     let mut stage = fleet(3).await?;
     let mut ids = Vec::new();
@@ -136,6 +138,7 @@ async fn a_rollback_works_after_the_source_is_deleted_and_every_host_is_replaced
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_upload_that_is_queued_behind_a_migration_is_copied_at_once() -> Result<()> {
     let stage = fleet(2).await?;
     let slow = stage.release(&Recipe { migrate_ms: 600_000, ..Recipe::good("release-1") })?;
@@ -148,6 +151,7 @@ async fn an_upload_that_is_queued_behind_a_migration_is_copied_at_once() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs an older release"]
 async fn a_fleet_with_an_older_agent_takes_directories_as_before_and_no_upload() -> Result<()> {
     let mut stage = Stage::set(2).await?;
     // The only voter, so that the level cannot rise before it has enrolled.

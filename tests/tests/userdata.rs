@@ -119,6 +119,7 @@ fn script(url: &str, sum: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn a_package_from_a_web_server_is_installed_once_though_its_first_download_breaks_off() -> Result<()> {
     let (host, files) = (Host::new(None).await?, Files::start().await?);
     let (file, sum) = package(host.dir.path(), "one")?;
@@ -141,6 +142,7 @@ async fn a_package_from_a_web_server_is_installed_once_though_its_first_download
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn each_reason_why_s3_gives_no_package_is_told_and_ends_with_its_cause() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let (file, sum) = package(host.dir.path(), "one")?;
@@ -168,6 +170,7 @@ async fn each_reason_why_s3_gives_no_package_is_told_and_ends_with_its_cause() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn a_key_in_s3_may_have_characters_that_need_escaping() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let (file, sum) = package(host.dir.path(), "one")?;
@@ -179,6 +182,7 @@ async fn a_key_in_s3_may_have_characters_that_need_escaping() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn a_run_that_was_killed_is_finished_by_the_next_boot() -> Result<()> {
     let (host, files) = (Host::new(None).await?, Files::start().await?);
     let (file, sum) = package(host.dir.path(), "one")?;
@@ -197,6 +201,7 @@ async fn a_run_that_was_killed_is_finished_by_the_next_boot() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn what_can_never_work_is_refused_at_once() -> Result<()> {
     let host = Host::new(None).await?;
     let mut running = host.start(&script("https://example.com/deployinator.rpm?x=1", "0")?)?;
@@ -210,6 +215,7 @@ async fn what_can_never_work_is_refused_at_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn nixos_is_switched_once_to_the_system_that_an_object_names() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let (profiles, system) = (host.path("nix/var/nix/profiles"), host.path("built"));
@@ -249,6 +255,7 @@ async fn nixos_is_switched_once_to_the_system_that_an_object_names() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn a_system_that_takes_a_boot_is_booted_once() -> Result<()> {
     let host = Host::new(Some("host")).await?;
     let (profiles, system) = (host.path("nix/var/nix/profiles"), host.path("built"));
@@ -273,6 +280,7 @@ async fn a_system_that_takes_a_boot_is_booted_once() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
     let variables =
         [("config", CONFIG), ("system", "s3://ci/system"), ("substituters", ""), ("trusted_public_keys", "")];
@@ -305,6 +313,7 @@ async fn changed_userdata_does_not_undo_a_system_release() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn a_released_host_that_boots_the_bare_image_returns_to_its_release() -> Result<()> {
     let host = Host::new(None).await?;
     let profile = "nix/var/nix/profiles/system";

@@ -35,6 +35,7 @@ async fn done(stage: &Stage, arguments: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_rollout_is_paused_resumed_and_aborted() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let slow = stage.release(&Recipe { start_ms: 1500, ..Recipe::good("release-2") })?;
@@ -62,6 +63,7 @@ async fn a_rollout_is_paused_resumed_and_aborted() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn hosts_are_listed_drained_admitted_excluded_and_included_and_services_restarted() -> Result<()> {
     let (mut stage, first) = Stage::serving(3).await?;
     let release = first.release.context("a release")?.id;
@@ -106,6 +108,7 @@ async fn hosts_are_listed_drained_admitted_excluded_and_included_and_services_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_silent_holder_loses_its_slot_to_whoever_breaks_it_and_a_gone_host_is_removed() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let slow = stage.release(&Recipe { start_ms: 1000, ..Recipe::good("release-2") })?;
@@ -132,6 +135,7 @@ async fn a_silent_holder_loses_its_slot_to_whoever_breaks_it_and_a_gone_host_is_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_quarantine_is_listed_and_released_and_a_policy_shown_and_set() -> Result<()> {
     let (stage, _) = Stage::serving(3).await?;
     let bad = Recipe { bad: Some(demo::releases::Bad::Exit), ..Recipe::good("release-2") };
@@ -152,6 +156,7 @@ async fn a_quarantine_is_listed_and_released_and_a_policy_shown_and_set() -> Res
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_minority_marks_its_history_as_stale_and_hosts_list_too() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     stage.fleet.kill(0)?;
@@ -165,6 +170,7 @@ async fn a_minority_marks_its_history_as_stale_and_hosts_list_too() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn frozen_voters_that_are_asked_first_keep_nobody_from_an_answer() -> Result<()> {
     let (stage, _) = Stage::serving(3).await?;
     for number in [0, 1] {
@@ -182,6 +188,7 @@ async fn frozen_voters_that_are_asked_first_keep_nobody_from_an_answer() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_migration_whose_end_nobody_saw_is_resolved_as_the_command_line_tells() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let source = stage.release(&Recipe { migrate_ms: 1500, ..Recipe::good("release-2") })?;

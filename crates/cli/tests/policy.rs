@@ -65,6 +65,7 @@ async fn in_a_script_an_empty_policy_names_what_it_removes() {
 }
 
 #[tokio::test]
+#[ignore = "needs script(1)"]
 async fn a_push_asks_before_an_empty_policy_removes_gates() {
     let (agent, file) = gated_agent_and_file("").await;
     let arguments =
@@ -75,6 +76,7 @@ async fn a_push_asks_before_an_empty_policy_removes_gates() {
 }
 
 #[tokio::test]
+#[ignore = "needs script(1)"]
 async fn an_empty_policy_on_standard_input_is_confirmed_on_the_terminal() {
     let (agent, file) = gated_agent_and_file("").await;
     let arguments = format!("policy set - < {}", file.path().display());
@@ -83,6 +85,7 @@ async fn an_empty_policy_on_standard_input_is_confirmed_on_the_terminal() {
 }
 
 #[tokio::test]
+#[ignore = "needs script(1)"]
 async fn on_a_terminal_only_an_empty_policy_needs_confirmation() {
     for (text, option, typed, code) in
         [("", "", "no\n", 5), ("", "", "yes\n", 0), ("", "--yes", "", 0), ("canary = 1", "", "", 0)]

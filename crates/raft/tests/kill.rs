@@ -31,9 +31,9 @@ async fn open(dir: &Path) -> Node<Tally> {
 
 /// Commits until it is killed, and prints the sum after each commit.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "the child of the test below, which starts it"]
+#[ignore = "helper process"]
 async fn child_that_commits() {
-    let dir = env::var_os(DIRECTORY).expect("started by the test below");
+    let Some(dir) = env::var_os(DIRECTORY) else { return };
     let node = open(Path::new(&dir)).await;
     loop {
         let (_, sum) = node.propose(Order::Add(1), CALL_TIMEOUT).await.unwrap();

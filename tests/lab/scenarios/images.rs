@@ -1,7 +1,7 @@
 //! Runs docs/examples/dockerfile.md. A script stands in for `docker`: it builds with buildah, and saves an archive.
 
 use std::{
-    env, fs,
+    fs,
     os::unix::fs::PermissionsExt as _,
     process::{Child, Command, Stdio},
 };
@@ -17,6 +17,7 @@ use crate::{
 };
 
 const PAGE: &str = include_str!("../../../docs/examples/dockerfile.md");
+const SMALL_ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/lab/scenarios/small-root.sh");
 const SITE: &str = "https://shop.example.com/";
 const DOCKER: &str = r#"#!/bin/sh -e
 buildah="buildah --root $HOME/images --runroot $HOME/images/run --storage-driver vfs"
@@ -33,8 +34,8 @@ async fn s44_a_dockerfile_goes_to_https_and_its_updates_fail_no_request() -> Res
         let user = &*user;
         let (internet, _database) = (Internet::start(user, 0).await?, Database::start(user).await?);
         write_project(user)?;
-        let base =
-            env::var("LAB_DEBIAN_ROOT").context("LAB_DEBIAN_ROOT is not set: run this by `cargo lab`")?;
+        let base = user.home.join("base").display().to_string();
+        net::run(&[SMALL_ROOT, &base])?;
         user.follow(&format!("docker import {base} base"), 0).await?;
         let step = async |heading, code| user.follow(code_block(PAGE, heading)?, code).await;
         let shows = async |title: &str| {

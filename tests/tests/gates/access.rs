@@ -38,6 +38,7 @@ async fn leader_and_other(stage: &mut Stage) -> Result<[usize; 2]> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn overrides_freezes_and_quarantines_need_an_operator() -> Result<()> {
     let mut stage = Stage::headless(2, PEOPLE)?;
     let first = start(&mut stage).await?;
@@ -79,6 +80,7 @@ async fn overrides_freezes_and_quarantines_need_an_operator() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn approvals_count_other_people_and_not_keys_or_typed_names() -> Result<()> {
     let mut stage = Stage::headless(2, PEOPLE)?;
     let first = start(&mut stage).await?;
@@ -115,6 +117,7 @@ async fn approvals_count_other_people_and_not_keys_or_typed_names() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_deployer_may_send_the_stored_policy_but_no_other() -> Result<()> {
     let mut stage = Stage::headless(2, PEOPLE)?;
     let first = start(&mut stage).await?;
@@ -148,6 +151,7 @@ async fn a_deployer_may_send_the_stored_policy_but_no_other() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_service_without_gates_gives_no_rights_over_one_with_gates() -> Result<()> {
     let mut stage = Stage::headless(1, &format!("{PEOPLE}[service.api]\n"))?;
     start(&mut stage).await?;
@@ -166,6 +170,7 @@ async fn a_service_without_gates_gives_no_rights_over_one_with_gates() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn without_tls_no_caller_is_another_person() -> Result<()> {
     let mut stage = Stage::plaintext(1).await?;
     start(&mut stage).await?;
@@ -176,6 +181,7 @@ async fn without_tls_no_caller_is_another_person() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_large_policy_is_forwarded_and_shown_unchanged_and_invalid_calls_are_refused() -> Result<()> {
     // No rollout begins under this policy, so the alarm is never read.
     let mut stage = Stage::headless(2, &format!("{PEOPLE}[alarms]\nallow = ['http://127.0.0.1:9']\n"))?;
@@ -217,6 +223,7 @@ async fn a_large_policy_is_forwarded_and_shown_unchanged_and_invalid_calls_are_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_ban_revokes_approvals_and_lists_pending_requests() -> Result<()> {
     let mut stage = Stage::headless(2, PEOPLE)?;
     start(&mut stage).await?;

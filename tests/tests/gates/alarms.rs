@@ -41,6 +41,7 @@ fn alarm(source: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_policy_that_cannot_work_is_refused_and_nothing_is_contacted() -> Result<()> {
     let (server, stage) = (Server::start().await?, serving(1, "").await?);
     let (file, release) = (stage.dir().join("policy.toml"), stage.release(&Recipe::good("release-2"))?);
@@ -68,6 +69,7 @@ async fn a_policy_that_cannot_work_is_refused_and_nothing_is_contacted() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_url_holds_the_start_until_it_is_allowed_and_answers_2xx() -> Result<()> {
     let (server, elsewhere) = (Server::start().await?, Server::start().await?);
     let url = &server.url;
@@ -108,6 +110,7 @@ async fn a_url_holds_the_start_until_it_is_allowed_and_answers_2xx() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_query_without_one_number_holds_the_canary_and_never_rolls_back() -> Result<()> {
     let server = Server::start().await?;
     let stage = serving(2, &format!("allow = ['{}']", server.url)).await?;
@@ -135,6 +138,7 @@ async fn a_query_without_one_number_holds_the_canary_and_never_rolls_back() -> R
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_query_on_changed_hosts_that_already_fires_holds_the_start() -> Result<()> {
     let server = Server::start().await?;
     let mut stage = serving(2, &format!("allow = ['{}']", server.url)).await?;
@@ -151,6 +155,7 @@ async fn a_query_on_changed_hosts_that_already_fires_holds_the_start() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_comparison_that_was_never_asked_holds_a_single_host_until_it_is_opened() -> Result<()> {
     let server = Server::start().await?;
     let mut stage = serving(1, &format!("allow = ['{}']", server.url)).await?;

@@ -7,6 +7,7 @@ use tests::{Stage, done, ends_with, says};
 use super::fixture::{add_host, hosts_on, push, replace_leader, start};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_canary_waits_for_two_people_through_a_change_of_leader() -> Result<()> {
     let mut stage = Stage::headless(3, "[people.bob]\nrole = 'deployer'\n[people.eve]\nrole = 'deployer'\n")?;
     let first = start(&mut stage).await?;

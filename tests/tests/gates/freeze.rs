@@ -6,6 +6,7 @@ use tests::{Stage, done, ends_with, says};
 use super::fixture::{add_host, hosts_on, push, replace_leader, start};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_freeze_holds_a_push_but_no_rollback_maintenance_or_new_host() -> Result<()> {
     let mut stage = Stage::headless(3, "")?;
     let first = start(&mut stage).await?;
@@ -29,6 +30,7 @@ async fn a_freeze_holds_a_push_but_no_rollback_maintenance_or_new_host() -> Resu
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_override_lets_one_fix_through_and_a_waiting_push_does_not_block_the_way_back() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     let first = start(&mut stage).await?;
@@ -61,6 +63,7 @@ async fn a_plain_rollback_drops_a_frozen_push_and_goes_back() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_retried_job_does_not_undo_a_rollback() -> Result<()> {
     let mut stage = Stage::headless(2, "")?;
     let first = start(&mut stage).await?;

@@ -6,6 +6,7 @@ use tests::{Stage, done, ends_with};
 use super::fixture::{hosts_on, push, start};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_release_that_a_person_quarantined_stays_out_until_that_is_lifted() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     let first = start(&mut stage).await?;
@@ -37,6 +38,7 @@ async fn a_rejected_canary_is_rolled_back_and_quarantined() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn the_serving_release_is_quarantined_unless_the_waiting_one_is_named() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     let first = start(&mut stage).await?;
@@ -60,6 +62,7 @@ async fn the_serving_release_is_quarantined_unless_the_waiting_one_is_named() ->
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_deployer_is_refused_before_the_rollback_begins() -> Result<()> {
     let mut stage = Stage::headless(1, "[people]\nci.role = 'deployer'\n")?;
     let first = start(&mut stage).await?;

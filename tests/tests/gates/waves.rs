@@ -17,6 +17,7 @@ async fn slots(stage: &Stage) -> Result<Option<u32>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn percentages_grow_with_the_fleet() -> Result<()> {
     let mut stage = Stage::headless(3, "")?;
     start(&mut stage).await?;

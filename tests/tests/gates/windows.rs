@@ -41,6 +41,7 @@ async fn office_hours_hold_a_push_over_the_holidays_and_an_override_is_for_one_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_channels_newest_release_starts_when_the_nightly_or_two_weekly_window_opens() -> Result<()> {
     // The second wait skips a Tuesday, and includes the start of daylight saving time.
     for (heading, published, opening, utc_minute_before) in [

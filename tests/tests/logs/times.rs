@@ -52,6 +52,7 @@ async fn time_of(stage: &Stage, word: &str) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
     let stage = configured(2, "instances = 2", &Recipe::good("release-1")).await?;
     for (host, instance, word) in
@@ -89,6 +90,7 @@ async fn hosts_and_instances_are_merged_and_filtered_by_time() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn following_merges_by_time_and_ends_at_until() -> Result<()> {
     let (stage, _) = Stage::serving_this(3, &ticking("release-1")).await?;
     let until_secs = now_ms() / 1000 + 6;
@@ -111,6 +113,7 @@ async fn following_merges_by_time_and_ends_at_until() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_killed_keeper_costs_only_the_precision_of_lines_written_meanwhile() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let log = log_of(&stage, 0, 0)?;
@@ -136,6 +139,7 @@ async fn a_killed_keeper_costs_only_the_precision_of_lines_written_meanwhile() -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs namespaces"]
 async fn lines_get_times_on_a_full_disk() -> Result<()> {
     with_own_mounts("logs::times::lines_get_times_on_a_full_disk", || async {
         let (mut stage, mut disks) = Stage::with_disks(1).await?;

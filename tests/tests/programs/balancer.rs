@@ -48,6 +48,7 @@ fn changes(stage: &Stage) -> Vec<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn with_beside_all_new_instances_join_before_the_old_ones_leave() -> Result<()> {
     let stage = serving(1, &format!("beside = {BESIDE_PORT}\ninstances = 2")).await?;
     stage.serve(&Recipe::good("release-2")).await?;

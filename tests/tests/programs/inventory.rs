@@ -79,6 +79,7 @@ async fn a_cluster_forms_once_its_missing_program_is_installed() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn only_an_explicit_termination_frees_the_slot_of_a_lost_host() -> Result<()> {
     let mut stage = stage(3).await?;
     install(&program(&stage), &all_except(&stage, None)).await?;

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use super::*;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn commands_need_an_operator_of_the_service_and_are_audited() -> Result<()> {
     let people = "[people]\nci.role = 'deployer'\ndba = { role = 'operator', services = ['db'] }\nbob = { role = 'operator', services = ['web'] }\n";
     let mut stage = Stage::headless(1, people)?;
@@ -37,6 +38,7 @@ async fn commands_need_an_operator_of_the_service_and_are_audited() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_reload_ends_only_the_commands_of_a_person_who_has_lost_the_role() -> Result<()> {
     let mut stage = Stage::headless(1, "[people]\nbob.role = 'operator'\neve.role = 'operator'\n")?;
     stage.fleet.start_all()?;
@@ -62,6 +64,7 @@ async fn a_reload_ends_only_the_commands_of_a_person_who_has_lost_the_role() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn signatures_disable_commands_unless_the_host_allows_them() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
@@ -75,6 +78,7 @@ async fn signatures_disable_commands_unless_the_host_allows_them() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn commands_and_the_releases_variables_have_only_the_services_rights() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         tests::skipped("only root can change its user");

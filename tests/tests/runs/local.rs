@@ -18,6 +18,7 @@ async fn as_root(stage: &Stage, arguments: &str, end: (i32, &str)) -> Result<Str
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn root_runs_commands_on_its_own_host_only_and_is_audited() -> Result<()> {
     let (stage, _) = Stage::serving(2).await?;
     // Any other caller would be sent to h2.
@@ -54,6 +55,7 @@ async fn root_runs_commands_on_its_own_host_only_and_is_audited() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_hosts_certificate_gives_no_access_to_commands_even_on_that_host() -> Result<()> {
     let (stage, _) = Stage::serving(2).await?;
     let certificate = [("DEPLOYINATOR_TLS".into(), stage.dir().join("h1.tls").display().to_string())];
@@ -71,6 +73,7 @@ async fn a_hosts_certificate_gives_no_access_to_commands_even_on_that_host() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn signatures_and_run_false_forbid_roots_commands_too() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let daemon = OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config);
@@ -86,6 +89,7 @@ async fn signatures_and_run_false_forbid_roots_commands_too() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn another_account_that_can_open_the_socket_may_not_run_commands() -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         tests::skipped("only root can change its user");

@@ -10,6 +10,7 @@ use super::*;
 const SUSPENSION: Duration = Duration::from_secs(17);
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_suspended_client_keeps_its_command_until_it_is_killed() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let gate = stage.dir().join("gate");
@@ -39,6 +40,7 @@ async fn a_suspended_client_keeps_its_command_until_it_is_killed() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_suspended_client_does_not_keep_the_agent_from_stopping() -> Result<()> {
     let (mut stage, _) = Stage::serving(1).await?;
     let mut child = shell(&stage, &[], "echo $$; exec sleep 600").spawn()?;
@@ -49,6 +51,7 @@ async fn a_suspended_client_does_not_keep_the_agent_from_stopping() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn the_client_gives_up_on_an_agent_that_does_not_respond() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let mut child = shell(&stage, &[], "echo $$; exec sleep 600").spawn()?;

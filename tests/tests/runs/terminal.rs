@@ -22,6 +22,7 @@ async fn shows(mut terminal: &File, text: &str) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_console_gets_window_sizes_and_control_keys() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let pty = nix::pty::openpty(None, None)?;
@@ -58,6 +59,7 @@ async fn a_console_gets_window_sizes_and_control_keys() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_console_gets_the_terminals_modes_and_a_locale_unless_the_service_has_one() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let pty = nix::pty::openpty(None, None)?;
@@ -88,6 +90,7 @@ async fn a_console_gets_the_terminals_modes_and_a_locale_unless_the_service_has_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_console_follows_the_shells_job_control() -> Result<()> {
     let (stage, _) = Stage::serving(1).await?;
     let pty = nix::pty::openpty(None, None)?;

@@ -30,6 +30,7 @@ async fn key_of(stage: &Stage, who: &Environment) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_ban_ends_streams_on_voters_and_followers_and_only_root_on_a_voter_lifts_it_without_a_role()
 -> Result<()> {
     let stage = started(Stage::headless(6, "[people.ann]\nrole = 'admin'\n")?).await?;
@@ -79,6 +80,7 @@ async fn a_ban_ends_streams_on_voters_and_followers_and_only_root_on_a_voter_lif
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_banned_leader_is_cut_off_and_no_ban_costs_the_majority() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let leader = stage.leader().await?;
@@ -105,6 +107,7 @@ async fn a_banned_leader_is_cut_off_and_no_ban_costs_the_majority() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_ban_outlasts_a_recovery_from_an_older_backup() -> Result<()> {
     let mut stage = started(Stage::headless(1, "")?).await?;
     stage.serve(&Recipe::good("release-1")).await?;
@@ -132,6 +135,7 @@ async fn a_ban_outlasts_a_recovery_from_an_older_backup() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_fleet_without_tls_takes_no_ban() -> Result<()> {
     let stage = started(Stage::plaintext(1).await?).await?;
     ends_with(&stage, &[], 0, "ban add --person ann", (5, "would have no effect")).await.map(drop)

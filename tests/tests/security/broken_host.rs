@@ -29,6 +29,7 @@ fn ask(request: &Value) -> Value {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_follower_can_neither_ask_in_a_persons_name_nor_lead_nor_announce_a_recovery() -> Result<()> {
     let (mut stage, _) = Stage::serving(3).await?;
     let leader = stage.leader().await?;
@@ -127,6 +128,7 @@ async fn a_follower_can_neither_ask_in_a_persons_name_nor_lead_nor_announce_a_re
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_follower_takes_no_false_leader_and_two_hosts_convince_a_majority_of_a_recovery() -> Result<()> {
     let mut stage = Stage::formed(7).await?;
     let (voters, followers) = five_vote(&stage, 0).await?;

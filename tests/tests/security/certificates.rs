@@ -14,6 +14,7 @@ fn using(folder: &Path) -> [(String, String); 1] {
 
 /// The steps are those of docs/reference/certificates.md.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn expiries_are_announced_and_a_ca_is_replaced_without_locking_anyone_out() -> Result<()> {
     let mut stage = Stage::headless(2, "")?;
     let dir = stage.dir().to_owned();
@@ -76,6 +77,7 @@ async fn expiries_are_announced_and_a_ca_is_replaced_without_locking_anyone_out(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn status_names_a_host_whose_certificate_has_expired_and_a_ca_that_will() -> Result<()> {
     let stage = Stage::headless(3, "")?;
     let (now, day) = (std::time::SystemTime::now(), std::time::Duration::from_secs(24 * 60 * 60));

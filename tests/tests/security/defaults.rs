@@ -20,6 +20,7 @@ fn is_root() -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn other_local_accounts_are_refused_after_a_reload() -> Result<()> {
     if !is_root() {
         return Ok(());
@@ -48,6 +49,7 @@ async fn other_local_accounts_are_refused_after_a_reload() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn unlisted_callers_get_nothing_and_a_key_counts_for_its_lifetime() -> Result<()> {
     let issuer = Issuer::start().await?;
     let ci = format!(
@@ -82,6 +84,7 @@ const ISOLATED: &str = r#"ip link set lo up && ip address add 169.254.169.254/32
     { setpriv --pdeathsig KILL python3 -m http.server 80 --bind 169.254.169.254 --directory /proc/self/fdinfo & exec "$@"; }"#;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_service_is_kept_from_the_metadata_service_until_the_key_is_removed() -> Result<()> {
     if !is_root() {
         return Ok(());

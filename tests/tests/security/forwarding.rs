@@ -34,6 +34,7 @@ async fn forged(mut channel: Channel, call: Call) -> Result<Option<Code>> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn no_header_gives_a_host_or_a_viewer_a_role_for_any_call() -> Result<()> {
     let stage = Stage::formed(1).await?;
     trust::host("h9", &stage.dir().join("h9"))?;
@@ -60,6 +61,7 @@ async fn no_header_gives_a_host_or_a_viewer_a_role_for_any_call() -> Result<()> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_call_that_is_passed_on_counts_by_its_signature() -> Result<()> {
     let mut stage = Stage::formed(3).await?;
     let leader = stage.leader().await?;

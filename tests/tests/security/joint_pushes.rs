@@ -8,6 +8,7 @@ use tests::{OneDaemon, Stage, ends_with};
 use super::{person, script_release, started};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn the_called_agent_and_the_leader_check_each_service() -> Result<()> {
     let people = "[people.bob]\nrole = 'operator'\nservices = ['api']\n\
                   [people.eve]\nservices = ['api']\nrole = 'operator'\n\

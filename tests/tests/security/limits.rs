@@ -8,6 +8,7 @@ use tonic::Code;
 use super::{audited, started};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn input_past_a_limit_is_refused_before_it_takes_memory() -> Result<()> {
     let mut stage = Stage::headless(1, "")?;
     // Decoded, each request for logs below would take more than this.

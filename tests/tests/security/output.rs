@@ -23,6 +23,7 @@ async fn everything(stage: &Stage) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_failed_program_shows_no_secret_and_no_text_acts_on_the_terminal() -> Result<()> {
     let stage = Stage::headless(1, "")?;
     let file = stage.dir().join("web.env");
@@ -46,6 +47,7 @@ async fn a_failed_program_shows_no_secret_and_no_text_acts_on_the_terminal() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_token_in_an_address_works_and_is_shown_nowhere() -> Result<()> {
     let (files, channel) = (Files::start().await?, Web::start().await?);
     files.require("made-up-token");
@@ -77,6 +79,7 @@ async fn a_token_in_an_address_works_and_is_shown_nowhere() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_host_sends_the_header_from_its_file_for_archives_and_channels() -> Result<()> {
     let files = Files::start().await?;
     files.require("made-up-token");

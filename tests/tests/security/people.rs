@@ -9,6 +9,7 @@ use serde_json::Value;
 use tests::{Stage, done, ends_with};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_role_counts_for_its_services_and_only_if_the_leader_gives_it_too() -> Result<()> {
     let mut stage = Stage::headless(3, "[people.bob]\nrole = 'admin'\nservices = ['web']\n")?;
     stage.fleet.start_all()?;

@@ -7,6 +7,7 @@ use tests::{OneDaemon, Stage, ends_with, says};
 use super::{person, script_release, started};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_deployer_of_one_service_gets_no_release_of_another() -> Result<()> {
     let stage = Stage::headless(2, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;
     let allowed = stage.dir().join("api");

@@ -11,6 +11,7 @@ use tests::{Stage, done, skipped, typed_with, within};
 const PYTHON: &str = "/usr/bin/python3";
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs Python"]
 async fn python_verifies_each_agent_and_pushes_at_it() -> Result<()> {
     let mut stage = Stage::headless(2, "")?;
     let (root, dir) = (Path::new(env!("CARGO_MANIFEST_DIR")).join(".."), stage.dir().display().to_string());

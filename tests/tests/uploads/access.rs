@@ -9,6 +9,7 @@ use tonic::{Code, transport::Endpoint};
 use super::{UPLOADS_ONLY, has, last_pushed, release, started};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn another_services_host_forwards_an_upload_and_neither_it_nor_its_deployer_gets_the_files()
 -> Result<()> {
     let stage = Stage::headless(2, "[people.bob]\nrole = 'deployer'\nservices = ['api']\n")?;

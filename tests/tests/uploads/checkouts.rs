@@ -16,6 +16,7 @@ async fn staged(stage: &Stage, host: usize, path: &str) -> Result<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn excluded_files_reach_no_host_even_if_the_hosts_can_read_the_directory() -> Result<()> {
     let stage = started(Stage::set(2).await?).await?;
     let root = release(&stage, "release-1", 0)?;
@@ -36,6 +37,7 @@ async fn excluded_files_reach_no_host_even_if_the_hosts_can_read_the_directory()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn exclusions_are_refused_where_the_hosts_accept_no_upload() -> Result<()> {
     let stage = started(Stage::set_with(1, "sources = ['/']\n").await?).await?;
     let root = release(&stage, "release-1", 0)?;
@@ -48,6 +50,7 @@ async fn exclusions_are_refused_where_the_hosts_accept_no_upload() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_push_that_changes_only_permissions_says_how_to_apply_them() -> Result<()> {
     for stage in [fleet(1).await?, started(Stage::set(1).await?).await?] {
         let root = release(&stage, "release-1", 0)?;
@@ -64,6 +67,7 @@ async fn a_push_that_changes_only_permissions_says_how_to_apply_them() -> Result
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_push_and_its_preview_say_which_schema_they_have_read() -> Result<()> {
     let stage = fleet(1).await?;
     let root = release(&stage, "release-1", 0)?;

@@ -40,6 +40,7 @@ async fn succeeds(push: Child) -> Result<String> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_upload_resumes_after_a_cut_and_in_the_next_command() -> Result<()> {
     let stage = fleet(1).await?;
     let (root, proxy) = (release(&stage, "release-1", 6)?, TcpListener::bind("127.0.0.1:0").await?);
@@ -57,6 +58,7 @@ async fn an_upload_resumes_after_a_cut_and_in_the_next_command() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn another_host_takes_the_upload_if_the_first_dies_during_it() -> Result<()> {
     let mut stage = fleet(3).await?;
     let (root, proxy) = (release(&stage, "release-1", 30)?, TcpListener::bind("127.0.0.1:0").await?);
@@ -71,6 +73,7 @@ async fn another_host_takes_the_upload_if_the_first_dies_during_it() -> Result<(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "stress test"]
 async fn full_disks_refuse_or_delay_a_push_and_a_lost_only_copy_is_uploaded_again() -> Result<()> {
     let name = "uploads::faults::full_disks_refuse_or_delay_a_push_and_a_lost_only_copy_is_uploaded_again";
     with_own_mounts(name, async || {

@@ -36,6 +36,7 @@ async fn has_pieces(stage: &Stage, host: usize) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn pieces_reach_only_the_hosts_that_accept_uploads_and_are_not_fetched_again() -> Result<()> {
     let stage = Stage::set_with(4, UPLOADS_ONLY).await?;
     let daemon =
@@ -73,6 +74,7 @@ async fn pieces_reach_only_the_hosts_that_accept_uploads_and_are_not_fetched_aga
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn an_abandoned_upload_does_not_hold_up_one_to_another_host() -> Result<()> {
     let stage = fleet(3).await?;
     let root = release(&stage, "release-1", 6)?;
@@ -87,6 +89,7 @@ async fn an_abandoned_upload_does_not_hold_up_one_to_another_host() -> Result<()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_dry_run_reaches_no_other_host() -> Result<()> {
     let stage = fleet(2).await?;
     done(&stage, &[0], &format!("push {} --dry-run", release(&stage, "release-1", 6)?)).await?;

@@ -13,6 +13,7 @@ fn damage(file: &Path) -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn pushing_again_restores_damaged_and_missing_copies_while_the_first_upload_is_on_offer() -> Result<()>
 {
     let stage = fleet(2).await?;

@@ -31,6 +31,7 @@ fn is_cloned(file: &Path) -> Result<bool> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn reflinks_share_space_but_not_writes() -> Result<()> {
     with_own_mounts("uploads::sharing::reflinks_share_space_but_not_writes", async || {
         let stage = Stage::set_with(1, UPLOADS_ONLY).await?;
@@ -64,6 +65,7 @@ async fn reflinks_share_space_but_not_writes() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs root"]
 async fn a_service_with_its_own_account_gets_hard_links_from_either_source() -> Result<()> {
     let name = "uploads::sharing::a_service_with_its_own_account_gets_hard_links_from_either_source";
     if !rustix::process::geteuid().is_root() {

@@ -31,7 +31,9 @@ const PARTS: [(&str, usize); 15] = [
 ];
 
 #[test]
+#[ignore = "stress test"]
 fn a_quick_run_measures_everything_and_cleans_up() {
+    demo::programs::Programs::find().expect("the programs to measure");
     let dir = tempfile::TempDir::new().unwrap();
     let (result, states) = (dir.path().join("result.json"), dir.path().join("states"));
     fs::create_dir(&states).unwrap();

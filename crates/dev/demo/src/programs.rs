@@ -1,5 +1,7 @@
 //! Finds the executables of the current build and of earlier releases.
 
+mod rebuild;
+
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -8,8 +10,7 @@ use crate::service;
 
 /// A release that fleets can be upgraded from.
 ///
-/// Only `cargo verify --all` builds the releases before [`Self::LAST`]. List tests that run their programs under `full`
-/// in `tests/tiers.toml`.
+/// A test that starts its programs is ignored, with the reason "needs the last release" or "needs an older release".
 #[derive(Debug, Clone, Copy)]
 pub struct Released {
     /// The abbreviated commit hash.
@@ -30,11 +31,12 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Finds the programs of the current build.
+    /// Finds the programs of the current build. Under `cargo test`, it first brings them up to date.
     ///
     /// # Errors
     /// A program has not been built.
     pub fn find() -> Result<Self> {
+        rebuild::once_under_cargo_test()?;
         Self::with_service(built(service::program::NAME)?)
     }
 
@@ -53,7 +55,9 @@ impl Released {
     /// 0.2.0, the newest release below fleet level 3.
     pub const SECOND: Self = Self { commit: "bce44f1", level: 2 };
     /// 0.3.0.
-    pub const LAST: Self = Self { commit: "1e7fb97c", level: 3 };
+    pub const THIRD: Self = Self { commit: "1e7fb97c", level: 3 };
+    /// 0.4.0.
+    pub const LAST: Self = Self { commit: "bc1453d0", level: 4 };
 
     /// The path of the release's agent. Its keeper and CLI are in the same folder.
     ///

@@ -6,28 +6,31 @@ use anyhow::Result;
 
 use crate::{
     build::WITH_AWS,
-    features,
+    features, lints,
     shell::Shell,
     testing::{self, Runner, Suite},
     verify::{Run, StepResult},
 };
 
-/// Compiles the clients in the background, during the step `test`.
+/// Compiles the clients in the background, during the step `extended`.
 pub(crate) fn compile_ahead(shell: &Shell) {
     shell.build_ahead(&clients(shell));
 }
 
-/// Tests the clients against fakeaws, and agents with them.
+/// Lints the code behind the AWS features. Then tests the clients against fakeaws, and agents with them.
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
-    let mut agents = shell.strict_cargo(["build", "--locked", "--workspace", "--bins"]);
+    let linted = lints::with_aws(shell)?;
+    if !linted.passed() {
+        return Ok(linted);
+    }
+    let mut agents = shell.cargo(["build", "--locked", "--workspace", "--bins"]);
     agents.args(["--test", "aws", "--features", WITH_AWS]);
-    testing::check_suite(shell, &Runner::new(run.keep_going), Suite::Aws, vec![clients(shell), agents])
+    testing::check_suite(shell, &Runner::new(run), Suite::Aws, vec![clients(shell), agents])
 }
 
 /// Builds the tests of the crate `aws`, and no binary: running tests may be using those.
 fn clients(shell: &Shell) -> Command {
-    let mut command =
-        shell.strict_cargo(["build", "--locked", "--tests", "-p", "aws", "-p", features::CRATE]);
+    let mut command = shell.cargo(["build", "--locked", "--tests", "-p", "aws", "-p", features::CRATE]);
     command.args(["--features", WITH_AWS]);
     command
 }

@@ -18,7 +18,8 @@ const PACKAGES: [&str; 5] = ["agent", "bench", "cli", "demo", "supervisor"];
 /// Builds what is measured, as it is released, and becomes the measurement; returns only when that does not work.
 pub(crate) fn bench(shell: &Shell, debug: bool, args: &[OsString]) -> Result<ExitCode> {
     eprintln!("cargo xtask bench: building; the first time takes minutes");
-    let Some(binary) = build::executable(shell, &PACKAGES, !debug, BENCH)? else {
+    let profile = if debug { "dev" } else { build::DIST };
+    let Some(binary) = build::executable(shell, &PACKAGES, profile, BENCH)? else {
         return Ok(ExitCode::FAILURE);
     };
     let mut command = Command::new(&binary);

@@ -15,32 +15,22 @@ use crate::shell::{Shell, describe};
 pub(crate) fn executable(
     shell: &Shell,
     packages: &[&str],
-    release: bool,
+    profile: &str,
     name: &str,
 ) -> Result<Option<PathBuf>> {
-    let mut command = shell.cargo(["build", "--quiet", "--bins"]);
+    let mut command = shell.cargo(["build", "--quiet", "--bins", "--profile", profile]);
     command.args(packages.iter().flat_map(|package| ["-p", package]));
-    if release {
-        command.arg("--release");
-    }
     built(shell, command, name)
 }
 
-/// Builds the whole workspace with the clients of AWS in it: always as `cargo build-aws` does, so that they are compiled once.
-pub(crate) fn executable_with_aws(shell: &Shell, release: bool, name: &str) -> Result<Option<PathBuf>> {
-    let mut command = shell.cargo(["build-aws", "--quiet"]);
-    if release {
-        command.arg("--release");
-    }
-    built(shell, command, name)
-}
-
+/// The profile of packages.
+pub(crate) const DIST: &str = "dist";
 /// The features of a build with the clients of AWS.
 pub(crate) const WITH_AWS: &str = "agent/aws,cli/aws";
 
 /// Builds all binaries of the workspace, as its tests are built, so that nothing is compiled twice.
 pub(crate) fn executable_of_workspace(shell: &Shell, name: &str) -> Result<Option<PathBuf>> {
-    built(shell, shell.strict_cargo(["build", "--quiet", "--locked", "--workspace", "--bins"]), name)
+    built(shell, shell.cargo(["build", "--quiet", "--locked", "--workspace", "--bins"]), name)
 }
 
 /// Runs a build, and says where the binary of this name came out of it; nothing when cargo has already said why it did not.

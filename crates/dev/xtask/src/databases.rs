@@ -25,7 +25,7 @@ pub(crate) fn prepare(shell: &Shell) -> Result<OsString> {
 }
 
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
-    let runner = Runner { environment: vec![("PATH", prepare(shell)?)], ..Runner::new(run.keep_going) };
-    let build = shell.strict_cargo(["build", "--locked", "--workspace", "--bins", "--test", "databases"]);
+    let runner = Runner { environment: vec![("PATH", prepare(shell)?)], ..Runner::new(run) };
+    let build = shell.cargo(["build", "--locked", "--workspace", "--bins", "--test", "databases"]);
     testing::check_suite(shell, &runner, Suite::Databases, vec![build])
 }

@@ -14,21 +14,23 @@ use crate::{build, shell::Shell};
 const DEMO: &str = "deployinator-demo";
 /// What the demo is given where its agents are to have AWS in them.
 const AWS: &str = "--aws";
-/// The packages whose binaries are needed.
-const PACKAGES: [&str; 4] = ["agent", "cli", "demo", "supervisor"];
+const PROGRAMS: [&str; 4] = [DEMO, "deployinator", "deployinatord", "deployinatord-keeper"];
 
 /// Builds what the demo needs and becomes it; returns only when that does not work.
 pub(crate) fn demo(shell: &Shell, release: bool, args: &[OsString]) -> Result<ExitCode> {
-    let binary = if args.iter().any(|arg| arg == AWS) {
-        eprintln!(
-            "cargo demo: building with AWS in it; the first time takes many minutes, and 9 GB of memory"
-        );
-        build::executable_with_aws(shell, release, DEMO)?
+    // With the whole workspace selected, dependencies get the same features as in `cargo test`, which reuses them.
+    let mut command = shell.cargo(["build", "--workspace"]);
+    command.args(PROGRAMS.iter().flat_map(|program| ["--bin", program]));
+    if release {
+        command.arg("--release");
+    }
+    if args.iter().any(|arg| arg == AWS) {
+        eprintln!("cargo demo: building with AWS; the first time takes many minutes, and 9 GB of memory");
+        command.args(["--features", build::WITH_AWS]);
     } else {
         eprintln!("cargo demo: building; the first time takes minutes");
-        build::executable(shell, &PACKAGES, release, DEMO)?
-    };
-    let Some(binary) = binary else {
+    }
+    let Some(binary) = build::built(shell, command, DEMO)? else {
         return Ok(ExitCode::FAILURE);
     };
     // The working directory stays the caller's, so that paths among the arguments mean what they say.

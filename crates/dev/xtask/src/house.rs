@@ -12,7 +12,6 @@ mod markdown;
 mod portable;
 mod protos;
 mod tree;
-mod words;
 
 use anyhow::Result;
 
@@ -23,7 +22,7 @@ use crate::{metadata::Metadata, shell::Shell, verify::StepResult};
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let metadata = Metadata::of_workspace(shell)?;
     let tree = Tree::read(shell.root())?;
-    let rules = [lengths::check, words::check, links::check, protos::check, agent_layers::check];
+    let rules = [lengths::check, links::check, protos::check, agent_layers::check];
     let mut problems = crates::check(&metadata, &tree);
     problems.extend(rules.iter().flat_map(|rule| rule(&tree)));
     problems.extend(portable::check(shell, &tree)?);

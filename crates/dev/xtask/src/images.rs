@@ -1,4 +1,4 @@
-//! The step `images`, and the base image of the lab and the benchmark.
+//! The step `images`, and the base image of the benchmark.
 
 use std::{fs, path::PathBuf, process::Command};
 
@@ -20,8 +20,8 @@ pub(crate) fn prepare() -> Result<()> {
 
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
     prepare()?;
-    let build = shell.strict_cargo(["build", "--locked", "--workspace", "--bins", "--test", "images"]);
-    testing::check_suite(shell, &Runner::new(run.keep_going), Suite::Images, vec![build])
+    let build = shell.cargo(["build", "--locked", "--workspace", "--bins", "--test", "images"]);
+    testing::check_suite(shell, &Runner::new(run), Suite::Images, vec![build])
 }
 
 /// A Debian 12 with Python and its PostgreSQL client, from this machine's mirror. It is made once.

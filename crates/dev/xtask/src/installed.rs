@@ -7,28 +7,29 @@ use toml::{Table, Value};
 
 use crate::{
     shell::{Shell, describe},
-    verify::Problem,
+    verify::{Problem, StepResult},
 };
 
 const MANIFEST: &str = "packaging/Cargo.toml";
 const LOCK: &str = "packaging/Cargo.lock";
 /// Where the same stands in the manifest of the workspace, and in that of the package.
-const SAME: [(&[&str], &[&str]); 4] = [
+const SAME: [(&[&str], &[&str]); 5] = [
     (&["workspace", "package", "version"], &["package", "version"]),
     (&["workspace", "package", "edition"], &["package", "edition"]),
     (&["workspace", "package", "rust-version"], &["package", "rust-version"]),
     (&["profile", "release"], &["profile", "release"]),
+    (&["profile", "dist"], &["profile", "dist"]),
 ];
 
 /// Finds what is not the same.
-pub(crate) fn check(shell: &Shell) -> Result<Vec<Problem>> {
+pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let ran = shell.run(resolve(shell, true))?;
     if !ran.succeeded {
         let text = format!(
             "does not fit the manifests; `cargo xtask fix` writes it anew\n{}",
             ran.output.trim_end()
         );
-        return Ok(vec![Problem::of(LOCK, text)]);
+        return Ok(StepResult::from_problems(vec![Problem::of(LOCK, text)]));
     }
     let read = |path: &str| -> Result<Table> {
         let text = fs::read_to_string(shell.root().join(path)).with_context(|| format!("read {path}"))?;
@@ -36,7 +37,7 @@ pub(crate) fn check(shell: &Shell) -> Result<Vec<Problem>> {
     };
     let mut problems = manifests(read("Cargo.toml")?, read(MANIFEST)?);
     problems.extend(locks(&read("Cargo.lock")?, &read(LOCK)?));
-    Ok(problems)
+    Ok(StepResult::from_problems(problems))
 }
 
 /// Writes the lock file anew: the versions of the other one, as far as the package needs them.

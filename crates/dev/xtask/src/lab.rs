@@ -16,7 +16,7 @@ use clap::Args;
 
 use self::cgroups::Cgroups;
 use crate::{
-    build, images,
+    build,
     metadata::Metadata,
     proxies, released, setup,
     shell::Shell,
@@ -25,17 +25,15 @@ use crate::{
         self, Attempt, Runner, Suite, Test,
         programs::{self, Program},
     },
-    verify::{LAB_SHARES, Run, StepResult, Tier, seconds},
+    verify::{Run, StepResult, Tier, seconds},
 };
 
 /// Scenarios whose hosts boot from what Terraform has made.
 const USERDATA: &str = "userdata::";
-/// Scenarios that need Caddy, or the programs of the last release.
-const WITH_CADDY: [&str; 4] = ["https::", "lifecycle::", "tutorial::", IMAGES];
-/// Scenarios that build a container image.
-const IMAGES: &str = "images::";
-/// The scenario in which requests must fail. Without it, the others prove nothing.
-const CONTROL: &str = "control::";
+/// Scenarios that need the programs of the last release.
+const LIFECYCLE: &str = "lifecycle::";
+/// Scenarios that need Caddy.
+const WITH_CADDY: [&str; 4] = ["https::", LIFECYCLE, "tutorial::", "images::"];
 /// Longest time of a scenario; four times that with `--full`.
 const LIMIT: Duration = Duration::from_secs(20 * 60);
 /// So many scenarios at the same time: most of their time passes in waiting, and two cores bear three.
@@ -56,6 +54,31 @@ const UNSHARE: [&str; 11] = [
     "--mount-proc",
     "--",
 ];
+
+/// The scenarios of one step of `cargo verify`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Area {
+    Setup,
+    System,
+    /// Only these need the build with AWS.
+    Aws,
+}
+
+impl Area {
+    fn of(scenario: &Test) -> Self {
+        if needs_caddy(scenario) || scenario.name.contains("::setup::") {
+            Self::Setup
+        } else if scenario.name.contains("::system::") {
+            Self::System
+        } else {
+            Self::Aws
+        }
+    }
+}
+
+fn needs_caddy(scenario: &Test) -> bool {
+    WITH_CADDY.iter().any(|part| scenario.name.contains(part))
+}
 
 /// Which scenarios are run.
 #[derive(Debug, Args)]
@@ -88,8 +111,9 @@ pub(crate) fn lab(shell: &Shell, options: &Options) -> Result<ExitCode> {
     if !options.list {
         prepare()?;
     }
-    eprintln!("lab: building with the clients of AWS; the first time takes ten minutes and 9 GB of memory");
-    let programs = build(shell, options.optimised)?;
+    eprintln!("lab: building; the first time takes minutes");
+    let profile = if options.optimised { "release" } else { "dev" };
+    let programs = build_scenarios(shell, profile)?;
     let mut scenarios = programs::list(&programs);
     scenarios.retain(|it| options.only.is_empty() || options.only.iter().any(|part| it.name.contains(part)));
     ensure!(!scenarios.is_empty(), "no scenario has {} in its name", options.only.join(" or "));
@@ -97,7 +121,8 @@ pub(crate) fn lab(shell: &Shell, options: &Options) -> Result<ExitCode> {
         scenarios.iter().for_each(|scenario| println!("{}", scenario.name));
         return Ok(ExitCode::SUCCESS);
     }
-    let mut runner = Runner { jobs: options.jobs.get(), ..runner(true) };
+    build_programs(shell, profile, &scenarios)?;
+    let mut runner = Runner { jobs: options.jobs.get(), ..runner(&Run::WHOLE) };
     if options.full {
         runner.time_limit *= 4;
         runner.environment.push(("LAB_FULL", "1".into()));
@@ -112,27 +137,22 @@ pub(crate) fn prepare() -> Result<()> {
     setup::ensure("lab")
 }
 
-/// The step `lab`: all scenarios once, or those of a landing's share.
-pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
-    let programs = build(shell, false)?;
+/// Runs the scenarios of one area once.
+pub(crate) fn check(shell: &Shell, run: &Run, area: Area) -> Result<StepResult> {
+    let programs = build_scenarios(shell, "dev")?;
     let problems = testing::not_built(shell.root(), Suite::Lab, &programs, &Tier::All)?;
     if !problems.is_empty() {
         return Ok(StepResult::from_problems(problems));
     }
-    let (mut scenarios, mut left_out) = (Vec::new(), Vec::new());
-    for (number, scenario) in programs::list(&programs).into_iter().enumerate() {
-        let is_divided = matches!(run.tier, Tier::Landing(_)) && !scenario.name.contains(CONTROL);
-        match is_divided && !run.tier.has_part(LAB_SHARES, number) {
-            true => left_out.push(format!("left out: {}", scenario.name)),
-            false => scenarios.push(scenario),
-        }
-    }
+    let mut scenarios = programs::list(&programs);
+    scenarios.retain(|scenario| Area::of(scenario) == area);
     println!();
-    Ok(play(shell, runner(run.keep_going), scenarios)?.with_notes(left_out))
+    build_programs(shell, "dev", &scenarios)?;
+    play(shell, runner(run), scenarios)
 }
 
 /// Scenarios are not retried: one that ends early has not yet checked its requests and migrations.
-fn runner(keep_going: bool) -> Runner {
+fn runner(run: &Run) -> Runner {
     Runner {
         jobs: JOBS.get(),
         time_limit: LIMIT,
@@ -140,16 +160,17 @@ fn runner(keep_going: bool) -> Runner {
         environment: vec![("LAB_CGROUPS", Cgroups::name().into())],
         retries: false,
         progress: print_result,
-        ..Runner::new(keep_going)
+        ..Runner::new(run)
     }
 }
 
 fn play(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<StepResult> {
     // These take longest, and would run alone at the end.
-    let needs_caddy = |scenario: &Test| WITH_CADDY.iter().any(|part| scenario.name.contains(part));
     scenarios.sort_by_key(|scenario| !(scenario.name.contains(USERDATA) || needs_caddy(scenario)));
+    if scenarios.iter().any(|scenario| scenario.name.contains(LIFECYCLE)) {
+        released::build(shell, released::LAST)?;
+    }
     if scenarios.iter().any(needs_caddy) {
-        released::build(shell, released::needed_by(&Tier::Default))?;
         let packages = Metadata::of_workspace(shell)?.target_directory.join("lab-packages");
         for package in ["caddy", "runc"] {
             let mut files = packages.read_dir().into_iter().flatten().flatten();
@@ -160,14 +181,11 @@ fn play(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<S
         runner.environment.push(("LAB_PACKAGES", packages.into()));
         runner.environment.push(("LAB_PATH_WITH_CADDY", proxies::path_with_caddy(shell)?));
     }
-    if scenarios.iter().any(|scenario| scenario.name.contains(IMAGES)) {
-        runner.environment.push(("LAB_DEBIAN_ROOT", images::debian_root(shell)?.into()));
-    }
     if scenarios.iter().any(|scenario| scenario.name.contains(USERDATA)) {
         runner.environment.push(("PATH", terraform::path(shell)?));
     }
     let _cgroups = Cgroups;
-    runner.run(shell, scenarios, Vec::new())
+    runner.run(shell, scenarios)
 }
 
 fn print_result(attempt: &Attempt) {
@@ -177,14 +195,21 @@ fn print_result(attempt: &Attempt) {
     println!("{} … {verdict} ({}){figures}", attempt.test.name, seconds(attempt.took));
 }
 
-/// Builds the scenarios, and the programs that they start with AWS in them.
-fn build(shell: &Shell, optimised: bool) -> Result<Vec<Program>> {
-    let mut command = shell.strict_cargo(["build", "--locked", "--workspace", "--bins", "--test", "lab"]);
-    command.args(["--features", build::WITH_AWS]);
-    if optimised {
-        command.args(["--profile", "lab"]);
+fn build_scenarios(shell: &Shell, profile: &str) -> Result<Vec<Program>> {
+    programs::build(
+        shell,
+        shell.cargo(["build", "--locked", "--workspace", "--test", "lab", "--profile", profile]),
+    )
+}
+
+/// Builds the programs that these scenarios start, with AWS only if one of them needs it.
+fn build_programs(shell: &Shell, profile: &str, scenarios: &[Test]) -> Result<()> {
+    let mut command = shell.cargo(["build", "--locked", "--workspace", "--bins", "--profile", profile]);
+    if scenarios.iter().any(|scenario| Area::of(scenario) == Area::Aws) {
+        eprintln!("lab: building with AWS; the first time takes ten minutes and 9 GB of memory");
+        command.args(["--features", build::WITH_AWS]);
     }
-    programs::build(shell, command)
+    programs::build(shell, command).map(drop)
 }
 
 /// Whether this runs as root.

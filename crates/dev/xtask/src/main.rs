@@ -2,7 +2,7 @@
 //! is its writing twin, `cargo demo` builds the demo and becomes it, `cargo xtask bench` the benchmarks, `cargo xtask soak` and
 //! `cargo xtask sim` look for bugs for as long as they are given.
 //!
-//! Promise: what CI runs is what a developer runs: `cargo verify`, with Rust and a full clone; `--landing` and `--all` add what needs more.
+//! Promise: what CI runs is what a developer runs: `cargo test` and `cargo verify` need only Rust; `--landing` and `--all` add what needs more.
 //! Absent on purpose: async and every heavy dependency, because this is compiled before anything else.
 
 mod aws;
@@ -13,7 +13,6 @@ mod conda;
 mod conformance;
 mod databases;
 mod demo;
-mod dependencies;
 mod features;
 mod fix;
 mod house;
@@ -21,6 +20,8 @@ mod images;
 mod installed;
 mod lab;
 mod layers;
+mod licences;
+mod lints;
 mod metadata;
 mod monitoring;
 mod mutants;
@@ -38,6 +39,7 @@ mod soak;
 mod survivors;
 mod terraform;
 mod testing;
+mod tools;
 mod verify;
 
 use std::{ffi::OsString, process::ExitCode};

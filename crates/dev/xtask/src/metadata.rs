@@ -1,31 +1,26 @@
 //! What `cargo metadata` says about the workspace, as far as the checks need it.
 
-use std::{collections::BTreeSet, path::PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result};
 use serde::Deserialize;
 
 use crate::shell::{Shell, describe};
 
-/// The workspace and, when asked for, all crates that it is built from.
+/// The workspace.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Metadata {
-    pub(crate) packages: Vec<Package>,
+    packages: Vec<Package>,
     pub(crate) workspace_root: PathBuf,
     pub(crate) target_directory: PathBuf,
-    workspace_members: BTreeSet<String>,
 }
 
-/// One crate, ours or theirs.
+/// One of our crates.
 #[derive(Debug, Deserialize)]
 pub(crate) struct Package {
-    id: String,
     pub(crate) name: String,
     pub(crate) version: String,
-    pub(crate) license: Option<String>,
     pub(crate) description: Option<String>,
-    /// Where it comes from; none when it is a folder.
-    pub(crate) source: Option<String>,
     pub(crate) manifest_path: PathBuf,
     pub(crate) dependencies: Vec<Dependency>,
     pub(crate) targets: Vec<Target>,
@@ -52,35 +47,23 @@ pub(crate) enum Kind {
 #[derive(Debug, Deserialize)]
 pub(crate) struct Target {
     pub(crate) kind: Vec<String>,
+    pub(crate) name: String,
     pub(crate) src_path: PathBuf,
+    /// Whether `cargo test` runs it.
+    pub(crate) test: bool,
 }
 
 impl Metadata {
     /// Our own crates only; needs neither network nor lock file.
     pub(crate) fn of_workspace(shell: &Shell) -> Result<Self> {
-        Self::ask(shell, &["--no-deps"])
-    }
-
-    /// Our crates and everything they are built from, on any platform.
-    pub(crate) fn of_everything(shell: &Shell) -> Result<Self> {
-        Self::ask(shell, &["--locked", "--all-features"])
-    }
-
-    fn ask(shell: &Shell, args: &[&str]) -> Result<Self> {
-        let mut command = shell.cargo(["metadata", "--format-version", "1"]);
-        command.args(args);
+        let command = shell.cargo(["metadata", "--format-version", "1", "--no-deps"]);
         let what = describe(&command);
         serde_json::from_str(&shell.read(command)?).with_context(|| format!("read the answer of {what}"))
     }
 
     /// The crates of the workspace.
     pub(crate) fn members(&self) -> impl Iterator<Item = &Package> {
-        self.packages.iter().filter(|package| self.is_member(package))
-    }
-
-    /// Whether a crate is one of ours.
-    pub(crate) fn is_member(&self, package: &Package) -> bool {
-        self.workspace_members.contains(&package.id)
+        self.packages.iter()
     }
 
     /// A path as seen from the root of the workspace.

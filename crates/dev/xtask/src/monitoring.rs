@@ -52,8 +52,8 @@ pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
             return Ok(ran.into());
         }
     }
-    let runner = Runner { environment: vec![("PATH", path)], ..Runner::new(run.keep_going) };
-    let build = shell.strict_cargo(["build", "--locked", "--workspace", "--bins", "--test", "monitoring"]);
+    let runner = Runner { environment: vec![("PATH", path)], ..Runner::new(run) };
+    let build = shell.cargo(["build", "--locked", "--workspace", "--bins", "--test", "monitoring"]);
     testing::check_suite(shell, &runner, Suite::Monitoring, vec![build])
 }
 

@@ -8,7 +8,7 @@ use crate::{
     setup,
     shell::Shell,
     testing::{self, Runner, Suite},
-    verify::{Run, StepResult, Tier},
+    verify::{Run, StepResult},
 };
 
 /// The tests, by the names of their binaries: of the crate, and of agents with it.
@@ -23,12 +23,12 @@ pub(crate) fn nix(shell: &Shell) -> Result<ExitCode> {
             missing.join(", ")
         );
     }
-    Ok(check(shell, &Run { tier: Tier::All, keep_going: true })?.print())
+    Ok(check(shell, &Run::WHOLE)?.print())
 }
 
 /// The same as a step of `cargo verify`.
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
-    let mut build = shell.strict_cargo(["build", "--locked", "--workspace", "--bins"]);
+    let mut build = shell.cargo(["build", "--locked", "--workspace", "--bins"]);
     build.args(TESTS);
-    testing::check_suite(shell, &Runner::new(run.keep_going), Suite::Nix, vec![build])
+    testing::check_suite(shell, &Runner::new(run), Suite::Nix, vec![build])
 }

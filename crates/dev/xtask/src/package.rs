@@ -8,7 +8,6 @@
 mod built;
 mod contents;
 mod glibc;
-mod tools;
 mod trial;
 
 use std::{
@@ -20,13 +19,11 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 
-use self::{
-    built::Built,
-    tools::{CARGO_CYCLONEDX, CARGO_DEB},
-};
+use self::built::Built;
 use crate::{
     metadata::Metadata,
     shell::{Shell, describe},
+    tools::{CARGO_CYCLONEDX, CARGO_DEB},
     verify::StepResult,
 };
 
@@ -126,7 +123,7 @@ impl Packages<'_> {
 
     /// Makes the Debian package, whose revision is the date of its commit unless another one is given.
     fn deb(&self, file: &Path, revision: Option<&str>) -> Result<()> {
-        let mut command = Command::new(CARGO_DEB.ready(self.shell, &self.built.target_directory)?);
+        let mut command = Command::new(CARGO_DEB.install(self.shell)?);
         command.args(["--no-build", "--locked", "--manifest-path", MANIFEST, "--output"]).arg(file);
         match &self.built.triple {
             Some(triple) => command.args(["--target", triple]),
@@ -150,7 +147,7 @@ impl Packages<'_> {
     /// Lists all crates that are in the programs, in CycloneDX's format, and says in which file.
     fn components(&self, triple: &str, folder: &Path) -> Result<String> {
         let name = format!("deployinator-{}-{}.cdx", self.version, self.built.processor());
-        let mut command = Command::new(CARGO_CYCLONEDX.ready(self.shell, &self.built.target_directory)?);
+        let mut command = Command::new(CARGO_CYCLONEDX.install(self.shell)?);
         command.args(["cyclonedx", "--all", "--no-build-deps", "--format", "json", "--spec-version", "1.5"]);
         command.args(FEATURES).args(["--target", triple]);
         command.args(["--manifest-path", MANIFEST, "--override-filename", &name]);

@@ -37,8 +37,8 @@ pub(crate) fn path_with_caddy(shell: &Shell) -> Result<OsString> {
 }
 
 pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
-    let runner = Runner { environment: vec![("PATH", prepare(shell)?)], ..Runner::new(run.keep_going) };
-    let build = shell.strict_cargo(["build", "--locked", "--workspace", "--bins", "--test", "proxies"]);
+    let runner = Runner { environment: vec![("PATH", prepare(shell)?)], ..Runner::new(run) };
+    let build = shell.cargo(["build", "--locked", "--workspace", "--bins", "--test", "proxies"]);
     testing::check_suite(shell, &runner, Suite::Proxies, vec![build])
 }
 

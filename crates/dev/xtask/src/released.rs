@@ -17,27 +17,18 @@ use crate::{
     metadata::Metadata,
     setup,
     shell::{Shell, describe},
-    verify::Tier,
 };
 
 /// The commits of the releases that a fleet can be upgraded from, oldest first. `demo::programs::Released` finds their programs.
-pub(crate) const RELEASES: [&str; 3] = ["3e30d76", "bce44f1", "1e7fb97c"];
+pub(crate) const RELEASES: [&str; 4] = ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0"];
+pub(crate) const OLDER: &[&str] = RELEASES.split_at(RELEASES.len() - 1).0;
+pub(crate) const LAST: &[&str] = RELEASES.split_at(RELEASES.len() - 1).1;
 /// What is built of each.
 const PROGRAMS: [&str; 3] = ["deployinatord", "deployinatord-keeper", "deployinator"];
 /// The patched dependency. It must be at today's path, or openraft would be compiled again.
 const PATCHED: &str = "base2histogram";
 /// The crate that gives the dependencies of a release the features that they have today.
 const FEATURES: &str = "todays-features";
-
-/// The releases whose programs the tests of a tier start.
-pub(crate) fn needed_by(tier: &Tier) -> &'static [&'static str] {
-    if matches!(tier, Tier::All) { &RELEASES } else { &RELEASES[RELEASES.len() - 1..] }
-}
-
-/// Finds out at once whether [`build`] can do its work.
-pub(crate) fn prepare(shell: &Shell, releases: &[&str]) -> Result<()> {
-    can_be_built(shell.root(), &Metadata::of_workspace(shell)?.target_directory, releases)
-}
 
 fn can_be_built(root: &Path, target: &Path, releases: &[&str]) -> Result<()> {
     for release in releases.iter().filter(|release| !is_built(&place(target, release))) {
@@ -61,6 +52,7 @@ fn is_built(place: &Path) -> bool {
 /// Builds what is not there yet.
 pub(crate) fn build(shell: &Shell, releases: &[&str]) -> Result<()> {
     let target = Metadata::of_workspace(shell)?.target_directory;
+    can_be_built(shell.root(), &target, releases)?;
     // Newest first, because most tests need only that one.
     for release in releases.iter().rev() {
         let to = place(&target, release);

@@ -7,7 +7,7 @@ use anyhow::Result;
 use crate::{conda::Conda, house::Tree, metadata::Metadata, setup, shell::Shell, verify::StepResult};
 
 /// Scripts that do not pass. Do not add any.
-const EXEMPT: [&str; 2] = ["crates/dev/bench/src/peers/ctl", "crates/dev/xtask/rustc"];
+const EXEMPT: [&str; 1] = ["crates/dev/bench/src/peers/ctl"];
 
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let tree = Tree::read(shell.root())?;

@@ -71,14 +71,6 @@ impl Shell {
         command
     }
 
-    /// The same for a build of our own crates that takes no warning: see `crates/dev/xtask/rustc`. What is built so is built again by any other cargo
-    /// command, but for the dependencies.
-    pub(crate) fn strict_cargo<S: AsRef<OsStr>>(&self, args: impl IntoIterator<Item = S>) -> Command {
-        let mut command = self.cargo(args);
-        command.env("RUSTC_WORKSPACE_WRAPPER", self.root.join("crates/dev/xtask/rustc"));
-        command
-    }
-
     /// Does something that compiles and does not run what it has compiled.
     pub(crate) fn compiling<T>(&self, work: impl FnOnce() -> T) -> T {
         let began = Instant::now();
@@ -148,6 +140,11 @@ impl Shell {
         let mut command = Command::new("git");
         command.args(args).current_dir(&self.root);
         self.read(command)
+    }
+
+    /// The commit that is checked out.
+    pub(crate) fn head(&self) -> Result<String> {
+        Ok(self.git(["rev-parse", "HEAD"])?.trim_end().to_owned())
     }
 
     fn collect(&self, reader: io::PipeReader) -> io::Result<String> {

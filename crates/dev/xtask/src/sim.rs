@@ -49,14 +49,6 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     Ok(StepResult::Passed { notes })
 }
 
-/// Replays the recorded logs.
-pub(crate) fn replay(shell: &Shell) -> Result<StepResult> {
-    let Some(binary) = build::executable_of_workspace(shell, SIM)? else {
-        return Ok(StepResult::Failed { report: "the simulator was not built".to_owned() });
-    };
-    Ok(shell.run(replay_command(shell, &binary))?.into())
-}
-
 pub(crate) fn replay_command(shell: &Shell, binary: &Path) -> Command {
     let mut command = Command::new(binary);
     command.args(["--logs", LOGS]).current_dir(shell.root());

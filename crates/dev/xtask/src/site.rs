@@ -9,20 +9,18 @@ use std::{
     process::Command,
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 
 use crate::{
-    conda::Conda,
     house::{self, Tree},
     metadata::Metadata,
-    setup,
     shell::Shell,
+    tools::MDBOOK,
     verify::{Problem, StepResult},
 };
 
 const SUMMARY: &str = "docs/SUMMARY.md";
 const CONFIGURATION: &str = "docs/book.toml";
-const VERSION: &str = "0.5.2";
 
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let tree = Tree::read(shell.root())?;
@@ -33,7 +31,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let target = Metadata::of_workspace(shell)?.target_directory;
     let (book, site) = (target.join("site-source"), target.join("site"));
     copy_sources(shell.root(), &tree, &book)?;
-    let mut command = Command::new(mdbook(shell, &target)?);
+    let mut command = Command::new(MDBOOK.install(shell)?);
     command.arg("build").arg(&book).arg("--dest-dir").arg(&site).env("MDBOOK_LOG", "warn");
     let output = command.output().context("run mdbook")?;
     // mdBook exits with 0 after a warning, such as of an unclosed tag that hides text.
@@ -92,28 +90,6 @@ fn folder_index(tree: &Tree, folder: &Path) -> String {
         "<!doctype html>\n<title>{}</title>\n<p>Files in the repository:\n<pre>{files}</pre>\n",
         folder.display()
     )
-}
-
-/// Installs mdBook once, from conda-forge if possible, because compiling it takes minutes.
-fn mdbook(shell: &Shell, target: &Path) -> Result<PathBuf> {
-    if setup::missing(&["mdbook"]).is_empty() {
-        return Ok("mdbook".into());
-    }
-    let prefix = target.join("mdbook");
-    let program = prefix.join("bin/mdbook");
-    if program.exists() {
-        return Ok(program);
-    }
-    if let Some(conda) = Conda::find() {
-        conda.install(shell, &prefix, &[&format!("mdbook={VERSION}")], "20 MB")?;
-    } else {
-        eprintln!("compiling mdBook {VERSION} into {}; once", prefix.display());
-        let mut command = shell.cargo(["install", "--locked", "mdbook", "--version", VERSION, "--root"]);
-        command.arg(&prefix);
-        let ran = shell.run(command)?;
-        ensure!(ran.succeeded, "install mdBook\n{}", ran.unseen);
-    }
-    Ok(program)
 }
 
 #[cfg(test)]

@@ -137,7 +137,7 @@ fn play(
 fn round(shell: &Shell, binary: &PathBuf, seed: u64, name: &str) -> Command {
     let mut command = Command::new(binary);
     command.args(["--exact", name, "--include-ignored", "--nocapture"]);
-    command.env(SEED, seed.to_string()).env("RUST_BACKTRACE", "0");
+    command.env(SEED, seed.to_string()).env("RUST_BACKTRACE", "0").env_remove("CARGO");
     command.current_dir(shell.root()).stdin(Stdio::null());
     command
 }

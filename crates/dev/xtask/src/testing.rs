@@ -1,20 +1,22 @@
-//! Runs the Rust tests: builds their programs, selects by tier, and starts each test as a process of its own.
+//! Runs the Rust tests: builds their programs, selects by [`Group`], and starts each test as a process of its own.
 //!
 //! Promise: every test in the sources belongs to one [`Suite`], and fails that suite's step if it was not built.
 //! Absent on purpose: nextest. It would be one more tool to install, and cannot retry by the cause of a failure.
 
 mod failure;
+mod group;
 pub(crate) mod programs;
+mod promises;
 mod runner;
 mod sources;
-mod tiers;
 
 use std::process::Command;
 
 use anyhow::Result;
 
-use self::{programs::Program, tiers::Tiers};
+use self::programs::Program;
 pub(crate) use self::{
+    group::Group,
     runner::{Attempt, Runner, Test},
     sources::{Suite, not_built},
 };
@@ -24,26 +26,38 @@ use crate::{
     verify::{Run, StepResult, Tier},
 };
 
-/// The step `test`: the tests that need only Rust, as far as the tier has them.
-pub(crate) fn check(shell: &Shell, run: &Run) -> Result<StepResult> {
-    let mut programs = programs::build(shell, programs::build_command(shell, &run.tier))?;
-    programs.retain(|program| Suite::of_program(&program.name) == Suite::Default);
-    let tests = programs::list(&programs);
-    let tiers = Tiers::read(shell.root())?;
-    let mut problems = not_built(shell.root(), Suite::Default, &programs, &run.tier)?;
+/// The step `test`: all that `cargo test` runs.
+pub(crate) fn check_standard(shell: &Shell, run: &Run) -> Result<StepResult> {
     if !matches!(run.tier, Tier::Quick(_)) {
-        problems.extend(tiers.check(shell.root(), &tests)?);
+        let ran = shell.compile(shell.cargo(["test", "--quiet", "--locked", "--workspace", "--doc"]))?;
+        if !ran.succeeded {
+            return Ok(ran.into());
+        }
+    }
+    check(shell, run, Group::Standard)
+}
+
+/// Runs one group of the tests that `cargo test` compiles.
+pub(crate) fn check(shell: &Shell, run: &Run, group: Group) -> Result<StepResult> {
+    match group {
+        Group::LastRelease => released::build(shell, released::LAST)?,
+        Group::OlderRelease => released::build(shell, released::OLDER)?,
+        _ => {}
+    }
+    let programs = programs::build(shell, programs::build_command(shell, run.tier))?;
+    let mut tests = programs::list(&programs);
+    let mut problems = not_built(shell.root(), Suite::Default, &programs, run.tier)?;
+    match run.tier {
+        Tier::Quick(changes) => tests.retain(|test| changes.selects(test)),
+        _ => problems.extend(promises::check(shell.root(), &tests)?),
     }
     if !problems.is_empty() {
         return Ok(StepResult::from_problems(problems));
     }
-    let selection = tiers.select(tests, &run.tier);
-    if selection.tests.iter().any(|test| test.program.name == programs::CLUSTER) {
-        released::build(shell, released::needed_by(&run.tier))?;
-    }
-    let (alone, together) = selection.tests.into_iter().partition(|test| tiers.runs_alone(test));
-    let result = shell.testing(|| Runner::new(run.keep_going).run(shell, together, alone))?;
-    Ok(result.with_notes(selection.left_out))
+    tests.retain(|test| test.group() == group);
+    let run_tests = || Runner::new(run).run(shell, tests);
+    // Only this group runs long enough to hide a build.
+    if group == Group::Extended { shell.testing(run_tests) } else { run_tests() }
 }
 
 /// Runs all tests of a suite that needs more than Rust. The builds may include the programs of other suites.
@@ -61,5 +75,5 @@ pub(crate) fn check_suite(
     if !problems.is_empty() {
         return Ok(StepResult::from_problems(problems));
     }
-    runner.run(shell, programs::list(&programs), Vec::new())
+    runner.run(shell, programs::list(&programs))
 }

@@ -1,7 +1,10 @@
-//! `cargo verify`: every check in order, one line each. What failed shows its output, what passed does not.
+//! `cargo verify`: runs the checks in order, and prints a line for each. Only a failed step shows its output.
 
 mod changes;
+mod plan;
+mod progress;
 mod report;
+mod snapshot;
 mod steps;
 mod tier;
 
@@ -11,80 +14,141 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, bail};
-use clap::Args;
+use anyhow::Result;
+use clap::{ArgGroup, Args};
 
-use self::steps::{STEPS, Step};
 pub(crate) use self::{
     changes::Changes,
     report::{Problem, StepResult},
-    tier::{LAB_SHARES, SLOW_TEST_SHARES, Share, Tier},
+    tier::Tier,
 };
-use crate::shell::Shell;
+use self::{
+    progress::Progress,
+    steps::{STEPS, Step},
+    tier::Share,
+};
+use crate::{aws, metadata::Metadata, shell::Shell};
 
 /// Which steps are run, and how.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("by_changes").args(["quick", "landing"]))]
 pub(crate) struct Options {
     /// Check only formatting, lints and the tests of the crates that have changed.
     #[arg(long, group = "tier")]
     quick: bool,
-    /// With --quick: the commit to compare with.
-    #[arg(long, value_name = "COMMIT", default_value = "HEAD", requires = "quick")]
-    since: String,
-    /// Check as CI does: add one share of the slow steps, chosen by the commit. Installs what they need.
+    /// Check as CI does after `cargo test`: add one share of the slow steps, and those of the changed files. Needs
+    /// root, and installs tools.
     #[arg(long, group = "tier")]
     landing: bool,
+    /// Check everything, in a copy of HEAD, and continue after failures. Needs root, and installs tools.
+    #[arg(long, group = "tier")]
+    all: bool,
+    /// Repeat the steps and tests that the last --all failed or did not reach, in a copy of HEAD.
+    #[arg(long, group = "tier")]
+    failed: bool,
+    /// Run only these steps, separated by commas.
+    #[arg(long, value_name = "STEP", value_delimiter = ',', conflicts_with_all = ["all", "failed", "landing"])]
+    only: Vec<String>,
+    /// The commit to compare with [default: HEAD for --quick; for --landing, the last commit 4 hours before HEAD].
+    #[arg(long, value_name = "COMMIT", requires = "by_changes")]
+    since: Option<String>,
     /// With --landing: run this share instead of the commit's.
     #[arg(long, value_name = "N", requires = "landing")]
     share: Option<Share>,
-    /// Check everything. Needs root, and installs Nix, Python packages and other tools.
-    #[arg(long, group = "tier")]
-    all: bool,
-    /// Run only this step; can be given more than once.
-    #[arg(long, value_name = "STEP")]
-    only: Vec<String>,
-    /// List the steps and run none.
+    /// With --landing: leave out a step for changed files if it would end later than this.
+    #[arg(long, value_name = "N", default_value_t = 45, requires = "landing", overrides_with = "minutes")]
+    minutes: u32,
+    /// List the steps and run none: all of them, or those of --quick, --landing, --all or --failed.
     #[arg(long)]
     list: bool,
-    /// Go on after a test or a step that failed.
+    /// Continue after a failed test or step.
     #[arg(long)]
     keep_going: bool,
     /// Show the output of commands while they run, and the time of each test.
     #[arg(long, short)]
     pub(crate) verbose: bool,
+    /// This checkout is the copy of --all or --failed.
+    #[arg(long, hide = true)]
+    in_place: bool,
 }
 
 /// The run that a step is part of.
-pub(crate) struct Run {
-    pub(crate) tier: Tier,
+pub(crate) struct Run<'r> {
+    pub(crate) tier: &'r Tier,
     pub(crate) keep_going: bool,
+    /// The ids of the tests to repeat. If empty, the step runs all its tests.
+    pub(crate) repeat: &'r [String],
 }
 
-/// Runs the steps asked for and says how each went.
+impl Run<'_> {
+    /// For a command that runs one whole step.
+    pub(crate) const WHOLE: Self = Self { tier: &Tier::All, keep_going: true, repeat: &[] };
+}
+
 pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
+    if !options.in_place && (options.failed || (options.all && !options.list)) {
+        return snapshot::run(shell);
+    }
+    let tier = tier(shell, options)?;
+    let mut steps =
+        if options.only.is_empty() { plan::of_tier(&tier) } else { plan::by_name(&options.only)? };
+    let progress_file = Metadata::of_workspace(shell)?.target_directory.join("progress.json");
+    let mut progress = Progress::new(steps.iter().map(|step| step.name));
+    if options.failed {
+        progress = Progress::load(&progress_file)?;
+        steps = plan::by_name(&progress.open.keys().cloned().collect::<Vec<_>>())?;
+    }
     if options.list {
-        STEPS.iter().for_each(|step| println!("{:<14}{:<13}{}", step.name, step.when.label(), step.about));
+        let listed = if matches!(tier, Tier::Default) { STEPS.iter().collect() } else { steps };
+        for step in listed {
+            println!("{:<14}{:<11}{}", step.name, step.when.label(), step.about);
+        }
         return Ok(ExitCode::SUCCESS);
     }
-    let run = Run { tier: tier(shell, options)?, keep_going: options.keep_going };
-    let steps = select(&options.only, &run.tier)?;
-    for step in &steps {
-        step.prepare(shell, &run.tier).with_context(|| format!("prepare the step {}", step.name))?;
+
+    let is_all = matches!(tier, Tier::All);
+    if is_all {
+        progress.commits.insert(format!("{:.8}", shell.head()?));
+        progress.save(&progress_file)?;
     }
+    if steps.iter().any(|step| step.needs_aws() && plan::has_time(step, &tier, Duration::ZERO)) {
+        aws::compile_ahead(shell);
+    }
+    let keep_going = options.keep_going || is_all;
+    let time_limit = Duration::from_mins(options.minutes.into());
     let started = Instant::now();
-    let (mut ran, mut failed) = (Vec::new(), Vec::new());
+    let mut ran = Vec::new();
+    let mut failed = Vec::new();
     for step in steps {
+        if !plan::has_time(step, &tier, time_limit.saturating_sub(started.elapsed())) {
+            println!(
+                "warning: no time for {0}, whose files changed: run `cargo verify --only {0}`",
+                step.name
+            );
+            continue;
+        }
+        let result =
+            run_step(shell, step, &Run { tier: &tier, keep_going, repeat: &progress.open[step.name] })?;
         ran.push(step.name);
-        if !run_step(shell, step, &run)? {
+        if is_all {
+            progress.record(step.name, &result);
+            progress.save(&progress_file)?;
+        }
+        if !result.passed() {
             failed.push(step.name);
-            if !run.keep_going {
+            if !keep_going {
                 break;
             }
         }
     }
+
     let left_out: Vec<&str> = STEPS.iter().map(|step| step.name).filter(|name| !ran.contains(name)).collect();
-    if !left_out.is_empty() {
+    if !options.failed && options.only.is_empty() {
         println!("steps left out: {}", left_out.join(", "));
+    }
+    if progress.commits.len() > 1 {
+        let commits = Vec::from_iter(progress.commits).join(", ");
+        println!("note: this result combines the commits {commits}; `cargo verify --all` checks one");
     }
     let total = seconds(started.elapsed());
     if failed.is_empty() {
@@ -92,110 +156,52 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
         return Ok(ExitCode::SUCCESS);
     }
     println!("verify: FAILED in {}, {total}", failed.join(", "));
+    if is_all {
+        println!("commit a fix, then repeat only the failures with `cargo verify --failed`");
+    }
     Ok(ExitCode::FAILURE)
 }
 
 fn tier(shell: &Shell, options: &Options) -> Result<Tier> {
     if options.quick {
-        let changes = Changes::since(shell, &options.since)?;
+        let since = options.since.as_deref().unwrap_or("HEAD");
+        let changes = Changes::since(shell, since)?;
         let names = changes.packages().collect::<Vec<_>>().join(", ");
-        println!(
-            "crates changed since {}: {}",
-            options.since,
-            if names.is_empty() { "none" } else { &names }
-        );
+        println!("crates changed since {since}: {}", if names.is_empty() { "none" } else { &names });
         return Ok(Tier::Quick(changes));
     }
     if options.landing {
         let share = options.share.map_or_else(|| Share::of_head(shell), Ok)?;
-        println!("landing: {share}");
-        return Ok(Tier::Landing(share));
+        let since = options.since.clone().map_or_else(|| changes::landing_base(shell), Ok)?;
+        println!("landing: {share}, and the changes since {since}");
+        return Ok(Tier::Landing(share, Changes::since(shell, &since)?));
     }
-    Ok(if options.all { Tier::All } else { Tier::Default })
+    Ok(if options.all || options.failed { Tier::All } else { Tier::Default })
 }
 
-fn select(only: &[String], tier: &Tier) -> Result<Vec<&'static Step>> {
-    if let Some(name) = only.iter().find(|name| !STEPS.iter().any(|step| step.name == *name)) {
-        bail!("no step named {name:?}; there are {}", STEPS.map(|step| step.name).join(", "));
-    }
-    let is_selected = |step: &&Step| match only.is_empty() {
-        true => step.is_in(tier),
-        false => only.iter().any(|name| name == step.name),
-    };
-    Ok(STEPS.iter().filter(is_selected).collect())
-}
-
-fn run_step(shell: &Shell, step: &Step, run: &Run) -> Result<bool> {
+fn run_step(shell: &Shell, step: &Step, run: &Run) -> Result<StepResult> {
+    let started = Instant::now();
+    let prepared = step.prepare(shell, run.tier);
     print!("{} … ", step.name);
     if shell.verbose() {
         println!();
     }
     io::stdout().flush()?;
-    let started = Instant::now();
-    let verdict = (step.run)(shell, run);
-    let (whole, compiled) = (started.elapsed(), shell.take_compiled());
-    let took = match compiled.is_zero() {
-        true => seconds(whole),
-        false => format!("{}, {} of it compiling", seconds(whole), seconds(compiled)),
-    };
+    let result = prepared.and_then(|()| (step.run)(shell, run));
+    let result = result.unwrap_or_else(|error| StepResult::Failed { report: format!("{error:#}") });
+    let mut took = seconds(started.elapsed());
+    let compiled = shell.take_compiled();
+    if !compiled.is_zero() {
+        took = format!("{took}, {} of it compiling", seconds(compiled));
+    }
     if shell.verbose() {
         print!("{} … ", step.name);
     }
-    match verdict {
-        Ok(StepResult::Passed { notes }) => {
-            println!("ok ({took})");
-            notes.iter().for_each(|note| println!("{note}"));
-            Ok(true)
-        }
-        Ok(StepResult::Failed { report }) => {
-            println!("FAILED ({took})");
-            println!("{}", report.trim_end());
-            Ok(false)
-        }
-        Err(error) => {
-            println!("FAILED ({took})");
-            println!("{error:#}");
-            Ok(false)
-        }
-    }
+    println!("{} ({took})", if result.passed() { "ok" } else { "FAILED" });
+    result.print();
+    Ok(result)
 }
 
 pub(crate) fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::*;
-
-    fn names(only: &[&str], tier: &Tier) -> Vec<&'static str> {
-        let only: Vec<_> = only.iter().map(|&name| name.to_owned()).collect();
-        select(&only, tier).unwrap().iter().map(|step| step.name).collect()
-    }
-
-    #[test]
-    fn named_steps_run_in_their_own_order_whatever_their_tier() {
-        assert_eq!(names(&["survivors", "lab", "fmt"], &Tier::Default), ["fmt", "lab", "survivors"]);
-    }
-
-    #[test]
-    fn every_landing_has_the_default_steps_and_the_shares_together_have_all() {
-        let default = names(&[], &Tier::Default);
-        assert_eq!(
-            default,
-            ["fmt", "layers", "house", "dependencies", "features", "build", "replay", "sim", "test"]
-        );
-        let landings: Vec<_> = Share::all().map(|share| names(&[], &Tier::Landing(share))).collect();
-        assert!(landings.iter().all(|steps| default.iter().all(|step| steps.contains(step))), "{landings:?}");
-        let together: BTreeSet<_> = landings.into_iter().flatten().collect();
-        assert_eq!(together, names(&[], &Tier::All).into_iter().collect());
-    }
-
-    #[test]
-    fn an_unknown_step_is_refused_with_the_known_ones() {
-        let error = select(&["tests".to_owned()], &Tier::Default).err().expect("it was found").to_string();
-        assert!(error.contains("\"tests\"") && error.contains("replay, sim, test"), "{error}");
-    }
 }

@@ -124,6 +124,7 @@ impl Site {
 }
 
 #[tokio::test]
+#[ignore = "needs ssh-keygen"]
 async fn only_another_person_who_signs_the_same_statement_counts_and_is_checked_once() {
     let Some(site) = Site::new() else { return };
     let (ledger, ann) = (Ledger::default(), site.sign("ann", NAMESPACE, TEXT));
@@ -147,6 +148,7 @@ async fn only_another_person_who_signs_the_same_statement_counts_and_is_checked_
 }
 
 #[tokio::test]
+#[ignore = "needs ssh-keygen"]
 async fn a_key_or_an_authority_may_be_listed_for_git_first() {
     let Some(site) = Site::new() else { return };
     site.keygen(&["-s", "old", "-I", "bob", "-n", "bob@example.com,bob", "bob.pub"]);
@@ -167,6 +169,7 @@ async fn a_key_or_an_authority_may_be_listed_for_git_first() {
 }
 
 #[tokio::test]
+#[ignore = "needs ssh-keygen"]
 async fn the_ledger_counts_only_when_the_setting_is_switched_on() {
     let Some(mut site) = Site::new() else { return };
     let ran = Ledger { serving: Some(release()), ..Ledger::default() };
@@ -182,6 +185,7 @@ async fn the_ledger_counts_only_when_the_setting_is_switched_on() {
 }
 
 #[test]
+#[ignore = "needs ssh-keygen"]
 fn check_reports_an_unusable_signers_file() {
     let Some(site) = Site::new() else { return };
     let messages = || warnings(&site.settings, &"web".parse().unwrap()).join("\n");

@@ -39,6 +39,7 @@ fn permanent_fault_message(refused: &SupervisorError) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_service_of_another_user_is_in_no_other_group_and_may_write_its_output_by_name() {
     if !is_root() {
         return;
@@ -56,6 +57,7 @@ async fn a_service_of_another_user_is_in_no_other_group_and_may_write_its_output
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_service_of_another_user_is_stopped_and_adopted_like_any_other() {
     if !is_root() {
         return;
@@ -71,6 +73,7 @@ async fn a_service_of_another_user_is_stopped_and_adopted_like_any_other() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_another_user_cannot_reach_is_named_and_is_not_the_releases_fault() {
     if !is_root() {
         return;
@@ -91,6 +94,7 @@ async fn what_another_user_cannot_reach_is_named_and_is_not_the_releases_fault()
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn only_root_runs_a_service_as_somebody_else() {
     let world = World::new();
     let mut options = options(&world.dir());

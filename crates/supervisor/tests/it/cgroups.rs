@@ -51,6 +51,7 @@ fn cgroup(pid: u32) -> String {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_service_is_born_in_a_cgroup_of_its_own_and_the_keeper_stays_where_it_was() {
     let world = World::new();
     let Some(parent) = TestCgroup::new(&world) else { return };
@@ -71,6 +72,7 @@ async fn a_service_is_born_in_a_cgroup_of_its_own_and_the_keeper_stays_where_it_
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn what_fled_under_an_earlier_keeper_is_stopped_with_the_rest() {
     let world = World::new();
     let Some(parent) = TestCgroup::new(&world) else { return };
@@ -88,6 +90,7 @@ async fn what_fled_under_an_earlier_keeper_is_stopped_with_the_rest() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_limit_that_the_cgroup_cannot_keep_is_said_before_anything_runs() {
     let world = World::new();
     let Some(parent) = TestCgroup::new(&world) else { return };

@@ -23,7 +23,7 @@ mod world;
 
 /// The entry point of a keeper that [`world::World`] spawns.
 #[test]
-#[ignore = "is run by other tests, as their keeper"]
+#[ignore = "helper process"]
 fn keeper_process() {
     if let Some(dir) = std::env::var_os(world::KEEPER_DIR)
         && let Err(error) = supervisor::keeper::run(dir.as_ref())
@@ -35,7 +35,7 @@ fn keeper_process() {
 
 /// The entry point of a service that sends scripted `sd_notify` messages.
 #[test]
-#[ignore = "is run by other tests, as the service that they listen to"]
+#[ignore = "helper process"]
 fn speaking_process() {
     if let Some(dir) = std::env::var_os(readiness::NOTIFIER_DIR) {
         readiness::run_notifier(dir.as_ref());
@@ -44,7 +44,7 @@ fn speaking_process() {
 
 /// The entry point of an agent that starts a service and then blocks.
 #[test]
-#[ignore = "is run by other tests, as the agent that they kill"]
+#[ignore = "helper process"]
 fn agent_process() {
     if let Some(dir) = std::env::var_os(world::AGENT_DIR) {
         adoption::run_agent(dir.as_ref());

@@ -77,6 +77,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs git"]
     fn only_our_repository_gives_a_commit_and_the_next_one_changes_a_tracked_file() {
         let dir = tempfile::tempdir().unwrap();
         let folder = dir.path().join("crates/util/version");

@@ -35,6 +35,7 @@ async fn with_secrets(fixture: &TestStore) -> (Release, PathBuf) {
 const SECRETS: [&str; 3] = ["master.key", "keys/customer", "bin/serve"];
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else() {
     let fixture = TestStore::new().await;
     let (release, copy) = with_secrets(&fixture).await;
@@ -84,6 +85,7 @@ async fn what_is_put_back_is_as_private_as_it_was() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn file_capabilities_are_kept() {
     if !rustix::process::geteuid().is_root() {
         return eprintln!("skipped: it needs root");

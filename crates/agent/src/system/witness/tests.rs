@@ -52,6 +52,7 @@ async fn serve(listener: TcpListener, dir: std::path::PathBuf) {
 }
 
 #[tokio::test]
+#[ignore = "needs sshd"]
 async fn ssh_passes_only_with_a_listed_key_and_the_same_host_key() {
     if !Path::new("/usr/sbin/sshd").exists() {
         return eprintln!("skipped: it needs openssh-server");

@@ -47,7 +47,7 @@ mod tests {
             "packages": [{
                 "id": "a", "name": "a", "version": "0.1.0", "description": description, "dependencies": [],
                 "manifest_path": "/repo/crates/a/Cargo.toml",
-                "targets": [{ "kind": [kind], "src_path": "/repo/crates/a/src/x.rs" }],
+                "targets": [{ "kind": [kind], "name": "a", "test": true, "src_path": "/repo/crates/a/src/x.rs" }],
             }],
             "workspace_members": ["a"], "workspace_root": "/repo", "target_directory": "/repo/target",
         });

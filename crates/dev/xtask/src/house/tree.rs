@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Context, Result};
 
 /// The extensions of files whose content is loaded. For other files, only the path is recorded.
-const READ: [&str; 8] = ["md", "nix", "proto", "rs", "sh", "tf", "toml", "tpl"];
+const READ: [&str; 3] = ["md", "proto", "rs"];
 
 /// The hidden folders to include. The others belong to tools.
 const DOTTED: [&str; 4] = [".cargo", ".ci", ".config", ".github"];
@@ -47,7 +47,7 @@ impl Tree {
                 }
             } else if kind.is_file() {
                 let is_read = path.extension().is_some_and(|end| READ.iter().any(|read| end == *read));
-                if is_read || path.starts_with(".ci") {
+                if is_read {
                     let text = fs::read_to_string(entry.path());
                     let text = text.with_context(|| format!("read {}", entry.path().display()))?;
                     self.texts.insert(path.clone(), text);

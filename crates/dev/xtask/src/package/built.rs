@@ -33,7 +33,7 @@ impl Built {
     /// Where the programs are.
     pub(super) fn programs(&self) -> PathBuf {
         match &self.triple {
-            Some(triple) => self.target_directory.join(triple).join("release"),
+            Some(triple) => self.target_directory.join(triple).join(build::DIST),
             None => self.target_directory.join("debug"),
         }
     }
@@ -84,8 +84,15 @@ pub(super) fn for_all(shell: &Shell, target_directory: &Path, triple: &str) -> R
     eprintln!(
         "package: building with the clients of AWS; the first time takes many minutes, and 9 GB of memory"
     );
-    let mut command =
-        shell.cargo(["zigbuild", "--locked", "--release", "--bins", "--manifest-path", MANIFEST]);
+    let mut command = shell.cargo([
+        "zigbuild",
+        "--locked",
+        "--profile",
+        build::DIST,
+        "--bins",
+        "--manifest-path",
+        MANIFEST,
+    ]);
     command.args(FEATURES).args(["--target", &format!("{triple}.{}", glibc::OLDEST)]);
     command.env("CARGO_TARGET_DIR", target_directory);
     let path = env::var_os("PATH").unwrap_or_default();
@@ -104,7 +111,7 @@ pub(super) fn for_all(shell: &Shell, target_directory: &Path, triple: &str) -> R
     }
     built.speaking = built.programs();
     if !for_this {
-        let Some(cli) = build::executable(shell, &SPEAKING, false, "deployinator")? else { return Ok(None) };
+        let Some(cli) = build::executable(shell, &SPEAKING, "dev", "deployinator")? else { return Ok(None) };
         built.speaking = cli.parent().context("find the folder of the programs for this machine")?.to_owned();
     }
     Ok(Some(built))

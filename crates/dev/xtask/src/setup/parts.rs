@@ -143,7 +143,7 @@ pub(super) const PARTS: [Part; 13] = [
     },
     Part {
         name: "lab",
-        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, pebble, buildah, debootstrap, PostgreSQL, grub-editenv, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
+        about: "Nix, HAProxy, cloud-init, OpenSSH, sudo, pebble, buildah, PostgreSQL, grub-editenv, the command line of AWS, and what makes hosts and networks of namespaces (`cargo lab`)",
         packages: &[
             "nix-bin",
             "haproxy",
@@ -167,12 +167,11 @@ pub(super) const PARTS: [Part; 13] = [
             "libnss3-tools",
             "media-types",
             "buildah",
-            "debootstrap",
+            "python3-psycopg2",
             "postgresql",
         ],
         programs: &[
             "buildah",
-            "debootstrap",
             "/usr/bin/pg_ctlcluster",
             "pebble",
             "openssl",
@@ -198,7 +197,7 @@ pub(super) const PARTS: [Part; 13] = [
             "/usr/bin/grub-editenv",
             SSHD,
         ],
-        works: &[],
+        works: &["/usr/bin/python3", "-c", "import psycopg2"],
     },
     Part {
         name: "package",

@@ -1,6 +1,7 @@
 //! Builds test programs and lists their tests.
 
 use std::{
+    collections::BTreeMap,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -8,7 +9,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use serde::Deserialize;
 
-use super::Test;
+use super::{Group, Test};
 use crate::{
     features,
     shell::{Shell, describe},
@@ -20,10 +21,6 @@ pub(crate) const CLUSTER: &str = "tests/cluster";
 /// Crates whose tests start the binaries of other crates.
 const START_BINARIES: [&str; 2] = ["bench", "tests"];
 
-/// Test targets with `test = false`.
-const OF_SLOW_STEPS: [&str; 8] =
-    ["aws", "databases", "images", "lab", "monitoring", "nix", "proxies", "real"];
-
 /// A compiled test program.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Program {
@@ -32,15 +29,15 @@ pub(crate) struct Program {
     pub(crate) executable: PathBuf,
     /// The crate's folder, in which the program runs.
     pub(crate) folder: PathBuf,
-    /// The tests that run.
+    /// All tests, including the ignored ones.
     pub(crate) tests: Vec<String>,
-    /// Helper processes that other tests start.
-    pub(crate) ignored: Vec<String>,
+    /// The reason of each ignored test.
+    pub(crate) ignored: BTreeMap<String, String>,
 }
 
-/// The command that compiles and lints a tier's crates.
+/// The command that compiles a tier's crates.
 pub(crate) fn build_command(shell: &Shell, tier: &Tier) -> Command {
-    let mut command = shell.strict_cargo(["build", "--locked", "--bins", "--tests", "--examples"]);
+    let mut command = shell.cargo(["build", "--locked", "--bins", "--tests"]);
     match only(tier) {
         Some(changes) => {
             command.args(changes.packages().chain([features::CRATE]).flat_map(|name| ["-p", name]))
@@ -48,13 +45,6 @@ pub(crate) fn build_command(shell: &Shell, tier: &Tier) -> Command {
         None => command.arg("--workspace"),
     };
     command
-}
-
-/// The command that compiles and lints the tests of the slow steps, which a landing may not run. Cargo ignores `--test` beside `--tests`.
-pub(crate) fn slow_steps_command(shell: &Shell, tier: &Tier) -> Option<Command> {
-    let mut command = shell.strict_cargo(["build", "--locked", "--workspace"]);
-    command.args(OF_SLOW_STEPS.iter().flat_map(|name| ["--test", name]));
-    only(tier).is_none().then_some(command)
 }
 
 /// The changed crates, if a tier builds no others.
@@ -72,9 +62,8 @@ pub(crate) fn build(shell: &Shell, mut build: Command) -> Result<Vec<Program>> {
     ensure!(output.status.success(), "{what}\n{}", String::from_utf8_lossy(&output.stderr));
     let mut programs = parse(&String::from_utf8_lossy(&output.stdout));
     for program in &mut programs {
-        program.ignored = names(&program.executable, &["--ignored"])?;
         program.tests = names(&program.executable, &[])?;
-        program.tests.retain(|name| !program.ignored.contains(name));
+        program.ignored = ignore_reasons(&program.executable)?;
     }
     Ok(programs)
 }
@@ -82,18 +71,37 @@ pub(crate) fn build(shell: &Shell, mut build: Command) -> Result<Vec<Program>> {
 /// The tests of these programs. Clusters come first: they take longest, and the short tests fill the gaps at the end.
 pub(crate) fn list(programs: &[Program]) -> Vec<Test<'_>> {
     let tests = programs.iter().flat_map(|program| program.tests.iter().map(|name| Test { program, name }));
-    let mut tests: Vec<Test> = tests.collect();
+    let mut tests: Vec<Test> = tests.filter(|test| test.group() != Group::Helper).collect();
     tests.sort_by_key(|test| (test.program.name != CLUSTER, test.id()));
     tests
 }
 
 fn names(executable: &Path, filter: &[&str]) -> Result<Vec<String>> {
-    let mut command = Command::new(executable);
-    command.args(["--list", "--format", "terse"]).args(filter).stdin(Stdio::null());
-    let output = command.output().with_context(|| format!("start {}", executable.display()))?;
-    ensure!(output.status.success(), "{} ended with {}", describe(&command), output.status);
-    let listed = String::from_utf8_lossy(&output.stdout);
+    let listed = output(Command::new(executable).args(["--list", "--format", "terse"]).args(filter))?;
     Ok(listed.lines().filter_map(|line| line.strip_suffix(": test")).map(str::to_owned).collect())
+}
+
+/// `--list` omits the reasons. A run that selects only ignored tests prints them, and starts none.
+fn ignore_reasons(executable: &Path) -> Result<BTreeMap<String, String>> {
+    let ignored = names(executable, &["--ignored"])?;
+    if ignored.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let printed = output(Command::new(executable).arg("--exact").args(&ignored))?;
+    let reason = |name: String| {
+        let prefix = format!("test {name} ... ignored, ");
+        let reason = printed.lines().find_map(|line| line.strip_prefix(&prefix));
+        let reason = reason.with_context(|| format!("{name} is ignored without a reason: give one"))?;
+        Ok((name, reason.to_owned()))
+    };
+    ignored.into_iter().map(reason).collect()
+}
+
+fn output(command: &mut Command) -> Result<String> {
+    let output =
+        command.stdin(Stdio::null()).output().with_context(|| format!("start {}", describe(command)))?;
+    ensure!(output.status.success(), "{} ended with {}", describe(command), output.status);
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
 /// One line of cargo's JSON output.
@@ -123,7 +131,13 @@ fn parse(messages: &str) -> Vec<Program> {
         let folder = message.manifest_path?.parent()?.to_owned();
         let of = folder.file_name()?.to_string_lossy().into_owned();
         let name = if of == target { of } else { format!("{of}/{target}") };
-        Some(Program { name, executable: message.executable?, folder, tests: vec![], ignored: vec![] })
+        Some(Program {
+            name,
+            executable: message.executable?,
+            folder,
+            tests: vec![],
+            ignored: BTreeMap::new(),
+        })
     };
     messages.filter_map(program).collect()
 }
@@ -133,13 +147,28 @@ impl Program {
     /// A program that was never built.
     pub(crate) fn of(name: &str, folder: &Path, tests: &[&str]) -> Self {
         let tests = tests.iter().map(|&test| test.to_owned()).collect();
-        Self { name: name.into(), executable: PathBuf::new(), folder: folder.into(), tests, ignored: vec![] }
+        Self {
+            name: name.into(),
+            executable: PathBuf::new(),
+            folder: folder.into(),
+            tests,
+            ignored: BTreeMap::new(),
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn ignore_reasons_are_read_from_a_real_test_program() {
+        let reasons = ignore_reasons(&std::env::current_exe().unwrap()).unwrap();
+        assert_eq!(
+            reasons["verify::snapshot::tests::the_copy_follows_commits_and_leaves_edits_alone"],
+            "needs git"
+        );
+    }
 
     #[test]
     fn test_programs_are_found_where_cargo_says_they_are() {

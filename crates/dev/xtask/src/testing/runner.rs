@@ -18,8 +18,11 @@ use std::{
 
 use anyhow::Result;
 
-use super::{failure, programs::Program};
-use crate::{shell::Shell, verify::StepResult};
+use super::{Group, failure, group::NEEDS_ALL_CORES, programs::Program};
+use crate::{
+    shell::Shell,
+    verify::{Run, StepResult},
+};
 
 /// Tests beyond the number of cores: cluster tests spend most of their time waiting.
 const EXTRA_JOBS: usize = 2;
@@ -44,6 +47,14 @@ impl Test<'_> {
     /// The program and the test: `tests/cluster rollout::one_host`.
     pub(crate) fn id(&self) -> String {
         format!("{} {}", self.program.name, self.name)
+    }
+
+    pub(super) fn group(&self) -> Group {
+        Group::of(self.ignore_reason())
+    }
+
+    fn ignore_reason(&self) -> Option<&str> {
+        self.program.ignored.get(self.name).map(String::as_str)
     }
 }
 
@@ -80,12 +91,14 @@ pub(crate) struct Runner {
     pub(crate) allows_skips: bool,
     /// Whether the remaining tests are started after a failure.
     pub(crate) keep_going: bool,
+    /// See [`Run::repeat`].
+    pub(crate) repeat: Vec<String>,
     /// Called after each attempt.
     pub(crate) progress: fn(&Attempt),
 }
 
 impl Runner {
-    pub(crate) fn new(keep_going: bool) -> Self {
+    pub(crate) fn new(run: &Run) -> Self {
         Self {
             jobs: thread::available_parallelism().map_or(1, NonZeroUsize::get) + EXTRA_JOBS,
             time_limit: TIME_LIMIT,
@@ -93,14 +106,22 @@ impl Runner {
             environment: Vec::new(),
             retries: true,
             allows_skips: env::var("CI").as_deref() != Ok("true"),
-            keep_going,
+            keep_going: run.keep_going,
+            repeat: run.repeat.to_vec(),
             progress: |_| (),
         }
     }
 
-    /// Runs `together` in parallel, then `alone` one by one, then the retries.
-    pub(crate) fn run(&self, shell: &Shell, together: Vec<Test>, alone: Vec<Test>) -> Result<StepResult> {
-        let selected = together.len() + alone.len();
+    /// Runs the tests in parallel, then those that need all cores, then the retries.
+    pub(crate) fn run(&self, shell: &Shell, mut tests: Vec<Test>) -> Result<StepResult> {
+        // If a failed test was renamed since, only a run of all tests is sure to include it.
+        let all_exist = self.repeat.iter().all(|id| tests.iter().any(|test| test.id() == *id));
+        if !self.repeat.is_empty() && all_exist {
+            tests.retain(|test| self.repeat.contains(&test.id()));
+        }
+        let selected = tests.len();
+        let (alone, together) =
+            tests.into_iter().partition(|test| test.ignore_reason() == Some(NEEDS_ALL_CORES));
         let stop = AtomicBool::new(false);
         let mut attempts = self.run_batch(shell, together, self.jobs, &stop)?;
         attempts.extend(self.run_batch(shell, alone, 1, &stop)?);
@@ -180,8 +201,10 @@ impl Runner {
         let mut command = Command::new("timeout");
         command.args(["--foreground", "--kill-after=10", &self.time_limit.as_secs().to_string()]);
         command.args(self.wrapper).arg(&program.executable);
-        command.args(["--exact", name, "--nocapture", "--format", "terse"]);
+        command.args(["--exact", name, "--include-ignored", "--nocapture", "--format", "terse"]);
         command.current_dir(&program.folder).env("CARGO_MANIFEST_DIR", &program.folder).stdin(Stdio::null());
+        // The programs are built already. With this variable, each test would ask Cargo again.
+        command.env_remove("CARGO");
         // This machine's Nix and proxies must not change a result.
         for (name, _) in env::vars_os() {
             let upper = name.to_string_lossy().to_uppercase();
@@ -214,7 +237,8 @@ fn summarise(mut attempts: Vec<Attempt>, selected: usize, mut notes: Vec<String>
             ));
         }
         report.push(counts);
-        return StepResult::Failed { report: report.join("\n") };
+        let tests = failures.iter().map(|attempt| attempt.test.id()).collect();
+        return StepResult::TestsFailed { report: report.join("\n"), tests };
     }
     notes.extend(skips);
     attempts.sort_by_key(|attempt| std::cmp::Reverse(attempt.took));

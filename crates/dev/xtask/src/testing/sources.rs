@@ -26,33 +26,21 @@ pub(crate) enum Suite {
     Monitoring,
 }
 
-/// The other suites, with their programs and the beginnings of their sources' paths.
-const SUITES: [(Suite, &[&str], &[&str]); 7] = [
-    (
-        Suite::Nix,
-        &["host/real", "nix/real", "tests/nix"],
-        &["crates/host/tests/real/", "crates/adapters/nixstore/tests/real/", "tests/tests/nix"],
-    ),
-    (
-        Suite::Aws,
-        &["aws/sdk", "tests/aws"],
-        &["crates/adapters/aws/src/sdk", "crates/adapters/aws/tests/sdk/", "tests/tests/aws"],
-    ),
-    (Suite::Lab, &["tests/lab"], &["tests/lab/"]),
-    (Suite::Proxies, &["tests/proxies"], &["tests/tests/proxies/"]),
-    (Suite::Databases, &["tests/databases"], &["tests/tests/databases/"]),
-    (Suite::Images, &["tests/images"], &["tests/tests/images/"]),
-    (Suite::Monitoring, &["tests/monitoring"], &["tests/tests/monitoring/"]),
+/// The other suites, with the path prefixes of their sources.
+const SUITES: [(Suite, &[&str]); 7] = [
+    (Suite::Nix, &["crates/host/tests/real/", "crates/adapters/nixstore/tests/real/", "tests/tests/nix"]),
+    (Suite::Aws, &["crates/adapters/aws/src/sdk", "crates/adapters/aws/tests/sdk/", "tests/tests/aws"]),
+    (Suite::Lab, &["tests/lab/"]),
+    (Suite::Proxies, &["tests/tests/proxies/"]),
+    (Suite::Databases, &["tests/tests/databases/"]),
+    (Suite::Images, &["tests/tests/images/"]),
+    (Suite::Monitoring, &["tests/tests/monitoring/"]),
 ];
 
 impl Suite {
-    pub(super) fn of_program(name: &str) -> Self {
-        SUITES.iter().find(|(_, programs, _)| programs.contains(&name)).map_or(Self::Default, |it| it.0)
-    }
-
     fn of_source(path: &Path) -> Self {
         let has = |sources: &[&str]| sources.iter().any(|start| path.to_string_lossy().starts_with(start));
-        SUITES.iter().find(|(_, _, sources)| has(sources)).map_or(Self::Default, |it| it.0)
+        SUITES.iter().find(|(_, sources)| has(sources)).map_or(Self::Default, |it| it.0)
     }
 }
 
@@ -79,7 +67,7 @@ fn missing<'t>(
     // Modules of one crate can have tests of the same name, so each built test accounts for one in the sources.
     let mut built: BTreeMap<&str, Vec<&Path>> = BTreeMap::new();
     for program in programs {
-        for name in program.tests.iter().chain(&program.ignored) {
+        for name in &program.tests {
             built.entry(name.rsplit("::").next().unwrap_or(name)).or_default().push(&program.folder);
         }
     }

@@ -1,11 +1,11 @@
-//! The crates that `cargo verify --quick` checks.
+//! The changed files, by which `--quick` chooses crates and `--landing` slow steps.
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 
 use crate::{
     metadata::Metadata,
@@ -18,6 +18,20 @@ const OUTSIDE: [(&str, &str); 1] = [("proto", "crates/api")];
 /// Files that every crate is built with.
 const OF_ALL: [&str; 2] = ["Cargo.toml", "Cargo.lock"];
 const CLUSTER_TESTS: &str = "tests/tests";
+const LANDING_WINDOW_SECS: u64 = 4 * 60 * 60;
+
+/// A fresh clone does not know the last landing, so the commits of the hours before `HEAD` count as new.
+pub(super) fn landing_base(shell: &Shell) -> Result<String> {
+    let time = shell.git(["log", "-1", "--no-show-signature", "--format=%ct"])?;
+    let time: u64 = time.trim_end().parse().context("read the time of HEAD")?;
+    let cutoff = format!("--min-age={}", time.saturating_sub(LANDING_WINDOW_SECS));
+    let base = shell.git(["rev-list", "-1", "--first-parent", "--abbrev-commit", &cutoff, "HEAD"])?;
+    ensure!(
+        !base.is_empty(),
+        "the history is too short to find the changes: run `git fetch --unshallow`, or give --since"
+    );
+    Ok(base.trim_end().to_owned())
+}
 
 /// The files that differ from a commit, untracked files included.
 #[derive(Debug)]
@@ -40,7 +54,7 @@ impl Changes {
         Ok(Self::new(shell.root(), changed.lines().chain(new.lines()), folders.collect()))
     }
 
-    fn new<'f>(
+    pub(super) fn new<'f>(
         root: &Path,
         files: impl Iterator<Item = &'f str>,
         mut crates: BTreeMap<String, PathBuf>,
@@ -57,6 +71,12 @@ impl Changes {
 
     pub(crate) fn packages(&self) -> impl Iterator<Item = &str> {
         self.crates.keys().map(String::as_str)
+    }
+
+    /// The number of changed files whose path contains one of `parts`.
+    pub(super) fn count_matching(&self, parts: &[&str]) -> usize {
+        let paths = self.files.iter().map(|file| file.to_string_lossy());
+        paths.filter(|path| parts.iter().any(|part| path.contains(part))).count()
     }
 
     /// Whether this file, by its path below the root, is in a changed crate.

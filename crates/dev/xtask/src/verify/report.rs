@@ -13,6 +13,11 @@ pub(crate) enum StepResult {
     Failed {
         report: String,
     },
+    /// The step failed only in these tests, given by their ids.
+    TestsFailed {
+        report: String,
+        tests: Vec<String>,
+    },
 }
 
 /// One thing that is wrong, where it is, and what to do about it.
@@ -20,33 +25,23 @@ pub(crate) enum StepResult {
 pub(crate) struct Problem {
     pub(crate) file: PathBuf,
     pub(crate) line: Option<usize>,
-    /// A warning does not fail the step.
-    pub(crate) warning: bool,
     pub(crate) text: String,
 }
 
 impl Problem {
     /// A problem with a whole file.
     pub(crate) fn of(file: impl Into<PathBuf>, text: impl Into<String>) -> Self {
-        Self { file: file.into(), line: None, warning: false, text: text.into() }
+        Self { file: file.into(), line: None, text: text.into() }
     }
 
     /// A problem on one line, counted from 1.
     pub(crate) fn at(file: impl Into<PathBuf>, line: usize, text: impl Into<String>) -> Self {
         Self { line: Some(line), ..Self::of(file, text) }
     }
-
-    /// The same, but only a warning.
-    pub(crate) fn warn(self) -> Self {
-        Self { warning: true, ..self }
-    }
 }
 
 impl fmt::Display for Problem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if self.warning {
-            f.write_str("warning: ")?;
-        }
         write!(f, "{}", self.file.display())?;
         if let Some(line) = self.line {
             write!(f, ":{line}")?;
@@ -62,34 +57,31 @@ impl From<Ran> for StepResult {
 }
 
 impl StepResult {
-    /// Puts more notes in front of those of a step that passed.
-    pub(crate) fn with_notes(self, more: Vec<String>) -> Self {
-        match self {
-            Self::Passed { notes } => Self::Passed { notes: more.into_iter().chain(notes).collect() },
-            failed @ Self::Failed { .. } => failed,
-        }
+    pub(crate) fn passed(&self) -> bool {
+        matches!(self, Self::Passed { .. })
     }
 
-    /// Prints it, for a command that runs one step by itself.
-    pub(crate) fn print(self) -> ExitCode {
+    /// Prints the notes or the report.
+    pub(crate) fn print(&self) -> ExitCode {
         match self {
             Self::Passed { notes } => {
                 notes.iter().for_each(|note| println!("{note}"));
                 ExitCode::SUCCESS
             }
-            Self::Failed { report } => {
-                println!("{report}");
+            Self::Failed { report } | Self::TestsFailed { report, .. } => {
+                println!("{}", report.trim_end());
                 ExitCode::FAILURE
             }
         }
     }
 
-    /// Passed unless one of the problems is more than a warning.
     pub(crate) fn from_problems(mut problems: Vec<Problem>) -> Self {
+        if problems.is_empty() {
+            return Self::Passed { notes: Vec::new() };
+        }
         problems.sort();
-        let failed = problems.iter().any(|problem| !problem.warning);
         let lines: Vec<_> = problems.iter().map(Problem::to_string).collect();
-        if failed { Self::Failed { report: lines.join("\n") } } else { Self::Passed { notes: lines } }
+        Self::Failed { report: lines.join("\n") }
     }
 }
 
@@ -98,19 +90,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn warnings_alone_pass_and_are_shown() {
-        let StepResult::Passed { notes } =
-            StepResult::from_problems(vec![Problem::of("a.rs", "long").warn()])
-        else {
-            panic!("a warning failed the step");
-        };
-        assert_eq!(notes, ["warning: a.rs: long"]);
-    }
-
-    #[test]
-    fn one_failure_fails_and_all_is_reported_in_the_order_of_files() {
-        let problems = vec![Problem::at("b.rs", 3, "bad"), Problem::of("a.rs", "long").warn()];
+    fn problems_are_reported_in_file_order() {
+        let problems = vec![Problem::at("b.rs", 3, "bad"), Problem::of("a.rs", "long")];
         let StepResult::Failed { report } = StepResult::from_problems(problems) else { panic!("it passed") };
-        assert_eq!(report, "warning: a.rs: long\nb.rs:3: bad");
+        assert_eq!(report, "a.rs: long\nb.rs:3: bad");
     }
 }

@@ -1,15 +1,17 @@
-//! The steps of `cargo verify`, cheap ones first. None writes to the tree: every cargo is told `--locked`.
+//! The steps of `cargo verify`, cheap ones first. None writes to the tree.
 
 use anyhow::Result;
 
-use super::{LAB_SHARES, Run, Tier, report::StepResult};
+use super::{Run, Tier, report::StepResult};
 use crate::{
-    aws, boot, conformance, databases, dependencies, features, house, images, lab, layers, monitoring,
-    mutants, nix, package, proxies, released, scripts, setup, shell::Shell, sim, site, survivors, terraform,
-    testing,
+    aws, boot, conformance, databases, features, house, images, installed,
+    lab::{self, Area},
+    layers, licences, lints, monitoring, mutants, nix, package, proxies, scripts, setup,
+    shell::Shell,
+    sim, site, survivors, terraform,
+    testing::{self, Group},
 };
 
-/// One check.
 pub(super) struct Step {
     pub(super) name: &'static str,
     pub(super) about: &'static str,
@@ -24,32 +26,37 @@ pub(super) enum When {
     Default,
     /// Every landing. It needs more than Rust.
     Landing,
-    /// Landings of these shares.
-    Shares(&'static [u8]),
+    /// Landings that have this share, or that change a matching file.
+    Slow {
+        share: u8,
+        /// The expected time on two cores, with the step's own builds.
+        minutes: u64,
+        /// A file matches if its path contains one of these.
+        paths: &'static [&'static str],
+    },
     /// Only with `--only`.
     OnRequest,
 }
 
-/// All checks, in the order in which they are run.
-pub(super) const STEPS: [Step; 25] = [
-    Step { name: "fmt", about: "the formatting is rustfmt's", when: When::Quick, run: fmt },
+pub(super) const STEPS: &[Step] = &[
+    Step { name: "fmt", about: "rustfmt", when: When::Quick, run: |shell, _| lints::fmt(shell) },
     Step {
         name: "layers",
-        about: "crates depend on each other only as the design says",
+        about: "dependencies between our crates",
         when: When::Quick,
         run: |shell, _| layers::check(shell),
     },
     Step {
         name: "house",
-        about: "lengths, docs, words, links, protos",
+        about: "file lengths, crate docs, links and proto comments",
         when: When::Quick,
         run: |shell, _| house::check(shell),
     },
     Step {
-        name: "dependencies",
-        about: "licences and sources of everything we build from",
+        name: "packaging",
+        about: "`cargo install` uses the tested versions and profiles",
         when: When::Default,
-        run: |shell, _| dependencies::check(shell),
+        run: |shell, _| installed::check(shell),
     },
     Step {
         name: "features",
@@ -58,117 +65,225 @@ pub(super) const STEPS: [Step; 25] = [
         run: |shell, _| features::check(shell),
     },
     Step {
+        name: "licences",
+        about: "licences and sources of dependencies, with cargo-deny",
+        when: When::Landing,
+        run: |shell, _| licences::check(shell),
+    },
+    Step {
         name: "scripts",
-        about: "scripts pass ShellCheck, Flake8, mypy and actionlint; installs them",
+        about: "ShellCheck, Flake8, mypy and actionlint",
         when: When::Landing,
         run: |shell, _| scripts::check(shell),
     },
     Step {
         name: "site",
-        about: "mdBook builds the manual without a warning; installs it",
+        about: "the manual, with mdBook",
         when: When::Landing,
         run: |shell, _| site::check(shell),
     },
     Step {
-        name: "build",
-        about: "everything compiles without a warning of rustc, clippy or rustdoc",
+        name: "clippy",
+        about: "clippy, on all targets",
         when: When::Quick,
-        run: build,
+        run: |shell, _| lints::clippy(shell),
+    },
+    Step { name: "doc", about: "rustdoc", when: When::Default, run: |shell, _| lints::doc(shell) },
+    Step {
+        name: "test",
+        about: "the tests of `cargo test`, each in its own process",
+        when: When::Quick,
+        run: testing::check_standard,
     },
     Step {
-        name: "replay",
-        about: "the logs of released fleet levels give the recorded results",
-        when: When::Default,
-        run: |shell, _| sim::replay(shell),
+        name: "extended",
+        about: "ignored tests that are slow, or need root or a common tool",
+        when: When::Quick,
+        run: |shell, run| testing::check(shell, run, Group::Extended),
     },
     Step {
         name: "sim",
-        about: "no promise is broken in 2000 simulated fleets",
+        about: "simulated fleets, with coverage",
         when: When::Default,
         run: |shell, _| sim::check(shell),
     },
-    Step { name: "test", about: "the tests that need only Rust", when: When::Quick, run: testing::check },
+    Step {
+        name: "upgrade",
+        about: "fleets with agents of the last release; needs git history",
+        when: When::Landing,
+        run: |shell, run| testing::check(shell, run, Group::LastRelease),
+    },
+    Step {
+        name: "stress",
+        about: "fleets under overload and random faults",
+        when: When::Slow {
+            share: 1,
+            minutes: 5,
+            paths: &[
+                "crates/raft/",
+                "crates/agent/src/cluster/",
+                "crates/agent/src/membership/",
+                "crates/agent/src/grpc/listener",
+                "crates/dev/bench/",
+                "tests/tests/faults_",
+            ],
+        },
+        run: |shell, run| testing::check(shell, run, Group::Stress),
+    },
     Step {
         name: "mutants",
-        about: "never two groups form, and the simulator finds every planted bug",
-        when: When::Shares(&[1]),
+        about: "the simulator finds every planted bug, and never two clusters",
+        when: When::Slow {
+            share: 2,
+            minutes: 6,
+            paths: &["crates/model/", "crates/dev/sim/", "xtask/src/mutants"],
+        },
         run: |shell, _| mutants::check(shell),
     },
     Step {
         name: "nix",
-        about: "stores, keys and caches of Nix itself; installs Nix",
-        when: When::Shares(&[2]),
+        about: "Nix stores, keys and caches, and the NixOS modules",
+        when: When::Slow { share: 2, minutes: 3, paths: &["nix", "crates/host/tests/real/"] },
         run: nix::check,
     },
     Step {
         name: "proxies",
-        about: "no request fails behind HAProxy, Caddy and nginx; installs them",
-        when: When::Shares(&[2]),
+        about: "rollouts behind HAProxy, Caddy and nginx",
+        when: When::Slow {
+            share: 3,
+            minutes: 3,
+            paths: &[
+                "proxies",
+                "responder",
+                "nginx",
+                "subprocess/src/balancer",
+                "host/beside/",
+                "one-host-without-root",
+            ],
+        },
         run: proxies::check,
     },
     Step {
         name: "databases",
-        about: "migrations and backups on PostgreSQL, with Django, Rails, Caddy and HAProxy; installs them",
-        when: When::Shares(&[3]),
+        about: "migrations and backups on PostgreSQL, with Django and Rails",
+        when: When::Slow {
+            share: 3,
+            minutes: 4,
+            paths: &["database", "migrat", "rails", "django", "rename-a-column"],
+        },
         run: databases::check,
     },
     Step {
         name: "images",
-        about: "container images with runc, skopeo, umoci and a registry; needs root, installs them",
-        when: When::Shares(&[3]),
+        about: "container images with runc, skopeo, umoci and a registry",
+        when: When::Slow { share: 3, minutes: 3, paths: &["image", "container"] },
         run: images::check,
     },
     Step {
         name: "conformance",
-        about: "fakeaws says what moto says, or is right about it; needs Python",
-        when: When::Shares(&[3]),
+        about: "fakeaws compared with moto",
+        when: When::Slow { share: 4, minutes: 2, paths: &["crates/dev/fakeaws/", "conformance"] },
         run: |shell, _| conformance::check(shell),
     },
     Step {
         name: "terraform",
-        about: "modules for AWS, tested and applied to moto; needs Python, and installs Terraform",
-        when: When::Shares(&[4]),
+        about: "the Terraform modules, tested and applied to moto",
+        when: When::Slow { share: 4, minutes: 5, paths: &["terraform"] },
         run: |shell, _| terraform::check(shell),
     },
     Step {
         name: "monitoring",
-        about: "metrics and alerts in Prometheus, the web page in Chromium; installs them",
-        when: When::Shares(&[4]),
+        about: "metrics and alerts in Prometheus, the web page in Chromium",
+        when: When::Slow {
+            share: 4,
+            minutes: 3,
+            paths: &["crates/ui/", "metrics", "monitoring", "alarms", "alerting"],
+        },
         run: monitoring::check,
     },
     Step {
+        name: "lab-setup",
+        about: "`setup`, HTTPS and host management, on hosts with sshd and systemd",
+        when: When::Slow {
+            share: 5,
+            minutes: 12,
+            paths: &[
+                "provision",
+                "commands/setup",
+                "commands/hosts",
+                "commands/people",
+                "packaging/systemd/",
+                "tests/lab/",
+                "docs/tutorial.md",
+                "dockerfile.md",
+            ],
+        },
+        run: |shell, run| lab::check(shell, run, Area::Setup),
+    },
+    Step {
+        name: "lab-system",
+        about: "system releases, on hosts that reboot",
+        when: When::Slow {
+            share: 6,
+            minutes: 12,
+            paths: &[
+                "/system/",
+                "src/guard",
+                "tests/lab/",
+                "nixos/",
+                "remote-nixos-server",
+                "nixos-from-a-channel",
+            ],
+        },
+        run: |shell, run| lab::check(shell, run, Area::System),
+    },
+    Step {
         name: "aws",
-        about: "AWS's clients, and agents with them, on fakeaws",
-        when: When::Shares(&[5]),
+        about: "the AWS clients and agents on fakeaws, and their lints",
+        when: When::Slow {
+            share: 7,
+            minutes: 15,
+            paths: &["aws", "crates/agent/src/adapters/", "crates/cli/src/identity/"],
+        },
         run: aws::check,
     },
     Step {
-        name: "lab",
-        about: "fleets of separate hosts under load; needs root, installs tools",
-        when: When::Shares(LAB_SHARES),
-        run: lab::check,
+        name: "lab-aws",
+        about: "fleets of separate hosts with Nix and fakeaws",
+        when: When::Slow {
+            share: 8,
+            minutes: 20,
+            paths: &["adapters/aws/", "crates/dev/fakeaws/", "userdata", "tests/lab/"],
+        },
+        run: |shell, run| lab::check(shell, run, Area::Aws),
+    },
+    Step {
+        name: "old-releases",
+        about: "fleets with agents of the releases before the last",
+        when: When::OnRequest,
+        run: |shell, run| testing::check(shell, run, Group::OlderRelease),
     },
     Step {
         name: "survivors",
-        about: "no place of what has changed in `model` can be changed unnoticed",
+        about: "cargo-mutants on the changed parts of `model`",
         when: When::OnRequest,
         run: |shell, _| survivors::check(shell),
     },
     Step {
         name: "package",
-        about: "a clean Debian takes the package, its upgrade and its removal; needs root, installs tools",
+        about: "installation, upgrade and removal of the Debian package",
         when: When::OnRequest,
         run: |shell, _| package::check(shell),
     },
     Step {
         name: "boot",
-        about: "trial boots with real boot loaders under qemu; needs root, installs tools",
+        about: "trial boots with real boot loaders under qemu",
         when: When::OnRequest,
         run: |shell, _| boot::check(shell),
     },
     Step {
         name: "guest",
-        about: "the real agent across a real boot of Debian under qemu; needs root, installs tools",
+        about: "the agent across a real boot of Debian under qemu",
         when: When::OnRequest,
         run: |shell, _| boot::check_guest(shell),
     },
@@ -181,28 +296,18 @@ impl When {
             Self::Quick => "--quick".to_owned(),
             Self::Default => "default".to_owned(),
             Self::Landing => "--landing".to_owned(),
-            Self::Shares(shares) => {
-                format!("share {}", shares.iter().map(u8::to_string).collect::<Vec<_>>().join(","))
-            }
+            Self::Slow { share, .. } => format!("share {share}"),
             Self::OnRequest => "--only".to_owned(),
         }
     }
 }
 
 impl Step {
-    pub(super) fn is_in(&self, tier: &Tier) -> bool {
-        match (self.when, tier) {
-            (When::Quick, Tier::Quick(changes)) => {
-                !matches!(self.name, "build" | "test") || changes.packages().next().is_some()
-            }
-            (When::OnRequest, _) | (_, Tier::Quick(_)) => false,
-            (When::Quick | When::Default, _) | (_, Tier::All) | (When::Landing, Tier::Landing(_)) => true,
-            (When::Shares(shares), Tier::Landing(share)) => shares.contains(&share.0),
-            (_, Tier::Default) => false,
-        }
+    pub(super) fn needs_aws(&self) -> bool {
+        matches!(self.name, "aws" | "lab-aws")
     }
 
-    /// Installs what it needs besides Rust, so that a missing tool is reported before the long steps.
+    /// Installs what the step needs besides Rust.
     pub(super) fn prepare(&self, shell: &Shell, tier: &Tier) -> Result<()> {
         match self.name {
             "nix" | "scripts" => setup::ensure(self.name),
@@ -211,38 +316,13 @@ impl Step {
             "images" => images::prepare(),
             "monitoring" => monitoring::prepare(shell).map(drop),
             "conformance" => conformance::prepare(shell),
-            "aws" => {
-                aws::compile_ahead(shell);
-                Ok(())
-            }
-            "lab" => {
-                aws::compile_ahead(shell);
-                lab::prepare()?;
-                terraform::path(shell).map(drop)
-            }
+            "lab-setup" | "lab-system" | "lab-aws" => lab::prepare(),
             "terraform" => terraform::prepare(shell),
             "boot" | "guest" => boot::prepare(self.name),
             "package" => package::prepare(),
-            "test" => {
-                if matches!(tier, Tier::Landing(_) | Tier::All) {
-                    // Without these programs some tests skip themselves.
-                    setup::ensure("test")?;
-                }
-                released::prepare(shell, released::needed_by(tier))
-            }
+            // Without these programs some tests skip themselves.
+            "test" | "extended" if matches!(tier, Tier::Landing(..) | Tier::All) => setup::ensure("test"),
             _ => Ok(()),
         }
-    }
-}
-
-fn fmt(shell: &Shell, _: &Run) -> Result<StepResult> {
-    Ok(shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?.into())
-}
-
-fn build(shell: &Shell, run: &Run) -> Result<StepResult> {
-    let built = shell.compile(testing::programs::build_command(shell, &run.tier))?;
-    match testing::programs::slow_steps_command(shell, &run.tier) {
-        Some(command) if built.succeeded => Ok(shell.compile(command)?.into()),
-        _ => Ok(built.into()),
     }
 }

@@ -8,28 +8,17 @@ use super::changes::Changes;
 use crate::shell::Shell;
 
 const SHARE_COUNT: u8 = 8;
-/// The shares among which the slow tests of `tests/tiers.toml` are divided.
-pub(crate) const SLOW_TEST_SHARES: &[u8] = &[1, 2, 3, 4];
-/// The shares among which the lab's scenarios are divided.
-pub(crate) const LAB_SHARES: &[u8] = &[6, 7, 8];
 
 /// How much is checked.
 #[derive(Debug)]
 pub(crate) enum Tier {
     /// Formatting, lints and the tests of the changed crates.
     Quick(Changes),
-    /// The steps that need only Rust, without the slow tests.
+    /// The steps that need only Rust, without the slow ones.
     Default,
-    /// The default, and one share of the rest.
-    Landing(Share),
+    /// CI's steps after `cargo test`. Of the slow steps, it has one share and those of the changed files.
+    Landing(Share, Changes),
     All,
-}
-
-impl Tier {
-    /// Whether this is a landing that runs item `number` of a list which is dealt out among `shares`.
-    pub(crate) fn has_part(&self, shares: &[u8], number: usize) -> bool {
-        matches!(self, Self::Landing(Share(own)) if shares[number % shares.len()] == *own)
-    }
 }
 
 /// One part of the slow steps, counted from 1.
@@ -37,10 +26,9 @@ impl Tier {
 pub(crate) struct Share(pub(super) u8);
 
 impl Share {
-    /// The share of the commit that is checked out. CI's clone knows no base to compare with, and this way a run can be repeated.
+    /// The share of the commit that is checked out. So a run can be repeated.
     pub(super) fn of_head(shell: &Shell) -> Result<Self> {
-        let commit =
-            shell.git(["rev-parse", "HEAD"]).context("find the commit; without one, give --share")?;
+        let commit = shell.head().context("--landing needs a git clone")?;
         Self::of_commit(&commit)
     }
 

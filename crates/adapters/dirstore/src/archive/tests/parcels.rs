@@ -96,6 +96,7 @@ fn a_file_that_changes_after_it_was_hashed_fails_the_upload() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn file_capabilities_fail_the_upload() {
     let client = TestStore::new();
     let root = client.release();

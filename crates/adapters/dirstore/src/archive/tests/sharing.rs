@@ -123,6 +123,7 @@ impl Host {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn only_public_files_with_the_same_path_and_mode_are_linked_and_never_to_a_repair_copy() {
     for host in hosts(WWW).await {
         fs::set_permissions(host.source.join("mode"), Permissions::from_mode(0o755)).unwrap();
@@ -137,6 +138,7 @@ async fn only_public_files_with_the_same_path_and_mode_are_linked_and_never_to_a
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn nothing_is_linked_to_a_release_that_any_service_can_write_to() {
     for (web, worker) in [(None, WWW), (Some(0), WWW), (WWW, None)] {
         for host in hosts(web).await {
@@ -152,6 +154,7 @@ async fn nothing_is_linked_to_a_release_that_any_service_can_write_to() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_service_that_can_write_gets_copies_before_it_starts() {
     for host in hosts(WWW).await {
         let next = host.stage_next().await;
@@ -166,6 +169,7 @@ async fn a_service_that_can_write_gets_copies_before_it_starts() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn without_room_for_copies_staging_fails_and_each_start_tries_again() {
     for host in hosts(WWW).await {
         let (next, worker) = (host.stage_next().await, name("worker"));
@@ -181,6 +185,7 @@ async fn without_room_for_copies_staging_fails_and_each_start_tries_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn several_batches_of_files_are_shared_around_a_damaged_one() {
     for mut host in hosts(WWW).await {
         let files: Vec<String> = (0..BATCH_FILES + 100).map(|number| format!("file-{number}")).collect();
@@ -195,6 +200,7 @@ async fn several_batches_of_files_are_shared_around_a_damaged_one() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_damaged_file_is_not_passed_on() {
     for host in hosts(WWW).await {
         host.damage(&host.first);
@@ -206,6 +212,7 @@ async fn a_damaged_file_is_not_passed_on() {
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_shared_file_that_an_operator_overwrites_is_restored_in_each_release() {
     for host in hosts(WWW).await {
         let next = host.stage_next().await;
@@ -219,6 +226,7 @@ async fn a_shared_file_that_an_operator_overwrites_is_restored_in_each_release()
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn a_mode_or_owner_that_was_changed_in_one_release_is_restored_before_another_starts() {
     for host in hosts(WWW).await {
         let next = host.stage_next().await;
@@ -234,6 +242,7 @@ async fn a_mode_or_owner_that_was_changed_in_one_release_is_restored_before_anot
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn staging_keeps_the_times_of_the_serving_release_and_a_start_renews_those_of_shared_files() {
     for host in hosts(WWW).await {
         let before = host.modified(&host.first, "same");
@@ -245,6 +254,7 @@ async fn staging_keeps_the_times_of_the_serving_release_and_a_start_renews_those
 }
 
 #[tokio::test]
+#[ignore = "needs root"]
 async fn capabilities_neither_leak_into_the_next_release_nor_get_lost() {
     let (name, flags) = ("security.capability", rustix::fs::XattrFlags::empty());
     let port_80 = [1, 0, 0, 2, 0, 4, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];

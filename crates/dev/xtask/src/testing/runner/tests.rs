@@ -19,7 +19,13 @@ echo 'test result: ok. 1 passed; 0 failed;'
 "#;
 
 fn runner() -> Runner {
-    Runner { jobs: 1, wrapper: &["sh", "-c", SCRIPT], allows_skips: false, ..Runner::new(false) }
+    Runner {
+        jobs: 1,
+        wrapper: &["sh", "-c", SCRIPT],
+        allows_skips: false,
+        keep_going: false,
+        ..Runner::new(&Run::WHOLE)
+    }
 }
 
 /// Returns whether the step passed, what it printed, and which tests were started.
@@ -27,11 +33,11 @@ fn run(runner: &Runner, tests: &[&str]) -> (bool, String, String) {
     let dir = tempfile::tempdir().unwrap();
     let programs = [Program::of("fake", dir.path(), tests)];
     let tests = programs[0].tests.iter().map(|name| Test { program: &programs[0], name }).collect();
-    let result = runner.run(&Shell::new(false).unwrap(), tests, Vec::new()).unwrap();
+    let result = runner.run(&Shell::new(false).unwrap(), tests).unwrap();
     let runs = fs::read_to_string(dir.path().join("runs")).unwrap().replace('\n', " ");
     match result {
         StepResult::Passed { notes } => (true, notes.join("\n"), runs),
-        StepResult::Failed { report } => (false, report, runs),
+        StepResult::Failed { report } | StepResult::TestsFailed { report, .. } => (false, report, runs),
     }
 }
 
@@ -59,6 +65,13 @@ fn a_test_that_aborts_exits_early_or_hangs_fails_and_hides_no_other() {
     assert!(said.ends_with("tests: 1 passed, 2 failed, 0 skipped"), "{said}");
     let (passed, said, _) = run(&Runner { time_limit: Duration::from_secs(1), ..runner }, &["hangs"]);
     assert!(!passed && said.contains("ended after 1 s"), "{said}");
+}
+
+#[test]
+fn a_repeat_runs_only_the_failed_tests_unless_one_is_gone() {
+    let repeat = |id: &str| run(&Runner { repeat: vec![id.to_owned()], ..runner() }, &["one", "two"]).2;
+    assert_eq!(repeat("fake two"), "two ");
+    assert_eq!(repeat("fake renamed"), "one two ");
 }
 
 #[test]

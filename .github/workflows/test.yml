@@ -1,0 +1,35 @@
+# Runs the tests and lints that need no root. It has not run on GitHub yet.
+name: Test
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_INCREMENTAL: "0"
+
+jobs:
+  check:
+    name: ${{ matrix.name }}
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - name: tests
+            command: cargo test --locked --no-fail-fast
+          - name: lints
+            command: cargo --locked verify --keep-going --only fmt,layers,house,packaging,features,licences,clippy,doc
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      # The `rust-version` of Cargo.toml: a newer clippy has new lints.
+      - name: Install Rust
+        run: rustup toolchain install 1.95 --profile minimal --component clippy,rustfmt && rustup default 1.95
+      - run: ${{ matrix.command }}

@@ -1,0 +1,14 @@
+//! The step `licences`: cargo-deny checks the licence and source of each dependency against `deny.toml`.
+
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::{shell::Shell, tools::CARGO_DENY, verify::StepResult};
+
+pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
+    let mut command = Command::new(CARGO_DENY.install(shell)?);
+    // Advisories need a network, and would fail a commit that has not changed.
+    command.args(["--locked", "check", "licenses", "sources"]).current_dir(shell.root());
+    Ok(shell.run(command)?.into())
+}

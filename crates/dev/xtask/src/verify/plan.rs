@@ -1,0 +1,131 @@
+//! Chooses the steps of a run, and their order.
+
+use std::{cmp::Reverse, time::Duration};
+
+use anyhow::{Result, bail};
+
+use super::{
+    Tier,
+    steps::{STEPS, Step, When},
+};
+
+pub(super) fn by_name(names: &[String]) -> Result<Vec<&'static Step>> {
+    if let Some(name) = names.iter().find(|name| !STEPS.iter().any(|step| step.name == *name)) {
+        let known: Vec<&str> = STEPS.iter().map(|step| step.name).collect();
+        bail!("no step named {name:?}; there are {}", known.join(", "));
+    }
+    Ok(STEPS.iter().filter(|step| names.iter().any(|name| name == step.name)).collect())
+}
+
+/// A landing ends with the slow steps of its changes. Those with most changed files go first, because time may run out.
+pub(super) fn of_tier(tier: &Tier) -> Vec<&'static Step> {
+    let (mut steps, mut others): (Vec<_>, Vec<_>) = STEPS.iter().partition(|step| is_required(step, tier));
+    if let Tier::Landing(_, changes) = tier {
+        let changed_files = |step: &Step| match step.when {
+            When::Slow { paths, .. } => changes.count_matching(paths),
+            _ => 0,
+        };
+        others.retain(|step| changed_files(step) > 0);
+        others.sort_by_key(|step| Reverse(changed_files(step)));
+        steps.extend(others);
+    }
+    steps
+}
+
+/// Whether a step may start. Only a landing's steps for its changes are limited.
+pub(super) fn has_time(step: &Step, tier: &Tier, time_left: Duration) -> bool {
+    match (step.when, tier) {
+        (When::Slow { minutes, .. }, Tier::Landing(..)) if !is_required(step, tier) => {
+            time_left >= Duration::from_mins(minutes)
+        }
+        _ => true,
+    }
+}
+
+fn is_required(step: &Step, tier: &Tier) -> bool {
+    match (step.when, tier) {
+        // `.ci/run` has run these tests with `cargo test`.
+        (_, Tier::Landing(..)) if step.name == "test" => false,
+        (When::Quick, Tier::Quick(changes)) => {
+            !matches!(step.name, "clippy" | "test" | "extended") || changes.packages().next().is_some()
+        }
+        (When::OnRequest, _) | (_, Tier::Quick(_)) => false,
+        (When::Quick | When::Default, _) | (_, Tier::All) | (When::Landing, Tier::Landing(..)) => true,
+        (When::Slow { share, .. }, Tier::Landing(own, _)) => share == own.0,
+        (_, Tier::Default) => false,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::*;
+    use crate::{
+        house::Tree,
+        shell::Shell,
+        verify::{Changes, tier::Share},
+    };
+
+    fn names(steps: Vec<&'static Step>) -> Vec<&'static str> {
+        steps.into_iter().map(|step| step.name).collect()
+    }
+
+    fn landing(share: Share, files: &[&str]) -> Tier {
+        Tier::Landing(share, Changes::new("/r".as_ref(), files.iter().copied(), BTreeMap::new()))
+    }
+
+    #[test]
+    fn named_steps_run_in_the_usual_order() {
+        let steps = by_name(&["survivors", "nix", "fmt"].map(String::from)).unwrap();
+        assert_eq!(names(steps), ["fmt", "nix", "survivors"]);
+    }
+
+    #[test]
+    fn an_unknown_step_is_refused_with_the_known_ones() {
+        let error = by_name(&["tests".to_owned()]).map(names).unwrap_err().to_string();
+        assert!(error.contains("\"tests\"") && error.contains("test, extended"), "{error}");
+    }
+
+    #[test]
+    fn the_shares_and_cargo_test_cover_all_steps() {
+        let mut covered = BTreeSet::from(["test"]);
+        for share in Share::all() {
+            let steps = names(of_tier(&landing(share, &[])));
+            for step in names(of_tier(&Tier::Default)).into_iter().chain(["upgrade"]) {
+                assert_eq!(steps.contains(&step), step != "test", "{step} in {share}");
+            }
+            covered.extend(steps);
+        }
+        assert_eq!(covered, names(of_tier(&Tier::All)).into_iter().collect());
+        assert!(!covered.contains("old-releases"));
+    }
+
+    #[test]
+    fn a_landing_adds_the_steps_of_its_changes_while_it_has_time() {
+        let files =
+            ["README.md", "crates/ui/a.rs", "crates/host/src/images/a.rs", "crates/util/ociimage/b.rs"];
+        let tier = landing(Share(1), &files);
+        let required = names(of_tier(&landing(Share(1), &[])));
+        let started = |minutes| {
+            let mut steps = of_tier(&tier);
+            steps.retain(|step| has_time(step, &tier, Duration::from_mins(minutes)));
+            names(steps)
+        };
+        assert_eq!(started(60), [&required[..], &["images", "monitoring"]].concat());
+        assert_eq!(started(0), required);
+    }
+
+    #[test]
+    fn each_path_of_a_slow_step_matches_a_file() {
+        let shell = Shell::new(false).unwrap();
+        let tree = Tree::read(shell.root()).unwrap();
+        let all = Changes::new(shell.root(), tree.paths().filter_map(|path| path.to_str()), BTreeMap::new());
+        for step in STEPS {
+            let When::Slow { paths, .. } = step.when else { continue };
+            for path in paths {
+                assert!(all.count_matching(&[path]) > 0, "{}: {path}", step.name);
+            }
+        }
+    }
+}
