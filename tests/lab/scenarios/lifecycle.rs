@@ -69,9 +69,8 @@ async fn s40_a_fleet_of_the_last_release_is_maintained_under_load() -> Result<()
 
         user.over_ssh("hosts uninstall --all --yes --delete-data", 0).await?;
         for host in 0..4 {
-            // 0.3.0 did not mark the accounts that it created.
             let left = leftovers(user, host)?;
-            ensure!(left.lines().all(|line| host < 3 && line.starts_with("web:")), "h{}: {left}", host + 1);
+            ensure!(left.is_empty(), "h{}: {left}", host + 1);
         }
         ensure!(!user.home.join(FOLDER).exists());
         Ok(())
@@ -102,7 +101,7 @@ async fn upgrade(user: &Workstation, visitors: &Visitors) -> Result<()> {
     contains(&user.over_ssh(&downgrade, 5).await?, &["--downgrade"])?;
     contains(
         &user.over_ssh(&format!("{downgrade} --downgrade"), 0).await?,
-        &["h3 runs deployinatord 0.3.0"],
+        &["h3 runs deployinatord 0.4.0"],
     )?;
 
     let leader = cluster(user).await?["leader"].as_str().context("a leader")?.to_owned();
@@ -111,7 +110,7 @@ async fn upgrade(user: &Workstation, visitors: &Visitors) -> Result<()> {
     contains(last, &[&format!("{leader} (the leader)")])?;
     ensure!(output.matches(concat!("runs deployinatord ", env!("CARGO_PKG_VERSION"))).count() == 3);
     within("the fleet level rises", async || {
-        (cluster(user).await.ok()?["fleet_level"].as_u64()? > 3).then_some(())
+        (cluster(user).await.ok()?["fleet_level"].as_u64()? > u64::from(Released::LAST.level)).then_some(())
     })
     .await?;
     let upgraded = user.snapshot()?;
@@ -127,7 +126,7 @@ async fn upgrade(user: &Workstation, visitors: &Visitors) -> Result<()> {
 /// On h2, only the old agent comes up.
 async fn failed_upgrade(user: &Workstation) -> Result<()> {
     const DROP_IN: &str = "/etc/systemd/system/deployinatord.service.d";
-    let start = "deployinatord --version | grep -qF 0.3.0 && exec deployinatord run; sleep 0.5; exit 1";
+    let start = "deployinatord --version | grep -qF 0.4.0 && exec deployinatord run; sleep 0.5; exit 1";
     let unit = format!("[Service]\\nExecStart=\\nExecStart=/bin/sh -c \"{start}\"\\n");
     user.shell(
         1,
@@ -139,7 +138,7 @@ async fn failed_upgrade(user: &Workstation) -> Result<()> {
     )?;
     let state = user
         .shell(1, "ls -A /usr/local/bin; /proc/$(systemctl show -P MainPID deployinatord)/exe --version")?;
-    ensure!(state.lines().count() == 4 && state.contains("0.3.0"), "{state}");
+    ensure!(state.lines().count() == 4 && state.contains("0.4.0"), "{state}");
     user.shell(1, &format!("rm -r {DROP_IN}; systemctl daemon-reload")).map(drop)
 }
 
@@ -147,7 +146,8 @@ async fn renew(user: &Workstation, visitors: &Visitors) -> Result<()> {
     let (key, stored) =
         (|| user.shell(0, "cat /etc/deployinator/tls/tls.key"), user.home.join(FOLDER).join("hosts/h1"));
     let old = key()?;
-    ensure!(fs::read_to_string(stored.join("tls.key"))? == old, "0.3.0 keeps the keys");
+    // A fleet that 0.3.0 set up still has its hosts' keys here.
+    fs::write(stored.join("tls.key"), &old)?;
     let stale = fs::read(stored.join("tls.crt"))?;
     user.over_ssh("ca renew", 0).await?;
     ensure!(key()? != old && !stored.join("tls.key").exists());

@@ -221,7 +221,8 @@ fn a_conflicting_listener_is_found_with_its_pid() {
     assert!(taken(&found[0]).contains(&format!("(pid {})", std::process::id())), "{}", taken(&found[0]));
     let elsewhere = SocketAddr::new([127, 0, 0, 2].into(), address.port());
     assert_eq!(listeners_at(&[elsewhere]), [], "another address is not affected");
-    drop(listener);
+    // Closing is not enough: a process that another test is starting may still hold a copy of the socket.
+    Socket::from(listener).shutdown(std::net::Shutdown::Both).unwrap();
     assert_eq!(listeners_at(&[address]), []);
     let everywhere = TcpListener::bind("0.0.0.0:0").unwrap();
     let port = everywhere.local_addr().unwrap().port();
