@@ -28,6 +28,8 @@ const MAX_REPORT_AGE: Duration = Duration::from_secs(3);
 const SKIP_LAGGING_FOR: Duration = Duration::from_secs(120);
 /// Timeout of one membership change.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout of a transfer of the leadership.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The leader's task that adjusts the voters.
 pub(super) struct Voters {
@@ -155,6 +157,14 @@ async fn adjust(
     let voters: BTreeSet<NodeId> = status.voters.keys().cloned().collect();
     if wanted == voters && !status.changing {
         return remove_learners(link, status).await;
+    }
+    // With TLS, members reject Raft messages from a host that has left, so a leader that removed itself could not hand
+    // over. Let its successor remove it instead, unless the successor might be leaving too.
+    if !status.changing && voters.difference(&wanted).eq([&status.node]) {
+        match link.node().transfer_leadership(TRANSFER_TIMEOUT).await {
+            Ok(_) => return Ok(()),
+            Err(error) => info!(%error, "giving up the vote without handing over leadership"),
+        }
     }
     for node in wanted.difference(&voters) {
         if let Some((host, address)) = nodes.get(node) {

@@ -1,7 +1,13 @@
 //! Routes a query: this agent answers it, or forwards it to another. [`api::calls::ServedBy`] says which agents may
 //! answer.
 
-use std::{collections::VecDeque, net::SocketAddr, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, VecDeque},
+    net::SocketAddr,
+    pin::Pin,
+    sync::Arc,
+    time::Duration,
+};
 
 use api::{
     Exit,
@@ -9,15 +15,15 @@ use api::{
     refusal,
     v1::{self, deployinator_client::DeployinatorClient},
 };
-use futures_util::{Stream, StreamExt as _, stream::FuturesUnordered};
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use futures_util::{Stream, StreamExt as _, future::join_all, stream::FuturesUnordered};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use tonic::{Request, Status, transport::Channel};
 
 use super::{
     dispatch::{Dispatcher, Incoming},
     forwarded::Forwarded,
     refusals,
-    staleness::stale,
+    staleness::{responds, stale},
 };
 use crate::{cluster::leadership::View, membership::handle::Membership, status::Source};
 
@@ -34,6 +40,9 @@ const STAGGER_DELAY: Duration = Duration::from_millis(200);
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The timeout for a response from any agent with a replica.
 const ANY_REPLICA_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a query may wait for a new leader while all members respond. A handover takes a fraction of that.
+const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
+const HANDOVER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How many agents are queried at once when the cluster has no leader.
 const MAX_FAN_OUT: usize = 8;
 
@@ -82,6 +91,12 @@ impl<T> Freshness for Streamed<T> {}
 /// Another agent's response or definite refusal. `None` if it could not answer.
 type Reply<R> = Option<Result<R, Status>>;
 
+/// The result of waiting for a new leader.
+enum NewLeader<R> {
+    ThisAgent(View),
+    Answered(Result<R, Status>),
+}
+
 impl Dispatcher {
     /// Routes a query. `local` builds this agent's response, and `forward` calls another agent.
     pub(crate) async fn route<M, R, P, H>(
@@ -117,6 +132,7 @@ impl Dispatcher {
             }
             ServedBy::Leader | ServedBy::LeaderOrStale => (),
         }
+        let handover_deadline = Instant::now() + HANDOVER_TIMEOUT.min(forwarder.limit);
         if let Some(view) = self.confirmed_view(&membership, forwarder.limit).await {
             return local(membership, Source::Leader(view)).await;
         }
@@ -128,6 +144,15 @@ impl Dispatcher {
         };
         if let Some(answer) = from_leader {
             return answer;
+        }
+        let has_fresh_answer = matches!(&other, Some(Ok(other)) if !other.is_stale());
+        if incoming.forwarded == Forwarded::Not && !has_fresh_answer {
+            let found = timeout_at(handover_deadline, Box::pin(self.wait_for_leader(&forwarder))).await;
+            match found {
+                Ok(Some(NewLeader::ThisAgent(view))) => return local(membership, Source::Leader(view)).await,
+                Ok(Some(NewLeader::Answered(answer))) => return answer,
+                Ok(None) | Err(_) => (),
+            }
         }
         let has_replica = membership.link.has_replica();
         match other {
@@ -147,11 +172,51 @@ impl Dispatcher {
         local(membership, Source::Stale(stale)).await
     }
 
+    /// Waits for a handover, which follows when the leader's host is removed or drained. Gives up if a member does not
+    /// respond, so that an outage is reported promptly.
+    async fn wait_for_leader<M, R, P, F>(&self, forwarder: &Forwarder<'_, M, F>) -> Option<NewLeader<R>>
+    where
+        M: Clone,
+        R: Freshness,
+        P: Future<Output = Result<R, Status>>,
+        F: Fn(Client, Request<M>) -> P,
+    {
+        let membership = forwarder.membership;
+        loop {
+            let members = other_members(membership);
+            let checks: Vec<_> = members.iter().map(|address| responds(membership, *address)).collect();
+            if join_all(checks).await.contains(&false) {
+                return None;
+            }
+            if let Some(view) = self.confirmed_view(membership, forwarder.limit).await {
+                return Some(NewLeader::ThisAgent(view));
+            }
+            // Ask every member, because an agent that has just lost its vote is not told who leads now.
+            for address in members {
+                if let Some(answer) = forwarder.fresh_from(address).await {
+                    return Some(NewLeader::Answered(answer));
+                }
+            }
+            sleep(HANDOVER_POLL_INTERVAL).await;
+        }
+    }
+
     /// The leader's view, if a majority confirms that this agent is the leader.
     async fn confirmed_view(&self, membership: &Membership, limit: Duration) -> Option<View> {
         let view = self.context().leadership.view()?;
         membership.link.node().confirm_leader(limit).await.then_some(view)
     }
+}
+
+/// The other members, according to the local Raft node or to the member that this agent follows.
+fn other_members(membership: &Membership) -> BTreeSet<SocketAddr> {
+    let link = &membership.link;
+    let mut members = link.peers().members();
+    if link.has_replica() {
+        members.extend(link.group());
+    }
+    members.remove(&link.me());
+    members
 }
 
 fn is_better_than_local<R: Freshness>(membership: &Membership, other: &R) -> bool {
@@ -195,7 +260,12 @@ where
     /// The leader's response, unless it is stale.
     async fn leader(&self) -> Reply<R> {
         let leader = self.membership.link.leader().filter(|leader| *leader != self.membership.link.me())?;
-        let reply = self.try_ask(leader, Forwarded::ToMember).await;
+        self.fresh_from(leader).await
+    }
+
+    /// A member's response, unless it is stale.
+    async fn fresh_from(&self, address: SocketAddr) -> Reply<R> {
+        let reply = self.try_ask(address, Forwarded::ToMember).await;
         reply.filter(|reply| !reply.as_ref().is_ok_and(Freshness::is_stale))
     }
 

@@ -1,0 +1,40 @@
+//! Queries while the leader hands over to another host.
+
+use anyhow::{Result, ensure};
+use api::v1;
+use tests::{Stage, by, client, within};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn status_stays_fresh_while_the_leader_is_removed() -> Result<()> {
+    let mut stage = Stage::formed(3).await?;
+    for number in 0..3 {
+        stage.wait_at(number, "the agent knows the leader", |status| !status.stale).await?;
+    }
+    let leader = stage.leader().await?;
+    let leader = &stage.fleet.agents[leader];
+    let mut client = client(leader.address).await?;
+    // A running agent enrols again, and keeps its vote if it does so quickly. So repeat the removal.
+    let removals = within("the leader has handed over", async || {
+        let request = v1::RemoveHostRequest { host: leader.host.clone(), by: by("a test") };
+        let _ = client.remove_host(request).await;
+        None
+    });
+    let poll = |number| stays_fresh_until_replaced(&stage, number, &leader.host);
+    tokio::select! {
+        timed_out = removals => timed_out,
+        polled = async { tokio::try_join!(poll(0), poll(1), poll(2)) } => polled.map(drop),
+    }
+}
+
+/// Queries one agent without a pause, until it names another leader.
+async fn stays_fresh_until_replaced(stage: &Stage, number: usize, leader: &str) -> Result<()> {
+    let agent = &stage.fleet.agents[number];
+    let mut client = client(agent.address).await?;
+    loop {
+        let status = client.status(v1::StatusRequest { service: None }).await?.into_inner();
+        ensure!(!status.stale, "the status from {} is stale: {}", agent.host, status.stale_reason);
+        if status.leader.is_some_and(|current| current != leader) {
+            return Ok(());
+        }
+    }
+}
