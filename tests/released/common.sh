@@ -1,6 +1,6 @@
 # Shared by the recording scripts, which take: PROGRAMS FOLDER NET.
 #
-# PROGRAMS has debug builds of the release (`cargo build-aws`). FOLDER is tests/released/COMMIT.
+# PROGRAMS has debug builds of the release; record-secure.sh needs `cargo build-aws`. FOLDER is tests/released/COMMIT.
 # NET is the first three bytes of the hosts' loopback addresses. Give each recording its own, so that tests can replay them in parallel.
 # shellcheck shell=sh
 
@@ -82,7 +82,14 @@ answers() {
 archive() {
     name=$1
     shift
-    tar --sort=name --owner=0 --group=0 --numeric-owner --mtime=@0 -cf - "$@" | gzip -9n >"$to/$name.tar.gz"
+    archive_with_owners "$name" --owner=0 --group=0 "$@"
+}
+
+# Like `archive`, but keeps the owners of the files.
+archive_with_owners() {
+    name=$1
+    shift
+    tar --sort=name --numeric-owner --mtime=@0 -cf - "$@" | gzip -9n >"$to/$name.tar.gz"
 }
 
 # Prints the id of the rollout in pushed.json.

@@ -1,11 +1,14 @@
 //! Today's programs open, continue and answer what each release left behind. The scripts in `tests/released` recorded it.
 
 mod answers;
+mod application;
 mod cli;
 mod gated;
+mod image;
 mod recording;
 mod secure;
 mod setup;
+mod site;
 mod system;
 
 use std::{
@@ -17,7 +20,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use api::v1;
 use demo::programs::Released;
-use tests::{OneDaemon, Stage, done, for_each_release, goes_over, show, web};
+use tests::{OneDaemon, Stage, done, for_each_recording, goes_over, show, web};
 use tokio::{net::TcpListener, process::Command};
 
 /// Scripts that replace `ssh` and systemd.
@@ -28,7 +31,7 @@ const NO_AWS: [(&str, &str); 2] =
 /// The release that all recorded hosts serve.
 const SERVED: &str = "dir-ea1b70c1607e7ffaab6798e683ddf939010430a1";
 
-for_each_release!(
+for_each_recording!(
     a_fleet_goes_on_and_answers_as_it_did,
     a_backup_brings_its_fleet_back,
     configurations_with_every_key_are_taken,
@@ -43,6 +46,16 @@ async fn restored(release: Released, archive: &str, hosts: usize) -> Result<(Tcp
     let mut stage = Stage::plaintext(hosts).await?;
     let turn = recording::restore(&mut stage, &recorded(release, archive)).await?;
     Ok((turn, stage))
+}
+
+/// Deletes the state directories of all hosts, including their read-only releases.
+async fn remove_state(stage: &Stage) -> Result<()> {
+    for agent in &stage.fleet.agents {
+        let chmod = Command::new("chmod").args(["-R", "u+w"]).arg(&agent.state).status().await?;
+        ensure!(chmod.success(), "make {} writable", agent.state.display());
+        fs::remove_dir_all(&agent.state)?;
+    }
+    Ok(())
 }
 
 async fn a_fleet_goes_on_and_answers_as_it_did(release: Released) -> Result<()> {
@@ -65,9 +78,7 @@ async fn a_fleet_goes_on_and_answers_as_it_did(release: Released) -> Result<()> 
 
 async fn a_backup_brings_its_fleet_back(release: Released) -> Result<()> {
     let (_turn, mut stage) = restored(release, "fleet.tar.gz", 3).await?;
-    for agent in &stage.fleet.agents {
-        fs::remove_dir_all(&agent.state)?;
-    }
+    remove_state(&stage).await?;
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
     let empty = show(&stage, 0).await?.cluster;

@@ -6,7 +6,7 @@ use prost::Message as _;
 use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorSet, ServiceDescriptorProto};
 
 /// The releases whose proto files are recorded, without comments. To add one: `RECORD_DESCRIPTORS=COMMIT cargo test -p api released`.
-const RELEASES: [&str; 3] = ["3e30d76", "bce44f1", "1e7fb97c"];
+const RELEASES: [&str; 4] = ["3e30d76", "bce44f1", "1e7fb97c", "bc1453d0"];
 
 /// The definitions that a client can rely on, by their path.
 type Facts = BTreeMap<String, String>;

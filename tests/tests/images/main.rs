@@ -3,6 +3,7 @@
 mod containment;
 mod fixture;
 mod processes;
+mod released;
 mod rollouts;
 mod sources;
 mod storage;

@@ -22,8 +22,13 @@ pub(super) fn command(stage: &Stage) -> Command {
 }
 
 /// Checks the exit code, and that either stream contains `words`. Returns standard output.
-pub(super) async fn expect(stage: &Stage, arguments: &str, (code, words): (i32, &str)) -> Result<String> {
-    let mut cli = tokio::process::Command::from(command(stage));
+pub(super) async fn expect(stage: &Stage, arguments: &str, expected: (i32, &str)) -> Result<String> {
+    expect_with(command(stage), arguments, expected).await
+}
+
+/// Like [`expect`], with a [`command`] that the caller has adjusted.
+pub(super) async fn expect_with(cli: Command, arguments: &str, (code, words): (i32, &str)) -> Result<String> {
+    let mut cli = tokio::process::Command::from(cli);
     cli.args(arguments.split(' ')).kill_on_drop(true);
     let output =
         timeout(PATIENCE, cli.output()).await.with_context(|| format!("waited for `{arguments}`"))??;

@@ -18,7 +18,7 @@ use crate::notifications::receiver::Receiver;
 const CHECK_PORT: u16 = 8079;
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-tests::for_each_release!(from level 3: a_frozen_fleet_keeps_its_rules_and_finishes_its_rollout);
+tests::for_each_recording!(from level 3: a_frozen_fleet_keeps_its_rules_and_finishes_its_rollout);
 
 /// One test, because the recording's addresses allow only one replay at a time.
 async fn a_frozen_fleet_keeps_its_rules_and_finishes_its_rollout(release: Released) -> Result<()> {

@@ -27,10 +27,12 @@ pub(super) async fn restore(stage: &mut Stage, archive: &Path) -> Result<TcpList
     take_turn(stage.fleet.agents[0].address).await
 }
 
-/// Unpacks a recording into `dir`, and relocates its saved fleet if it has one.
+/// Unpacks a recording into `dir`, and relocates its symbolic links and its saved fleet.
 pub(super) fn unpack(archive: &Path, dir: &Path) -> Result<()> {
-    let unpacked = Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(dir).status();
-    ensure!(unpacked.context("start tar")?.success(), "{} cannot be unpacked", archive.display());
+    let mut tar = Command::new("tar");
+    tar.arg("-xzf").arg(archive).arg("-C").arg(dir).arg("--no-same-owner");
+    tar.arg(format!("--transform=s|^{RECORDED_AT}|{}|", dir.display()));
+    ensure!(tar.status().context("start tar")?.success(), "{} cannot be unpacked", archive.display());
     let saved_fleet = dir.join("config/deployinator/fleets/released.json");
     if saved_fleet.exists() {
         relocate(&saved_fleet, dir)?;
@@ -50,7 +52,7 @@ pub(super) async fn take_turn(first_agent: SocketAddr) -> Result<TcpListener> {
 }
 
 /// Makes the paths in a recorded file point below `dir`, and returns its new text.
-fn relocate(file: &Path, dir: &Path) -> Result<String> {
+pub(super) fn relocate(file: &Path, dir: &Path) -> Result<String> {
     let text = fs::read_to_string(file)?.replace(RECORDED_AT, &dir.display().to_string());
     fs::write(file, &text)?;
     Ok(text)

@@ -15,6 +15,7 @@ use super::{
     cli::{json, run},
     recorded,
     recording::restore,
+    remove_state,
 };
 
 const CLUSTER: &str = "released";
@@ -86,7 +87,7 @@ async fn a_signed_overlap_is_finished_over_tls_and_the_held_socket_is_back(relea
 
 async fn a_backup_with_keys_and_signatures_brings_its_fleet_back(release: Released) -> Result<()> {
     let (_turn, mut stage) = restored(release).await?;
-    stage.fleet.agents.iter().try_for_each(|agent| fs::remove_dir_all(&agent.state))?;
+    remove_state(&stage).await?;
     stage.fleet.start_all()?;
     within("a new cluster has formed", async || hosts(&stage).await.filter(|hosts| *hosts == 3)).await?;
     let lost = [0, 1, 2].map(instance).join(" ");
@@ -122,7 +123,7 @@ async fn keys_that_aws_has_proven_are_still_known(release: Released) -> Result<(
     Ok(())
 }
 
-tests::for_each_release!(
+tests::for_each_recording!(
     from level 2:
     a_signed_overlap_is_finished_over_tls_and_the_held_socket_is_back,
     a_backup_with_keys_and_signatures_brings_its_fleet_back,

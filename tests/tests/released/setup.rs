@@ -12,7 +12,7 @@ use super::{
     recording::{listen_address, take_turn, unpack},
 };
 
-tests::for_each_release!(from level 3: setup_recognises_its_files_and_adds_a_host);
+tests::for_each_recording!(from level 3: setup_recognises_its_files_and_adds_a_host);
 
 async fn setup_recognises_its_files_and_adds_a_host(release: Released) -> Result<()> {
     // The stand-in for `ssh` starts the agents. The stage only provides a folder, and kills them at the end.

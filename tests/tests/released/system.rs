@@ -9,7 +9,7 @@ use tests::{Stage, done, says, skipped};
 
 use super::{STAND_INS, answers, recorded, restored};
 
-tests::for_each_release!(from level 3: a_host_knows_its_system_and_rolls_back_to_the_previous_one);
+tests::for_each_recording!(from level 3: a_host_knows_its_system_and_rolls_back_to_the_previous_one);
 
 async fn a_host_knows_its_system_and_rolls_back_to_the_previous_one(release: Released) -> Result<()> {
     let systemd = format!("{STAND_INS}/systemd");

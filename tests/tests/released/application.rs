@@ -1,0 +1,61 @@
+//! The fleet of `record-application.sh`. Release 2 defines `web` and `worker`, and `web` has a staged secret.
+
+use std::fs;
+
+use anyhow::{Context, Result};
+use demo::programs::Released;
+use tests::{Stage, answer_at, within};
+
+use super::{
+    answers,
+    cli::{self, json, run},
+    recorded, restored,
+};
+
+tests::for_each_recording!(from level 4: services_keep_their_definitions_folders_and_secrets);
+
+async fn services_keep_their_definitions_folders_and_secrets(release: Released) -> Result<()> {
+    let (_turn, mut stage) = restored(release, "application.tar.gz", 2).await?;
+    // The second host must fetch these values from the first, with its recorded grant.
+    fs::remove_dir_all(stage.fleet.agents[1].state.join("services/worker/secrets"))?;
+    stage.fleet.start_all()?;
+    all_run(&stage, 2, "unset").await?;
+    for agent in &stage.fleet.agents {
+        assert_eq!(fs::read_to_string(agent.state.join("current/web/storage/cache"))?, "cached\n");
+    }
+    answers::compare(&stage, &recorded(release, "application-answers.txt"), || cli::command(&stage)).await?;
+    let secrets = json(&stage, "secrets list").await?;
+    assert_eq!(secrets["services"][0]["future_hosts"], false);
+    assert_eq!(secrets["services"][1]["future_hosts"], true);
+
+    run(&stage, "rollback --wait").await?;
+    all_run(&stage, 1, "unset").await?;
+
+    run(&stage, "push pushed/release-3 --wait").await?;
+    all_run(&stage, 3, "staged").await?;
+    assert_eq!(fs::read_to_string(stage.dir().join("runs"))?, "migrate 3 second\n");
+    Ok(())
+}
+
+/// Checks the ports, variables and persistent files of release `number`. `staged` is the value of `STAGED` in `web`.
+async fn all_run(stage: &Stage, number: u16, staged: &str) -> Result<()> {
+    let status =
+        within("both services are healthy", async || json(stage, "status --check").await.ok()).await?;
+    let release = status["services"][0]["completed"].as_str().context("a release")?;
+    let first_port = 8100 + 10 * number;
+    for agent in &stage.fleet.agents {
+        for port in [first_port, first_port + 1] {
+            let answer = async || answer_at(agent.address.ip(), port).await.ok();
+            assert_eq!(within(&format!("port {port} answers"), answer).await?, release);
+        }
+        for (service, token, staged) in [("web", "second", staged), ("worker", "first", "unset")] {
+            let storage = agent.state.join("current").join(service).join("storage");
+            let started =
+                async || fs::read_to_string(storage.join("started")).ok().filter(|it| !it.is_empty());
+            let variables = within(&format!("{service} has started"), started).await?;
+            assert_eq!(variables, format!("{service} {number} {token} {staged} unset\n"));
+            assert_eq!(fs::read_to_string(storage.join("uploads/file"))?.trim(), agent.host);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,49 @@
+//! The host of `record-image.sh`, without runc. `images/released.rs` also starts its containers.
+
+use std::env::consts::ARCH;
+
+use anyhow::{Context, Result};
+use demo::programs::Released;
+use tests::{says, skipped};
+
+use super::{
+    answers,
+    cli::{self, expect, json},
+    recorded, restored,
+};
+
+tests::for_each_recording!(from level 4: images_keep_their_ids_and_layers);
+
+async fn images_keep_their_ids_and_layers(release: Released) -> Result<()> {
+    if ARCH != "x86_64" {
+        skipped("the recorded images are for x86-64");
+        return Ok(());
+    }
+    let (_turn, mut stage) = restored(release, "image.tar.gz", 1).await?;
+    // Hide runc, so that no container starts even for root.
+    stage.fleet.agents[0].environment.push(("PATH".into(), "/nonexistent".into()));
+    stage.fleet.start_all()?;
+    // The start gets this far only if the agent can read the image's settings, user and ids.
+    let (failed_step, obstacle) = if rustix::process::geteuid().is_root() {
+        ("prepare the container: runc", "runc is not installed")
+    } else {
+        ("data/web/+data: Operation not permitted", "images need an agent that runs as root")
+    };
+    says(&stage, "status", failed_step).await?;
+    answers::compare(&stage, &recorded(release, "image-answers.txt"), || cli::command(&stage)).await?;
+
+    // Each push is refused, but only after the host has assembled and verified the image.
+    expect(&stage, "push pushed/image-2.tar --dry-run", (5, "uploaded 0 of 2 layers")).await?;
+    expect(&stage, "push pushed/image-3.tar --dry-run", (5, "uploaded 1 of 2 layers")).await?;
+    let status = json(&stage, "status").await?;
+    for (source, field) in [
+        ("--from-fleet released", "completed"),
+        ("pushed/image-2.tar", "completed"),
+        ("pushed/image-1.tar", "rollback_target"),
+    ] {
+        let id = status["services"][0][field].as_str().context("a release")?;
+        let refusal = format!("{id} to web: h1 cannot run this release: {obstacle}");
+        expect(&stage, &format!("push {source} --dry-run"), (5, &refusal)).await?;
+    }
+    Ok(())
+}
