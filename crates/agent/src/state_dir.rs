@@ -63,7 +63,17 @@ pub(crate) struct StateDir {
     path: PathBuf,
     state: Uuid,
     identity: Mutex<Identity>,
-    _lock: File,
+    _lock: Lock,
+}
+
+/// A locked file. Closing would not unlock it while a child that is being started has a copy.
+#[derive(Debug)]
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let _ = flock(&self.0, FlockOperation::Unlock);
+    }
 }
 
 impl StateDir {
@@ -93,6 +103,7 @@ impl StateDir {
         let lock = lock.map_err(not_writable)?;
         flock(&lock, FlockOperation::NonBlockingLockExclusive)
             .map_err(|_| StateError::InUse { path: path.to_owned() })?;
+        let lock = Lock(lock);
         let in_file = |source| StateError::File { path: path.to_owned(), source };
         let file = path.join("identity.json");
         let identity = match state_file::read::<Identity>(&file).map_err(in_file)? {

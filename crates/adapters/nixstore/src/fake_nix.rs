@@ -17,7 +17,10 @@ pub(crate) fn options(folder: &Path, nix_store: &str, nix: &str) -> Options {
             "#!/bin/sh\necho \"$*\" >> {}/asked\ncase \"$*\" in\n--version) echo 'nix-store (Nix) 2.31.5' ;;\n{arms}\nesac\n",
             folder.display(),
         );
-        fs::write(bin.join(program), script).expect("the test's own file");
+        // If this process wrote it, another test's child could inherit the open file, and running it would fail.
+        let mut write = std::process::Command::new("sh");
+        write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(bin.join(program)).arg(script);
+        assert!(write.status().unwrap().success());
         make_executable(&bin.join(program));
     }
     Options {

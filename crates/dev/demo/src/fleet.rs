@@ -10,6 +10,10 @@ use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     os::unix::process::{CommandExt as _, ExitStatusExt as _},
+    os::{
+        linux::net::SocketAddrExt as _,
+        unix::net::{self, UnixDatagram},
+    },
     path::{Path, PathBuf},
     process::{Child, Command, ExitStatus, Stdio},
     time::Duration,
@@ -70,8 +74,21 @@ pub struct Fleet {
     dir: PathBuf,
     shape: Shape,
     net: [u8; 2],
+    _reservation: UnixDatagram,
     /// The port that every agent advertises.
     port: u16,
+}
+
+/// Draws the second and third byte of a fleet's addresses. No other fleet gets them while the socket is open.
+fn reserve_net() -> io::Result<([u8; 2], UnixDatagram)> {
+    loop {
+        let bytes = [rand::random_range(1..=250), rand::random_range(0..=250)];
+        let name = net::SocketAddr::from_abstract_name(format!("deployinator-fleet-{bytes:?}"))?;
+        match UnixDatagram::bind_addr(&name) {
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => {}
+            bound => return Ok((bytes, bound?)),
+        }
+    }
 }
 
 impl Fleet {
@@ -93,12 +110,19 @@ impl Fleet {
 
     fn with_advertised_port(port: u16, dir: &Path, shape: &Shape, programs: Programs) -> Result<Self> {
         ensure!((1..=200).contains(&shape.hosts), "a fleet has 1 to 200 hosts, not {}", shape.hosts);
-        let net = [rand::random_range(1..=250), rand::random_range(0..=250)];
+        let (net, _reservation) = reserve_net()?;
         if !shape.plaintext {
             trust::person(trust::PERSON, &dir.join(trust::PERSON))?;
         }
-        let mut fleet =
-            Self { agents: Vec::new(), programs, dir: dir.to_owned(), shape: shape.clone(), net, port };
+        let mut fleet = Self {
+            agents: Vec::new(),
+            programs,
+            dir: dir.to_owned(),
+            shape: shape.clone(),
+            net,
+            _reservation,
+            port,
+        };
         let all: Vec<usize> = (1..=shape.hosts).collect();
         fleet.agents = all.iter().map(|number| fleet.configure(*number, &all)).collect::<Result<_>>()?;
         Ok(fleet)

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use clap::{ArgGroup, Args};
 
 pub(crate) use self::{
@@ -82,17 +82,17 @@ pub(crate) struct Run<'r> {
 
 impl Run<'_> {
     /// For a command that runs one whole step.
-    pub(crate) const WHOLE: Self = Self { tier: &Tier::All, keep_going: true, repeat: &[] };
+    pub(crate) const WHOLE: Self = Self { tier: &Tier::Default, keep_going: true, repeat: &[] };
 }
 
 pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
     if !options.in_place && (options.failed || (options.all && !options.list)) {
-        return snapshot::run(shell);
+        return snapshot::run(shell, options.failed);
     }
     let tier = tier(shell, options)?;
     let mut steps =
         if options.only.is_empty() { plan::of_tier(&tier) } else { plan::by_name(&options.only)? };
-    let progress_file = Metadata::of_workspace(shell)?.target_directory.join("progress.json");
+    let progress_file = Metadata::of_workspace(shell)?.target_directory.join(progress::FILE);
     let mut progress = Progress::new(steps.iter().map(|step| step.name));
     if options.failed {
         progress = Progress::load(&progress_file)?;
@@ -108,7 +108,11 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
 
     let is_all = matches!(tier, Tier::All);
     if is_all {
-        progress.commits.insert(format!("{:.8}", shell.head()?));
+        let is_new = progress.commits.insert(format!("{:.8}", shell.head()?));
+        ensure!(
+            !(is_new && steps.is_empty()),
+            "the last run has no failures, but checked another commit: run `cargo verify --all`"
+        );
         progress.save(&progress_file)?;
     }
     if steps.iter().any(|step| step.needs_aws() && plan::has_time(step, &tier, Duration::ZERO)) {

@@ -57,7 +57,10 @@ impl World {
         if fs::read_to_string(&path).is_ok_and(|there| there == text) {
             return path;
         }
-        fs::write(&path, text).unwrap();
+        // If this process wrote it, another test's child could inherit the open file, and running it would fail.
+        let mut write = std::process::Command::new("sh");
+        write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(&path).arg(text);
+        assert!(write.status().unwrap().success());
         fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
         path
     }

@@ -22,7 +22,10 @@ impl Script {
     fn new(body: &str) -> Self {
         let dir = tempfile::tempdir().expect("a directory");
         let program = dir.path().join("check");
-        fs::write(&program, format!("#!/bin/sh\n{body}\n")).expect("a script is written");
+        // If this process wrote it, another test's child could inherit the open file, and running it would fail.
+        let mut write = std::process::Command::new("sh");
+        write.args(["-c", r#"printf %s "$1" >"$0""#]).arg(&program).arg(format!("#!/bin/sh\n{body}\n"));
+        assert!(write.status().unwrap().success());
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).expect("it may be executed");
         Self { dir, program }
     }

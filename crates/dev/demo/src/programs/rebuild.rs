@@ -43,8 +43,8 @@ fn build_command(cargo: &OsStr, executable: &Path) -> Option<Command> {
     let output = executable.parent().filter(|folder| folder.ends_with("deps"))?.parent()?;
     let profile = if output.ends_with("debug") { "test".as_ref() } else { output.file_name()? };
     let mut command = Command::new(cargo);
-    command.args(["build", "--workspace", "--bins", "--profile"]).arg(profile);
-    command.arg("--target-dir").arg(output.parent()?);
+    command.args(["build", "--workspace", "--bins", "--exclude=sim", "--exclude=xtask"]);
+    command.arg("--profile").arg(profile).arg("--target-dir").arg(output.parent()?);
     Some(command)
 }
 
@@ -54,7 +54,7 @@ mod tests {
 
     fn options(executable: &str) -> Option<String> {
         let command = build_command("cargo".as_ref(), executable.as_ref())?;
-        let words: Vec<_> = command.get_args().skip(3).map(OsStr::to_string_lossy).collect();
+        let words: Vec<_> = command.get_args().skip(5).map(OsStr::to_string_lossy).collect();
         Some(words.join(" "))
     }
 

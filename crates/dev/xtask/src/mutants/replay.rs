@@ -13,7 +13,7 @@ pub(super) fn check(shell: &Shell, binary: &Path, wanted: &[&Mutant]) -> Result<
         let output = sim::replay_command(shell, binary).env(SWITCH, bug).output();
         output.map(|output| output.status.success()).context("start the replay")
     };
-    ensure!(passes("")?, "the replay fails without a planted bug: run `cargo verify --only replay`");
+    ensure!(passes("")?, "the replay fails without a planted bug: run `cargo test -p sim`");
     for mutant in wanted.iter().filter(|mutant| mutant.replay) {
         ensure!(!passes(&mutant.name)?, "the replay does not notice {}", mutant.name);
     }

@@ -21,7 +21,7 @@ use anyhow::Result;
 use super::{Group, failure, group::NEEDS_ALL_CORES, programs::Program};
 use crate::{
     shell::Shell,
-    verify::{Run, StepResult},
+    verify::{Run, StepResult, Tier},
 };
 
 /// Tests beyond the number of cores: cluster tests spend most of their time waiting.
@@ -105,7 +105,7 @@ impl Runner {
             wrapper: &[],
             environment: Vec::new(),
             retries: true,
-            allows_skips: env::var("CI").as_deref() != Ok("true"),
+            allows_skips: !matches!(run.tier, Tier::All) && env::var("CI").as_deref() != Ok("true"),
             keep_going: run.keep_going,
             repeat: run.repeat.to_vec(),
             progress: |_| (),
@@ -180,7 +180,7 @@ impl Runner {
         } else if attempt.passed && !result.is_some_and(|line| line.contains(" 1 passed;")) {
             Some("its program ended without running it".to_owned())
         } else if attempt.skipped().is_some() && !self.allows_skips {
-            Some("it skipped itself, and with CI=true every selected test must run".to_owned())
+            Some("it skipped itself, and with --all or CI=true every selected test must run".to_owned())
         } else {
             None
         };

@@ -112,7 +112,7 @@ mod tests {
             steps.retain(|step| has_time(step, &tier, Duration::from_mins(minutes)));
             names(steps)
         };
-        assert_eq!(started(60), [&required[..], &["images", "monitoring"]].concat());
+        assert_eq!(started(60), [&required[..], &["images", "monitoring", "lab-setup"]].concat());
         assert_eq!(started(0), required);
     }
 

@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 
 use super::StepResult;
 
+/// The file's name in the target directory.
+pub(super) const FILE: &str = "progress.json";
+
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Progress {
     /// The commits at which steps ran. With several, no one of them has passed everything.

@@ -9,21 +9,29 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 
+use super::progress::{self, Progress};
 use crate::{metadata::Metadata, shell::Shell};
 
 /// Updates the copy, and runs its own xtask with this process's arguments.
-pub(super) fn run(shell: &Shell) -> Result<ExitCode> {
+pub(super) fn run(shell: &Shell, is_repeat: bool) -> Result<ExitCode> {
     let commit = shell.head().context("--all checks a commit, so it needs a git clone")?;
     let folder = Metadata::of_workspace(shell)?.target_directory.join("verify");
     let _lock = lock(&folder)?;
+    // Cargo would mix up the crates of two checkouts in one target directory.
+    let target = folder.join("target");
+    let progress_file = target.join(progress::FILE);
+    if is_repeat {
+        Progress::load(&progress_file)?;
+    } else if progress_file.exists() {
+        // If this run dies early, `--failed` must not continue the previous one.
+        fs::remove_file(&progress_file).with_context(|| format!("remove {}", progress_file.display()))?;
+    }
     let source = folder.join("source");
     check_out(shell, shell.root(), &commit, &source)?;
     println!("verify: checking commit {commit:.8} in {}", source.display());
     if !shell.git(["status", "--porcelain"])?.is_empty() {
         println!("warning: uncommitted changes are not checked");
     }
-    // Cargo would mix up the crates of two checkouts in one target directory.
-    let target = folder.join("target");
     let mut command = shell.cargo(["--locked", "xtask"]);
     command.args(env::args_os().skip(1)).arg("--in-place").current_dir(&source);
     command.env("CARGO_TARGET_DIR", &target).env("CARGO_BUILD_BUILD_DIR", &target);

@@ -209,6 +209,8 @@ pub(super) const STEPS: &[Step] = &[
             minutes: 12,
             paths: &[
                 "provision",
+                "src/images/",
+                "src/container",
                 "commands/setup",
                 "commands/hosts",
                 "commands/people",

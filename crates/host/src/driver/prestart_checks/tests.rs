@@ -65,6 +65,11 @@ async fn start(world: &World) -> Result<(), Denied> {
     result.map(drop)
 }
 
+/// Dropping is not enough: a process that another test is starting may still hold a copy of the socket.
+fn close(listener: TcpListener) {
+    socket2::Socket::from(listener).shutdown(std::net::Shutdown::Both).unwrap();
+}
+
 #[tokio::test]
 async fn a_first_start_is_refused_on_a_taken_port() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -73,7 +78,7 @@ async fn a_first_start_is_refused_on_a_taken_port() {
     assert!(found.contains(&format!("(pid {})", std::process::id())), "{found}");
     let Err(Denied::Fault(fault)) = start(&world).await else { panic!("it was started, or blamed") };
     assert_eq!((fault.kind, fault.text), (FaultKind::Permanent, found));
-    drop(listener);
+    close(listener);
     assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
     assert_eq!(start(&world).await, Ok(()));
     assert_eq!(world.check_responder(), Ok(()));
@@ -81,7 +86,9 @@ async fn a_first_start_is_refused_on_a_taken_port() {
 
 #[tokio::test]
 async fn a_listener_that_appears_with_the_start_belongs_to_the_service() {
-    let free = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let free = listener.local_addr().unwrap();
+    close(listener);
     let world = world(free).await;
     assert_eq!(world.look_ahead(vec![], true).await, PrestartResult::default());
     assert_eq!(start(&world).await, Ok(()));
@@ -99,7 +106,7 @@ async fn an_answer_does_not_count_while_it_may_be_that_of_another_program() {
     assert_eq!(start(&world).await, Ok(()), "a rollback is attempted regardless of the checks");
     let Err(ProbeError::NotRun(why)) = world.check_responder() else { panic!("its answer counts") };
     assert!(why.contains("is taken by"), "{why}");
-    drop(listener);
+    close(listener);
     assert_eq!(world.check_responder(), Ok(()));
 }
 
