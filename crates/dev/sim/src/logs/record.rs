@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use flate2::{Compression, write::GzEncoder};
-use model::fleet::{Act, Command, Fleet, Reply, RolloutPhase, SUPPORTED_LEVEL, Service};
+use model::fleet::{Act, Command, Event, Fleet, Refusal, Reply, RolloutPhase, SUPPORTED_LEVEL, Service};
 
 use super::{Applied, Entry, Log, files, json, probes, variants};
 use crate::{Scenario, system, world};
@@ -65,13 +65,14 @@ fn scripted(folder: &Path) -> Result<Vec<Log>> {
     Ok(logs)
 }
 
-fn simulated(seed: u64) -> [Log; 4] {
+fn simulated(seed: u64) -> [Log; 5] {
     if seed.is_multiple_of(100) {
         eprintln!("sim: recording seed {seed}");
     }
     [
         ("", world::run(&Scenario::draw(seed), false)),
         (" --gates", world::run(&Scenario::draw(seed).with_gates(), false)),
+        (" --advice", world::run(&Scenario::with_advice(seed), false)),
         (" --systems", system::run(seed, false, false)),
         (" --systems --gates", system::run(seed, true, false)),
     ]
@@ -124,10 +125,10 @@ fn behaviours(applied: &Applied<'_>) -> Vec<String> {
         (Act::Plan { steps, .. }, Reply::Planned(results)) => {
             let steps = steps.iter().zip(results);
             steps
-                .map(|(step, result)| json(&(variants::of(step), result.as_ref().map_err(variants::of))))
+                .map(|(step, result)| json(&(variants::of(step), result.as_ref().map_err(refusal_kind))))
                 .collect()
         }
-        (_, Reply::Refused(refusal)) => vec![json(&(variants::sent(act), variants::of(refusal)))],
+        (_, Reply::Refused(refusal)) => vec![json(&(variants::sent(act), refusal_kind(refusal)))],
         (_, reply) => vec![json(&(variants::sent(act), variants::of(reply), events))],
     };
     let context = match act {
@@ -136,7 +137,26 @@ fn behaviours(applied: &Applied<'_>) -> Vec<String> {
         }
         _ => String::new(),
     };
-    results.into_iter().map(|result| result + &context).collect()
+    results.into_iter().map(|result| result + &context).chain(release_behaviours(applied)).collect()
+}
+
+/// Most refusals are rejections, which would otherwise all count as one.
+fn refusal_kind(refusal: &Refusal) -> variants::Variant {
+    match refusal {
+        Refusal::Rejected(rejection) => variants::of(rejection),
+        other => variants::of(other),
+    }
+}
+
+/// Makes each event of a rollout count again if its release has a definition or secrets.
+fn release_behaviours(applied: &Applied<'_>) -> Vec<String> {
+    let describe = |event: &Event| {
+        let rollout = applied.after.services.get(event.service.as_ref()?)?.rollouts.get(&event.rollout?)?;
+        let target = rollout.target.as_ref()?;
+        let features = [target.definition.is_some(), target.secrets.is_some()];
+        Some(json(&(variants::of(&event.kind), variants::of(&rollout.kind), features)))
+    };
+    applied.events().into_iter().filter_map(describe).collect()
 }
 
 /// The facts that decide whether the active rollout can be replaced.
