@@ -48,7 +48,7 @@ pub struct Signature {
 }
 
 impl Signature {
-    /// Checks the signature's format and size.
+    /// Checks the signature's format and size. `apply` stores the error, so its wording is frozen.
     ///
     /// # Errors
     /// Returns the violated requirement.

@@ -20,6 +20,7 @@ mod rollout;
 mod secrets;
 mod service;
 mod slots;
+mod stored_text;
 mod system;
 #[cfg(test)]
 mod tests;

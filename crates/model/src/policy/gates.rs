@@ -147,7 +147,7 @@ impl Policy {
     }
 
     /// Validates gates, alarms and percentages, and returns each error with its key. Does not check the syntax of
-    /// windows and sources.
+    /// windows and sources. `apply` stores the first error, so the rules and their wording are frozen.
     #[must_use]
     pub fn problems(&self) -> Vec<(String, String)> {
         let mut problems = Vec::new();

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId,
-    fleet::{EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, context::EventWriter},
+    fleet::{
+        EventKind, Fleet, LEVEL_4, Operator, Refusal, Rejection, Reply, context::EventWriter, stored_text,
+    },
     ids::InvalidId,
     key::KeyId,
     time::WallTime,
@@ -78,7 +80,7 @@ impl TryFrom<String> for Ban {
 
 impl From<Ban> for String {
     fn from(ban: Ban) -> Self {
-        ban.to_string()
+        stored_text::ban_text(&ban)
     }
 }
 
@@ -103,7 +105,12 @@ impl Fleet {
         }
         let by = self.recorded(by);
         Arc::make_mut(&mut self.keyring).bans.insert(ban.clone(), Banned { by: by.clone(), at: writer.at });
-        writer.emit(None, None, None, EventKind::Asked { what: format!("{ban} banned"), by });
+        writer.emit(
+            None,
+            None,
+            None,
+            EventKind::Asked { what: format!("{} banned", stored_text::ban_text(ban)), by },
+        );
         self.revoke_banned_approvals();
         for name in self.services.keys().filter(|_| LEVEL_4 <= self.level).cloned().collect::<Vec<_>>() {
             self.context(&name, writer)?.revoke_held_grants();
@@ -114,7 +121,7 @@ impl Fleet {
     pub(in crate::fleet) fn lift_ban(&mut self, ban: &Ban, by: &Operator, writer: &mut EventWriter) -> Reply {
         if self.keyring.bans.contains_key(ban) {
             Arc::make_mut(&mut self.keyring).bans.remove(ban);
-            let what = format!("ban of {ban} lifted");
+            let what = format!("ban of {} lifted", stored_text::ban_text(ban));
             writer.emit(None, None, None, EventKind::Asked { what, by: self.recorded(by) });
         }
         Reply::Done

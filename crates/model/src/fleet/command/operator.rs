@@ -41,7 +41,8 @@ impl Operator {
         }
     }
 
-    /// The verified caller, followed by the self-reported name if that differs.
+    /// The verified caller, followed by the self-reported name if that differs. `apply` stores this text, so its
+    /// wording is frozen.
     #[must_use]
     pub fn attribution(&self) -> String {
         let typed = &self.name;

@@ -1,6 +1,6 @@
 //! The specific rules that a command can break. Each variant's name is a stable code of the API.
 //!
-//! Below fleet level 4, replies store these messages as text, so their wording is part of the replicated state.
+//! The messages may be reworded. Where `apply` stores a rejection as text, it uses `fleet/stored_text.rs`.
 
 use serde::{Deserialize, Serialize};
 
@@ -174,7 +174,7 @@ pub enum Rejection {
     #[error("{problem}")]
     WrongServiceKind { problem: String },
 
-    // These arise only from fleet level 4 on, so their wording may change.
+    // These arise only from fleet level 4 on.
     #[error("{rollout} is a rollback, which this request may not interrupt")]
     RollingBack { rollout: RolloutId },
     #[error("{release} is not in the history of {service}")]

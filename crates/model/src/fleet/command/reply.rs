@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     ClusterId, HostId, ReleaseId, RolloutId, ServiceName,
-    fleet::{Rejection, Restore},
+    fleet::{Rejection, Restore, stored_text::rejection_text},
 };
 
 /// The result of applying a command.
@@ -148,21 +148,11 @@ impl Reply {
 impl Refusal {
     fn without_code(self) -> Self {
         match self {
-            Self::Rejected(ref rejection) if rejection.is_denial() => Self::NotAllowed(self.recorded_text()),
-            Self::Rejected(_) => Self::NotNow(self.recorded_text()),
-            other => other,
-        }
-    }
-
-    /// The text that `apply` stores. It keeps the wording of 0.3.0, because old and new voters must agree on it.
-    pub(in crate::fleet) fn recorded_text(&self) -> String {
-        let text = self.to_string();
-        match self {
-            Self::BelowFloor { .. } | Self::NotTolerated { .. } | Self::Rejected(Rejection::Blocked(_)) => {
-                text.replace("later schema version", "later generation")
-                    .replace("schema version", "schema generation")
+            Self::Rejected(rejection) if rejection.is_denial() => {
+                Self::NotAllowed(rejection_text(&rejection))
             }
-            _ => text,
+            Self::Rejected(rejection) => Self::NotNow(rejection_text(&rejection)),
+            other => other,
         }
     }
 

@@ -9,7 +9,7 @@ use crate::{
     HostId, Policy, Release, ReleaseId, RolloutId,
     fleet::{
         EventKind, MigrationState, Operator, Refusal, Rejection, Reply, RolloutKind, Verdict,
-        context::ServiceContext,
+        context::ServiceContext, stored_text,
     },
     policy::ContractAfter,
 };
@@ -184,7 +184,7 @@ impl ServiceContext<'_> {
                 result = result.clone().or(Err(Rejection::ContractUnresolved {
                     service: context.name.clone(),
                     release: release.id.clone(),
-                    state: state.to_string(),
+                    state: state.word().into(),
                 }
                 .into()));
             }
@@ -229,7 +229,7 @@ impl ServiceContext<'_> {
             Verdict::Retry => MigrationState::Never,
         };
         self.service.contract.as_mut()?.requested = true;
-        let what = format!("resolve the contract as {verdict:?}").to_lowercase();
+        let what = format!("resolve the contract as {}", stored_text::verdict_text(verdict));
         self.emit(None, None, EventKind::Asked { what, by: by.clone() });
         self.emit(
             None,

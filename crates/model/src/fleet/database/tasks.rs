@@ -9,7 +9,7 @@ use crate::{
     HostId, Release,
     fleet::{
         EventKind, Halt, Halting, MigrationLock, MigrationState, Refusal, RolloutPhase,
-        context::ServiceContext,
+        context::ServiceContext, stored_text,
     },
     policy::MigratePer,
 };
@@ -141,10 +141,11 @@ impl ServiceContext<'_> {
 
     /// A failed backup blocks the migration. Nothing was migrated, so the release is not quarantined.
     fn backup_failed(&mut self, lock: &MigrationLock, reason: String, output: &str) {
+        let text = stored_text::backup_failure_text(&lock.host, &reason);
         let halt = Halt::BackupFailed { host: lock.host.clone(), reason };
         if lock.task == Task::BackupForContract {
             return self.set_contract_state(MigrationState::Failed {
-                reason: format!("{halt}; bin/contract did not start, so retry it"),
+                reason: format!("{text}; bin/contract did not start, so retry it"),
                 tail: output.into(),
             });
         }
@@ -155,8 +156,7 @@ impl ServiceContext<'_> {
         else {
             // A host that migrates outside a rollout retries after a pause.
             if let Ok(here) = self.host_mut(&lock.host) {
-                (here.abandoned, here.abandoned_reason) =
-                    (here.abandoned.saturating_add(1), Some(halt.to_string()));
+                (here.abandoned, here.abandoned_reason) = (here.abandoned.saturating_add(1), Some(text));
             }
             return;
         };

@@ -173,7 +173,7 @@ impl ServiceContext<'_> {
         let problem = match self.service.rollouts.get(&id) {
             None => Rejection::UnknownRollout { service: self.name.clone(), rollout: id },
             Some(it) if matches!(it.phase, RolloutPhase::Ended { .. } | RolloutPhase::RollingBack { .. }) => {
-                Rejection::RolloutEnded { rollout: id, phase: it.phase.to_string() }
+                Rejection::RolloutEnded { rollout: id, phase: it.phase.word().into() }
             }
             Some(it) if self.service.is_exempt(it) => Rejection::RollbackHasNoGates { rollout: id },
             Some(it) => return Ok(it),

@@ -53,7 +53,7 @@ impl ServiceContext<'_> {
         let has_completed = self.service.last_completed().is_some();
         let here = self.host_mut(host)?;
         if let Some(change) = &here.change {
-            let (assumed, actual) = ("no change is under way".into(), change.phase.to_string());
+            let (assumed, actual) = ("no change is under way".into(), change.phase.word().into());
             return Err(Refusal::Outdated { assumed, actual });
         }
         here.current = release.cloned();
@@ -76,7 +76,7 @@ impl ServiceContext<'_> {
         let here = self.host(host)?;
         // Once a change has started, its phase determines the availability.
         if let Some(change) = here.change.as_ref().filter(|change| change.phase != PhaseKind::Granted) {
-            let (assumed, actual) = ("no change is under way".into(), change.phase.to_string());
+            let (assumed, actual) = ("no change is under way".into(), change.phase.word().into());
             return Err(Refusal::Outdated { assumed, actual });
         }
         let (current, is_unchanged) = (here.current.clone(), here.availability == availability);

@@ -48,7 +48,7 @@ impl ServiceContext<'_> {
         }
         match self.service.migration(&release, host) {
             MigrationState::Never => (),
-            known => return Err(refuse(format!("it is {known}"))),
+            known => return Err(refuse(format!("it is {}", known.word()))),
         }
         // If a new host migrates the completed release during a restart, the restart's start gates do not apply.
         let starting = rollout

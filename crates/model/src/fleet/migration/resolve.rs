@@ -6,7 +6,7 @@ use crate::{
     ReleaseId,
     fleet::{
         EventKind, LEVEL_3, LEVEL_4, MigrationState, Operator, Refusal, Rejection, Reply, Task, Verdict,
-        context::ServiceContext,
+        context::ServiceContext, stored_text,
     },
 };
 
@@ -65,7 +65,7 @@ impl ServiceContext<'_> {
         }
         let id = self.rollout_to(release).map(|rollout| rollout.id);
         self.emit(id, None, EventKind::Migration { release: release.clone(), state: new });
-        let what = format!("resolve the migration as {verdict:?}").to_lowercase();
+        let what = format!("resolve the migration as {}", stored_text::verdict_text(verdict));
         self.emit(id, None, EventKind::Asked { what, by: by.clone() });
         if verdict == Verdict::Failed {
             for host in &hosts {

@@ -102,7 +102,7 @@ impl View<'_> {
             QueuedRollback if is_migration_frozen() => Now,
             QueuedRollback => Queue,
 
-            Staged if !yields => busy(&active.phase.to_string()),
+            Staged if !yields => busy(active.phase.word()),
             // A pause applies to the service, so another push does not end it.
             Staged if is_paused => busy("paused"),
             Staged => Now,
@@ -127,7 +127,7 @@ impl View<'_> {
             }
             JointPush if !is_paused && self.queued_members(active).next().is_some() => Now,
             JointPush if LEVEL_4 <= self.level => Queue,
-            JointPush => busy(&format!("{} in {}", active.phase, active.service)),
+            JointPush => busy(&format!("{} in {}", active.phase.word(), active.service)),
 
             Abort if active.is_undo() => busy("a roll back, which cannot be aborted"),
             Abort if active.is_protected() && !is_stalled && !is_paused => busy("a rollback"),

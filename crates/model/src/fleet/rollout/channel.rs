@@ -119,28 +119,24 @@ impl ServiceContext<'_> {
             Found::Release { release, provenance } => {
                 match self.push_reading(reading, release, provenance, by) {
                     Ok(reply) => Ok(reply),
-                    // These conflicts may end soon, so keep retrying.
-                    Err(
-                        refusal @ (Refusal::NotTolerated { .. }
-                        | Refusal::Rejected(
-                            Rejection::RollingBack { .. }
-                            | Rejection::Blocked(Obstacle::ContractDue { .. } | Obstacle::Restored { .. }),
-                        )),
-                    ) => {
-                        if refused_before != Some(refusal.recorded_text()) {
-                            self.refuse(reading, refusal.recorded_text(), true);
+                    Err(refusal) => {
+                        let Some(text) = refusal.recorded_text() else { return Err(refusal) };
+                        // These conflicts may end soon, so keep retrying.
+                        let retries = matches!(
+                            refusal,
+                            Refusal::NotTolerated { .. }
+                                | Refusal::Rejected(
+                                    Rejection::RollingBack { .. }
+                                        | Rejection::Blocked(
+                                            Obstacle::ContractDue { .. } | Obstacle::Restored { .. }
+                                        )
+                                )
+                        );
+                        if !retries || refused_before.as_ref() != Some(&text) {
+                            self.refuse(reading, text, retries);
                         }
                         Ok(Reply::Done)
                     }
-                    Err(
-                        refusal @ (Refusal::Quarantined { .. }
-                        | Refusal::BelowFloor { .. }
-                        | Refusal::Rejected(_)),
-                    ) => {
-                        self.refuse(reading, refusal.recorded_text(), false);
-                        Ok(Reply::Done)
-                    }
-                    Err(refusal) => Err(refusal),
                 }
             }
             Found::Unfit { reason } => {

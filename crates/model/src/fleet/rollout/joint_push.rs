@@ -100,7 +100,7 @@ impl Fleet {
                 name.clone(),
                 active.id,
                 replaced,
-                format!("the rollout of {} is {}", cause.service, cause.phase),
+                format!("the rollout of {} is {}", cause.service, cause.phase.word()),
             ))
         };
         for (name, id, replaced, cause) in self.services.iter().filter_map(failed).collect::<Vec<_>>() {

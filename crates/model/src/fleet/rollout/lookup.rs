@@ -25,7 +25,7 @@ impl ServiceContext<'_> {
         if actual == phase {
             return Ok(());
         }
-        Err(Refusal::Outdated { assumed: format!("{id} is {phase}"), actual: actual.to_string() })
+        Err(Refusal::Outdated { assumed: format!("{id} is {}", phase.word()), actual: actual.word().into() })
     }
 
     /// The active rollout, if this release is its target.

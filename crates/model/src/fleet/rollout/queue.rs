@@ -117,7 +117,7 @@ impl ServiceContext<'_> {
         let active = self.service.active.ok_or(Refusal::NoRollout)?;
         let current = self.rollout(active)?;
         if self.service.next != Some(id) {
-            return Err(Refusal::Busy { rollout: active, phase: current.phase.to_string() });
+            return Err(Refusal::Busy { rollout: active, phase: current.phase.word().into() });
         }
         self.check_claim(current, Claim::Staged)?;
         self.view().check_joint_takeover(self.rollout(id)?)?;

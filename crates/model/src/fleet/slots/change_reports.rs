@@ -39,7 +39,8 @@ impl ServiceContext<'_> {
         if change.phase != from
             || !(is_valid_transition(from, to) || change.order.allows_extra_transition(from, to))
         {
-            let (assumed, actual) = (format!("{from}, then {to}"), change.phase.to_string());
+            let (assumed, actual) =
+                (format!("{}, then {}", from.word(), to.word()), change.phase.word().into());
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = to;
@@ -54,7 +55,7 @@ impl ServiceContext<'_> {
         self.on_host_begun(rollout.filter(|_| from == PhaseKind::Granted));
         let here = self.host_mut(host)?;
         here.availability = Availability::Out;
-        here.out_reason = Some(format!("{to}"));
+        here.out_reason = Some(to.word().into());
         // A retried report needs no second event.
         if from != to {
             self.emit(rollout, Some(host), EventKind::HostMoved { from, to, reason: reason.cloned() });
@@ -71,7 +72,7 @@ impl ServiceContext<'_> {
         let change = self.change_of(host, fence)?;
         // An agent that was restarted may report the same failure again, which must not count twice.
         if matches!(change.phase, PhaseKind::Granted | PhaseKind::Reverting | PhaseKind::Stuck) {
-            let (assumed, actual) = ("the change is going on".into(), change.phase.to_string());
+            let (assumed, actual) = ("the change is going on".into(), change.phase.word().into());
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = PhaseKind::Reverting;
@@ -191,7 +192,7 @@ impl ServiceContext<'_> {
     ) -> Result<(), Refusal> {
         let change = self.change_of(host, fence)?;
         if matches!(change.phase, PhaseKind::Granted | PhaseKind::Stuck) {
-            let (assumed, actual) = ("the host goes back".into(), change.phase.to_string());
+            let (assumed, actual) = ("the host goes back".into(), change.phase.word().into());
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = PhaseKind::Stuck;
@@ -249,7 +250,7 @@ impl ServiceContext<'_> {
         if change.purpose.rollout().is_some()
             || matches!(change.phase, PhaseKind::Granted | PhaseKind::Parked)
         {
-            let (assumed, actual) = ("the host leaves for maintenance".into(), change.phase.to_string());
+            let (assumed, actual) = ("the host leaves for maintenance".into(), change.phase.word().into());
             return Err(Refusal::Outdated { assumed, actual });
         }
         change.phase = PhaseKind::Parked;

@@ -58,7 +58,7 @@ impl ServiceContext<'_> {
         {
             return Err(Refusal::Outdated {
                 assumed: format!("{id} rolls and it is the turn of {host}"),
-                actual: format!("{}, wave {wave:?}, part {part:?}", rollout.phase),
+                actual: format!("{}, wave {wave:?}, part {part:?}", rollout.phase.word()),
             });
         }
         self.view().check_turn(rollout)?;
@@ -199,7 +199,7 @@ impl ServiceContext<'_> {
     fn check_free(&self, host: &HostId, purpose: Purpose) -> Result<(), Refusal> {
         let here = self.host(host)?;
         let state = match (&here.change, &here.excluded, &here.parked) {
-            (Some(change), _, _) => format!("{} already", change.phase),
+            (Some(change), _, _) => format!("{} already", change.phase.word()),
             (None, Some(_), _) if purpose != Purpose::Park => "excluded".into(),
             (None, _, Some(_)) if purpose != Purpose::Park => "drained for maintenance".into(),
             _ => return self.check_no_system_change(host),

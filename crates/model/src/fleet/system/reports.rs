@@ -24,7 +24,10 @@ impl ServiceContext<'_> {
             _ if !self.name.is_system() => Err(Rejection::SystemReportForService.into()),
             SystemReport::State(state) => {
                 if let Some(change) = &self.host(host)?.change {
-                    return Err(Refusal::HostNotFree { host: host.clone(), state: change.phase.to_string() });
+                    return Err(Refusal::HostNotFree {
+                        host: host.clone(),
+                        state: change.phase.word().into(),
+                    });
                 }
                 if self.host(host)?.system_state().is_some_and(|known| state.last_grant < known.last_grant) {
                     return Err(Rejection::StaleReport.into());
@@ -72,8 +75,8 @@ impl ServiceContext<'_> {
         let (from, rollout) = (change.phase, change.purpose.rollout());
         if to < from || PhaseKind::Stuck < to {
             return Err(Refusal::Outdated {
-                assumed: format!("a phase before {to}"),
-                actual: from.to_string(),
+                assumed: format!("a phase before {}", to.word()),
+                actual: from.word().into(),
             });
         }
         change.phase = to;

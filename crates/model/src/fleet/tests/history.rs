@@ -80,25 +80,3 @@ fn what_was_written_down_is_played_again_to_the_same_end() {
         assert_eq!(play(&history), fleet);
     }
 }
-
-#[test]
-fn stored_refusals_keep_their_released_wording() {
-    use crate::fleet::{Obstacle, Refusal, Rejection};
-
-    let (service, release): (crate::ServiceName, crate::ReleaseId) =
-        ("web".parse().unwrap(), "dir-1".parse().unwrap());
-    let too_old = Refusal::BelowFloor {
-        release: release.clone(),
-        generation: 6,
-        floor: 7,
-        backup: None,
-        restore: None,
-    };
-    assert_eq!(too_old.recorded_text(), "dir-1 has schema generation 6, but the database needs at least 7");
-    let due =
-        Refusal::Rejected(Rejection::Blocked(Obstacle::ContractDue { service, release, generation: 7 }));
-    assert_eq!(
-        due.recorded_text(),
-        "bin/contract of schema generation 7 has never run, and a later generation would skip it"
-    );
-}

@@ -29,6 +29,7 @@ mod reports;
 mod setbacks;
 mod signatures;
 mod staging;
+mod stored_text;
 mod system;
 mod waves;
 
