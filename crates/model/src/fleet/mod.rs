@@ -42,7 +42,7 @@ pub use self::{
     },
     assignment::{Assignment, ChangeGrant, MigrationGrant, ServiceAssignment, TaskStep},
     cluster::{
-        levels::{LEVEL_3, LEVEL_4, SUPPORTED_LEVEL, UnsupportedLevel},
+        levels::{LEVEL_3, LEVEL_4, LEVEL_5, SUPPORTED_LEVEL, UnsupportedLevel},
         mock_upgrade::{support_next_level, supported_level},
         recovery::{Predecessor, RebuildParams},
     },

@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// The highest fleet level that this release supports. Increment it in each release that changes `apply`.
-pub const SUPPORTED_LEVEL: u32 = 4;
+pub const SUPPORTED_LEVEL: u32 = 5;
 /// The level of release 0.3.0. Its rules: requests with a [basis](crate::fleet::Basis), `stop` and `start`, drains
 /// of several services at once, first overlaps, bans, gates, and the changes that name this constant.
 pub const LEVEL_3: u32 = 3;
@@ -22,6 +22,9 @@ pub const LEVEL_3: u32 = 3;
 /// The level of release 0.4.0. Its rules: the request `Revert`, intents and retreats, gates that apply until a host
 /// begins, refusal codes, the database's history, queued joint pushes, secrets, and the changes that name this constant.
 pub const LEVEL_4: u32 = 4;
+
+/// The level of release 0.5.0. Its rule: a push whose migration waits for other releases yields to a newer push.
+pub const LEVEL_5: u32 = 5;
 
 /// The fleet level is higher than this build supports.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -245,6 +245,24 @@ impl<'a> View<'a> {
         self.check_service(named, release.tolerates())
     }
 
+    /// Whether the rollout's migration cannot start until another release leaves the database, or is contracted.
+    pub(in crate::fleet) fn awaits_other_release(&self, rollout: &Rollout) -> bool {
+        let Some(target) = rollout.target.as_ref().filter(|_| rollout.phase == RolloutPhase::Migrating)
+        else {
+            return false;
+        };
+        let view = View { name: &rollout.service, service: self.service_of(rollout), ..self.clone() };
+        if view.sharing().any(|(_, service)| service.migration_lock.is_some()) {
+            return false;
+        }
+        let has_downtime = rollout.downtime.requested;
+        let stopping = if has_downtime { view.companions(rollout) } else { Vec::new() };
+        let mut running = view.sharing().filter(|(name, _)| stopping.iter().all(|it| it.service != **name));
+        view.check_contracted(target).is_err()
+            || (view.service.will_migrate(target)
+                && running.any(|named| view.check_partner(named, target, has_downtime).is_err()))
+    }
+
     /// Fails until every host of this service has stopped.
     pub(crate) fn check_stopped(&self) -> Result<(), Obstacle> {
         self.check_hosts((self.name, self.service), |_, _| true)

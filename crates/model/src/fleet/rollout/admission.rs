@@ -4,8 +4,8 @@ use super::progress::{Impact, MigrationStage};
 use crate::{
     Release, ServiceName,
     fleet::{
-        Fleet, LEVEL_4, MigrationState, MissingSecrets, PartState, Refusal, Rejection, Rollout, RolloutKind,
-        RolloutPhase, View, context::ServiceContext,
+        Fleet, LEVEL_4, LEVEL_5, MigrationState, MissingSecrets, PartState, Refusal, Rejection, Rollout,
+        RolloutKind, RolloutPhase, View, context::ServiceContext,
     },
 };
 
@@ -70,7 +70,8 @@ impl View<'_> {
             && self.whole_push(active).any(|member| self.has_stuck_host(member));
         // Replacing only one rollout of a joint push rolls the others back.
         let is_whole = !is_joint || (claim != Push && self.is_replaced_whole(active));
-        let yields = is_interruptible && (is_whole || active.is_halted() || is_stalled || is_stuck);
+        let yields = is_interruptible
+            && (is_whole || active.is_halted() || is_stalled || is_stuck || self.must_yield_in_part(active));
         let has_gated_companion = || self.companions(active).into_iter().any(|other| self.is_gated(other));
         let is_migration_frozen = || {
             progress.migration == MigrationStage::Due
@@ -157,11 +158,25 @@ impl View<'_> {
     fn is_interruptible(&self, rollout: &Rollout) -> bool {
         (matches!(rollout.kind, RolloutKind::Push | RolloutKind::Restart)
             || self.is_stalled_rollback(rollout))
-            && matches!(
-                self.progress(rollout).migration,
-                MigrationStage::Idle | MigrationStage::AwaitsContract
-            )
+            && match self.progress(rollout).migration {
+                MigrationStage::Idle | MigrationStage::AwaitsContract => true,
+                MigrationStage::Due => self.is_blocked(rollout),
+                MigrationStage::Locked | MigrationStage::Unknown => false,
+            }
             && !matches!(rollout.phase, RolloutPhase::RollingBack { .. } | RolloutPhase::Ended { .. })
+    }
+
+    /// P22: a push that waits for other releases must not keep newer pushes waiting. Only they can replace those
+    /// releases, so each would wait for the other.
+    fn is_blocked(&self, rollout: &Rollout) -> bool {
+        LEVEL_5 <= self.level && self.awaits_other_release(rollout)
+    }
+
+    /// Whether a blocked joint push yields to a push that lacks some of its services. A newer joint push may already
+    /// occupy the service that it waits for. Without a way back, an operator cannot abort it either.
+    fn must_yield_in_part(&self, active: &Rollout) -> bool {
+        let is_next_joint = self.service.next().is_some_and(|next| !next.joint.is_empty());
+        self.is_blocked(active) && (is_next_joint || self.lacks_way_back(active))
     }
 
     /// Whether the push in the queue can replace all rollouts of the joint push `active`.

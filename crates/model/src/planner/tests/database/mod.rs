@@ -1,6 +1,7 @@
 //! Tests of databases and joint pushes, with the real planner and hosts that respond immediately.
 
 mod backup;
+mod blocked_pushes;
 mod contract;
 mod dead_ends;
 mod downtime;
