@@ -19,6 +19,8 @@ mod logs;
 mod scenario;
 mod shrink;
 mod system;
+#[cfg(test)]
+mod tests;
 mod world;
 
 use std::{
@@ -101,7 +103,11 @@ impl Arguments {
     fn scenario(&self, seed: u64) -> Scenario {
         let draw = if self.basic { Scenario::draw_basic } else { Scenario::draw };
         let scenario = if self.advice { Scenario::with_advice(seed) } else { draw(seed) };
-        if self.gates { scenario.with_gates() } else { scenario }
+        let scenario = if self.gates { scenario.with_gates() } else { scenario };
+        match &self.items {
+            Some(items) => scenario.only(items),
+            None => scenario,
+        }
     }
 }
 
@@ -119,7 +125,7 @@ fn main() -> ExitCode {
         return narrate(if arguments.systems {
             system::run(seed, arguments.gates, true)
         } else {
-            replay(&arguments.scenario(seed), arguments.items.as_deref())
+            replay(&arguments.scenario(seed))
         });
     }
     if let Some(hosts) = arguments.rate {
@@ -128,13 +134,12 @@ fn main() -> ExitCode {
     search(&arguments)
 }
 
-fn replay(scenario: &Scenario, items: Option<&[usize]>) -> Ended {
-    let scenario = items.map_or_else(|| scenario.clone(), |items| scenario.only(items));
+fn replay(scenario: &Scenario) -> Ended {
     for service in &scenario.services {
         println!("{service:#?}");
     }
     println!("{} hosts, {:?}, {:?}", scenario.hosts, scenario.noise, scenario.database);
-    world::run(&scenario, true)
+    world::run(scenario, true)
 }
 
 fn narrate(ended: Ended) -> ExitCode {

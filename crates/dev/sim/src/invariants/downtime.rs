@@ -52,6 +52,11 @@ fn has_migrated(service: &Service, release: &ReleaseId) -> bool {
 }
 
 impl Downtime {
+    /// Whether the push needs a downtime, because of its flag or a policy.
+    pub(super) fn was_asked(&self, id: RolloutId) -> bool {
+        self.asked.contains_key(&id)
+    }
+
     /// A retry repeats a failed push with its options.
     pub(crate) fn inherit_on_retry(&mut self, applied: &Applied<'_>) {
         let Some(Request::RetryMigration { release }) = applied.request() else { return };
@@ -94,7 +99,7 @@ impl Downtime {
                 continue;
             };
             let asked = self.asked.get(&active.id).copied().filter(|_| active.kind == RolloutKind::Push);
-            if let Some(lock) = lock.filter(|lock| lock.release == *target && asked.is_some()) {
+            if let Some(lock) = lock.filter(|lock| lock.release.id == target.id && asked.is_some()) {
                 self.down.insert(
                     number,
                     Down {

@@ -7,6 +7,7 @@ mod batches;
 mod downtime;
 mod intent;
 mod joint;
+mod outages;
 mod overridden;
 mod p01_capacity;
 mod p02_migrate_once;
@@ -31,7 +32,7 @@ mod users;
 
 use model::{
     Fence, Release, ReleaseId, ServiceName,
-    fleet::{Act, Change, Command, Fleet, HostService, MigrationLock, Reply, Request, Task},
+    fleet::{Act, Change, Command, Fleet, HostService, MigrationLock, Reply, Request, Rollout, Task},
 };
 
 use crate::{
@@ -71,18 +72,14 @@ impl Applied<'_> {
         }
     }
 
-    /// Whether the entry records a restore that the target of an open rollback does not fit.
-    fn outdates_rollback(&self, world: &World) -> bool {
-        let rollbacks =
-            self.before.services.values().filter_map(|it| it.active()).filter(|it| it.goes_back());
-        let mut targets = rollbacks.filter_map(|it| it.target.as_ref());
+    /// Whether the entry records a restore that the target of this rollback does not fit.
+    fn outdates(&self, world: &World, rollback: &Rollout) -> bool {
+        let Some(to) = &rollback.target else { return false };
         match self.request() {
             Some(Request::SetSchema { generation, undo, .. }) if !world.scenario.has_advice => {
-                targets.any(|to| *generation < to.generation() || undo.contains(&to.id))
+                *generation < to.generation() || undo.contains(&to.id)
             }
-            Some(Request::SetSchema { .. } | Request::RecordRestore { .. }) => {
-                targets.any(|to| !world.storage.data.fits(to))
-            }
+            Some(Request::SetSchema { .. } | Request::RecordRestore { .. }) => !world.storage.data.fits(to),
             _ => false,
         }
     }
@@ -119,6 +116,7 @@ pub(crate) struct Invariants {
     backups: backup::Backups,
     downtime: downtime::Downtime,
     floor: p14_floor::Floor,
+    outages: outages::Outages,
     overridden: overridden::Overridden,
     capacity: p01_capacity::Capacity,
     pub(crate) migrate_once: p02_migrate_once::MigrateOnce,
@@ -137,6 +135,7 @@ impl Invariants {
             backups: backup::Backups::default(),
             downtime: downtime::Downtime::default(),
             floor: p14_floor::Floor::default(),
+            outages: outages::Outages::default(),
             overridden: overridden::Overridden::default(),
             capacity: p01_capacity::Capacity::new(scenario.services.len()),
             migrate_once: p02_migrate_once::MigrateOnce::default(),
@@ -151,9 +150,10 @@ impl Invariants {
     /// A log entry was applied.
     pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         self.overridden.applied(world, applied);
-        self.capacity.applied(world, applied)?;
+        self.outages.applied(applied, &self.downtime);
+        self.capacity.applied(world, &self.outages, applied)?;
         self.migrate_once.applied(world, applied)?;
-        p05_evidence::applied(world, applied)?;
+        p05_evidence::applied(world, &self.outages, applied)?;
         self.failed.applied(world, applied)?;
         p07_joiners::applied(world, applied)?;
         p09_staged_first::applied(world, applied)?;
@@ -161,9 +161,9 @@ impl Invariants {
         self.acknowledged.applied(applied)?;
         self.intent.applied(applied)?;
         recorded::applied(applied)?;
-        if !world.excuses(Exception::RestoredRollback, applied.outdates_rollback(world)) {
-            rollbacks::applied(applied)?;
-        }
+        rollbacks::applied(applied, |rollback| {
+            world.excuses(Exception::RestoredRollback, applied.outdates(world, rollback))
+        })?;
         if world.scenario.database.is_some() {
             self.floor.applied(world, applied);
             self.downtime.inherit_on_retry(applied);

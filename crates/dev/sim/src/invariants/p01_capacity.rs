@@ -10,7 +10,7 @@ use model::{
     fleet::{Availability, Fleet, HostService, PhaseKind, Purpose, Request, RolloutKind, Service},
 };
 
-use super::{Applied, Verdict, downtime::is_stop, overridden::Overridden};
+use super::{Applied, Verdict, downtime::is_stop, outages::Outages, overridden::Overridden};
 use crate::{HostNo, ServiceNo, coverage::Exception, world::World};
 
 /// What it remembers.
@@ -38,7 +38,7 @@ impl Capacity {
         }
     }
 
-    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
+    pub(crate) fn applied(&mut self, world: &World, outages: &Outages, applied: &Applied<'_>) -> Verdict {
         for (name, service) in &applied.after.services {
             if let Some(number) = world.service_number(name) {
                 self.follow_policy(applied.after, name, number);
@@ -46,20 +46,25 @@ impl Capacity {
             }
             self.note_known_out(world, applied, name);
             if service.stopped.is_some() {
+                if !outages.is_stopped(name) {
+                    return Err(("P1", format!("{name} is stopped without a request")));
+                }
                 let changes = applied.after.declaring(name).filter_map(|(_, here)| here.change.as_ref());
                 let begun = changes.filter(|change| change.phase != PhaseKind::Granted);
                 self.stopped
                     .extend(begun.filter_map(|change| Some((world.service_number(name)?, change.fence))));
-                stays_stopped(world, applied.after, name, service).map_err(|text| ("P1", text))?;
+                stays_stopped(world, outages, applied.after, name, service).map_err(|text| ("P1", text))?;
                 continue;
             }
+            let has_downtime = service.active().is_some_and(|active| outages.has_downtime(active));
             let stops = applied
                 .after
                 .declaring(name)
                 .filter_map(|(_, here)| applied.new_change(here))
-                .filter(|it| is_stop(service, it));
+                .filter(|it| has_downtime && is_stop(service, it));
             self.stopped.extend(stops.filter_map(|change| Some((world.service_number(name)?, change.fence))));
-            as_counted(world, applied.before, applied.after, name, service).map_err(|text| ("P1", text))?;
+            as_counted(world, outages, applied.before, applied.after, name, service)
+                .map_err(|text| ("P1", text))?;
         }
         Ok(())
     }
@@ -131,7 +136,7 @@ impl Capacity {
         let exclusion = Request::Exclude { host: world.hosts[host].name.clone() };
         let was_excluded = self.excluded.contains(&(service, host, fence))
             && world.was_asked(|request| *request == exclusion);
-        let is_stopped = self.stopped.contains(&(service, fence)) && world.was_outage_asked();
+        let is_stopped = self.stopped.contains(&(service, fence));
         if self.known_out.contains(&(service, host))
             || world.excuses(Exception::Stop, is_stopped)
             || world.excuses(Exception::Included, was_excluded)
@@ -168,7 +173,13 @@ fn is_out(here: &HostService) -> bool {
     here.availability != Availability::In || here.change.is_some()
 }
 
-fn stays_stopped(world: &World, fleet: &Fleet, name: &ServiceName, service: &Service) -> Result<(), String> {
+fn stays_stopped(
+    world: &World,
+    outages: &Outages,
+    fleet: &Fleet,
+    name: &ServiceName,
+    service: &Service,
+) -> Result<(), String> {
     let starts = |here: &HostService| {
         here.change
             .as_ref()
@@ -178,8 +189,10 @@ fn stays_stopped(world: &World, fleet: &Fleet, name: &ServiceName, service: &Ser
         return Err(format!("a program may start for {name}, which is stopped"));
     }
     // A stop for a restore suspends the rollout.
-    let active =
-        service.active.filter(|_| !world.excuses(Exception::Suspended, world.may_have_changed_schema()));
+    let active = service
+        .active()
+        .filter(|active| !world.excuses(Exception::Suspended, outages.is_suspended(active)))
+        .map(|active| active.id);
     match (active, fleet.declaring(name).find(|(_, here)| starts(here))) {
         (Some(rollout), _) => Err(format!("{rollout} is under way, and {name} is stopped")),
         (None, Some((host, _))) => Err(format!("{host} may start {name}, which is stopped")),
@@ -189,6 +202,7 @@ fn stays_stopped(world: &World, fleet: &Fleet, name: &ServiceName, service: &Ser
 
 fn as_counted(
     world: &World,
+    outages: &Outages,
     before: &Fleet,
     after: &Fleet,
     name: &ServiceName,
@@ -207,7 +221,7 @@ fn as_counted(
             // A takeover adds no slot, and takes no further host out. P5 checks that the host was really stuck.
             if change.is_none_or(|change| change.phase != PhaseKind::Stuck) {
                 within(after, name, here, availability, host.as_str())?;
-                slots(world, after, name, service, here, granted.purpose, host.as_str())?;
+                slots(world, outages, after, name, here, granted.purpose, host.as_str())?;
             }
         }
         let begun = here.change.as_ref().is_some_and(|change| change.phase == change.order.first());
@@ -240,18 +254,19 @@ fn within(
 
 fn slots(
     world: &World,
+    outages: &Outages,
     fleet: &Fleet,
     name: &ServiceName,
-    service: &Service,
     here: &HostService,
     purpose: Purpose,
     host: &str,
 ) -> Result<(), String> {
+    let service = &fleet.services[name];
     // After a downtime, hosts that are out anyway start together.
     let mut recent =
         service.active().into_iter().chain(service.rollouts.values().next_back().map(AsRef::as_ref));
     let was_stopped = (here.availability == Availability::Out || here.current.is_none())
-        && recent.any(|it| it.downtime.requested || it.downtime.stopped);
+        && recent.any(|it| (it.downtime.requested || it.downtime.stopped) && outages.has_downtime(it));
     let policy = &service.policy;
     let back = service.active().is_some_and(|active| {
         matches!(active.kind, RolloutKind::RollbackOf { .. } | RolloutKind::Rollback)
@@ -259,10 +274,7 @@ fn slots(
     });
     let limit = limit(fleet, name).max(if back { policy.rollback_parallel.get() } else { 0 });
     let taken = fleet.declaring(name).filter(|(_, here)| sums(here) && here.change.is_some()).count();
-    if sums(here)
-        && (limit as usize) < taken
-        && !world.excuses(Exception::StartTogether, was_stopped && world.was_downtime_asked())
-    {
+    if sums(here) && (limit as usize) < taken && !world.excuses(Exception::StartTogether, was_stopped) {
         return Err(format!("{taken} slots are taken of {limit}, the last by {host}"));
     }
     Ok(())

@@ -5,10 +5,10 @@ use model::{
     fleet::{Act, EventKind, Evidence, Fleet, Lock, MigrationLock, PhaseKind, Report, Request, Step},
 };
 
-use super::{Applied, Verdict};
+use super::{Applied, Verdict, outages::Outages};
 use crate::{coverage::Exception, world::World};
 
-pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
+pub(crate) fn applied(world: &World, outages: &Outages, applied: &Applied<'_>) -> Verdict {
     let Applied { before, after, act, .. } = applied;
     // What comes twice changes nothing.
     if let Act::Depart { host, evidence } = act
@@ -24,11 +24,12 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
                 continue;
             };
             // An operator's stop or a downtime gives a stuck host a new grant in the same slot.
+            let has_downtime = service.active().is_some_and(|active| outages.has_downtime(active));
             let is_stopped = change.phase == PhaseKind::Stuck
-                && (service.stopped.is_some() && parks(act, host) || stops(act, host));
+                && (outages.is_stopped(name) && parks(act, host) || has_downtime && stops(act, host));
             if holds(after, host, name, change.fence)
                 || frees(act, host, change.fence)
-                || world.excuses(Exception::StuckHostStopped, is_stopped && world.was_outage_asked())
+                || world.excuses(Exception::StuckHostStopped, is_stopped)
                 || world.excuses(
                     Exception::StuckHostTakenOver,
                     is_taken_over(world, applied, host, name, change.fence),

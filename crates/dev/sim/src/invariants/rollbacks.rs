@@ -9,7 +9,8 @@ use model::fleet::{
 
 use super::{Applied, Verdict};
 
-pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
+/// `is_outdated` says whether the entry has a cause to abort a rollback.
+pub(crate) fn applied(applied: &Applied<'_>, is_outdated: impl Fn(&Rollout) -> bool) -> Verdict {
     let Applied { before, after, act, reply, .. } = applied;
     if matches!(reply, Reply::Refused(_))
         && !applied.follows_deferred_undo()
@@ -28,9 +29,8 @@ pub(crate) fn applied(applied: &Applied<'_>) -> Verdict {
             EventKind::RolloutBegan { why: RolloutKind::RollbackOf { rollout, aborted: true }, .. } => {
                 rollback(*rollout).is_some()
             }
-            EventKind::RolloutEnded { outcome: Outcome::Aborted } => {
-                rollback(id).is_some_and(|old| old.paused.is_none() && !has_trouble(before, old))
-            }
+            EventKind::RolloutEnded { outcome: Outcome::Aborted } => rollback(id)
+                .is_some_and(|old| old.paused.is_none() && !has_trouble(before, old) && !is_outdated(old)),
             EventKind::RolloutEnded { outcome: Outcome::Superseded { by } } => {
                 let rollouts = &after.services[name].rollouts;
                 // One plan can halt a rollback and replace it.

@@ -110,16 +110,21 @@ fn json(value: &impl Serialize) -> String {
 /// Returns `None` without `--logs`.
 pub(crate) fn run(options: &Options, seeds: u64) -> Option<Result<()>> {
     let folder = options.logs.as_ref()?;
-    let current = folder.join(format!("level-{SUPPORTED_LEVEL}.json.gz"));
-    let run = || {
-        if let Some(scripts) = &options.record {
-            record::record(scripts, seeds, &current)?;
-        }
-        files(folder)?.iter().try_for_each(|file| {
-            replay(file, *file == current).with_context(|| format!("replay {}", file.display()))
-        })
+    let recorded = match &options.record {
+        Some(scripts) => record::record(scripts, seeds, &current_file(folder)),
+        None => Ok(()),
     };
-    Some(run())
+    Some(recorded.and_then(|()| replay_all(folder)))
+}
+
+fn current_file(folder: &Path) -> PathBuf {
+    folder.join(format!("level-{SUPPORTED_LEVEL}.json.gz"))
+}
+
+fn replay_all(folder: &Path) -> Result<()> {
+    files(folder)?.iter().try_for_each(|file| {
+        replay(file, *file == current_file(folder)).with_context(|| format!("replay {}", file.display()))
+    })
 }
 
 fn files(folder: &Path) -> Result<BTreeSet<PathBuf>> {
@@ -149,4 +154,14 @@ fn replay(file: &Path, is_current: bool) -> Result<()> {
     let entries: usize = logs.iter().map(|log| log.entries.len()).sum();
     println!("sim: {}: {} logs, {entries} entries, all as recorded", file.display(), logs.len());
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_levels_replay_as_recorded() -> Result<()> {
+        replay_all(&Path::new(env!("CARGO_MANIFEST_DIR")).join("logs"))
+    }
 }

@@ -74,8 +74,8 @@ impl World {
     pub(super) fn check_gated_entry(&mut self, before: Option<Fleet>, command: &Command, reply: &Reply) {
         let Some((gates, before)) = self.gates.as_mut().zip(before) else { return };
         let applied = Applied { before: &before, after: &self.fleet, command, act: &command.act, reply };
-        if let Err((promise, text)) =
-            rollbacks::applied(&applied).and_then(|()| gates.applied(&applied, self.cluster.moment, self.at))
+        if let Err((promise, text)) = rollbacks::applied(&applied, |_| false)
+            .and_then(|()| gates.applied(&applied, self.cluster.moment, self.at))
         {
             self.require(false, promise, || text);
         }

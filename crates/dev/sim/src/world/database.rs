@@ -2,10 +2,7 @@
 
 use model::{
     Policy, Release, ReleaseId,
-    fleet::{
-        Act, Halting, MigrationState, Obstacle, PushOptions, Request, RolloutPhase, Service, Step, Task,
-        Verdict,
-    },
+    fleet::{Halting, MigrationState, Obstacle, PushOptions, Request, RolloutPhase, Service, Task, Verdict},
     planner::{Hold, Why},
 };
 
@@ -51,16 +48,6 @@ impl World {
         let undo =
             newest.filter(|it| it.migrates && self.at % 4 == 1).map(|it| it.id.clone()).into_iter().collect();
         self.ask(service, Request::SetSchema { generation, undo, keep_migrations: self.at % 4 == 2 });
-    }
-
-    /// Whether a host was told to change the shared database, or an operator has restored it.
-    pub(crate) fn may_have_changed_schema(&self) -> bool {
-        let is_grant = |step: &Step| matches!(step, Step::GrantMigration { .. } | Step::GrantContract { .. });
-        self.scenario.database.is_some()
-            && self.committed.iter().any(|command| match &command.act {
-                Act::Plan { steps, .. } => steps.iter().any(is_grant),
-                act => matches!(act, Act::Ask { request: Request::SetSchema { .. }, .. }),
-            })
     }
 
     /// The duration and exit code of a program that starts now.

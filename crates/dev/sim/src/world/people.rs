@@ -83,22 +83,6 @@ impl World {
             .any(|command| matches!(&command.act, Act::Ask { request, .. } if is_wanted(request)))
     }
 
-    /// Whether a person has asked for a downtime, with a push or in a policy.
-    pub(crate) fn was_downtime_asked(&self) -> bool {
-        self.was_asked(|request| match request {
-            Request::Push { options, policy, .. } => {
-                options.downtime || policy.as_ref().is_some_and(|policy| policy.downtime)
-            }
-            Request::SetPolicy { policy } => policy.downtime,
-            _ => false,
-        })
-    }
-
-    /// Whether a person has asked to stop all hosts of a service.
-    pub(crate) fn was_outage_asked(&self) -> bool {
-        self.was_downtime_asked() || self.was_asked(|request| *request == Request::Stop)
-    }
-
     pub(super) fn person_hears(&mut self, push: Option<usize>, reply: Option<Reply>) {
         if let (Some(push), Some(Reply::Accepted(rollout) | Reply::Joined(rollout))) = (push, reply) {
             self.pushed[push].told = Some(rollout);

@@ -116,9 +116,11 @@ fn new_events(fleet: &Fleet) -> Vec<&Event> {
 
 /// The rollout, and those of other services that belong to the same push or the same downtime.
 fn together<'a>(fleet: &'a Fleet, rollout: &'a Rollout) -> impl Iterator<Item = &'a Rollout> {
-    let others = fleet.services.values().filter_map(Service::active).filter(|it| {
+    // Each service has its own secrets, so the targets of one release can differ in their version.
+    let release = |rollout: &'a Rollout| rollout.target.as_ref().map(|target| &target.id);
+    let others = fleet.services.values().filter_map(Service::active).filter(move |it| {
         let shares_downtime =
-            it.downtime.requested && rollout.downtime.requested && it.target == rollout.target;
+            it.downtime.requested && rollout.downtime.requested && release(it) == release(rollout);
         it.service != rollout.service
             && (shares_downtime || it.id == rollout.id && rollout.joint.contains(&it.service))
     });

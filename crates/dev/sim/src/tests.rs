@@ -1,0 +1,94 @@
+//! A few seeds of each mode, and the seeds that have failed. `cargo xtask sim` plays long ranges.
+
+use model::{
+    Revision,
+    fleet::{Fleet, Service},
+};
+
+use super::*;
+
+/// Plays one seed, given the arguments of `cargo xtask sim`.
+fn play(line: &str) -> Ended {
+    let arguments = Arguments::parse_from(["sim"].into_iter().chain(line.split_whitespace()));
+    guarded(arguments.replay.expect("the arguments name a seed"), &arguments)
+}
+
+#[track_caller]
+fn assert_passes(line: &str) -> Ended {
+    let ended = play(line);
+    if let Some(broken) = &ended.broken {
+        panic!("`cargo xtask sim {line}` breaks {}: {}", broken.promise, broken.text);
+    }
+    ended
+}
+
+#[track_caller]
+fn assert_seeds_pass(mode: &str, seeds: u64) {
+    let runs = (1..=seeds).map(|seed| assert_passes(&format!("{mode} --replay {seed}")));
+    assert!(runs.map(|ended| ended.rollouts).sum::<u64>() > 0, "no rollout has ended");
+}
+
+#[test]
+fn services_keep_their_promises() {
+    assert_seeds_pass("", 20);
+}
+
+#[test]
+fn gated_services_keep_their_promises() {
+    assert_seeds_pass("--gates", 10);
+}
+
+#[test]
+fn systems_keep_their_promises() {
+    assert_seeds_pass("--systems", 20);
+}
+
+#[test]
+fn gated_systems_keep_their_promises() {
+    assert_seeds_pass("--systems --gates", 10);
+}
+
+#[test]
+fn advice_keeps_its_promises() {
+    assert_seeds_pass("--advice", 20);
+}
+
+/// A change of the simulator can renumber these seeds, so `model` also has a scenario for each.
+#[test]
+fn blocked_pushes_are_no_dead_end() {
+    for seed in [20_992, 511_005_541, 511_005_806, 511_009_049] {
+        assert_passes(&format!("--advice --replay {seed}"));
+    }
+    assert_passes("--gates --replay 513002085 --items 0,1,2,6,7,13,20,36,49,50,65");
+}
+
+#[test]
+fn pushes_with_different_secrets_share_a_downtime() {
+    for line in
+        ["--gates --replay 513000582 --items 49,50,58,59,61,65", "--gates --replay 513001207 --items 2,3,4,9"]
+    {
+        let mut fleet = Fleet::default();
+        let has_cause = assert_passes(line).log.iter().any(|command| {
+            fleet.apply(Revision(fleet.revision.0 + 1), command);
+            has_downtime_with_different_secrets(&fleet)
+        });
+        assert!(has_cause, "`{line}` no longer plays this case; find another seed");
+    }
+}
+
+fn has_downtime_with_different_secrets(fleet: &Fleet) -> bool {
+    let stopped =
+        fleet.services.values().filter_map(Service::active).filter(|active| active.downtime.stopped);
+    let targets: Vec<_> = stopped.filter_map(|active| active.target.as_ref()).collect();
+    targets.windows(2).any(|pair| pair[0].id == pair[1].id && pair[0].secrets != pair[1].secrets)
+}
+
+#[test]
+fn listed_seeds_still_fail() {
+    let lines = include_str!("../failing-seeds.txt").lines();
+    for line in lines.filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let (promise, arguments) = line.split_once(": ").expect("a promise and arguments");
+        let broken = play(arguments).broken.map(|broken| broken.promise);
+        assert_eq!(broken, Some(promise), "`{arguments}` is fixed or renumbered; update failing-seeds.txt");
+    }
+}
