@@ -3,7 +3,7 @@
 use std::{env, fs, path::Path};
 
 use api::Exit;
-use model::fleet::LEVEL_4;
+use model::fleet::{LEVEL_4, LEVEL_5};
 
 use super::{
     Session,
@@ -60,11 +60,18 @@ pub(crate) fn check_processor(host: &Host, programs: &[Program]) -> Result<(), F
 
 /// Refuses an agent that would exit because the fleet's level is too high for it. `version` is its `--version`.
 pub(crate) fn check_level(host: &Host, version: &str, fleet_level: u32) -> Result<(), Failure> {
-    if fleet_level < LEVEL_4 || version_number(version).is_none_or(|number| [0, 4, 0] <= number) {
+    let minor = match fleet_level {
+        LEVEL_5.. => 5,
+        LEVEL_4 => 4,
+        _ => return Ok(()),
+    };
+    if version_number(version).is_none_or(|number| number >= [0, minor, 0]) {
         return Ok(());
     }
-    let next = "use programs of 0.4.0 or later. If old ones are installed there, upgrade their package, or delete them";
-    Err(host.refusal(&format!("{version} cannot run in this fleet, which is at level {fleet_level}"), next))
+    let next = format!(
+        "use programs of 0.{minor}.0 or later. If old ones are installed there, upgrade their package, or delete them"
+    );
+    Err(host.refusal(&format!("{version} cannot run in this fleet, which is at level {fleet_level}"), &next))
 }
 
 /// Copies the programs to a temporary folder on each host, and runs them there. A failure removes all copies.
