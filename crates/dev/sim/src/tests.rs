@@ -63,6 +63,11 @@ fn blocked_pushes_are_no_dead_end() {
 }
 
 #[test]
+fn stop_requeues_a_stuck_host() {
+    assert_passes("--advice --replay 610029957");
+}
+
+#[test]
 fn pushes_with_different_secrets_share_a_downtime() {
     for line in
         ["--gates --replay 513000582 --items 49,50,58,59,61,65", "--gates --replay 513001207 --items 2,3,4,9"]

@@ -23,7 +23,8 @@ pub const LEVEL_3: u32 = 3;
 /// begins, refusal codes, the database's history, queued joint pushes, secrets, and the changes that name this constant.
 pub const LEVEL_4: u32 = 4;
 
-/// The level of release 0.5.0. Its rule: a push whose migration waits for other releases yields to a newer push.
+/// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to a newer push, and
+/// a stuck host that is stopped gets another turn.
 pub const LEVEL_5: u32 = 5;
 
 /// The fleet level is higher than this build supports.

@@ -3,8 +3,8 @@
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, EventKind, HostService, MigrationState, PartState, PhaseKind, Purpose,
-        Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
+        Advance, Availability, Change, EventKind, HostService, LEVEL_5, MigrationState, PartState, PhaseKind,
+        Purpose, Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
     },
 };
 
@@ -124,6 +124,13 @@ impl ServiceContext<'_> {
     /// Grants a slot to leave service for a drain or a stop.
     pub(in crate::fleet) fn park(&mut self, host: &HostId) -> Result<(), Refusal> {
         self.check_park(host)?;
+        // A stop replaces the grant of a stuck host. A suspended rollout would wait forever for that change to end.
+        if LEVEL_5 <= self.level
+            && let Some(id) = self.host(host)?.change.as_ref().and_then(|stuck| stuck.purpose.rollout())
+            && self.service.active == Some(id)
+        {
+            self.requeue_host(id, host);
+        }
         let to = self.host(host)?.current.clone();
         self.record_slot(host, Purpose::Park, to)
     }

@@ -59,6 +59,18 @@ fn a_fix_replaces_a_joint_push_with_a_stuck_host() {
 }
 
 #[test]
+fn stuck_host_gets_another_turn_after_stop() {
+    let mut rig = Rig::new();
+    rig.hangs = "h1 m1";
+    rig.ask(WEB, push_with(schema(1, 1), &[], true));
+    get_stuck(&mut rig);
+    rig.ask(WEB, Request::Stop);
+    rig.hangs = "";
+    rig.ask(WEB, Request::Start);
+    assert_eq!(rig.phase(WEB), "completed", "{:?}", rig.play.holds);
+}
+
+#[test]
 fn a_stuck_host_that_has_lost_its_slot_still_has_a_hold() {
     let mut rig = Rig::new();
     rig.hangs = "h1 b";
