@@ -3,8 +3,8 @@
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, EventKind, HostService, MigrationState, PartState, PhaseKind, Purpose,
-        Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
+        Advance, Availability, Change, EventKind, HostService, LEVEL_5, MigrationState, PartState, PhaseKind,
+        Purpose, Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
     },
 };
 
@@ -58,7 +58,7 @@ impl ServiceContext<'_> {
         {
             return Err(Refusal::Outdated {
                 assumed: format!("{id} rolls and it is the turn of {host}"),
-                actual: format!("{}, wave {wave:?}, part {part:?}", rollout.phase),
+                actual: format!("{}, wave {wave:?}, part {part:?}", rollout.phase.word()),
             });
         }
         self.view().check_turn(rollout)?;
@@ -124,6 +124,13 @@ impl ServiceContext<'_> {
     /// Grants a slot to leave service for a drain or a stop.
     pub(in crate::fleet) fn park(&mut self, host: &HostId) -> Result<(), Refusal> {
         self.check_park(host)?;
+        // A stop replaces the grant of a stuck host. A suspended rollout would wait forever for that change to end.
+        if LEVEL_5 <= self.level
+            && let Some(id) = self.host(host)?.change.as_ref().and_then(|stuck| stuck.purpose.rollout())
+            && self.service.active == Some(id)
+        {
+            self.requeue_host(id, host);
+        }
         let to = self.host(host)?.current.clone();
         self.record_slot(host, Purpose::Park, to)
     }
@@ -199,7 +206,7 @@ impl ServiceContext<'_> {
     fn check_free(&self, host: &HostId, purpose: Purpose) -> Result<(), Refusal> {
         let here = self.host(host)?;
         let state = match (&here.change, &here.excluded, &here.parked) {
-            (Some(change), _, _) => format!("{} already", change.phase),
+            (Some(change), _, _) => format!("{} already", change.phase.word()),
             (None, Some(_), _) if purpose != Purpose::Park => "excluded".into(),
             (None, _, Some(_)) if purpose != Purpose::Park => "drained for maintenance".into(),
             _ => return self.check_no_system_change(host),
