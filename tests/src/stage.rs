@@ -14,6 +14,7 @@ use demo::{
     fleet::{Fleet, Programs, SERVICE, Shape},
     load::{Load, LoadOptions},
     releases::{self, Recipe},
+    scratch::ScratchDir,
 };
 use localbalancer::{Options, Server};
 use tokio::time::{Instant, sleep};
@@ -65,7 +66,7 @@ pub struct Stage {
     /// In front of the fleet, unless the service is headless.
     pub balancer: Option<Server>,
     programs: Programs,
-    dir: tempfile::TempDir,
+    dir: ScratchDir,
 }
 
 impl Stage {
@@ -133,7 +134,7 @@ impl Stage {
         let programs = Programs::find()?;
         let shape = Shape { extra: format!("{TIMERS}{extra}"), ..shape };
         let fleet = fleet(dir.path(), &shape, programs.clone())?;
-        Ok(Self { fleet, balancer, programs, dir })
+        Ok(Self { fleet, balancer, programs, dir: dir.into() })
     }
 
     /// A fleet behind a balancer that has formed; it runs nothing yet.

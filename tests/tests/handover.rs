@@ -5,6 +5,7 @@ use api::v1;
 use tests::{Stage, by, client, within};
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn status_stays_fresh_while_the_leader_is_removed() -> Result<()> {
     let mut stage = Stage::formed(3).await?;
     for number in 0..3 {

@@ -1,6 +1,12 @@
 //! Unpacks a recorded fleet.
 
-use std::{fs, net::SocketAddr, path::Path, process::Command};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::Path,
+    process::Command,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, ensure};
 use demo::fleet::Agent;
@@ -48,7 +54,16 @@ pub(super) fn listen_address(config: &str) -> Result<SocketAddr> {
 /// Reserves the addresses of a recording until the listener is dropped.
 pub(super) async fn take_turn(first_agent: SocketAddr) -> Result<TcpListener> {
     let turn = SocketAddr::new(first_agent.ip(), 7099);
-    within("no other test uses the recorded fleet", async || TcpListener::bind(turn).await.ok()).await
+    // The wait lasts as long as other whole tests.
+    let deadline = Instant::now() + Duration::from_mins(10);
+    loop {
+        let bound =
+            within("no other test uses the recorded fleet", async || TcpListener::bind(turn).await.ok())
+                .await;
+        if bound.is_ok() || Instant::now() > deadline {
+            return bound;
+        }
+    }
 }
 
 /// Makes the paths in a recorded file point below `dir`, and returns its new text.

@@ -13,6 +13,7 @@ pub mod programs;
 pub mod reaper;
 pub mod releases;
 pub mod run;
+pub mod scratch;
 pub mod service;
 pub mod show;
 mod slow_body;

@@ -29,7 +29,9 @@ use crate::{
     load::{Load, LoadOptions, Totals},
     page::Page,
     releases::{self, Bad, Recipe},
-    run, service,
+    run,
+    scratch::ScratchDir,
+    service,
     summary::{self, seconds},
     trust,
 };
@@ -93,7 +95,7 @@ pub fn main() -> ExitCode {
 
 /// The demo's fleet, load balancer and files.
 struct Demo {
-    dir: tempfile::TempDir,
+    dir: ScratchDir,
     programs: Programs,
     front: Front,
     fleet: Arc<Mutex<Fleet>>,
@@ -228,7 +230,7 @@ async fn set_up(arguments: &Arguments) -> Result<Demo> {
         status.cluster,
         seconds(began.elapsed())
     ));
-    Ok(Demo { dir, programs, front, fleet: Arc::new(Mutex::new(fleet)) })
+    Ok(Demo { dir: dir.into(), programs, front, fleet: Arc::new(Mutex::new(fleet)) })
 }
 
 async fn run_quietly(mut command: tokio::process::Command) -> Result<()> {

@@ -1,0 +1,28 @@
+//! Temporary directories for fleets.
+
+use std::path::{Path, PathBuf};
+
+use tempfile::TempDir;
+
+/// A temporary directory that may contain releases. Their folders are read-only, so a [`TempDir`] deletes them only as
+/// root.
+#[derive(Debug)]
+pub struct ScratchDir(PathBuf);
+
+impl ScratchDir {
+    pub fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl From<TempDir> for ScratchDir {
+    fn from(dir: TempDir) -> Self {
+        Self(dir.keep())
+    }
+}
+
+impl Drop for ScratchDir {
+    fn drop(&mut self) {
+        let _ = dirstore::remove_tree(&self.0);
+    }
+}
