@@ -63,6 +63,11 @@ fn blocked_pushes_are_no_dead_end() {
 }
 
 #[test]
+fn the_operator_settles_a_migration_that_always_times_out() {
+    assert_passes("--gates --replay 620011213");
+}
+
+#[test]
 fn stop_requeues_a_stuck_host() {
     assert_passes("--advice --replay 610029957");
 }

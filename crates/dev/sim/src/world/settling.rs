@@ -56,6 +56,16 @@ impl World {
         }
     }
 
+    /// Whether a service later in this round is halted by the release's unknown migration. A retry through an earlier
+    /// service would forestall its verdict in every round.
+    fn awaits_verdict_after(&self, number: ServiceNo, release: &model::ReleaseId) -> bool {
+        let later = &self.services[number + 1..];
+        later.iter().filter_map(|name| self.fleet.services.get(name)?.active()).any(|rollout| {
+            matches!(rollout.phase, RolloutPhase::Halted { why: Halt::MigrationUnknown { .. }, .. })
+                && rollout.target.as_ref().is_some_and(|target| target.id == *release)
+        })
+    }
+
     fn what_helps(&self, number: ServiceNo) -> Vec<Request> {
         let Some(service) = self.fleet.services.get(&self.services[number]) else { return Vec::new() };
         let mut requests: Vec<Request> = service.stopped.iter().map(|_| Request::Start).collect();
@@ -75,6 +85,7 @@ impl World {
                 _ if rollout.paused.is_some() => requests.push(Request::Resume),
                 _ => (),
             }
+            let target = target.filter(|release| !self.awaits_verdict_after(number, release));
             let verdict = Verdict::Retry;
             requests.extend(target.map(|release| Request::ResolveMigration { release, verdict }));
         }
