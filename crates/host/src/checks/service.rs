@@ -214,7 +214,11 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs root"]
     fn the_process_limit_does_not_apply_to_root() {
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: it needs root");
+        }
         let dir = tempfile::tempdir().unwrap();
         let of = |user: &str| {
             let settings =

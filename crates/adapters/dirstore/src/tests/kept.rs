@@ -36,6 +36,7 @@ async fn a_release_that_an_older_agent_has_staged_is_recognised_and_mended_from_
     write(&copy, "__pycache__/shop.pyc", "compiled", 0o644);
     store.verify(&release.id).await.expect("what can be written to was added");
     store.collect(&BTreeSet::new()).await.expect("after a change");
+    fs::set_permissions(copy.join("bin"), Permissions::from_mode(0o755)).unwrap();
     fs::remove_file(copy.join("bin/serve")).unwrap();
     fixture.begin(&release).await;
     assert!(copy.join("bin/serve").exists() && copy.join("__pycache__/shop.pyc").exists());

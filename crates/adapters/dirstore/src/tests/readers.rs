@@ -77,8 +77,9 @@ async fn a_private_file_is_for_the_services_that_use_the_release_and_nobody_else
 async fn what_is_put_back_is_as_private_as_it_was() {
     let fixture = TestStore::new().await;
     let (release, copy) = with_secrets(&fixture).await;
+    fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();
     fs::remove_file(copy.join("master.key")).unwrap();
-    fs::remove_dir_all(copy.join("keys")).unwrap();
+    crate::remove_tree(&copy.join("keys")).unwrap();
     fixture.begin(&release).await;
     assert_eq!(["master.key", "keys", "page"].map(|path| mode(&copy.join(path))), [0o400, 0o500, 0o444]);
     assert_eq!(mode(&fixture.releases().join(".originals")), 0o700, "its copy is private, too");
