@@ -24,6 +24,13 @@ struct TestStore {
 
 const KEEP: usize = 3;
 
+impl Drop for TestStore {
+    fn drop(&mut self) {
+        // Without root, `TempDir` cannot delete read-only releases.
+        let _ = crate::remove_tree(self.folder.path());
+    }
+}
+
 impl TestStore {
     async fn new() -> Self {
         Self::with_limits(Limits { reserve_bytes: 0, copies_leave_percent: 0, ..Limits::default() }).await

@@ -9,6 +9,8 @@ use crate::{shell::Shell, tools::CARGO_DENY, verify::StepResult};
 pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
     let mut command = Command::new(CARGO_DENY.install(shell)?);
     // Advisories need a network, and would fail a commit that has not changed.
-    command.args(["--locked", "check", "licenses", "sources"]).current_dir(shell.root());
+    command
+        .args(["--locked", "check", "--hide-inclusion-graph", "licenses", "sources"])
+        .current_dir(shell.root());
     Ok(shell.run(command)?.into())
 }

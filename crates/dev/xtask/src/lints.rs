@@ -7,7 +7,9 @@ use anyhow::Result;
 use crate::{build::WITH_AWS, metadata::Metadata, shell::Shell, verify::StepResult};
 
 pub(crate) fn fmt(shell: &Shell) -> Result<StepResult> {
-    Ok(shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?.into())
+    let mut ran = shell.run(shell.cargo(["fmt", "--all", "--check", "--", "--color", "never"]))?;
+    ran.unseen.push_str("`cargo fmt --all` formats the sources");
+    Ok(ran.into())
 }
 
 pub(crate) fn clippy(shell: &Shell) -> Result<StepResult> {

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::{ArgGroup, Args};
 
 pub(crate) use self::{
@@ -50,13 +50,13 @@ pub(crate) struct Options {
     #[arg(long, value_name = "STEP", value_delimiter = ',', conflicts_with_all = ["all", "failed", "landing"])]
     only: Vec<String>,
     /// The commit to compare with [default: HEAD for --quick; for --landing, the last commit 4 hours before HEAD].
-    #[arg(long, value_name = "COMMIT", requires = "by_changes")]
+    #[arg(long, value_name = "COMMIT", requires = "by_changes", conflicts_with_all = ["all", "failed"])]
     since: Option<String>,
     /// With --landing: run this share instead of the commit's.
-    #[arg(long, value_name = "N", requires = "landing")]
+    #[arg(long, value_name = "N", requires = "landing", conflicts_with_all = ["quick", "all", "failed"])]
     share: Option<Share>,
     /// With --landing: leave out a step for changed files if it would end later than this.
-    #[arg(long, value_name = "N", default_value_t = 45, requires = "landing", overrides_with = "minutes")]
+    #[arg(long, value_name = "N", default_value_t = 45, requires = "landing", conflicts_with_all = ["quick", "all", "failed"], overrides_with = "minutes")]
     minutes: u32,
     /// List the steps and run none: all of them, or those of --quick, --landing, --all or --failed.
     #[arg(long)]
@@ -99,9 +99,15 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
         steps = plan::by_name(&progress.open.keys().cloned().collect::<Vec<_>>())?;
     }
     if options.list {
-        let listed = if matches!(tier, Tier::Default) { STEPS.iter().collect() } else { steps };
+        let lists_all = matches!(tier, Tier::Default) && options.only.is_empty();
+        let listed = if lists_all { STEPS.iter().collect() } else { steps };
         for step in listed {
-            println!("{:<14}{:<11}{}", step.name, step.when.label(), step.about);
+            let label = if plan::has_time(step, &tier, Duration::ZERO) {
+                step.when.label()
+            } else {
+                "if time".to_owned()
+            };
+            println!("{:<14}{label:<11}{}", step.name, step.about);
         }
         return Ok(ExitCode::SUCCESS);
     }
@@ -156,7 +162,7 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
     }
     let total = seconds(started.elapsed());
     if failed.is_empty() {
-        println!("verify: ok, {} steps in {total}", ran.len());
+        println!("verify: ok, {total}");
         return Ok(ExitCode::SUCCESS);
     }
     println!("verify: FAILED in {}, {total}", failed.join(", "));
@@ -168,6 +174,7 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
 
 fn tier(shell: &Shell, options: &Options) -> Result<Tier> {
     if options.quick {
+        shell.head().context("--quick needs a git clone")?;
         let since = options.since.as_deref().unwrap_or("HEAD");
         let changes = Changes::since(shell, since)?;
         let names = changes.packages().collect::<Vec<_>>().join(", ");

@@ -128,6 +128,13 @@ struct TestStore {
     made: AtomicUsize,
 }
 
+impl Drop for TestStore {
+    fn drop(&mut self) {
+        // Without root, `TempDir` cannot delete read-only releases.
+        let _ = crate::remove_tree(self.folder.path());
+    }
+}
+
 impl TestStore {
     fn new() -> Self {
         Self::with_limits(Limits { reserve_bytes: 0, copies_leave_percent: 0, ..Limits::default() })

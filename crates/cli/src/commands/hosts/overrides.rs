@@ -51,7 +51,7 @@ pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Fa
     now.extend(on_trial.map(|effect| format!("{host} is changing its system: if you remove it, {effect}")));
     if is_reachable(context, &host).await {
         now.push(format!(
-            "{host} is reachable: its agent is running, and will rejoin as a new host unless you stop it"
+            "{host} is reachable: its agent is running, and will rejoin as a new host unless you stop it first. That also ends a drain"
         ));
     }
     let backups = effect_on_backups(&status, &host);

@@ -28,7 +28,10 @@ pub(super) fn run(shell: &Shell, is_repeat: bool) -> Result<ExitCode> {
     }
     let source = folder.join("source");
     check_out(shell, shell.root(), &commit, &source)?;
-    println!("verify: checking commit {commit:.8} in {}", source.display());
+    println!(
+        "verify: commit {commit:.8} is in {}; `cargo verify --failed` continues an interrupted run",
+        source.display()
+    );
     if !shell.git(["status", "--porcelain"])?.is_empty() {
         println!("warning: uncommitted changes are not checked");
     }

@@ -245,7 +245,7 @@ pub(super) const STEPS: &[Step] = &[
         when: When::Slow {
             share: 7,
             minutes: 15,
-            paths: &["aws", "crates/agent/src/adapters/", "crates/cli/src/identity/"],
+            paths: &["aws", "Cargo.lock", "crates/agent/src/adapters/", "crates/cli/src/identity/"],
         },
         run: aws::check,
     },
