@@ -79,7 +79,8 @@ async fn a_first_push_shows_its_reason_its_backup_and_a_colour_for_each_step() -
     let release = stage.release(&Recipe { migrate_ms: 1_000, ..Recipe::good("first") })?;
     fs::write(format!("{release}/deployinator.toml"), "[schema]\ngeneration = 2\ntolerates = 1\n")?;
     let reason = "Add the orders table, for the new checkout";
-    assert!(stage.fleet.cli().args(["push", &release, "web", "--reason", reason]).output()?.status.success());
+    let pushed = stage.fleet.cli().args(["push", &release, "web", "--reason", reason]).output()?;
+    assert!(pushed.status.success(), "{pushed:?}");
     browser.shows("#history", "Completed").await?;
     browser.shows("#history .wide", reason).await?;
     browser.shows("#facts", "backup-1").await?;

@@ -118,7 +118,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "fleets under overload and random faults",
         when: When::Slow {
             share: 1,
-            minutes: 5,
+            minutes: 7,
             paths: &[
                 "crates/raft/",
                 "crates/agent/src/cluster/",
@@ -168,7 +168,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "migrations and backups on PostgreSQL, with Django and Rails",
         when: When::Slow {
             share: 3,
-            minutes: 4,
+            minutes: 5,
             paths: &["database", "migrat", "rails", "django", "rename-a-column"],
         },
         run: databases::check,
@@ -227,7 +227,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "system releases, on hosts that reboot",
         when: When::Slow {
             share: 6,
-            minutes: 12,
+            minutes: 8,
             paths: &[
                 "/system/",
                 "src/guard",
@@ -244,7 +244,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "the AWS clients and agents on fakeaws, and their lints",
         when: When::Slow {
             share: 7,
-            minutes: 15,
+            minutes: 20,
             paths: &["aws", "Cargo.lock", "crates/agent/src/adapters/", "crates/cli/src/identity/"],
         },
         run: aws::check,
@@ -254,7 +254,7 @@ pub(super) const STEPS: &[Step] = &[
         about: "fleets of separate hosts with Nix and fakeaws",
         when: When::Slow {
             share: 8,
-            minutes: 20,
+            minutes: 30,
             paths: &["adapters/aws/", "crates/dev/fakeaws/", "userdata", "tests/lab/"],
         },
         run: |shell, run| lab::check(shell, run, Area::Aws),
