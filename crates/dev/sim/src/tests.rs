@@ -68,6 +68,11 @@ fn the_operator_settles_a_migration_that_always_times_out() {
 }
 
 #[test]
+fn a_queued_joint_push_does_not_extend_a_downtime_policy() {
+    assert_passes("--gates --replay 640012453");
+}
+
+#[test]
 fn stop_requeues_a_stuck_host() {
     assert_passes("--advice --replay 610029957");
 }

@@ -100,15 +100,7 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
     }
     if options.list {
         let lists_all = matches!(tier, Tier::Default) && options.only.is_empty();
-        let listed = if lists_all { STEPS.iter().collect() } else { steps };
-        for step in listed {
-            let label = if plan::has_time(step, &tier, Duration::ZERO) {
-                step.when.label()
-            } else {
-                "if time".to_owned()
-            };
-            println!("{:<14}{label:<11}{}", step.name, step.about);
-        }
+        list(&if lists_all { STEPS.iter().collect() } else { steps }, &tier);
         return Ok(ExitCode::SUCCESS);
     }
 
@@ -170,6 +162,15 @@ pub(crate) fn verify(shell: &Shell, options: &Options) -> Result<ExitCode> {
         println!("commit a fix, then repeat only the failures with `cargo verify --failed`");
     }
     Ok(ExitCode::FAILURE)
+}
+
+fn list(steps: &[&Step], tier: &Tier) {
+    for step in steps {
+        let label =
+            if plan::has_time(step, tier, Duration::ZERO) { step.when.label() } else { "if time".to_owned() };
+        // The reader may be `head`.
+        let _ = writeln!(io::stdout(), "{:<14}{label:<11}{}", step.name, step.about);
+    }
 }
 
 fn tier(shell: &Shell, options: &Options) -> Result<Tier> {

@@ -99,7 +99,11 @@ impl Downtime {
                 continue;
             };
             let asked = self.asked.get(&active.id).copied().filter(|_| active.kind == RolloutKind::Push);
-            if let Some(lock) = lock.filter(|lock| lock.release.id == target.id && asked.is_some()) {
+            // A joint push stops nothing while it is queued. Until then, another service's policy does not bind this one.
+            let is_queued = services.values().any(|other| other.next == Some(active.id));
+            let must_be_down =
+                asked.is_some_and(|has_flag| has_flag || service.policy.downtime || !is_queued);
+            if let Some(lock) = lock.filter(|lock| lock.release.id == target.id && must_be_down) {
                 self.down.insert(
                     number,
                     Down {
