@@ -2,6 +2,8 @@
 //!
 //! Promise: each test takes the seed of `DEPLOYINATOR_SEED` in place of its own ones, and says which seed failed.
 
+mod user_commands;
+
 use std::time::Duration;
 
 use anyhow::{Result, ensure};

@@ -11,6 +11,7 @@ mod cli;
 mod condition;
 mod crashes;
 mod damage;
+mod data;
 mod dry_run;
 mod faults_clients;
 mod faults_clocks;

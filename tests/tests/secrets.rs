@@ -222,3 +222,33 @@ async fn bad_input_changes_nothing_and_is_not_repeated() -> Result<()> {
     }
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_long_value_is_masked_in_a_probe_and_erased_from_a_detached_run() -> Result<()> {
+    let stage = Stage::set(1).await?;
+    OneDaemon::new(stage.agent_program(), &stage.fleet.agents[0].config).replace(
+        "{ kind = \"http\", path = \"/healthz\" }",
+        "{ kind = 'command', command = ['sh', '-c', 'echo \"bad key: $KEY\"; test -z \"$KEY\"'] }",
+    )?;
+    let stage = formed(stage).await?;
+    done(&stage, &[0], &import(&stage, "PASSWORD=marker-one", "")?).await?;
+    stage.serve(&Recipe::good("one")).await?;
+    done(&stage, &[0], "run --detach -- printenv PASSWORD").await?;
+    let runs = stage.fleet.agents[0].state.join("services/web/runs");
+    within("the run prints", async || files_with(&runs, "marker-one").pop()).await?;
+
+    stage.set_policy("deadlines.healthy = '5s'").await?;
+    let key = (0..900).map(|number| format!("marker{number}")).collect::<Vec<_>>().join("\t");
+    let failure = ends_with(
+        &stage,
+        &[],
+        0,
+        &import(&stage, &format!("KEY={key}"), "--wait")?,
+        (1, "bad key: [secret]"),
+    )
+    .await?;
+    assert!(!failure.contains("marker"), "{failure}");
+    done(&stage, &[0], "secrets unset PASSWORD --wait").await?;
+    within("the value is erased", async || files_with(&runs, "marker-one").is_empty().then_some(())).await
+}

@@ -125,7 +125,10 @@ impl StateDir {
                 fresh
             }
         };
-        atomicfile::remove_leftovers(path, &[path.join("releases"), path.join("system/releases")]);
+        // The other folders have the files of users.
+        for (folder, depth) in [("", 0), ("tls", 0), ("nix", 1), ("system", 0), ("services", 4)] {
+            atomicfile::remove_leftovers(&path.join(folder), depth);
+        }
         let state = identity.state;
         Ok(Self { path: path.to_owned(), state, identity: Mutex::new(identity), _lock: lock })
     }

@@ -34,7 +34,8 @@ pub fn main(version: &'static str) -> ExitCode {
             return ExitCode::from(code);
         }
     };
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+    // The command runs on this thread, and may block on SSH or a prompt. The worker keeps its connections alive.
+    let runtime = match tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             eprintln!("deployinator: start: {error}");

@@ -31,11 +31,12 @@ use crate::{
 const FILE: &str = "deployinator.toml";
 const TASKS: [&str; 2] = ["migrate", "contract"];
 /// Keys that grant rights, or that describe a host's surroundings.
-const HOST_KEYS: [&str; 18] = [
+const HOST_KEYS: [&str; 19] = [
     "user",
     "group",
     "signatures",
     "sources",
+    "readable_by",
     "run",
     "before_migrate",
     "environment_files",

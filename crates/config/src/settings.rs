@@ -212,6 +212,8 @@ pub struct Service {
     pub signatures: Option<Signatures>,
     /// Allowed directory and URL prefixes of releases. Empty allows any source.
     pub sources: Vec<String>,
+    /// The services of other applications whose accounts may read this one's releases and folders.
+    pub readable_by: Vec<ServiceName>,
     pub programs: Programs,
     /// Additional environment variables. Never includes `PORT` or `DEPLOYINATOR_*`.
     pub environment: BTreeMap<String, String>,

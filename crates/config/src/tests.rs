@@ -44,6 +44,7 @@ fn the_example_means_what_it_says() {
         host_keys: ["balancer", "environment", "port", "probe", "user"].map(String::from).into(),
         beside: None,
         sources: Vec::new(),
+        readable_by: Vec::new(),
         signatures: None,
         address: address("127.0.0.1:8080"),
         instances: 1,

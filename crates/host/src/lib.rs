@@ -8,10 +8,12 @@
 pub mod checks;
 pub mod clock;
 mod current_link;
+pub mod data;
 pub mod driver;
 mod environment;
 pub mod images;
 pub mod instances;
+pub mod isolation;
 pub mod ledger;
 pub mod masking;
 mod metadata_firewall;

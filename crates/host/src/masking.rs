@@ -4,11 +4,13 @@
 //! never written to disk.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     ops::Range,
-    sync::{Arc, Mutex, PoisonError},
+    path::PathBuf,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
 };
 
+use aho_corasick::{AhoCorasick, AhoCorasickKind};
 use model::ServiceName;
 use ports::supervisor::EnvironmentFile;
 
@@ -19,7 +21,8 @@ const MIN_VALUE_BYTES: usize = 8;
 const EDGE_BYTES: usize = 4;
 /// Shorter excerpts cannot have been truncated.
 const UNCUT_BYTES: usize = 200;
-const MAX_VALUES: usize = 4096;
+/// The limit for values that no file has any more. Current values have none.
+const MAX_ROTATED_BYTES: usize = 1 << 20;
 
 /// The masks of each service. They are kept apart: a program could guess another service's secret from what is masked in its own output.
 #[derive(Default)]
@@ -34,33 +37,59 @@ impl ServiceMasks {
 
 /// The secret values of one service. Clones share them.
 #[derive(Clone, Default)]
-pub struct Masks(Arc<Mutex<Arc<Mask>>>);
+pub struct Masks(Arc<Mutex<Known>>);
 
-/// A snapshot of the known values, oldest first.
-#[derive(Clone, Default)]
-pub struct Mask(VecDeque<String>);
+#[derive(Default)]
+struct Known {
+    current: BTreeMap<PathBuf, Vec<String>>,
+    /// Newest first.
+    rotated: VecDeque<String>,
+    mask: Arc<Mask>,
+}
+
+/// A snapshot of the texts to mask.
+#[derive(Default)]
+pub struct Mask {
+    parts: BTreeSet<String>,
+    searcher: OnceLock<Option<AhoCorasick>>,
+}
 
 impl Masks {
     /// The values seen so far.
     pub fn known(&self) -> Arc<Mask> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).mask.clone()
     }
 
     /// Adds the current values of these files, and returns all values seen so far.
     pub fn with(&self, files: &[EnvironmentFile]) -> Arc<Mask> {
         // Read each file separately: a value that a later file overrides is secret too, and a broken file must not
         // hide the others.
-        let read = files.chunks(1).filter_map(|file| supervisor::environment::read(file).ok());
-        let values: Vec<String> = read.flat_map(|variables| variables.into_values()).collect();
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for part in values.iter().flat_map(|value| parts(value)) {
-            if !known.0.iter().any(|old| old == part) {
-                let Mask(remembered) = Arc::make_mut(&mut known);
-                remembered.push_back(part.to_owned());
-                remembered.drain(..remembered.len().saturating_sub(MAX_VALUES));
+        for file in files {
+            let variables = supervisor::environment::read(std::slice::from_ref(file)).unwrap_or_default();
+            let values: Vec<String> = variables.into_values().collect();
+            let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            if !values.is_empty() && known.current.get(&file.path) != Some(&values) {
+                known.update(file.path.clone(), values);
             }
         }
-        known.clone()
+        self.known()
+    }
+}
+
+impl Known {
+    fn update(&mut self, file: PathBuf, values: Vec<String>) {
+        for (_, old) in self.current.extract_if(.., |path, _| *path == file || !path.exists()) {
+            old.into_iter().for_each(|value| self.rotated.push_front(value));
+        }
+        self.current.insert(file, values);
+        let mut all: BTreeSet<String> = self.current.values().flatten().cloned().collect();
+        let mut bytes = 0;
+        self.rotated.retain(|value| {
+            let is_kept = bytes < MAX_ROTATED_BYTES && all.insert(value.clone());
+            bytes += if is_kept { value.len() } else { 0 };
+            is_kept
+        });
+        self.mask = Arc::new(Mask::of(all.iter().flat_map(|value| parts(value))));
     }
 }
 
@@ -71,16 +100,20 @@ impl std::fmt::Debug for Masks {
 }
 
 /// The value, each of its lines, and the password if it is a URL.
-fn parts(value: &str) -> impl Iterator<Item = &str> {
+fn parts(value: &str) -> impl Iterator<Item = String> {
     let password = || Some(value.split_once("://")?.1.rsplit_once('@')?.0.split_once(':')?.1);
-    [value]
-        .into_iter()
-        .chain(value.lines().map(str::trim))
-        .chain(password())
-        .filter(|part| MIN_VALUE_BYTES <= part.len())
+    let lines = value.lines().map(str::trim);
+    // The keeper replaces the control characters in `STATUS=`.
+    let as_status = lines.clone().map(|line| line.replace(char::is_control, " ").trim().to_owned());
+    let exact = [value].into_iter().chain(lines).chain(password()).map(str::to_owned);
+    exact.chain(as_status).filter(|part| part.len() >= MIN_VALUE_BYTES)
 }
 
 impl Mask {
+    fn of(parts: impl Iterator<Item = String>) -> Self {
+        Self { parts: parts.collect(), searcher: OnceLock::new() }
+    }
+
     /// Masks text that may have been truncated.
     pub fn excerpt(&self, text: &str) -> String {
         self.apply(text, UNCUT_BYTES <= text.len())
@@ -98,65 +131,52 @@ impl Mask {
 
     /// The values that `other` does not have, if there are any.
     pub(crate) fn without(&self, other: &Self) -> Option<Self> {
-        let values: VecDeque<String> = self.0.iter().filter(|it| !other.0.contains(it)).cloned().collect();
-        (!values.is_empty()).then_some(Self(values))
+        Some(Self::of(self.parts.difference(&other.parts).cloned())).filter(|rest| !rest.parts.is_empty())
     }
 
     /// The ranges to mask, in order and without overlaps.
     pub(crate) fn find(&self, text: &str, is_cut: bool) -> Vec<Range<usize>> {
-        let mut found: Vec<Range<usize>> = Vec::new();
-        for value in &self.0 {
-            found.extend(text.match_indices(value.as_str()).map(|(at, _)| at..at + value.len()));
-            if is_cut {
-                found.extend(edges(text, value));
-            }
+        // A DFA would need hundreds of bytes for each byte of a value.
+        let build =
+            || AhoCorasick::builder().kind(Some(AhoCorasickKind::ContiguousNFA)).build(&self.parts).ok();
+        let mut found: Vec<Range<usize>> = match self.searcher.get_or_init(build) {
+            Some(searcher) => searcher.find_overlapping_iter(text).map(|found| found.range()).collect(),
+            None => std::iter::once(0..text.len()).collect(),
+        };
+        if is_cut {
+            // A cut within a character leaves replacement characters.
+            let is_debris = |letter| letter == char::REPLACEMENT_CHARACTER || letter == '\n';
+            let start = text.len() - text.trim_start_matches(is_debris).len();
+            let edges = self.parts.iter().flat_map(|value| edges(text.trim_matches(is_debris), value));
+            found.extend(edges.map(|range| start + range.start..start + range.end));
         }
-        found.sort_unstable_by_key(|range| range.start);
-        found.dedup_by(|next, last| {
-            let overlaps = next.start < last.end;
-            if overlaps {
-                last.end = last.end.max(next.end);
-            }
-            overlaps
-        });
-        found
+        merge(found)
     }
 }
 
-/// The ranges where `text` begins with a suffix of `value`, or ends with a prefix of it.
+/// Sorts ranges, and joins those that overlap.
+pub(crate) fn merge(mut ranges: Vec<Range<usize>>) -> Vec<Range<usize>> {
+    ranges.sort_unstable_by_key(|range| range.start);
+    ranges.dedup_by(|next, last| {
+        let overlaps = next.start < last.end;
+        if overlaps {
+            last.end = last.end.max(next.end);
+        }
+        overlaps
+    });
+    ranges
+}
+
+/// The ranges where `text` begins with a suffix of `value`, ends with a prefix of it, or is from its middle.
 fn edges(text: &str, value: &str) -> impl Iterator<Item = Range<usize>> {
     let lengths = || (EDGE_BYTES..value.len().min(text.len() + 1)).rev();
-    let head =
-        lengths().find(|length| value.get(value.len() - length..).is_some_and(|end| text.starts_with(end)));
+    let middle = (text.len() >= EDGE_BYTES && value.contains(text)).then_some(text.len());
+    let head = middle.or_else(|| {
+        lengths().find(|length| value.get(value.len() - length..).is_some_and(|end| text.starts_with(end)))
+    });
     let tail = lengths().find(|length| value.get(..*length).is_some_and(|start| text.ends_with(start)));
     head.map(|length| 0..length).into_iter().chain(tail.map(|length| text.len() - length..text.len()))
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn values_are_masked_whole_by_line_at_a_cut_and_after_a_rotation() {
-        let dir = tempfile::tempdir().unwrap();
-        let files = [EnvironmentFile { path: dir.path().join("env"), optional: false }];
-        let all = ServiceMasks::default();
-        let masks = all.of(&"web".parse().unwrap());
-        std::fs::write(&files[0].path, "OLD=rotated-away\n").unwrap();
-        masks.with(&files);
-        let text = "URL=pg://shop:pässword1@db/x\nKEY='first-line\nsecond-line'\nSHORT=1234567\nA=abcdefgh\nB=efghijkl\n";
-        std::fs::write(&files[0].path, text).unwrap();
-        let mask = masks.with(&files);
-        assert_eq!(all.of(&"api".parse().unwrap()).known().apply("pg://shop:p", true), "pg://shop:p");
-        for (text, is_cut, masked) in [
-            ("to pg://shop:pässword1@db/x: no", false, "to [secret]: no"),
-            ("bad pässword1", false, "bad [secret]"),
-            ("> second-line 1234567 rotated-away", false, "> [secret] 1234567 [secret]"),
-            ("abcdefghijkl", false, "[secret]"),
-            ("d-away and pg://shop:pä", true, "[secret] and [secret]"),
-            ("d-away and pg://", false, "d-away and pg://"),
-        ] {
-            assert_eq!(mask.apply(text, is_cut), masked);
-        }
-    }
-}
+mod tests;

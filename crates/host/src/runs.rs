@@ -17,7 +17,7 @@ use crate::{
     state_file::FileError,
 };
 
-const FOLDER: &str = "runs";
+pub(crate) const FOLDER: &str = "runs";
 const MAX_RUNNING: usize = 64;
 /// How many finished runs to keep. Detached and attached runs count separately, so that consoles do not evict a job's result.
 const MAX_FINISHED: usize = 32;
@@ -106,6 +106,7 @@ pub async fn start(
     let run = Run::at(parent.join(id));
     let about = About {
         release: release.id,
+        secrets: release.secrets,
         command: words,
         by,
         began_ms: clock::wall().0,
@@ -149,6 +150,12 @@ fn make_room(parent: &Path) -> Result<(), RunError> {
         }
     }
     if running.len() < MAX_RUNNING { Ok(()) } else { Err(RunError::TooMany) }
+}
+
+/// The versions of the secrets that detached commands may still write to their logs.
+pub fn secrets_in_use(service_dir: &Path) -> io::Result<Vec<Fence>> {
+    let runs = runs::list(&service_dir.join(FOLDER))?.into_iter().map(|(_, status)| status);
+    Ok(runs.filter(|it| it.about.detached && it.exit.is_none()).filter_map(|it| it.about.secrets).collect())
 }
 
 /// The releases of all running commands. Services share the store, so this covers all of them, including removed ones.

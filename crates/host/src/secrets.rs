@@ -8,7 +8,7 @@
 //! caches each value as it arrives. Callers only mark secrets as due, and wait for as long as they can afford.
 
 mod file;
-mod old_logs;
+pub(crate) mod old_logs;
 mod schedule;
 pub mod store;
 #[cfg(test)]

@@ -21,13 +21,15 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use atomicfile::remove_tree;
 use config::Definition;
 use model::{Release, ReleaseId, ServiceName};
 use ports::supervisor::Account;
 
-const MIRRORS: &str = "mirrors";
-const DATA: &str = "data";
-const HOMES: &str = "homes";
+use crate::data::Data;
+
+pub(crate) const MIRRORS: &str = "mirrors";
+pub(crate) const HOMES: &str = "homes";
 /// The name under which an entry is prepared. No release id or service name starts with a dot.
 const DRAFT: &str = ".deployinator-draft";
 
@@ -40,6 +42,8 @@ pub(crate) struct Folders<'a> {
     pub(crate) service: &'a ServiceName,
     /// `None` is the agent's own account.
     pub(crate) account: Option<&'a Account>,
+    /// Set for an image.
+    pub(crate) working_directory: Option<&'a Path>,
 }
 
 pub(crate) fn mirror_of(state: &Path, service: &ServiceName, release: &ReleaseId) -> PathBuf {
@@ -54,8 +58,12 @@ pub(crate) fn remove_mirrors(
 ) -> io::Result<()> {
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let mirrors = fs::read_dir(state.join(MIRRORS).join(service.as_str())).into_iter().flatten().flatten();
-    let mut unused = mirrors.filter(|mirror| !keep.iter().any(|id| mirror.file_name() == id.as_str()));
-    unused.try_for_each(|mirror| remove(&mirror.path()))
+    let unused = mirrors.filter(|mirror| !keep.iter().any(|id| mirror.file_name() == id.as_str()));
+    let data = Data::of(state, service);
+    // One that has a mount point must not keep the others.
+    let results: Vec<_> =
+        unused.map(|mirror| data.rescue(&mirror.path()).and_then(|()| remove_tree(&mirror.path()))).collect();
+    results.into_iter().collect()
 }
 
 impl Folders<'_> {
@@ -74,8 +82,9 @@ impl Folders<'_> {
         Self::create_parents(&mirror)?;
         let own: Vec<&PathBuf> = definition.writable.iter().chain(&definition.persistent).collect();
         self.link_files(root, &mirror, &own)?;
+        self.link_aliases(definition);
         for folder in &definition.persistent {
-            self.create_persistent(release, root, folder)?;
+            self.create_persistent(release, root, folder, definition)?;
         }
         let is_outermost =
             |folder: &&&PathBuf| !own.iter().any(|outer| outer != *folder && folder.starts_with(outer));
@@ -83,12 +92,17 @@ impl Folders<'_> {
             let path = mirror.join(folder);
             create_below(&mirror, folder.parent().unwrap_or(Path::new("")))?;
             if definition.persistent.contains(folder) {
+                replace_link(&self.locate(definition, folder), &path).map_err(at(&path))?;
                 if !path.is_symlink() {
-                    symlink(self.data_of(self.service, folder), &path).map_err(at(&path))?;
+                    return Err(at(&path)(io::Error::other(
+                        "a folder has replaced the link to the persistent data; move it away",
+                    )));
                 }
-            } else if !path.symlink_metadata().is_ok_and(|found| self.uid() == 0 || found.uid() == self.uid())
-            {
-                self.create_own(&path, |draft| self.fill_writable(draft, root, folder, definition))?;
+            } else if !path.metadata().is_ok_and(|found| self.uid() == 0 || found.uid() == self.uid()) {
+                let place = self.place_writable(&path, folder, &release.id, definition)?;
+                if !place.exists() {
+                    self.create_own(&place, |draft| self.fill_writable(draft, root, folder, definition))?;
+                }
             }
         }
         Ok(mirror)
@@ -96,26 +110,7 @@ impl Folders<'_> {
 
     /// Why the service cannot use its persistent folders.
     pub(crate) fn obstacle(&self, definition: &Definition) -> Option<String> {
-        let hidden = definition.persistent.iter().find_map(|folder| self.hidden_data(folder));
-        hidden.or_else(|| self.foreign_folder(definition))
-    }
-
-    /// A new folder starts empty, which would hide the data of an earlier one above or below it.
-    fn hidden_data(&self, folder: &Path) -> Option<String> {
-        let path =
-            Some(self.data_of(self.service, folder)).filter(|path| path.symlink_metadata().is_err())?;
-        let is_nested = |other: &PathBuf| {
-            let other =
-                PathBuf::from(other.file_name().unwrap_or_default().to_string_lossy().replace('+', "/"));
-            other.starts_with(folder) || folder.starts_with(other)
-        };
-        let other = fs::read_dir(path.parent()?).ok()?.flatten().map(|entry| entry.path()).find(is_nested)?;
-        Some(format!(
-            "the new persistent folder {} would hide the data in {}; keep the old entry, or create {} on each host with the data that it needs",
-            folder.display(),
-            other.display(),
-            path.display()
-        ))
+        self.data().obstacle(&definition.persistent).or_else(|| self.foreign_folder(definition))
     }
 
     /// A home directory for an account that has none.
@@ -133,20 +128,61 @@ impl Folders<'_> {
         self.account.map_or_else(|| rustix::process::geteuid().as_raw(), |account| account.uid)
     }
 
-    fn data_of(&self, service: &ServiceName, folder: &Path) -> PathBuf {
-        self.state.join(DATA).join(service.as_str()).join(flat_name(folder))
+    fn data(&self) -> Data<'_> {
+        Data::of(self.state, self.service).in_image(self.working_directory)
+    }
+
+    fn locate(&self, definition: &Definition, folder: &Path) -> PathBuf {
+        self.data().locate(&definition.persistent, folder)
+    }
+
+    /// Links each name to the folder that it has adopted, so that later releases and operators find it there.
+    fn link_aliases(&self, definition: &Definition) {
+        for folder in &definition.persistent {
+            let own = self.data().path_of(folder);
+            let stored = self.locate(definition, folder);
+            if stored != own {
+                // The link may exist. Without it the folder is found too, so a full disk need not fail the start.
+                let _ = symlink(stored.file_name().unwrap_or_default(), own);
+            }
+        }
+    }
+
+    /// Where to create the writable folder that the mirror has at `path`. Links it there if that is elsewhere.
+    fn place_writable(
+        &self,
+        path: &Path,
+        folder: &Path,
+        release: &ReleaseId,
+        definition: &Definition,
+    ) -> io::Result<PathBuf> {
+        remove_tree(path)?;
+        let Some(kept) = self.data().kept_writable(&definition.persistent, folder, release) else {
+            return Ok(path.to_owned());
+        };
+        Self::create_parents(&kept)?;
+        // Another account's folder of the same release stays too.
+        let kept = kept.with_added_extension(self.uid().to_string());
+        symlink(&kept, path).map_err(at(path))?;
+        Ok(kept)
     }
 
     /// Creates the two levels above `path`. An operator may have replaced them with links to another disk.
-    fn create_parents(path: &Path) -> io::Result<()> {
+    pub(crate) fn create_parents(path: &Path) -> io::Result<()> {
         let parents: Vec<&Path> = path.ancestors().skip(1).take(2).collect();
         let mut missing = parents.into_iter().rev().filter(|parent| !parent.is_dir());
         missing.try_for_each(|parent| create_folder(parent, 0o755).map_err(at(parent)))
     }
 
     /// Services of one release that have the same account share a folder that they both name.
-    fn create_persistent(&self, release: &Release, root: &Path, folder: &Path) -> io::Result<()> {
-        let path = self.data_of(self.service, folder);
+    fn create_persistent(
+        &self,
+        release: &Release,
+        root: &Path,
+        folder: &Path,
+        definition: &Definition,
+    ) -> io::Result<()> {
+        let path = self.locate(definition, folder);
         if path.symlink_metadata().is_ok() {
             return Ok(());
         }
@@ -155,8 +191,11 @@ impl Folders<'_> {
             Definition::of(release, name, &BTreeSet::new())
                 .is_ok_and(|it| it.persistent.iter().any(|other| other == folder))
         };
-        let mut shared =
-            release.services().map(|it| &it.name).filter(names_folder).map(|name| self.data_of(name, folder));
+        let mut shared = release
+            .services()
+            .map(|it| &it.name)
+            .filter(names_folder)
+            .map(|name| Data::of(self.state, name).path_of(folder));
         match shared.find(|other| fs::metadata(other).is_ok_and(|found| found.uid() == self.uid())) {
             Some(other) => symlink(other, &path).map_err(at(&path))?,
             None => self.create_own(&path, |draft| copy_subfolders(root, folder, draft))?,
@@ -178,8 +217,8 @@ impl Folders<'_> {
         }
         for inner in definition.persistent.iter().filter_map(|it| it.strip_prefix(folder).ok()) {
             create_below(draft, inner.parent().unwrap_or(Path::new("")))?;
-            remove(&draft.join(inner))?;
-            symlink(self.data_of(self.service, &folder.join(inner)), draft.join(inner))?;
+            remove_tree(&draft.join(inner))?;
+            symlink(self.locate(definition, &folder.join(inner)), draft.join(inner))?;
         }
         Ok(())
     }
@@ -222,10 +261,11 @@ impl Folders<'_> {
     fn link_entry(&self, source: &Path, found: &Metadata, copy: &Path) -> io::Result<()> {
         let existing = copy.symlink_metadata().ok();
         if found.is_symlink() {
-            return if existing.is_some() { Ok(()) } else { symlink(fs::read_link(source)?, copy) };
+            return replace_link(&fs::read_link(source)?, copy);
         }
         if found.is_dir() {
-            if existing.is_none() {
+            if !existing.is_some_and(|it| it.is_dir()) {
+                remove_tree(copy)?;
                 create_folder(copy, 0o700)?;
             }
             return self.copy_access(found, copy, 0o750);
@@ -236,7 +276,7 @@ impl Folders<'_> {
             Some(it) if it.nlink() == 1 && version(&it) == version(found) => (),
             _ if !found.is_file() => return Ok(()),
             _ => {
-                remove(copy)?;
+                remove_tree(copy)?;
                 if fs::hard_link(source, copy).is_ok() {
                     return Ok(());
                 }
@@ -262,21 +302,25 @@ impl Folders<'_> {
     }
 }
 
+/// A service that runs as root may have changed the link. A folder in its place may have data, and stays.
+fn replace_link(target: &Path, link: &Path) -> io::Result<()> {
+    match link.symlink_metadata() {
+        Ok(found) if found.is_dir() || fs::read_link(link).is_ok_and(|old| old == target) => Ok(()),
+        _ => remove_tree(link).and_then(|()| symlink(target, link)),
+    }
+}
+
 /// `fill` prepares the new folder under a temporary name, while only the agent has access.
 fn replace_with_folder(path: &Path, fill: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let draft = path.with_file_name(DRAFT);
     let create = || {
-        remove(&draft)?;
+        remove_tree(&draft)?;
         create_folder(&draft, 0o700)?;
         fill(&draft)?;
-        remove(path)?;
+        remove_tree(path)?;
         fs::rename(&draft, path)
     };
     create().map_err(at(path))
-}
-
-fn flat_name(folder: &Path) -> String {
-    folder.to_string_lossy().replace('/', "+")
 }
 
 /// Copies the subfolders of a release's `folder`, without files. Frameworks expect folders such as `tmp/pids` to exist.
@@ -316,15 +360,6 @@ fn create_below(base: &Path, relative: &Path) -> io::Result<()> {
 fn create_folder(path: &Path, mode: u32) -> io::Result<()> {
     fs::create_dir(path)?;
     fs::set_permissions(path, Permissions::from_mode(mode))
-}
-
-/// Does not follow links.
-fn remove(path: &Path) -> io::Result<()> {
-    match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path),
-        Ok(_) => fs::remove_file(path),
-        Err(_) => Ok(()),
-    }
 }
 
 fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {

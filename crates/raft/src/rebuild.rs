@@ -4,7 +4,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     net::SocketAddr,
     path::Path,
 };
@@ -83,10 +83,7 @@ pub fn found<M: Machine>(
     machine: &M,
 ) -> Result<(), OpenError> {
     let unusable = |source| OpenError::Unusable { path: dir.to_owned(), source };
-    match fs::remove_dir_all(dir) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(unusable(error)),
-        Ok(()) | Err(_) => {}
-    }
+    atomicfile::remove_tree(dir).map_err(unusable)?;
     let store = Store::open::<M>(dir, node, cluster)?;
     let fill = || -> io::Result<()> {
         let vote = Vote::<M>::new(FIRST_TERM, node.clone());

@@ -70,6 +70,9 @@ pub struct About {
     pub began_ms: u64,
     /// Whether the command keeps running after its caller disconnects.
     pub detached: bool,
+    /// The version of the secrets that it has.
+    #[serde(default)]
+    pub secrets: Option<model::Fence>,
 }
 
 /// A run's current state.
@@ -191,7 +194,7 @@ impl Run {
 
     /// Deletes the run's record and output.
     pub fn remove(&self) -> io::Result<()> {
-        fs::remove_dir_all(&self.dir)
+        atomicfile::remove_tree(&self.dir)
     }
 
     pub(crate) fn request_file(&self) -> PathBuf {

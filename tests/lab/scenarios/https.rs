@@ -74,6 +74,15 @@ async fn s38_a_bare_host_serves_https_and_drops_no_request_in_rollouts() -> Resu
     .await
 }
 
+async fn revocation_outlasts_setup(user: &Workstation) -> Result<()> {
+    let file = user.home.join("prod.env");
+    std::fs::write(&file, "KEY=value")?;
+    user.cli(&format!("secrets import {} --service web", file.display()), 0).await?;
+    user.cli("secrets revoke h1 --service web", 0).await?;
+    user.setup("h1 --service web", 0).await?;
+    contains(&user.cli("secrets list --service web", 0).await?, &["not granted: h1"])
+}
+
 async fn uninstall_keeps_data_unless_told(user: &Workstation) -> Result<()> {
     const UPLOAD: &str = "/var/lib/deployinator/data/web/uploads/picture";
     user.shell(0, &format!("touch {UPLOAD}"))?;
@@ -92,7 +101,16 @@ async fn uninstall_keeps_data_unless_told(user: &Workstation) -> Result<()> {
 
     user.setup("h1 --service web", 0).await?;
     user.shell(0, &format!("test -e {UPLOAD}"))?;
-    user.over_ssh("hosts uninstall h1 --yes --delete-data", 0).await?;
+    revocation_outlasts_setup(user).await?;
+    const MOUNTS: &str = "'/var/lib/deployinator/data/web/disk 1' /var/lib/deployinator/backups";
+    let mount = r#"mkdir "$folder" && mount --bind /tmp/disk "$folder""#;
+    user.shell(0, &format!("mkdir -p /tmp/disk/photos && for folder in {MOUNTS}; do {mount}; done"))?;
+    let output = user.over_ssh("hosts uninstall h1 --yes --delete-data", 0).await?;
+    contains(&output, &["disk 1 (mounted)", "backups (mounted)"])?;
+    user.shell(
+        0,
+        &format!("rmdir /tmp/disk/photos && umount {MOUNTS} && find /var/lib/deployinator -type d -delete"),
+    )?;
     let left = leftovers(user, 0)?;
     ensure!(left.is_empty(), "{left}");
     Ok(())

@@ -236,7 +236,10 @@ async fn hand_over(user: &Workstation) -> Result<()> {
     user.over_ssh("people add ci --role viewer", 0).await?;
     contains(&user.cli(&as_job, 0).await?, &["ci, viewer"])?;
 
-    user.over_ssh("people add bob --role admin", 0).await?;
+    user.over_ssh("people add bob --role deployer --service web", 0).await?;
+    let changed = user.over_ssh("people add bob --role operator", 0).await?;
+    contains(&changed, &["role operator of web", "before: deployer of web"])?;
+    user.over_ssh("people add bob --role admin --all-services", 0).await?;
     contains(&user.over_ssh("ca renew", 0).await?, &["prod-bob.json", "ann: your certificate is renewed"])?;
     user.cli_of("bob", &format!("people join {invitation}"), 0).await?;
     contains(&user.over_ssh("people remove ann", 5).await?, &["lock yourself out"])?;

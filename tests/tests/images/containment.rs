@@ -114,6 +114,27 @@ async fn a_persistent_folder_follows_a_service_from_a_directory_to_an_image_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn data_of_an_image_outlasts_a_move_to_writable_and_reaches_a_directory() -> Result<()> {
+    let stage = start(Stage::headless(1, "")?, "").await?;
+    let push = async |name, key| {
+        let image = image(name, &format!("{HEADLESS}{key} = ['/app/storage']"), &as_user("app"));
+        done(&stage, &[0], &format!("push {} --wait", save(&stage, &image)?)).await
+    };
+    push("one", "persistent").await?;
+    inside(&stage, "echo old > storage/photo").await?;
+    assert!(push("two", "writable").await?.contains("data/web/+app+storage"));
+    inside(&stage, "echo new > storage/photo").await?;
+    sh(&format!("grep -qr new {}/data/web/.deployinator-writable", stage.fleet.agents[0].state.display()))?;
+
+    let folder = open_folder(&stage, "release")?;
+    let manifest = "version = 1\n[service.web]\ncommand = ['sleep', '1000']\npersistent = ['storage']";
+    fs::write(folder.join("deployinator.toml"), manifest)?;
+    done(&stage, &[0], &format!("push {} --wait", folder.display())).await?;
+    assert_eq!(inside(&stage, "cat storage/photo").await?, "old\n");
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_writable_folder_that_is_a_link_never_copies_the_hosts_files() -> Result<()> {
     let stage = start(Stage::headless(1, "")?, "").await?;
     // Resolving this link exceeds the step limit.

@@ -20,11 +20,13 @@
 //! - Files are not hard-linked to their source, because they would change with it.
 //! - Immutable flags and read-only mounts would get in the way of older agents, and of deleting the state directory.
 
+mod acl;
 mod archive;
 mod capabilities;
 mod content;
 mod error;
 mod flush;
+pub mod isolation;
 mod layers;
 mod limits;
 mod links;
@@ -199,14 +201,6 @@ impl Store {
         };
         blocking(&attempted, exclusive).await
     }
-}
-
-/// Removes a directory that may contain an unpacked, read-only release. Succeeds if it does not exist.
-///
-/// # Errors
-/// An entry cannot be removed, or was added meanwhile.
-pub fn remove_tree(path: &Path) -> Result<(), Fault> {
-    write::remove(path).map_err(|error| error.into_fault("remove temporary files"))
 }
 
 /// Runs `work` on a blocking thread. It runs to completion even if the caller is cancelled.

@@ -27,6 +27,9 @@ use crate::{
     read, write,
 };
 
+const FOLDER: &str = ".originals";
+const USES: &str = "uses.json";
+
 #[derive(Debug)]
 pub(crate) struct Originals {
     folder: PathBuf,
@@ -36,7 +39,7 @@ pub(crate) struct Originals {
 impl Originals {
     /// The directory's name is not a valid release id. Its mode is 0700, because it holds copies of private files.
     pub(crate) fn open(releases: &Path) -> Result<Self, StoreError> {
-        let folder = releases.join(".originals");
+        let folder = releases.join(FOLDER);
         for below in ["lists", "files", "changed"] {
             let below = folder.join(below);
             DirBuilder::new()
@@ -154,7 +157,11 @@ impl Originals {
 
     /// The file that records which services use which releases.
     pub(crate) fn uses(&self) -> PathBuf {
-        self.folder.join("uses.json")
+        self.folder.join(USES)
+    }
+
+    pub(crate) fn uses_in(releases: &Path) -> PathBuf {
+        releases.join(FOLDER).join(USES)
     }
 
     /// Removes data that only deleted releases needed.

@@ -1,6 +1,7 @@
 //! The store's directory layout:
 //!
 //! - `ID/`: a staged release
+//! - `.acl/`: the template for the ACL of new releases
 //! - `.order`: release ids, least recently staged first
 //! - `.originals/`: data to verify and repair releases
 //! - `.tmp-…`: entries being created or removed
@@ -38,7 +39,7 @@ const UNFINISHED: &str = ".tmp-";
 
 #[derive(Debug)]
 pub(crate) struct ReleaseDir {
-    folder: PathBuf,
+    pub(crate) folder: PathBuf,
     keep: usize,
     pub(crate) limits: Limits,
     pub(crate) target: Target,
@@ -67,8 +68,10 @@ impl ReleaseDir {
         }
         for found in fs::read_dir(&folder).map_err(StoreError::io("list", &folder))? {
             let found = found.map_err(StoreError::io("list", &folder))?;
-            if found.file_name().as_encoded_bytes().starts_with(UNFINISHED.as_bytes()) {
-                write::remove(&found.path())?;
+            if found.file_name().as_encoded_bytes().starts_with(UNFINISHED.as_bytes())
+                && let Err(trouble) = write::remove(&found.path())
+            {
+                tracing::warn!("failed to clean up after old releases: {}", ports::fault::Chain(&trouble));
             }
         }
         let originals = Originals::open(&folder)?;

@@ -27,7 +27,7 @@ const KEEP: usize = 3;
 impl Drop for TestStore {
     fn drop(&mut self) {
         // Without root, `TempDir` cannot delete read-only releases.
-        let _ = crate::remove_tree(self.folder.path());
+        let _ = atomicfile::remove_tree(self.folder.path());
     }
 }
 

@@ -83,6 +83,10 @@ impl<'a> Tree<'a> {
     /// Creates `root`, which must not exist.
     pub(crate) fn new(root: &'a Path, bounds: &'a dyn Bounds) -> Result<Self, StoreError> {
         fs::create_dir(root).map_err(StoreError::io("create", root))?;
+        if let Some(store) = bounds.release_dir() {
+            crate::isolation::close(&store.folder, root)
+                .map_err(StoreError::io("restrict access to", root))?;
+        }
         let flusher = bounds.release_dir().map(|_| Flusher::begin(root)).transpose()?;
         let (found, buffer) = (HashMap::new(), vec![0; BUFFER_BYTES]);
         Ok(Self { root, bounds, found, bytes: 0, written_bytes: 0, name_bytes: 0, flusher, buffer })

@@ -26,6 +26,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    acl::{self, Acl},
     error::StoreError,
     listing::{Listing, ListingEntry},
 };
@@ -34,7 +35,7 @@ use crate::{
 pub(crate) struct Uses {
     /// The uid of each service that uses a release.
     #[serde(default)]
-    readers: BTreeMap<ReleaseId, BTreeMap<ServiceName, u32>>,
+    pub(crate) readers: BTreeMap<ReleaseId, BTreeMap<ServiceName, u32>>,
     #[serde(default)]
     begun: BTreeMap<ServiceName, LastStart>,
 }
@@ -133,10 +134,8 @@ pub(crate) fn grant(root: &Path, listing: &Listing, users: &BTreeSet<u32>) -> Re
     })
 }
 
-const ACL_XATTR: &str = "system.posix_acl_access";
-
 fn clear_acl(path: &Path, listed: &ListingEntry) -> Result<(), StoreError> {
-    match rustix::fs::lremovexattr(path, ACL_XATTR) {
+    match rustix::fs::lremovexattr(path, acl::XATTR) {
         Ok(()) | Err(Errno::NODATA | Errno::OPNOTSUPP) => (),
         Err(error) => return Err(StoreError::io("close", path)(error.into())),
     }
@@ -144,37 +143,11 @@ fn clear_acl(path: &Path, listed: &ListingEntry) -> Result<(), StoreError> {
 }
 
 fn set_acl(path: &Path, listed: &ListingEntry, users: &[u32]) -> Result<(), StoreError> {
-    rustix::fs::lsetxattr(path, ACL_XATTR, &encode_acl(listed, users), XattrFlags::empty()).map_err(|error| {
-        match error {
-            Errno::OPNOTSUPP => StoreError::AclUnsupported { path: path.to_owned(), user: users[0] },
-            error => StoreError::io("let the service read", path)(error.into()),
-        }
+    let list = Acl::shared(listed.owner_bits(), listed.others, users).encode();
+    rustix::fs::lsetxattr(path, acl::XATTR, &list, XattrFlags::empty()).map_err(|error| match error {
+        Errno::OPNOTSUPP => StoreError::AclUnsupported { path: path.to_owned(), user: users[0] },
+        error => StoreError::io("let the service read", path)(error.into()),
     })
-}
-
-/// Encodes an ACL in Linux's xattr format: a version, then the tag, permissions and id of each entry.
-fn encode_acl(listed: &ListingEntry, users: &[u32]) -> Vec<u8> {
-    const OWNER: u16 = 1;
-    const USER: u16 = 2;
-    const GROUP: u16 = 4;
-    const MASK: u16 = 16;
-    const OTHERS: u16 = 32;
-    const UNDEFINED_ID: u32 = u32::MAX;
-    let (own, others) = (listed.owner_bits(), listed.others);
-    let mut entries = vec![(OWNER, own, UNDEFINED_ID)];
-    entries.extend(users.iter().map(|user| (USER, own, *user)));
-    entries.extend([
-        (GROUP, others, UNDEFINED_ID),
-        (MASK, own, UNDEFINED_ID),
-        (OTHERS, others, UNDEFINED_ID),
-    ]);
-    let mut list = 2_u32.to_le_bytes().to_vec();
-    for (kind, allowed, id) in entries {
-        list.extend(kind.to_le_bytes());
-        list.extend(u16::from(allowed).to_le_bytes());
-        list.extend(id.to_le_bytes());
-    }
-    list
 }
 
 /// Sets the mtime of the release's root and of all listed entries.

@@ -2,9 +2,8 @@
 
 use std::{
     fs::{self, File, OpenOptions, Permissions},
-    io::ErrorKind,
     os::unix::fs::{OpenOptionsExt, PermissionsExt},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use crate::{capabilities, error::StoreError, listing::ListingEntry};
@@ -47,29 +46,5 @@ pub(crate) fn replace(path: &Path, text: &[u8]) -> Result<(), StoreError> {
 
 /// Removes `path` recursively, including read-only directories. Succeeds if it does not exist.
 pub(crate) fn remove(path: &Path) -> Result<(), StoreError> {
-    let removing = || StoreError::io("remove", path);
-    match fs::symlink_metadata(path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-        Err(error) => Err(removing()(error)),
-        Ok(found) if found.is_dir() => {
-            make_writable(path.to_owned())?;
-            fs::remove_dir_all(path).map_err(removing())
-        }
-        Ok(_) => fs::remove_file(path).map_err(removing()),
-    }
-}
-
-fn make_writable(root: PathBuf) -> Result<(), StoreError> {
-    let mut folders = vec![root];
-    while let Some(folder) = folders.pop() {
-        fs::set_permissions(&folder, Permissions::from_mode(0o700))
-            .map_err(StoreError::io("make writable", &folder))?;
-        for found in fs::read_dir(&folder).map_err(StoreError::io("list", &folder))? {
-            let found = found.map_err(StoreError::io("list", &folder))?;
-            if found.file_type().map_err(StoreError::io("inspect", &folder))?.is_dir() {
-                folders.push(found.path());
-            }
-        }
-    }
-    Ok(())
+    atomicfile::remove_tree(path).map_err(StoreError::io("remove", path))
 }

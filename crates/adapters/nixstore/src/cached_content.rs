@@ -167,7 +167,7 @@ impl Inner {
         let address = place.listing(cache)?;
         let number = self.listings.fetch_add(1, Ordering::Relaxed);
         let temp_store = self.options.cache_dir.canonicalize().ok()?.join(format!("listing-{number}"));
-        let _ = fs::remove_dir_all(&temp_store);
+        let _ = atomicfile::remove_tree(&temp_store);
         let invocation = Invocation::nix(QUERY_TIMEOUT).args([
             "store",
             "prefetch-file",
@@ -187,7 +187,7 @@ impl Inner {
             }
             Err(failure) => Err(ports::fault::Chain(&failure).to_string()),
         };
-        let _ = fs::remove_dir_all(&temp_store);
+        let _ = atomicfile::remove_tree(&temp_store);
         read.inspect_err(|why| tracing::debug!(%place, why, "no listing: the whole path is read")).ok()
     }
 }

@@ -11,9 +11,6 @@ use tokio::{sync::Mutex, task};
 
 use crate::{CommandContext, Launcher, ResolveContext};
 
-/// Maximum number of characters of the program's last output line to include in a failure.
-const REASON_LIMIT: usize = 300;
-
 /// Runs programs, one at a time.
 pub(crate) struct Runner {
     context: Arc<ResolveContext>,
@@ -45,7 +42,7 @@ impl Runner {
             return Err(failed(why.to_owned()));
         }
         let Some(how) = finished.failure() else { return Ok(()) };
-        let quoted = |line: String| format!(": {}", line.chars().take(REASON_LIMIT).collect::<String>());
+        let quoted = |line: String| format!(": {line}");
         Err(ProbeFailure::Failed(format!(
             "{program} {how}{}",
             finished.message.map(quoted).unwrap_or_default()

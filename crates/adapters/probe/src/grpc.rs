@@ -11,9 +11,6 @@ use tonic_health::pb::{
 
 use crate::errors::{format_timeout, reason};
 
-/// Maximum number of characters to quote from the server's error message.
-const MESSAGE_LIMIT: usize = 200;
-
 /// Checks the health of `service`, or of the whole server if it is `None`.
 pub(crate) async fn check(
     service: Option<&str>,
@@ -52,7 +49,7 @@ fn describe_status(status: &Status) -> String {
         Code::NotFound => "no such service".to_owned(),
         Code::Unimplemented => "the server does not offer grpc.health.v1.Health".to_owned(),
         code => {
-            let message: String = status.message().chars().take(MESSAGE_LIMIT).collect();
+            let message = status.message();
             if message.is_empty() { format!("{code:?}") } else { format!("{code:?}, {message}") }
         }
     }

@@ -1,7 +1,7 @@
 //! Probes a service once: over HTTP, TCP or gRPC, or with a program.
 //!
 //! Each probe opens a new connection, so that it reaches the process that is currently listening, and finishes within
-//! its timeout. Error messages are written for operators.
+//! its timeout. Error messages are written for operators. They quote the service, so mask and then shorten them.
 //!
 //! Out of scope: retries, redirects and TLS. `model` decides how many failures make a host unhealthy.
 

@@ -73,7 +73,8 @@ impl Program {
             _ => FaultKind::Transient,
         };
         let (name, table, timed_out) = (self.name(), &self.table, finished.status.is_none());
-        let message = finished.message.as_deref().map(model::output::redact);
+        let message =
+            finished.message.as_deref().map(|line| process::printable(&model::output::redact(line)));
         let text = match message {
             Some(message) if !timed_out => format!("{name} {how}: {message}"),
             None if !timed_out => format!("{name} {how}, without a message; run {table}.command by hand"),

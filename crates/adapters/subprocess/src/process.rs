@@ -15,8 +15,9 @@ use std::{
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, waitid};
 use tokio::{net::unix::pipe, task, time};
 
-/// The read buffer size, and the amount of trailing diagnostic output to keep.
 const CHUNK_BYTES: usize = 4096;
+/// Enough for the longest secret, which must be masked before the line is shortened.
+const LINE_BYTES: usize = 128 << 10;
 /// Maximum number of characters of output to quote in an error.
 const MESSAGE_LIMIT: usize = 500;
 /// How long a killed program may take to exit.
@@ -38,7 +39,7 @@ pub struct Finished {
     pub status: Option<ExitStatus>,
     /// The standard output captured with [`Stdout::Data`]. `None` if it exceeded the size limit.
     pub data: Option<Vec<u8>>,
-    /// The last non-blank line of diagnostic output, without control characters.
+    /// The last non-blank line of diagnostic output. It may be long, and contain control characters.
     pub message: Option<String>,
     timeout: Duration,
 }
@@ -64,10 +65,10 @@ impl Finished {
 /// # Errors
 /// The program cannot be started or waited for. [`reason`] describes the error.
 pub async fn run(mut command: Command, stdout: Stdout, timeout: Duration) -> io::Result<Finished> {
-    let (mut messages, messages_end) = Output::open(CHUNK_BYTES)?;
+    let (mut messages, messages_end) = Output::open(Stdout::Messages)?;
     let (mut data, data_end) = match stdout {
         Stdout::Messages => (None, messages_end.try_clone()?),
-        Stdout::Data { limit_bytes } => Output::open(limit_bytes).map(|(data, end)| (Some(data), end))?,
+        Stdout::Data { .. } => Output::open(stdout).map(|(data, end)| (Some(data), end))?,
     };
     let child =
         command.stdin(Stdio::null()).stdout(data_end).stderr(messages_end).process_group(0).spawn()?;
@@ -124,7 +125,7 @@ pub(crate) fn printable(line: &str) -> String {
 }
 
 fn last_line(bytes: &[u8]) -> Option<String> {
-    String::from_utf8_lossy(bytes).lines().rev().map(str::trim).find(|line| !line.is_empty()).map(printable)
+    String::from_utf8_lossy(bytes).lines().rev().map(str::trim).find(|line| !line.is_empty()).map(Into::into)
 }
 
 /// The process group of a program. Dropping it kills the group.
@@ -179,19 +180,21 @@ impl Drop for Group {
     }
 }
 
-/// Buffers the output of one pipe. Beyond the limit, only the tail is kept.
+/// Buffers the output of one pipe. Of messages, it keeps only the start of the last lines.
 struct Output {
     pipe: pipe::Receiver,
     kept: Vec<u8>,
-    limit_bytes: usize,
+    usage: Stdout,
+    /// The start of the unfinished line in `kept`.
+    line: usize,
     overflowed: bool,
 }
 
 impl Output {
-    fn open(limit_bytes: usize) -> io::Result<(Self, io::PipeWriter)> {
+    fn open(usage: Stdout) -> io::Result<(Self, io::PipeWriter)> {
         let (read, write) = io::pipe()?;
         let pipe = pipe::Receiver::from_owned_fd(read.into())?;
-        Ok((Self { pipe, kept: Vec::new(), limit_bytes, overflowed: false }, write))
+        Ok((Self { pipe, kept: Vec::new(), usage, line: 0, overflowed: false }, write))
     }
 
     async fn read_forever(&mut self) -> Infallible {
@@ -209,10 +212,29 @@ impl Output {
     }
 
     fn keep(&mut self, bytes: &[u8]) {
-        self.kept.extend_from_slice(bytes);
-        if self.limit_bytes < self.kept.len() {
-            self.overflowed = true;
-            self.kept.drain(..self.kept.len().saturating_sub(CHUNK_BYTES));
+        match self.usage {
+            Stdout::Messages => {
+                bytes.split_inclusive(|byte| *byte == b'\n').for_each(|part| self.add_to_line(part));
+            }
+            Stdout::Data { limit_bytes } if self.kept.len() + bytes.len() > limit_bytes => {
+                self.overflowed = true;
+            }
+            Stdout::Data { .. } => self.kept.extend_from_slice(bytes),
+        }
+    }
+
+    fn add_to_line(&mut self, part: &[u8]) {
+        self.kept.extend_from_slice(part);
+        self.kept.truncate(self.line + LINE_BYTES);
+        if !part.ends_with(b"\n") {
+            return;
+        }
+        if self.kept[self.line..].trim_ascii().is_empty() {
+            self.kept.truncate(self.line);
+        } else {
+            self.kept.drain(..self.line);
+            self.kept.push(b'\n');
+            self.line = self.kept.len();
         }
     }
 

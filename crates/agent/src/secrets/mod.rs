@@ -80,8 +80,11 @@ impl LocalCopy<'_> {
             let ledger = ledger::load(&dir).map_err(|error| error.to_string())?;
             let granted = own.change.iter().flat_map(|change| [&change.to, &change.from]).flatten();
             let releases = ledger.releases().chain(granted).chain(own.migrate.as_ref().map(|it| &it.release));
-            let in_use: BTreeSet<_> = releases.filter_map(|release| release.secrets).collect();
-            let pruned = self.store.prune(self.assigned, assignment.revision, &in_use, clock::wall());
+            let mut in_use: BTreeSet<_> = releases.filter_map(|release| release.secrets).collect();
+            in_use
+                .extend(host::runs::secrets_in_use(&dir).map_err(|error| format!("list the runs: {error}"))?);
+            let masks = self.context.masks.of(self.service);
+            let pruned = self.store.prune(self.assigned, assignment.revision, &in_use, clock::wall(), &masks);
             pruned.map_err(|error| format!("delete old secrets of {}: {error}", self.service))
         })
     }

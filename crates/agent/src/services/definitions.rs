@@ -1,9 +1,9 @@
 //! Chooses the release whose port and instances a host machine is set up for.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, path::Path};
 
 use config::Definition;
-use host::driver::DefinedChecks;
+use host::{checks, data::Data, driver::DefinedChecks};
 use model::{Release, ServiceName, fleet::ServiceAssignment, host::Ledger};
 
 use super::{Running, RunningServices};
@@ -62,17 +62,55 @@ pub(super) fn override_notice(
 }
 
 /// Names a persistent folder that an earlier service has too, but cannot share with this one.
-pub(super) fn unshared_notice(name: &ServiceName, roster: &RunningServices) -> Option<String> {
+pub(super) fn unshared_notice(state: &Path, name: &ServiceName, roster: &RunningServices) -> Option<String> {
     let own = roster.get(name)?;
     let (release, definition) = own.world.definitions.front()?;
     roster.range(..name).find_map(|(other, running)| {
         let (_, theirs) = running.world.definitions.front().filter(|_| release.service(other).is_some())?;
         let folder = definition.persistent.iter().find(|folder| theirs.persistent.contains(folder))?;
-        (release.id.is_image() || own.table.settings.programs.user != running.table.settings.programs.user).then(|| {
-            format!(
-                "keeps separate persistent folders {} for {other} and {name}, because their accounts differ",
-                folder.display()
-            )
-        })
+        let locate = |service, names| Data::of(state, service).locate(names, folder).canonicalize().ok();
+        let why = if release.id.is_image()
+            || own.table.settings.programs.user != running.table.settings.programs.user
+        {
+            "their accounts differ"
+        } else if locate(name, &definition.persistent)? != locate(other, &theirs.persistent)? {
+            "both existed before, and folders are never merged"
+        } else {
+            return None;
+        };
+        Some(format!(
+            "keeps separate persistent folders {} for {other} and {name}, because {why}",
+            folder.display()
+        ))
     })
+}
+
+/// Names the data that earlier releases have left.
+pub(super) fn unused_data_notice(
+    state: &Path,
+    name: &ServiceName,
+    roster: &RunningServices,
+) -> Option<String> {
+    let folders = |running: &Running| Some(running.world.definitions.front()?.1.persistent);
+    let mut unused = Data::of(state, name).unused(&folders(roster.get(name)?)?);
+    // Another service may use it through a link.
+    for (other, running) in roster {
+        unused.retain(|path| !Data::of(state, other).is_used(&folders(running).unwrap_or_default(), path));
+    }
+    (!unused.is_empty()).then(|| {
+        let paths = model::secrets::list(unused.iter().map(|path| path.display()));
+        format!("keeps data of {name} that is in no persistent folder of its release: {paths}")
+    })
+}
+
+pub(super) fn kept_folders_notice(state: &Path, name: &ServiceName) -> Option<String> {
+    Some(format!(
+        "keeps the files that {name} wrote where a persistent folder was only writable, by release, in {}. The running \
+         release may still use its own",
+        Data::of(state, name).kept()?.display()
+    ))
+}
+
+pub(super) fn limits_notice(name: &ServiceName, running: &Running, own: &config::Service) -> Option<String> {
+    checks::definition::limits_warning(own, name, &running.world.definitions.front()?.0)
 }

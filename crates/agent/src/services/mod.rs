@@ -33,7 +33,7 @@ use crate::{
     state_dir::StateError,
 };
 use host::wiring::WiringError;
-use host::{orphans, start_order::ServiceSightings, state_file::FileError};
+use host::{isolation, orphans, start_order::ServiceSightings, state_file::FileError};
 
 /// Why the services could not be started.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +85,9 @@ impl Services {
         Ok(async move {
             let mut runners: JoinSet<()> = first.into_iter().map(Runner::run).collect();
             loop {
-                orphans::retire_responders(&self.context.configuration.settings());
+                let settings = self.context.configuration.settings();
+                orphans::retire_responders(&settings);
+                atomicfile::blocking(|| isolation::update(&settings, None));
                 tokio::select! {
                     Ok(()) = reloads.changed() => (),
                     Some(ended) = runners.join_next() => if let Err(error) = ended && error.is_panic() {
@@ -152,7 +154,10 @@ pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String
     for (name, running) in roster {
         let Some(on_disk) = Table::of(&disk, name) else { continue };
         notices.extend(definitions::override_notice(name, running, &on_disk.settings));
-        notices.extend(definitions::unshared_notice(name, roster));
+        notices.extend(definitions::unshared_notice(&loaded.agent.state_dir, name, roster));
+        notices.extend(definitions::unused_data_notice(&loaded.agent.state_dir, name, roster));
+        notices.extend(definitions::kept_folders_notice(&loaded.agent.state_dir, name));
+        notices.extend(definitions::limits_notice(name, running, &on_disk.settings));
         let has_process = running.exit.seen.borrow().as_ref().is_some_and(|seen| seen.pid.is_some());
         let started = if has_process { &running.started } else { &on_disk.keys };
         let pending = running.table.pending(started, &on_disk);
@@ -174,6 +179,7 @@ pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String
     let missing = loaded.services.keys().filter(|name| !roster.contains_key(*name));
     notices.extend(missing.map(|name| format!("could not load service {name}; see its agent's log")));
     notices.extend(orphans::notices(&loaded));
+    notices.extend(isolation::notice());
     notices.extend(config::token_notices(&loaded.people));
     // On NixOS the boot default differs during each trial, and `status` shows a lasting difference as drift.
     let script =

@@ -22,8 +22,9 @@ pub(super) fn next(fleet: &Fleet, rollout: &Rollout, outcome: &Outcome, quaranti
                 ("", "")
             };
             format!(
-                "the rollback failed, and {service} is still on {}{state}. Push a fix, or choose another target: `deployinator rollback {service} --to RELEASE{option}`",
-                bad.id
+                "the rollback failed, and {service} is still on {}{state}. Push a fix, or choose another target: `deployinator rollback {service} --to RELEASE{option}`{}",
+                bad.id,
+                changed_secrets(fleet, rollout).unwrap_or_default()
             )
         }
         (Outcome::Completed | Outcome::Aborted, _) => String::new(),
@@ -31,7 +32,7 @@ pub(super) fn next(fleet: &Fleet, rollout: &Rollout, outcome: &Outcome, quaranti
             "the change has not taken effect. Correct it, and make it again".to_owned()
         }
         (Outcome::Superseded { by }, _) if rollout.changes_secrets() => format!(
-            "{by} has replaced the change of secrets. A push takes it over; to check: `deployinator secrets list --service {service}`"
+            "{by} has replaced the change of secrets. A push takes it over only if a host has run with it; to check: `deployinator secrets list --service {service}`"
         ),
         (Outcome::Superseded { by }, _) => {
             // A push to another service can supersede a joint push that has not started.
@@ -94,6 +95,23 @@ pub(super) fn after_halt(fleet: &Fleet, known: &Service, rollout: &Rollout, halt
         ),
         _ => ends,
     }
+}
+
+/// The target of a failed rollback may only lack its old secrets.
+fn changed_secrets(fleet: &Fleet, rollback: &Rollout) -> Option<String> {
+    let target = rollback.target.as_ref()?;
+    let service = &rollback.service;
+    let changed = fleet.services.get(service)?.secrets_changed_since(target);
+    let first = changed.first()?;
+    let all = if rollback.joint.is_empty() { std::slice::from_ref(service) } else { &rollback.joint };
+    let services = all.iter().map(model::ServiceName::as_str).collect::<Vec<_>>().join(" --service ");
+    Some(format!(
+        ". If the target needs the old values of {names}: stage each with `deployinator secrets set {first} --stage --service {service}` (`unset` if it had none), run \
+         `deployinator quarantine lift {id} --service {service} --reason WHY`, and then \
+         `deployinator rollback --to {id} --with-staged-secrets --service {services}`",
+        names = model::secrets::list(&changed),
+        id = target.id,
+    ))
 }
 
 /// The staged secrets may be the cause, and the next push would apply them again.

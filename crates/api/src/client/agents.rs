@@ -1,6 +1,7 @@
 //! The client's list of agents, with a cached connection to each.
 
 use std::{
+    collections::BTreeSet,
     error::Error,
     net::SocketAddr,
     sync::{
@@ -133,6 +134,11 @@ impl Agents {
             Ordering::Relaxed,
             Ordering::Relaxed,
         );
+    }
+
+    /// The agents with a cached connection. It may have been closed unnoticed, so they deserve a second attempt.
+    pub(super) fn connected(&self) -> BTreeSet<usize> {
+        (0..self.count()).filter(|agent| self.slot(*agent).is_some()).collect()
     }
 
     pub(super) fn attempt(&self, agent: usize, reason: impl Into<String>) -> Attempt {

@@ -1,6 +1,6 @@
 //! Unary calls, with sequential failover between agents.
 
-use std::time::Duration;
+use std::{collections::VecDeque, error::Error as _, time::Duration};
 
 use model::{HostId, Revision, ServiceName, fleet::Operator};
 use tokio::time::{Instant, timeout};
@@ -239,8 +239,9 @@ impl Client {
         let began = Instant::now();
         let left_of = |limit: Duration| limit.saturating_sub(began.elapsed());
         let mut failures = Failures::default();
-        let in_order: Vec<usize> = self.agents.in_order().collect();
-        for (turn, &agent) in (0u32..).zip(&in_order) {
+        let mut waiting: VecDeque<usize> = self.agents.in_order().collect();
+        let mut connected = self.agents.connected();
+        while let Some(agent) = waiting.pop_front() {
             // Connecting uses the general timeout, so that even a slow call fails quickly if no agent is reachable.
             let left = left_of(self.agents.timeouts.call);
             // A timeout during the agent's search for a leader would turn a definite failure into an unknown result.
@@ -250,7 +251,7 @@ impl Client {
                 failures.attempts.push(self.agents.attempt(agent, "not tried: timed out"));
                 continue;
             }
-            let share = left / u32::try_from(in_order.len()).unwrap_or(u32::MAX).saturating_sub(turn).max(1);
+            let share = left / u32::try_from(waiting.len() + 1).unwrap_or(u32::MAX);
             let stub = match self.agents.connect(agent, share).await {
                 Ok(stub) => stub,
                 Err(attempt) => {
@@ -270,6 +271,7 @@ impl Client {
                 Err(_) => Status::deadline_exceeded(format!("no answer within {:.1} s", left.as_secs_f32())),
             };
             self.agents.avoid(agent);
+            waiting.extend(connected.take(&agent).filter(|_| status.source().is_some()));
             match classify(&status) {
                 // The earlier attempt may still take effect, so this refusal is not conclusive.
                 Disposition::Refused { reason, .. } if failures.lost.is_some() => {

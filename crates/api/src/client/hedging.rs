@@ -1,7 +1,7 @@
 //! Hedged requests: a query goes to each agent shortly after the previous one, so a frozen or partitioned agent cannot
 //! block it. Calls that change state are never hedged: see [`calls`](super::calls).
 
-use std::time::Duration;
+use std::{error::Error as _, time::Duration};
 
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use tokio::time::{Instant, sleep_until};
@@ -45,6 +45,7 @@ impl Client {
         };
         let mut waiting: Vec<usize> = self.agents.in_order().collect();
         waiting.reverse();
+        let mut connected = self.agents.connected();
         let (mut in_flight, mut pending) = (FuturesUnordered::new(), Vec::new());
         let mut failures = Failures::default();
         let mut due = Instant::now();
@@ -81,6 +82,9 @@ impl Client {
                 Outcome::Failed(status) => status,
             };
             self.agents.avoid(agent);
+            if status.source().is_some() && connected.remove(&agent) {
+                waiting.insert(0, agent);
+            }
             let address = self.agents.address(agent).clone();
             match classify(&status) {
                 Disposition::Refused { reason, exit, next, code } => {

@@ -183,3 +183,31 @@ async fn a_status_of_several_megabytes_arrives() {
     let seen = client(&[agent.address()]).status(None).await.unwrap();
     assert_eq!(seen.services[0].migrations.len(), 400);
 }
+
+#[tokio::test]
+async fn a_closed_connection_is_dialled_again() {
+    let script = Script { push: Some(Ok(pushed())), ..Script::default() };
+    let agent = FakeAgent::start(script).await;
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = client(&[&proxy.local_addr().unwrap().to_string().parse().unwrap()]);
+    let mut stale: Option<tokio::net::TcpStream> = None;
+    for _ in 0..2 {
+        let mut connection = None;
+        let forward = async {
+            // The client learns of the closure only after it has sent its request.
+            if let Some(stream) = stale.take() {
+                while stream.peek(&mut [0; 64]).await.unwrap() < 40 {
+                    tokio::task::yield_now().await;
+                }
+            }
+            let near = connection.insert(proxy.accept().await.unwrap().0);
+            let mut far = tokio::net::TcpStream::connect(agent.address().to_string()).await.unwrap();
+            tokio::io::copy_bidirectional(near, &mut far).await
+        };
+        tokio::select! {
+            response = client.push(push()) => assert_eq!(response.unwrap(), pushed()),
+            ended = forward => panic!("{ended:?}"),
+        }
+        stale = connection;
+    }
+}

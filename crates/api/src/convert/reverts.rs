@@ -6,6 +6,7 @@ use model::{
         Act, MigrationState, Operator, Request, Revert, RevertAction, RevertInput, RevertPlan, Rollout,
         Service,
     },
+    secrets,
 };
 
 use super::{Invalid, parse_id, parse_operator, requests::additional_services};
@@ -20,6 +21,7 @@ impl TryFrom<&v1::RevertRequest> for Revert {
             from: wire.from.as_ref().map(|id| parse_id("from", id)).transpose()?,
             to: wire.to.as_ref().map(|id| parse_id("to", id)).transpose()?,
             quarantine: wire.quarantine,
+            with_staged_secrets: wire.with_staged_secrets,
         })
     }
 }
@@ -56,6 +58,7 @@ impl v1::RevertPlan {
                 if is_current { " once the rollback has completed" } else { "" }
             )
         });
+        let kept_secrets = kept_secrets(request, plan);
         Self {
             service: plan.input.name.to_string(),
             action: action.into(),
@@ -64,15 +67,53 @@ impl v1::RevertPlan {
             rollout,
             quarantine: plan.quarantine.clone().map(Into::into),
             migrations: crossed.unwrap_or_default(),
-            text: summary(plan).into_iter().chain(quarantine).collect(),
+            text: summary(plan).into_iter().chain(quarantine).chain(staged_secrets(request, plan)).collect(),
             warnings: already_undone(plan.input)
                 .filter(|_| request.is_plain())
                 .into_iter()
                 .chain(dropped(plan))
                 .chain(database_effects(plan))
+                .chain(secrets_warning(plan, &kept_secrets))
                 .collect(),
+            kept_secrets,
         }
     }
+}
+
+/// The secrets that came with a later release, and that keep their current values.
+fn kept_secrets(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
+    let RevertAction::RollBack(target) = plan.action else { return Vec::new() };
+    let service = plan.input.service;
+    let is_replaced = |name: &str| request.with_staged_secrets && service.secrets.staged.contains_key(name);
+    service
+        .secrets_changed_since(target)
+        .into_iter()
+        .filter(|name| !is_replaced(name))
+        .map(Into::into)
+        .collect()
+}
+
+fn secrets_warning(plan: &RevertPlan<'_>, kept: &[String]) -> Option<String> {
+    let first = kept.first()?;
+    let service = plan.input.name;
+    let target = name(plan.action.target());
+    Some(format!(
+        "these secrets of {service} changed with a later release, and keep their current values: {}. If {target} needs the old \
+         ones, stage each with `deployinator secrets set {first} --stage --service {service}` (`unset` if it had none), and roll back with \
+         `--to {target} --with-staged-secrets`",
+        secrets::list(kept)
+    ))
+}
+
+fn staged_secrets(request: &Revert, plan: &RevertPlan<'_>) -> Option<String> {
+    let staged = &plan.input.service.secrets.staged;
+    (request.with_staged_secrets && !staged.is_empty() && plan.action != RevertAction::Nothing).then(|| {
+        format!(
+            "{} gets the staged changes of these secrets: {}",
+            plan.input.name,
+            secrets::list(staged.keys())
+        )
+    })
 }
 
 fn name(release: Option<&Release>) -> String {

@@ -134,6 +134,14 @@ fn after_secrets(rejection: &Rejection, of: &str) -> Option<String> {
         Rejection::UnknownSecret { .. } | Rejection::NoStagedSecrets => {
             format!("list the secrets: `deployinator secrets list --service {of}`")
         }
+        Rejection::NoRollbackForSecrets => format!(
+            "to undo an unfinished push, omit the flag: its secrets go back with it. Let a rollback in progress end first. \
+             To change only secrets: `deployinator secrets apply --service {of}`"
+        ),
+        Rejection::SkipsQuarantined { service, release } => format!(
+            "if it failed only for lack of its secrets, first run `deployinator quarantine lift {release} --service {service} --reason WHY`; \
+             or name the target with --to"
+        ),
         Rejection::TooManySecrets { .. } => {
             "unset some, or move settings that are not secret to deployinator.toml".into()
         }

@@ -37,9 +37,12 @@ pub(crate) struct AddPerson {
     /// Each role includes the ones before it.
     #[arg(long, value_parser = PossibleValuesParser::new(Role::ALL.map(Role::as_str)).try_map(|name| role(&name)))]
     pub(crate) role: Role,
-    /// Limit the role to this service. Can be repeated.
+    /// Limit the role to this service. Can be repeated. Default: keep an existing limit.
     #[arg(long = "service", value_name = "SERVICE")]
     pub(crate) services: Vec<ServiceName>,
+    /// Remove an existing limit to services.
+    #[arg(long, conflicts_with = "services")]
+    pub(crate) all_services: bool,
     /// Their public key, as `people join` prints it on their machine.
     #[arg(long)]
     pub(crate) key: Option<tls::PublicKey>,

@@ -17,6 +17,9 @@ pub(crate) struct Rollback {
     /// Also quarantine the release that the service leaves. Needs --reason and the role operator.
     #[arg(long, conflicts_with = "until")]
     pub(crate) quarantine: bool,
+    /// Also apply the staged changes of secrets, such as old values that the target needs. Needs the role operator.
+    #[arg(long)]
+    pub(crate) with_staged_secrets: bool,
     /// Show the target release and the migrations that ran after it, without changing anything.
     #[arg(long, conflicts_with = "waits")]
     pub(crate) dry_run: bool,

@@ -11,6 +11,7 @@ use toml::{Table, Value};
 
 use super::{
     Context, operator,
+    shared::confirm,
     shared::provision::{
         self, Session,
         certificates::{self, stored, stored_key},
@@ -24,7 +25,7 @@ use super::{
 use crate::{
     args::{AddPerson, People, RemovePerson, SshArgs},
     failure::Failure,
-    render::Done,
+    render::{Done, warn},
 };
 
 const OTHERWISE: &str = "otherwise edit `people` on the hosts, as the guide's page on access describes";
@@ -43,11 +44,26 @@ fn file_of(name: &HostId) -> String {
 }
 
 async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
-    let AddPerson { name, role, key, ssh, .. } = args;
+    let AddPerson { name, key, ssh, .. } = args;
     let mut session = Session::existing(context, ssh, OTHERWISE).await?;
     let edits = plan_addition(&mut session, args).await.map_err(unchanged)?;
     let folder = session.local.certificates(Kind::Person).join(name.as_str());
     let replaced = stored_key(&folder).filter(|old| key.is_some_and(|new| new != *old));
+    let before: BTreeSet<String> =
+        edits.iter().filter_map(|edit| person(&edit.host, name)).map(|it| rights(&it)).collect();
+    let after = edits
+        .first()
+        .and_then(|edit| edit.settings.people.get(name.as_str()))
+        .map(rights)
+        .unwrap_or_default();
+    if key.is_some() && (replaced.is_some() || (!before.is_empty() && stored(&folder).is_none())) {
+        warn(&format!(
+            "{name} already exists, with another key. Both keys will have the role {after}. If this is another person, use another name"
+        ));
+        if !ssh.dry_run && confirm::may_ask() {
+            confirm::prompt(&format!("give {name} a second key"))?;
+        }
+    }
     if ssh.dry_run {
         let mut done =
             Done::plain("people add --dry-run").line(format!("plan for fleet {}", session.local.fleet));
@@ -60,7 +76,16 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
     }
     edits::apply(&mut session, &edits).await?;
     let mut done = Done::plain("people add")
-        .line(format!("{name} has the role {role} in fleet {}", session.local.fleet));
+        .line(format!("{name} has the role {after} in fleet {}", session.local.fleet))
+        .line(format!(
+            "before: {}",
+            if before.is_empty() { "no role".into() } else { provision::join(&before) }
+        ));
+    if args.services.is_empty()
+        && edits.iter().any(|edit| !edit.settings.people[name.as_str()].services.is_empty())
+    {
+        done = done.line("the limit to services is kept; to remove it, add --all-services");
+    }
     if let Some(old) = replaced {
         done = done.line(format!(
             "their previous key still works; to revoke it: `deployinator ban add --key {}`",
@@ -117,6 +142,7 @@ async fn plan_addition(session: &mut Session<'_>, args: &AddPerson) -> Result<Ve
     if let Some(unknown) = services.iter().find(|service| !is_known(service)) {
         return refuse(format!("no host runs {unknown}"), "list their services: `deployinator hosts list`");
     }
+    let services = scope(&hosts, args)?;
     let mut entry = Table::from_iter([("role".to_owned(), role.as_str().into())]);
     let names: Vec<Value> = services.iter().map(|service| service.as_str().into()).collect();
     entry.extend((!names.is_empty()).then(|| ("services".to_owned(), names.into())));
@@ -124,12 +150,16 @@ async fn plan_addition(session: &mut Session<'_>, args: &AddPerson) -> Result<Ve
         "people".to_owned(),
         Table::from_iter([(name.to_string(), entry.into())]).into(),
     )]);
-    let (own_name, wanted) = (session.local.own_name(), services.iter().cloned().collect::<BTreeSet<_>>());
+    let own_name = session.local.own_name();
     let edits = collect_all(hosts.into_iter().map(|host| {
         let mut after = host.facts.files.clone();
         after.0.insert(file_of(name), text.to_string());
         let edit = Edit::new(host, after, own_name.as_deref())?;
-        if edit.settings.people.get(name.as_str()).is_none_or(|it| it.role != *role || it.services != wanted)
+        if edit
+            .settings
+            .people
+            .get(name.as_str())
+            .is_none_or(|it| it.role != *role || it.services != services)
         {
             let cause = format!("{} also sets the role or the services of {name}", other_files(&edit, name));
             return Err(edit
@@ -140,6 +170,30 @@ async fn plan_addition(session: &mut Session<'_>, args: &AddPerson) -> Result<Ve
     }))?;
     edits::check(session, &edits)?;
     Ok(edits)
+}
+
+/// The services of the new role. Empty means all.
+fn scope(hosts: &[Host], args: &AddPerson) -> Result<BTreeSet<model::ServiceName>, Failure> {
+    if args.all_services || !args.services.is_empty() {
+        return Ok(args.services.iter().cloned().collect());
+    }
+    let mut limits: BTreeSet<_> =
+        hosts.iter().filter_map(|host| Some(person(host, &args.name)?.services)).collect();
+    if limits.len() > 1 {
+        let text = format!("the hosts limit {} to different services", args.name);
+        return Err(Failure::new(Exit::Rejected, text, Some("add --service SERVICE, or --all-services")));
+    }
+    Ok(limits.pop_first().unwrap_or_default())
+}
+
+fn person(host: &Host, name: &HostId) -> Option<config::Person> {
+    host.facts.files.settings().ok()?.people.remove(name.as_str())
+}
+
+fn rights(person: &config::Person) -> String {
+    let services =
+        if person.services.is_empty() { "all services".into() } else { provision::join(&person.services) };
+    format!("{} of {services}", person.role)
 }
 
 fn find_ban<'b>(bans: &'b [v1::Ban], name: &str) -> Option<&'b v1::Ban> {
@@ -170,13 +224,13 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
         ));
     }
     session.require_cluster()?;
-    let hosts = session.select(&[]);
     let bans = session.context.client.bans().await?;
     let is_banned = find_ban(&bans.bans, name.as_str()).is_some();
     let has_certificate = stored(&session.local.certificates(Kind::Person).join(name.as_str())).is_some();
-    if hosts.as_ref().is_ok_and(|hosts| !hosts.iter().any(|host| knows(host, &name)))
-        && !has_certificate
-        && !is_banned
+    // Only the hosts can tell any other name from a typing error.
+    let inspected = (!has_certificate && !is_banned).then(|| session.select(&[]));
+    if let Some(Ok(hosts)) = &inspected
+        && !hosts.iter().any(|host| knows(host, &name))
     {
         let text = format!("fleet {} has no person named {name}", session.local.fleet);
         return Err(Failure::new(Exit::Rejected, text, Some("list them: `deployinator people list`")));
@@ -197,6 +251,7 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
             ..failure
         }),
     };
+    let hosts = inspected.unwrap_or_else(|| session.select(&[]));
     let edits = hosts.and_then(|hosts| plan_removal(&mut session, hosts, &name)).map_err(after_ban)?;
     let mut done = if ssh.dry_run {
         let done =

@@ -25,7 +25,7 @@ use super::{
     Context, operator,
     policy::PolicyFile,
     shared::{
-        fleet_level,
+        confirm, fleet_level,
         follow::{IfDown, report_and_follow},
         image_source::ImageSource,
         input, scratch, source, witness,
@@ -133,7 +133,9 @@ async fn deliver_and_push(
         return Ok(preview.exit());
     }
     let changes = policy_changes(context, services, push.policy.as_ref()).await;
-    let pushed = context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
+    let confirmed = confirm_dropped_folders(context, services, &push).await?;
+    let mut pushed = context.client.push(push).await.map_err(|error| delivery.explain(&source, error))?;
+    pushed.warnings.retain(|warning| !confirmed.contains(warning));
     delivery.warn_if_different(pushed.release.as_ref());
     if let Some(schema) = pushed.release.as_ref().and_then(render::schema_line) {
         context.printer.progress(&format!("schema: {schema}"));
@@ -164,6 +166,38 @@ async fn deliver_and_push(
         }
     }
     Ok(code)
+}
+
+/// On a terminal, asks before a push that leaves persistent data behind. Returns the warnings that it has shown.
+async fn confirm_dropped_folders(
+    context: &Context,
+    services: &[ServiceName],
+    push: &PushRequest,
+) -> Result<Vec<String>, Failure> {
+    if !confirm::may_ask() || !has_persistent_folders(context, services).await {
+        return Ok(Vec::new());
+    }
+    let warnings = context.client.preview_push(push.clone()).await?.data_warnings;
+    if !warnings.is_empty() {
+        warnings.iter().for_each(|warning| render::warn(warning));
+        // A signal must still remove the scratch files.
+        scratch::blocking(|| confirm::prompt("push")).await?;
+    }
+    Ok(warnings)
+}
+
+async fn has_persistent_folders(context: &Context, services: &[ServiceName]) -> bool {
+    let status = context.client.status(None).await.unwrap_or_default();
+    let releases = services.iter().filter_map(|name| status.service(name.as_str())).flat_map(|service| {
+        service
+            .hosts
+            .iter()
+            .flat_map(|host| &host.current)
+            .chain(&service.completed)
+            .chain(service.active.iter().flat_map(|it| &it.target))
+    });
+    let defined = releases.flat_map(|release| &release.definition).flat_map(|it| &it.services);
+    defined.flat_map(|service| &service.settings).any(|setting| setting.key == "persistent")
 }
 
 /// Resolves the source argument, and warns about likely mistakes.

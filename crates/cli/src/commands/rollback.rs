@@ -8,11 +8,15 @@ use api::{
     Exit,
     v1::{HistoryResponse, RevertAction, RevertPlan, RevertRequest, RevertResponse, StatusResponse},
 };
-use model::{RolloutId, ServiceName, fleet::LEVEL_4};
+use model::{
+    RolloutId, ServiceName,
+    fleet::{LEVEL_4, LEVEL_5},
+};
 
 use super::{
     Context, basis, check_quorum, operator,
     shared::{
+        confirm, fleet_level,
         follow::{IfDown, report_and_follow},
         lookup,
         source::resolve_if_path,
@@ -22,6 +26,7 @@ use super::{
 use crate::{
     args::{Rollback, Wait},
     failure::Failure,
+    render,
 };
 
 /// The state from which a rollback is planned.
@@ -32,7 +37,7 @@ struct Snapshot {
 }
 
 pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
-    let Rollback { to, from, quarantine, dry_run, services, wait, by } = args;
+    let Rollback { to, from, quarantine, with_staged_secrets, dry_run, services, wait, by } = args;
     let services = context.services_to_roll_back(services.names()).await?;
     if quarantine && !dry_run && by.reason.trim().is_empty() {
         return Err(Failure::new(Exit::Usage, "--quarantine needs a reason", Some("add --reason WHY")));
@@ -44,12 +49,16 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     let if_down =
         if from.is_none() && !dry_run && wait.until().is_some() { IfDown::Fail } else { IfDown::Warn };
     let mut snapshot = Snapshot::read(context, &services).await?;
+    if with_staged_secrets {
+        fleet_level::check_at_least(LEVEL_5, &snapshot.status, "--with-staged-secrets")?;
+    }
     let mut request = RevertRequest {
         service: services[0].to_string(),
         also: services[1..].iter().map(ToString::to_string).collect(),
         from: from.map(|typed| snapshot.resolve(&resolve_if_path(typed), true)).transpose()?,
         to: to.map(|typed| snapshot.resolve(&resolve_if_path(typed), false)).transpose()?,
         quarantine,
+        with_staged_secrets,
         by: Some(operator(by).into()),
         basis: None,
     };
@@ -65,10 +74,20 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
         if dry_run || !plans.as_ref().is_ok_and(|plans| plans.iter().any(is_change)) {
             check_quorum(&snapshot.status, &format!("roll back {}", services[0]))?;
         }
-        let plans = plans?;
+        let mut plans = plans?;
         if dry_run || plans.iter().all(|plan| plan.action() == RevertAction::Nothing && !quarantine) {
             plans.iter().for_each(|plan| context.printer.rollback_plan(plan, dry_run));
             return snapshot.check_unchanged(&plans, if_down);
+        }
+        if !with_staged_secrets
+            && plans.iter().any(|plan| !plan.kept_secrets.is_empty())
+            && confirm::may_ask()
+        {
+            plans
+                .iter_mut()
+                .flat_map(|plan| plan.warnings.drain(..))
+                .for_each(|warning| render::warn(&warning));
+            confirm::prompt("roll back with the current secrets")?;
         }
         request.basis = basis(&snapshot.status, &services[0]);
         let result = match snapshot.is_legacy() {

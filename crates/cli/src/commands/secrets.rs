@@ -239,7 +239,8 @@ impl Change {
             done.line(format!("the staged changes of {services} are dropped"))
         } else if request.stage {
             done.line(format!("staged for the next push of a new release to {services}: {names}"))
-                .next(format!("to restart with them now: `deployinator secrets apply --service {flags}`"))
+                .next(format!("if the current release can use them, restart with them now: `deployinator secrets apply --service {flags}`. For an \
+                     earlier release, roll back with --with-staged-secrets"))
         } else {
             let what = if request.apply_staged { "the staged changes" } else { &names };
             let action = if request.unset.is_empty() { "stored for" } else { "removed from" };

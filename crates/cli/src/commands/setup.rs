@@ -184,6 +184,7 @@ async fn is_reachable(address: &str) -> bool {
 }
 
 async fn apply_to_hosts(session: &mut Session<'_>, args: &Setup, plans: &[HostPlan]) -> Result<(), Failure> {
+    apply::record_grants(session, plans, args).map_err(incomplete)?;
     for plan in plans {
         if plan.installs_runc {
             apply::install_runc(session, &plan.host).map_err(incomplete)?;
@@ -205,8 +206,13 @@ async fn apply_to_hosts(session: &mut Session<'_>, args: &Setup, plans: &[HostPl
         .await?;
     session.local.record.formed = true;
     session.local.save().map_err(incomplete)?;
-    let named: Vec<_> = plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh)).collect();
-    apply::grant_secrets(session, &named, &args.service).await
+    apply::grant_secrets(session, plans).await?;
+    session
+        .local
+        .record
+        .pending_grants
+        .retain(|(host, _)| plans.iter().all(|plan| plan.host.name() != *host));
+    session.local.save().map_err(incomplete)
 }
 
 fn recorded_host(session: &Session<'_>, HostPlan { host, settings, .. }: &HostPlan) -> RecordedHost {

@@ -29,6 +29,7 @@ impl Printer {
                 "to": plan.to,
                 "migrations": plan.migrations.iter().map(|crossed| &crossed.release).collect::<Vec<_>>(),
                 "quarantine": plan.quarantine,
+                "kept_secrets": plan.kept_secrets,
                 "dry_run": dry_run,
             })
         };

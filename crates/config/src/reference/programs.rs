@@ -26,6 +26,12 @@ pub(super) fn keys() -> Vec<Key> {
              firewall rule](reference/access.md#unsafe-defaults), and needs `nft`.",
         ),
         key(
+            "service.NAME.readable_by",
+            "list of service names",
+            "none",
+            "Services of [other applications](reference/services.md#several-applications) that may read this one's files.",
+        ),
+        key(
             "service.NAME.sources",
             "list of directories, URLs and `\"upload\"`",
             "any",

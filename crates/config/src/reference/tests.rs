@@ -95,6 +95,7 @@ working_directory = "/w"
     kill_mode = "mixed"
     socket = "held"
     limits = { open_files = 1024, core_bytes = 0, processes = 10, memory_bytes = 1048576, cpu_weight = 1 }
+    readable_by = ["proxy"]
     log_limit_bytes = 65536
     PROBE
     BALANCER

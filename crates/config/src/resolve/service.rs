@@ -157,6 +157,7 @@ fn service(
         channel: channel?,
         signatures: signatures?,
         programs: programs?,
+        readable_by: fragment.readable_by.or(Vec::new())?,
         sources: fragment.sources.or(Vec::new())?,
         environment: fragment.environment,
         secrets: fragment.secrets,

@@ -244,7 +244,7 @@ impl Fleet {
         crate::reaper::kill_using_dir(state);
         let panics = failure::panics(log, state);
         ensure!(panics.is_empty(), "{}", panics.join("\n"));
-        dirstore::remove_tree(state).with_context(|| format!("remove {}", state.display()))
+        atomicfile::remove_tree(state).with_context(|| format!("remove {}", state.display()))
     }
 
     /// The pid of one agent.

@@ -23,6 +23,6 @@ impl From<TempDir> for ScratchDir {
 
 impl Drop for ScratchDir {
     fn drop(&mut self) {
-        let _ = dirstore::remove_tree(&self.0);
+        let _ = atomicfile::remove_tree(&self.0);
     }
 }

@@ -101,7 +101,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         ],
     ),
     ("fakeaws", &["localbalancer", "ports"]),
-    ("demo", &["api", "dirstore", "fakeaws", "localbalancer", "model", "ports", "tls"]),
+    ("demo", &["api", "atomicfile", "fakeaws", "localbalancer", "model", "ports", "tls"]),
     ("bench", &["api", "demo", "localbalancer", "model", "raft"]),
     (
         "tests",

@@ -93,6 +93,20 @@ pub fn https_port_obstacle(
     })
 }
 
+/// Warns if the release multiplies a limit of the host, because each instance gets all of it.
+#[must_use]
+pub fn limits_warning(host: &Service, name: &ServiceName, release: &Release) -> Option<String> {
+    let instances =
+        Definition::of(release, name, &host.host_keys).ok()?.instances.filter(|count| *count > 1)?;
+    let limits = host.programs.limits;
+    (limits.memory_bytes.is_some() || limits.processes.is_some()).then(|| {
+        format!(
+            "applies service.{name}.limits to each of the release's {instances} instances. To cap their total, also set \
+             service.{name}.instances on the host"
+        )
+    })
+}
+
 /// The host's settings, with the port and instances of the release.
 #[must_use]
 pub fn placed(host: &Service, name: &ServiceName, release: Option<&Release>) -> Service {
@@ -189,7 +203,7 @@ fn folder_obstacle(
     runs_twice: bool,
 ) -> Option<String> {
     definition.persistent.first()?;
-    let check = |folders: &Folders<'_>, definition: &Definition| {
+    let check = |folders: &Folders<'_>| {
         let moving = folders.to_take_over(definition).filter(|_| runs_twice).map(|path| {
             format!(
                 "the release has another user, who cannot get the persistent folder {} while the old release runs; \
@@ -203,9 +217,9 @@ fn folder_obstacle(
         // Its user is known only once it is unpacked.
         let images =
             Some(Images::of(&settings.agent.state_dir, name)).filter(|it| it.root(&release.id).exists())?;
-        return images.open(&release.id).ok()?.folders(definition, check);
+        return images.open(&release.id).ok()?.folders(check);
     }
     let login = account::resolve(host.programs.user.as_deref(), host.programs.group.as_deref()).ok()?;
     let account = login.as_ref().map(|login| &login.account);
-    check(&Folders { state: &settings.agent.state_dir, service: name, account }, definition)
+    check(&Folders { state: &settings.agent.state_dir, service: name, account, working_directory: None })
 }

@@ -3,6 +3,8 @@
 use model::host::{Denied, FaultKind, ObservedFault, ProbeError, Process};
 use ports::{Fault, fault::Chain, prober::ProbeFailure, supervisor::SupervisorError};
 
+const MAX_REASON_CHARS: usize = 500;
+
 pub(super) fn fault(fault: &Fault) -> ObservedFault {
     ObservedFault { kind: fault.kind, text: Chain(fault).to_string() }
 }
@@ -25,9 +27,12 @@ pub(super) fn readiness(process: &Process, masked: impl Fn(&str) -> String) -> R
 }
 
 pub(super) fn miss(failure: ProbeFailure, mask: &crate::masking::Mask) -> ProbeError {
+    let printable = |message: &str| {
+        mask.excerpt(message).chars().filter(|letter| !letter.is_control()).take(MAX_REASON_CHARS).collect()
+    };
     match failure {
-        ProbeFailure::Failed(message) => ProbeError::Service(mask.excerpt(&message)),
-        ProbeFailure::NotRun(message) => ProbeError::NotRun(message),
+        ProbeFailure::Failed(message) => ProbeError::Service(printable(&message)),
+        ProbeFailure::NotRun(message) => ProbeError::NotRun(printable(&message)),
     }
 }
 
@@ -44,5 +49,19 @@ pub(super) fn supervisor_fault(error: &SupervisorError) -> ObservedFault {
     match error {
         SupervisorError::Fault(inner) => fault(inner),
         other => ObservedFault { kind: FaultKind::Transient, text: Chain(other).to_string() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn probe_output_is_shortened_and_loses_control_characters() {
+        let failure = ProbeFailure::Failed("\x1bx".repeat(1000));
+        assert_eq!(
+            miss(failure, &crate::masking::Mask::default()),
+            ProbeError::Service("x".repeat(MAX_REASON_CHARS))
+        );
     }
 }

@@ -15,7 +15,7 @@ use ports::{
 };
 
 use super::{ProbeContext, world::World};
-use crate::{checks, instances::Selection, writable};
+use crate::{checks, instances::Selection, isolation, writable};
 
 /// Builds the prober of some instances.
 pub type MakeProber = Arc<dyn Fn(Selection, &ProbeContext) -> Arc<dyn Prober> + Send + Sync>;
@@ -179,6 +179,17 @@ impl World {
             context.environment = added.map_err(|error| error.to_string())?;
         }
         Ok(Some((make(self.selected.clone(), &context), spec)))
+    }
+
+    /// Closes the files of each application to the others. A failure does not stop the start; `status` reports it.
+    pub(super) async fn isolate(&self, release: &Release) {
+        let Definitions { read_settings: Some(read), service: Some(service), .. } = self.definitions.clone()
+        else {
+            return;
+        };
+        let release = release.id.clone();
+        let _ =
+            tokio::task::spawn_blocking(move || isolation::update(&read(), Some((&service, &release)))).await;
     }
 
     /// Removes the mirrors of releases that are no longer needed. A failure is retried at the next collection.

@@ -53,7 +53,8 @@ impl World {
         };
         let (program, arguments) =
             argv.split_first().ok_or_else(|| failed("it has no command to run".into()))?;
-        create_folders(&image, &definition, self.may_take_over(&definition).await).await?;
+        let may_take_over = self.may_take_over(&definition).await;
+        create_folders(&image, &definition, Moment::Start { may_take_over }).await?;
         Ok(Process {
             program: PathBuf::from(program),
             arguments: arguments.to_vec(),
@@ -70,7 +71,7 @@ impl World {
         let read = || Ok((self.image(release)?, self.definitions.of(release)?));
         let (image, definition) =
             read().map_err(|why: String| Fault::new(FaultKind::Permanent, "read the image", why))?;
-        create_folders(&image, &Definition { persistent: Vec::new(), ..definition }, false).await
+        create_folders(&image, &definition, Moment::Staging).await
     }
 
     /// Makes a command probe run in a container like the service's.
@@ -88,12 +89,21 @@ impl World {
     }
 }
 
-async fn create_folders(image: &Image, definition: &Definition, may_take_over: bool) -> Result<(), Fault> {
+#[derive(Clone, Copy, PartialEq)]
+enum Moment {
+    Staging,
+    Start { may_take_over: bool },
+}
+
+async fn create_folders(image: &Image, definition: &Definition, moment: Moment) -> Result<(), Fault> {
     let (image, definition) = (image.clone(), definition.clone());
     let create = move || {
-        image.folders(&definition, |folders, definition| {
-            folders.create_for_image(&image, definition)?;
-            if may_take_over { folders.take_over(definition) } else { Ok(()) }
+        image.folders(|folders| {
+            folders.create_for_image(&image, &definition, moment != Moment::Staging)?;
+            match moment {
+                Moment::Start { may_take_over: true } => folders.take_over(&definition),
+                _ => Ok(()),
+            }
         })
     };
     let created = tokio::task::spawn_blocking(create).await.unwrap_or_else(|ended| Err(ended.into()));

@@ -62,16 +62,33 @@ impl World {
         let root = Some(root).filter(|_| !matches!(purpose, Purpose::Task(step) if step.task.is_backup()));
         let (definition, tasks) =
             root.as_deref().map(|root| self.definition(release, root)).transpose()?.unwrap_or_default();
+        // A mirror must be closed before it gets its first file.
+        let mirror = self.root_of(release);
+        if definition.has_folders()
+            && !release.id.is_image()
+            && mirror.parent().is_some_and(|parent| !parent.exists())
+        {
+            let _ = Folders::create_parents(&mirror);
+            self.isolate(release).await;
+        }
         let process = match &root {
             Some(_) if release.id.is_image() => self.in_image(release, purpose, definition, &tasks).await?,
             _ => self.on_host(release, root.clone(), purpose, definition, &tasks).await?,
         };
+        self.isolate(release).await;
         if let Some(secrets) = &self.secrets {
             secrets.before_start().await?;
         }
         let secrets_file = self.secrets_file(release);
         if let Some(file) = secrets_file.as_ref().filter(|file| !file.path.exists()) {
-            let why = format!("{} is missing; the agent fetches it from other hosts", file.path.display());
+            let assigned = self.site.assignments.borrow().clone();
+            let why = match &self.definitions.service {
+                Some(service) if assigned.secrets.get(service).is_some_and(|it| !it.is_granted) => format!(
+                    "this host has no grant. If you trust it: `deployinator secrets grant {} --service {service}`",
+                    self.environment.get("DEPLOYINATOR_HOST").map_or("HOST", String::as_str)
+                ),
+                _ => format!("{} is missing; the agent fetches it from other hosts", file.path.display()),
+            };
             return Err(Fault::new(FaultKind::Transient, "read the secrets", why));
         }
         if let Some(rule) = &self.metadata {
@@ -157,7 +174,12 @@ impl World {
         let (mut own, may_take_over) = (login.clone(), self.may_take_over(&definition).await);
         let prepare = move || {
             let account = own.as_ref().map(|login| login.account.clone());
-            let folders = Folders { state: &state, service: &service, account: account.as_ref() };
+            let folders = Folders {
+                state: &state,
+                service: &service,
+                account: account.as_ref(),
+                working_directory: None,
+            };
             if let Some(login) = own.as_mut().filter(|login| !login.home.as_deref().is_some_and(Path::is_dir))
             {
                 login.home = Some(folders.home()?);

@@ -101,22 +101,19 @@ impl Image {
         Account { user: format!("{uid}:{gid}"), uid, gid }
     }
 
-    /// Gives access to the service's folders as the image's user, with the names under which they are stored.
-    pub(crate) fn folders<T>(
-        &self,
-        definition: &Definition,
-        with: impl FnOnce(&Folders<'_>, &Definition) -> T,
-    ) -> T {
-        let account = self.account();
-        let folders =
-            Folders { state: &self.images.state, service: &self.images.service, account: Some(&account) };
-        with(&folders, &folders.with_stored_names(self, definition.clone()))
+    /// Gives access to the service's folders as the image's user.
+    pub(crate) fn folders<T>(&self, with: impl FnOnce(&Folders<'_>) -> T) -> T {
+        with(&Folders {
+            state: &self.images.state,
+            service: &self.images.service,
+            account: Some(&self.account()),
+            working_directory: Some(&self.config.working_directory),
+        })
     }
 
     /// The mounts of the service's writable folders.
     pub(crate) fn folder_mounts(&self, definition: &Definition) -> Result<Vec<Mount>, String> {
-        self.folders(definition, |folders, it| folders.image_mounts(self, it))
-            .map_err(|error| error.to_string())
+        self.folders(|folders| folders.image_mounts(self, definition)).map_err(|error| error.to_string())
     }
 
     /// The container with these mounts. Of two with the same target, the later one counts.

@@ -12,6 +12,7 @@ use std::{
     sync::{Mutex, PoisonError},
 };
 
+use atomicfile::remove_tree;
 use model::ReleaseId;
 use ociimage::{Config, Content, Kind, MAX_ID, Metadata, Tree};
 use ports::{Fault, FaultKind};
@@ -57,7 +58,7 @@ impl Images {
         let draft = self.state.join(IMAGES).join(DRAFT);
         let written = self.write(release, (&tree, &config), &missing, &draft);
         // A failure to clean up is retried before the next write.
-        let _ = remove(&draft);
+        let _ = remove_tree(&draft);
         written.map_err(|error| Fault::new(FaultKind::Transient, attempted(), error))
     }
 
@@ -73,7 +74,7 @@ impl Images {
         missing: &BTreeMap<&str, usize>,
         draft: &Path,
     ) -> io::Result<()> {
-        remove(draft)?;
+        remove_tree(draft)?;
         // Only root may enter, so the setuid programs of an image are out of reach.
         for folder in [draft, &self.dir().join(LAYERS), &self.dir().join(RELEASES)] {
             DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
@@ -177,10 +178,12 @@ fn times(metadata: &Metadata) -> Timestamps {
 pub(crate) fn collect(state: &Path, keep: &BTreeSet<ReleaseId>) -> io::Result<()> {
     let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
     let draft = state.join(IMAGES).join(DRAFT);
-    remove(&draft)?;
+    remove_tree(&draft)?;
     // A partly removed folder must not look complete.
     let discard = |path: PathBuf| {
-        fs::rename(&path, &draft).and_then(|()| atomicfile::sync_parent(&path)).and_then(|()| remove(&draft))
+        fs::rename(&path, &draft)
+            .and_then(|()| atomicfile::sync_parent(&path))
+            .and_then(|()| remove_tree(&draft))
     };
     for service in names(&state.join(IMAGES))? {
         let (dir, mut needed) = (state.join(IMAGES).join(service), BTreeSet::new());
@@ -205,9 +208,4 @@ fn names(folder: &Path) -> io::Result<Vec<OsString>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         entries => entries?.map(|entry| Ok(entry?.file_name())).collect(),
     }
-}
-
-fn remove(folder: &Path) -> io::Result<()> {
-    fs::remove_dir_all(folder)
-        .or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }

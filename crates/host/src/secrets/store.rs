@@ -147,6 +147,7 @@ impl Store {
         revision: Revision,
         in_use: &BTreeSet<Fence>,
         now: WallTime,
+        masks: &Masks,
     ) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.read()?;
@@ -161,7 +162,7 @@ impl Store {
         if !old.is_empty()
             && let Some((service, mask)) = self.0.parent().zip(mask_of(&old).without(&mask_of(&kept)))
         {
-            old_logs::erase(service, &mask)?;
+            old_logs::erase(service, &mask, &masks.with(&self.files()))?;
         }
         old.into_iter().try_for_each(|file| fs::remove_file(file.path))?;
         let (mut content, wanted) = (before.clone(), assigned.values());

@@ -94,7 +94,7 @@ impl SystemDeps {
             Ok(()) => Description::ask(&manifest.agent, &dir).await,
             Err(error) => Err(format!("cannot collect its configuration in {}: {error}", dir.display())),
         };
-        let _ = std::fs::remove_dir_all(dir);
+        let _ = atomicfile::remove_tree(&dir);
         let described = described?;
         Description::of(&self.settings).check_successor(&described, &self.assignments.borrow())?;
         Ok(described.ignore_units)

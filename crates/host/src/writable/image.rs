@@ -13,29 +13,13 @@ use config::Definition;
 use ociimage::{Directory, Files as _};
 use ports::supervisor::Mount;
 
-use super::{Folders, LOCK, at, create_below, create_folder, flat_name, mirror_of, replace_with_folder};
-use crate::images::Image;
+use super::{Folders, LOCK, at, create_below, create_folder, mirror_of, replace_with_folder};
+use crate::{data::flat_name, images::Image};
 
 /// Every image can write there. It is on the disk, and shared with command probes, like a host's.
 const TEMPORARY: &str = "/tmp";
 
 impl Folders<'_> {
-    /// Renames each persistent folder that an earlier release named differently: by its absolute path, or relative to
-    /// the working directory.
-    pub(crate) fn with_stored_names(&self, image: &Image, mut definition: Definition) -> Definition {
-        let directory = &image.config.working_directory;
-        let exists = |folder: &Path| self.data_of(self.service, folder).symlink_metadata().is_ok();
-        for folder in definition.persistent.iter_mut().filter(|folder| !exists(folder)) {
-            let other =
-                folder.strip_prefix(directory).map_or_else(|_| directory.join(&folder), Path::to_owned);
-            // With a nested folder under the other name, the usual check finds the data that would be hidden.
-            if other.file_name().is_some() && (exists(&other) || self.hidden_data(&other).is_some()) {
-                *folder = other;
-            }
-        }
-        definition
-    }
-
     pub(crate) fn image_mounts(&self, image: &Image, definition: &Definition) -> io::Result<Vec<Mount>> {
         let mirror = mirror_of(self.state, self.service, &image.release);
         let writable = writable_targets(image, definition)?;
@@ -47,14 +31,20 @@ impl Folders<'_> {
         let persistent = definition
             .persistent
             .iter()
-            .map(|it| Ok(mount(self.data_of(self.service, it), target_of(image, it)?)));
+            .map(|it| Ok(mount(self.locate(definition, it), target_of(image, it)?)));
         writable.chain(persistent).collect()
     }
 
-    /// Creates the missing folders, with the image's content, as Docker does for a volume.
-    pub(crate) fn create_for_image(&self, image: &Image, definition: &Definition) -> io::Result<()> {
+    /// Creates the missing folders, with the image's content, as Docker does for a volume. Persistent ones wait for the
+    /// first start.
+    pub(crate) fn create_for_image(
+        &self,
+        image: &Image,
+        definition: &Definition,
+        starts: bool,
+    ) -> io::Result<()> {
         let _guard = LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(obstacle) = self.obstacle(definition) {
+        if let Some(obstacle) = self.obstacle(definition).filter(|_| starts) {
             return Err(io::Error::other(obstacle));
         }
         let mirror = mirror_of(self.state, self.service, &image.release);
@@ -63,8 +53,15 @@ impl Folders<'_> {
             create_folder(&mirror, 0o700).map_err(at(&mirror))?;
         }
         let inner = writable_targets(image, definition)?;
-        for Mount { source, target, .. } in self.image_mounts(image, definition)? {
-            if source.symlink_metadata().is_err() {
+        if starts {
+            self.link_aliases(definition);
+        }
+        for Mount { mut source, target, .. } in self.image_mounts(image, definition)? {
+            let is_writable = source.starts_with(&mirror);
+            if is_writable && !source.exists() {
+                source = self.place_writable(&source, &target, &image.release, definition)?;
+            }
+            if (is_writable || starts) && source.symlink_metadata().is_err() {
                 Self::create_parents(&source)?;
                 // Only root can enter the mirror, but other accounts could reach a persistent folder.
                 let mask = if source.starts_with(&mirror) { 0o1777 } else { 0o770 };

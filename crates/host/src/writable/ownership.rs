@@ -13,8 +13,8 @@ use std::{
 use config::Definition;
 use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Stat, Uid, chownat, fstat, openat};
 
-use super::{DATA, Folders, LOCK, at};
-use crate::images::Images;
+use super::{Folders, LOCK, at};
+use crate::{data, images::Images};
 
 /// Deeper entries keep their owner.
 const MAX_DEPTH: usize = 256;
@@ -58,7 +58,7 @@ impl Folders<'_> {
     /// The persistent folders that belong to another user, who has not opened them to others.
     fn of_others(&self, definition: &Definition) -> impl Iterator<Item = (PathBuf, u32)> {
         definition.persistent.iter().filter_map(|folder| {
-            let path = self.data_of(self.service, folder);
+            let path = self.locate(definition, folder);
             let found = fs::metadata(&path).ok()?;
             // An image is in none of the host's groups.
             let involves_image = self.is_image_id(found.uid()) || self.is_image_id(self.uid());
@@ -74,7 +74,8 @@ impl Folders<'_> {
     }
 
     fn may_take(&self, path: &Path, owner: u32) -> bool {
-        let is_shared = fs::read_link(path).is_ok_and(|target| target.starts_with(self.state.join(DATA)));
+        let is_shared =
+            fs::read_link(path).is_ok_and(|target| target.starts_with(self.state.join(data::FOLDER)));
         !is_shared && (self.is_image_id(owner) || self.is_image_id(self.uid()))
     }
 

@@ -45,7 +45,7 @@ impl Site {
     fn mirror(&self, service: &str, release: &Release) -> io::Result<PathBuf> {
         let service = &service.parse().unwrap();
         let definition = Definition::of(release, service, &BTreeSet::new()).unwrap();
-        let folders = Folders { state: self.dir.path(), service, account: None };
+        let folders = Folders { state: self.dir.path(), service, account: None, working_directory: None };
         folders.mirror(release, &self.root(release.id.as_str()), &definition)
     }
 }
@@ -111,4 +111,65 @@ fn folders_are_not_copied_through_a_link_out_of_the_release() {
     let release = site.release("one", &["app.rb", "../outside/private/file"], "['tmp']", "[]");
     symlink(site.root("outside"), site.root("one").join("tmp")).unwrap();
     assert!(!site.mirror("web", &release).unwrap().join("tmp/private").exists());
+}
+
+#[test]
+fn a_changed_link_is_restored() {
+    let site = Site::new();
+    let release = site.release("one", &["app.rb"], "['tmp']", "[]");
+    symlink("app.rb", site.root("one").join("main.rb")).unwrap();
+    let link = site.mirror("web", &release).unwrap().join("main.rb");
+    fs::remove_file(&link).unwrap();
+    symlink("elsewhere", &link).unwrap();
+    site.mirror("web", &release).unwrap();
+    assert_eq!(fs::read_link(link).unwrap(), Path::new("app.rb"));
+}
+
+#[test]
+fn a_folder_that_became_writable_outlives_its_release() {
+    let site = Site::new();
+    let web = "web".parse().unwrap();
+    let first = site.mirror("web", &site.release("one", &["app.rb"], "[]", "['storage/app']")).unwrap();
+    fs::write(first.join("storage/app/old"), "").unwrap();
+    let second = site.mirror("web", &site.release("two", &["app.rb"], "['storage', 'tmp']", "[]")).unwrap();
+    let files = ["storage/new", "tmp/cache"].map(|file| {
+        fs::write(second.join(file), "").unwrap();
+        second.join(file).canonicalize().unwrap()
+    });
+    remove_mirrors(site.dir.path(), &web, &BTreeSet::new()).unwrap();
+    assert_eq!(files.map(|file| file.exists()), [true, false]);
+    assert_eq!(Data::of(site.dir.path(), &web).unused(&[]).len(), 1);
+}
+
+#[test]
+fn data_of_an_image_is_adopted_but_never_merged() {
+    let site = Site::new();
+    let release = site.release("one", &["app.rb"], "[]", "['storage']");
+    let data = Data::of(site.dir.path(), &"web".parse().unwrap());
+    let [app, rails] = ["/app/storage", "/rails/storage"].map(PathBuf::from);
+    for name in [&app, &rails] {
+        fs::create_dir_all(data.path_of(name)).unwrap();
+        fs::write(data.path_of(name).join("photo"), "").unwrap();
+    }
+    let error = site.mirror("web", &release).unwrap_err().to_string();
+    assert!(error.contains("+app+storage or ") && error.contains("+rails+storage"), "{error}");
+
+    fs::remove_file(data.path_of(&rails).join("photo")).unwrap();
+    assert!(site.mirror("web", &release).unwrap().join("storage/photo").exists());
+    let storage = ["storage".into()];
+    assert!(data.dropped(&[app], &storage).is_empty());
+    assert_eq!(data.dropped(&storage, std::slice::from_ref(&rails))[0].successor, Some(data.path_of(&rails)));
+}
+
+#[test]
+fn files_written_after_a_rollback_to_a_writable_folder_are_kept() {
+    let site = Site::new();
+    let web = "web".parse().unwrap();
+    let first = site.mirror("web", &site.release("one", &["app.rb"], "['storage']", "[]")).unwrap();
+    site.mirror("web", &site.release("two", &["app.rb"], "[]", "['storage']")).unwrap();
+    fs::write(first.join("storage/photo"), "").unwrap();
+    remove_mirrors(site.dir.path(), &web, &BTreeSet::new()).unwrap();
+    let kept = Data::of(site.dir.path(), &web).kept().unwrap();
+    assert!(kept.join("one/mirror/storage/photo").exists());
+    assert!(!kept.join("two").exists());
 }

@@ -85,7 +85,7 @@ pub use self::{
         quarantine::Quarantine,
         warning::Warning,
     },
-    secrets::{Edits, MissingSecrets, Secrets, SecretsChange, SecretsGrant},
+    secrets::{Edits, MissingSecrets, RolloutSecrets, Secrets, SecretsChange, SecretsGrant},
     service::{COMPLETED_KEPT, ROLLOUTS_KEPT, Service},
     slots::{
         Change, PhaseKind, Purpose,

@@ -141,7 +141,11 @@ impl Service {
     /// returns the original, whose outcome covers both (P12).
     #[must_use]
     pub fn default_rollout(&self) -> Option<RolloutId> {
-        let id = self.active.or_else(|| self.rollouts.keys().next_back().copied())?;
+        // A queued push is older than the rollback that it waits for, but ends later.
+        let last = self.rollouts.values().rfind(|rollout| !rollout.is_undo());
+        let completed =
+            last.filter(|it| it.outcome() == Some(&crate::fleet::Outcome::Completed)).map(|it| it.id);
+        let id = self.active.or(completed).or_else(|| self.rollouts.keys().next_back().copied())?;
         let cause = match self.rollouts.get(&id)?.kind {
             RolloutKind::RollbackOf { rollout, .. } => Some(rollout),
             RolloutKind::Push | RolloutKind::Rollback | RolloutKind::Restart => None,

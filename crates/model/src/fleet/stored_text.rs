@@ -230,6 +230,12 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
         }
         Rejection::UnknownSecret { name } => format!("{name} is not set"),
         Rejection::NoStagedSecrets => "no change of secrets is staged".into(),
+        Rejection::NoRollbackForSecrets => {
+            "this would start no new rollback that could apply the staged secrets".into()
+        }
+        Rejection::SkipsQuarantined { service, release } => {
+            format!("this would skip {release}, which is quarantined for {service}")
+        }
         Rejection::TooManySecrets { service, limit } => {
             format!("{service} would have more than {limit} secrets")
         }

@@ -67,7 +67,7 @@ pub struct ResponderClient {
 
 /// Stops the responder in `dir`, if any, and deletes its stored targets.
 pub fn retire(dir: &Path) {
-    match fs::remove_dir_all(dir) {
+    match fs::symlink_metadata(dir).and_then(|_| atomicfile::remove_tree(dir)) {
         Ok(()) => tracing::info!(dir = %dir.display(), "stopped the check responder"),
         Err(error) if error.kind() == io::ErrorKind::NotFound => (),
         Err(error) => tracing::warn!(dir = %dir.display(), %error, "cannot stop the check responder"),

@@ -1,8 +1,10 @@
-//! Replaces files atomically and durably.
+//! Replaces files atomically and durably, and removes directory trees.
 //!
 //! Guarantees: readers see either the old or the new content, even after a crash.
 //!
 //! Out of scope: locking. Threads that replace the same file must synchronise; separate processes need not.
+
+mod remove;
 
 use std::{
     ffi::OsString,
@@ -14,6 +16,8 @@ use std::{
 };
 
 use tokio::runtime::{Handle, RuntimeFlavor};
+
+pub use self::remove::remove_tree;
 
 /// The mode of a file that only its owner may read.
 pub const PRIVATE: u32 = 0o600;
@@ -49,16 +53,16 @@ fn temporary(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Recursively removes temporary files left by crashes in `dir`, except below `skip`. Keeps recent files, because another
-/// process may still be writing them.
-pub fn remove_leftovers(dir: &Path, skip: &[PathBuf]) {
+/// Removes the temporary files that crashes have left in `dir`, and in `depth` levels below it. Keeps recent files,
+/// because another process may still be writing them.
+pub fn remove_leftovers(dir: &Path, depth: usize) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
         let Ok(metadata) = entry.metadata() else { continue };
         let is_temporary =
             entry.file_name().to_str().is_some_and(|name| name.starts_with(PREFIX) && name.ends_with(SUFFIX));
         let age = metadata.modified().ok().and_then(|modified| modified.elapsed().ok());
-        if metadata.is_dir() && !skip.contains(&entry.path()) {
-            remove_leftovers(&entry.path(), skip);
+        if metadata.is_dir() && depth > 0 {
+            remove_leftovers(&entry.path(), depth - 1);
         } else if is_temporary && age.is_some_and(|age| LEFTOVER_AGE < age) {
             let _ = fs::remove_file(entry.path());
         }
@@ -133,7 +137,7 @@ mod tests {
     #[test]
     fn only_old_temporary_files_are_leftovers() {
         let dir = tempfile::tempdir().unwrap();
-        let (service, skipped) = (dir.path().join("service"), dir.path().join("releases"));
+        let (service, skipped) = (dir.path().join("service"), dir.path().join("service/deeper"));
         let file = |path: PathBuf, age: Duration| {
             fs::create_dir_all(path.parent().unwrap()).unwrap();
             File::create(&path).unwrap().set_modified(SystemTime::now() - age).unwrap();
@@ -146,7 +150,7 @@ mod tests {
             file(service.join("c"), old),
             file(temporary(&skipped.join("d")), old),
         ];
-        remove_leftovers(dir.path(), &[skipped]);
+        remove_leftovers(dir.path(), 1);
         assert_eq!(files.map(|file| file.exists()), [false, true, true, true]);
     }
 

@@ -4,7 +4,7 @@
 //! entries in order never follows a link.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, HashSet},
     ffi::OsStr,
     fs::File,
     io::{self, Read, Seek},
@@ -42,6 +42,9 @@ pub struct Tree {
     layer_files: Vec<PathBuf>,
     /// The parent of the previous entry, as named and as resolved.
     last_parent: Option<(PathBuf, PathBuf)>,
+    /// The folders that whiteouts of the current layer have cleared. Another scan would find nothing to remove.
+    cleared: HashSet<PathBuf>,
+    whiteouts: usize,
     count: usize,
     name_bytes: usize,
 }
@@ -74,6 +77,7 @@ impl Tree {
         let layer = self.files.len();
         self.files.push(Vec::new());
         self.last_parent = None;
+        self.cleared.clear();
         layer::read(layer, from, |path, change| self.apply(layer, path, change))
     }
 
@@ -88,8 +92,12 @@ impl Tree {
                 return Err(format!("the whiteout {path:?} names no file"));
             }
             let parent = self.resolve(parent).ok_or_else(|| format!("{path:?} is below a loop of links"))?;
+            self.whiteouts += 1;
+            if self.whiteouts > MAX_ENTRIES {
+                return Err(format!("the image has more than {MAX_ENTRIES} whiteouts"));
+            }
             match name.as_bytes() {
-                OPAQUE => self.remove_below(&parent, layer),
+                OPAQUE => self.clear(&parent, layer),
                 _ => self.remove(&parent.join(OsStr::from_bytes(hidden)), layer),
             }
             self.last_parent = None;
@@ -160,9 +168,15 @@ impl Tree {
 
     /// Removes an entry and its contents. A whiteout hides only what the layers before `layer` have added.
     fn remove(&mut self, path: &Path, layer: usize) {
-        self.remove_below(path, layer);
+        self.clear(path, layer);
         if self.entries.get(key(path)).is_some_and(|(_, changed)| *changed < layer) {
             self.entries.remove(key(path));
+        }
+    }
+
+    fn clear(&mut self, folder: &Path, layer: usize) {
+        if matches!(self.entry(folder), Some(Found::Directory)) && self.cleared.insert(folder.to_owned()) {
+            self.remove_below(folder, layer);
         }
     }
 

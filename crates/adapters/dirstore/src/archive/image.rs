@@ -12,10 +12,14 @@ use ociimage::{Blob, Files as _, Layout, Platform, Selection};
 use super::fetches::TempFolder;
 use crate::{
     error::StoreError,
+    limits::Limits,
     listing::{FileHash, Listing, hex},
     release_dir::ReleaseDir,
     tree::{Bounds, PRIVATE, Tree},
 };
+
+/// A layer that expands more than this is measured before the rest is written, so that it cannot fill the disk in vain.
+const USUAL_RATIO: u64 = 10;
 
 /// The choices for a source that turns out to be an image.
 #[derive(Debug, Clone)]
@@ -70,7 +74,7 @@ fn convert(
     let mut so_far = StageProgress { bytes: layers.iter().map(size).sum(), ..StageProgress::default() };
     let mut added = BTreeSet::new();
     for (layer, blob) in config.layers.iter().zip(layers).filter(|(layer, _)| added.insert(*layer)) {
-        add_layer(&mut tree, layer, blob, hash_of(blob))?;
+        add_layer(&mut tree, &bounds, layer, blob, hash_of(blob))?;
         so_far.bytes_done += size(blob);
         progress(so_far);
     }
@@ -87,21 +91,32 @@ fn convert(
 
 fn add_layer(
     tree: &mut Tree<'_>,
+    bounds: &ImageBounds<'_>,
     layer: &str,
     blob: &Blob,
     known: Option<FileHash>,
 ) -> Result<(), StoreError> {
     let path = ociimage::layer_path(layer);
     let damaged = |why: &str| StoreError::InvalidRelease(format!("layer {layer:.12} {why}"));
+    let stored_bytes = blob.path.metadata().map_or(0, |found| found.len());
+    if !blob.is_compressed()? {
+        bounds.check(stored_bytes)?;
+    }
     let hash = match known {
         Some(hash) if !blob.is_compressed()? => {
             blob.check(&hex(&hash))?;
             tree.layer(&path, &blob.path, hash).map(|()| hash)?
         }
         _ => blob.read(|from| {
-            let mut from = Watched { from, has_failed: false };
+            let unchecked_bytes = stored_bytes.saturating_mul(USUAL_RATIO);
+            let check = &|| bounds.measure(blob);
+            let mut from = Watched { from, has_failed: false, unchecked_bytes, check, refusal: None };
             let written = tree.file(&path, PRIVATE, None, &mut from);
-            if from.has_failed { Err(damaged("cannot be decompressed")) } else { written }
+            match from.refusal {
+                Some(refusal) => Err(refusal),
+                None if from.has_failed => Err(damaged("cannot be decompressed")),
+                None => written,
+            }
         })??,
     };
     if hex(&hash) == layer {
@@ -111,25 +126,55 @@ fn add_layer(
     }
 }
 
-/// Tells a failed read from a failed write.
+/// Tells a failed read from a failed write, and calls `check` once it has read `unchecked_bytes`.
 struct Watched<'a> {
     from: &'a mut dyn io::Read,
     has_failed: bool,
+    unchecked_bytes: u64,
+    check: &'a dyn Fn() -> Result<(), StoreError>,
+    refusal: Option<StoreError>,
 }
 
 impl io::Read for Watched<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        self.from.read(into).inspect_err(|error| self.has_failed = error.kind() != io::ErrorKind::Interrupted)
+        if self.unchecked_bytes == 0 {
+            self.unchecked_bytes = u64::MAX;
+            self.refusal = (self.check)().err();
+        }
+        if self.refusal.is_some() {
+            return Err(io::ErrorKind::FileTooLarge.into());
+        }
+        let read = self.from.read(into);
+        let count = read.inspect_err(|error| self.has_failed = error.kind() != io::ErrorKind::Interrupted)?;
+        self.unchecked_bytes = self.unchecked_bytes.saturating_sub(count as u64);
+        Ok(count)
     }
 }
 
 /// The release limits, for the uncompressed layers.
 struct ImageBounds<'a>(Option<&'a ReleaseDir>);
 
+impl ImageBounds<'_> {
+    fn limits(&self) -> Limits {
+        self.0.map(|release_dir| release_dir.limits).unwrap_or_default()
+    }
+
+    fn check(&self, bytes: u64) -> Result<(), StoreError> {
+        self.problem(0, bytes, 0).map_or(Ok(()), |problem| Err(StoreError::InvalidRelease(problem)))
+    }
+
+    /// Decompresses a layer without writing it. The caller's own read reports any damage.
+    fn measure(&self, blob: &Blob) -> Result<(), StoreError> {
+        let limit = self.limits().bytes.saturating_add(1);
+        self.check(
+            blob.read(|from| io::copy(&mut io::Read::take(from, limit), &mut io::sink()))?.unwrap_or(0),
+        )
+    }
+}
+
 impl Bounds for ImageBounds<'_> {
     fn problem(&self, entries: usize, bytes: u64, _name_bytes: u64) -> Option<String> {
-        let problem =
-            self.0.map(|release_dir| release_dir.limits).unwrap_or_default().problem(entries, bytes)?;
+        let problem = self.limits().problem(entries, bytes)?;
         Some(format!("the uncompressed image {problem}"))
     }
 

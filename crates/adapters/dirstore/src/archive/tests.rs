@@ -131,7 +131,7 @@ struct TestStore {
 impl Drop for TestStore {
     fn drop(&mut self) {
         // Without root, `TempDir` cannot delete read-only releases.
-        let _ = crate::remove_tree(self.folder.path());
+        let _ = atomicfile::remove_tree(self.folder.path());
     }
 }
 

@@ -8,6 +8,7 @@ use ports::fault::Chain;
 use super::ReleaseDir;
 use crate::{
     error::StoreError,
+    isolation,
     listing::{Listing, ListingEntry},
     read, repair, sharing,
     uses::{self, Uses},
@@ -45,7 +46,11 @@ impl ReleaseDir {
         {
             return Err(trouble);
         }
-        uses::grant(&self.root_of(id), &listing, &readers)
+        let root = self.root_of(id);
+        if let Some(user) = user {
+            isolation::admit(&root, user).map_err(StoreError::io("let the service read", &root))?;
+        }
+        uses::grant(&root, &listing, &readers)
     }
 
     fn unshare(&self, id: &ReleaseId, listing: &Listing) -> Result<(), StoreError> {

@@ -79,7 +79,7 @@ async fn what_is_put_back_is_as_private_as_it_was() {
     let (release, copy) = with_secrets(&fixture).await;
     fs::set_permissions(&copy, Permissions::from_mode(0o755)).unwrap();
     fs::remove_file(copy.join("master.key")).unwrap();
-    crate::remove_tree(&copy.join("keys")).unwrap();
+    atomicfile::remove_tree(&copy.join("keys")).unwrap();
     fixture.begin(&release).await;
     assert_eq!(["master.key", "keys", "page"].map(|path| mode(&copy.join(path))), [0o400, 0o500, 0o444]);
     assert_eq!(mode(&fixture.releases().join(".originals")), 0o700, "its copy is private, too");

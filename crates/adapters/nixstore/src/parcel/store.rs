@@ -2,7 +2,6 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     io::{Read, Write},
     path::Path,
     sync::Arc,
@@ -107,7 +106,7 @@ impl Inner {
         };
         let imported = async { self.substitute(&root, &blocking(unpack).await?, &folder).await }.await;
         // If the removal fails, the next import cleans up.
-        let _ = tokio::fs::remove_dir_all(&folder).await;
+        let _ = tokio::task::spawn_blocking(move || atomicfile::remove_tree(&folder)).await;
         imported.and_then(|()| content::migrates(&root, self.options.target))?;
         if self.options.target == Target::System {
             self.keep_import(&root).await?;
@@ -121,7 +120,7 @@ impl Inner {
         parcel: Box<dyn Read + Send>,
         to: &Path,
     ) -> Result<Vec<ClosurePath>, StoreError> {
-        let _ = fs::remove_dir_all(to);
+        let _ = atomicfile::remove_tree(to);
         let invalid = |error: std::io::Error| StoreError::InvalidRelease {
             path: root.to_string(),
             problem: error.to_string(),

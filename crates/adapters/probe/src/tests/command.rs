@@ -130,7 +130,7 @@ async fn the_last_line_is_the_reason_whichever_output_it_is_on() {
         ("echo one; echo 'queue is stuck'; echo; exit 1", "check exited with code 1: queue is stuck"),
         ("echo one; echo 'disk full' >&2; exit 1", "check exited with code 1: disk full"),
         ("printf 'no end of line'; exit 1", "check exited with code 1: no end of line"),
-        (r"printf '\033[31mred\033[0m\n'; exit 1", "check exited with code 1: [31mred[0m"),
+        (r"printf '\033[31mred\033[0m\n'; exit 1", "check exited with code 1: \x1b[31mred\x1b[0m"),
         ("echo dying; kill -9 $$", "check was killed by signal 9: dying"),
         ("yes x | head -c 300000; echo last; exit 1", "check exited with code 1: last"),
     ] {

@@ -138,7 +138,7 @@ impl Principal {
                 let next = format!(
                     "on each host, grant the role \"{needs}\"{scope} under `people` in the agent's \
                      configuration, and reload the agent. In a fleet from setup, an admin does that with \
-                     `deployinator people add NAME --role {needs}`"
+                     `deployinator people add NAME --role {needs}`, which keeps a limit to services unless it has --service or --all-services"
                 );
                 denied(text, &next)
             }),

@@ -7,10 +7,11 @@ use std::{
 };
 
 use api::v1::{
-    FollowRequest, FollowResponse, FormRequest, FormResponse, HoldsRequest, HoldsResponse, HostLogsRequest,
-    KeysRequest, KeysResponse, ListedRequest, ListedResponse, LogsResponse, ProposeRequest, ProposeResponse,
-    RelaySightingsRequest, RelaySightingsResponse, SightRequest, SightResponse, StandingRequest,
-    StandingResponse, SucceedRequest, SucceedResponse, TrackRequest, TrackResponse, agent_server::Agent,
+    DroppedFoldersRequest, DroppedFoldersResponse, FollowRequest, FollowResponse, FormRequest, FormResponse,
+    HoldsRequest, HoldsResponse, HostLogsRequest, KeysRequest, KeysResponse, ListedRequest, ListedResponse,
+    LogsResponse, ProposeRequest, ProposeResponse, RelaySightingsRequest, RelaySightingsResponse,
+    SightRequest, SightResponse, StandingRequest, StandingResponse, SucceedRequest, SucceedResponse,
+    TrackRequest, TrackResponse, agent_server::Agent,
 };
 use model::{
     HostId,
@@ -41,6 +42,7 @@ use crate::{
             proposers::{check_proposer, is_restore_by_member},
             signed_calls,
         },
+        public::{answers::service_name, dropped_folders},
     },
     membership::{forming::request::FormingRequest, handle::Membership, recovery::survey},
 };
@@ -307,6 +309,17 @@ impl Agent for InternalService {
         }
         self.check_is_leader(&membership)?;
         super::leader_queries::listed(self.backend.handle.context()).await.map(Response::new)
+    }
+
+    async fn dropped_folders(
+        &self,
+        request: Request<DroppedFoldersRequest>,
+    ) -> Result<Response<DroppedFoldersResponse>, Status> {
+        let request = request.into_inner();
+        self.membership(request.version, &request.cluster)?;
+        let service = service_name(&request.service)?;
+        let state = &self.backend.handle.context().settings.agent.state_dir;
+        Ok(Response::new(atomicfile::blocking(|| dropped_folders::of_this_host(state, &service, &request))))
     }
 
     async fn track(&self, request: Request<TrackRequest>) -> Result<Response<TrackResponse>, Status> {

@@ -46,8 +46,12 @@ pub(crate) async fn push(
         Some(resolved) => Release::try_from(resolved)?,
         None => dispatcher.resolve_release(&incoming, &push).await?,
     };
+    let mut data_warnings = Vec::new();
+    let mut warnings = Vec::new();
     if is_direct {
         dispatcher.check_definition(&push, &release).await?;
+        data_warnings = dispatcher.data_warnings(&push, &release).await;
+        warnings = [data_warnings.clone(), dispatcher.limits_warnings(&push, &release)].concat();
     }
     let is_system = push.service.is_system();
     let finding =
@@ -72,6 +76,8 @@ pub(crate) async fn push(
     if let Some(finding) = finding {
         finding.add_to(&mut first, &dispatcher.context().settings.agent.host);
     }
+    first.warnings.extend(warnings);
+    first.data_warnings = data_warnings;
     let also = std::mem::take(&mut first.also);
     let each = [first].into_iter().chain(also).zip(obstacles);
     Ok(combine(each.map(|(preview, obstacle)| with_obstacles(preview, obstacle)).collect()))

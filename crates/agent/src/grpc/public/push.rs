@@ -42,6 +42,8 @@ impl Dispatcher {
                 unshared.push(service.clone());
             }
         }
+        let warnings =
+            [self.data_warnings(&push, &release).await, self.limits_warnings(&push, &release)].concat();
         let services: Vec<String> = push.services().map(ToString::to_string).collect();
         let act = push.into_act(release.clone());
         let mut response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
@@ -49,6 +51,14 @@ impl Dispatcher {
             check_joined(&membership, service, RolloutId(response.rollout), &release)?;
         }
         self.add_warnings(&mut response, &services).await;
+        response.warnings.extend(warnings);
         Ok(response)
+    }
+
+    pub(super) fn limits_warnings(&self, push: &Push, release: &Release) -> Vec<String> {
+        let settings = self.context().configuration.settings();
+        let warning =
+            |name| host::checks::definition::limits_warning(settings.services.get(name)?, name, release);
+        push.services().filter_map(warning).map(|text| format!("{} {text}", settings.agent.host)).collect()
     }
 }

@@ -11,6 +11,7 @@ use super::{
     answers::service_name,
     dispatch::{Dispatcher, Incoming},
     dry_run::try_act,
+    forwarded::Forwarded,
     routing::Client,
     started::started,
 };
@@ -47,12 +48,25 @@ impl Dispatcher {
             (service_name(&incoming.message.service)?, Revert::try_from(&incoming.message)?);
         let forward =
             async |mut agent: Client, request| Ok(agent.preview_revert(request).await?.into_inner());
-        self.route(&incoming, forward, async |membership, _| {
-            let fleet = membership.link.node().state().borrow().clone();
-            preview(&fleet, &service, &request)
-                .map_err(|refused| refusal::refused_for_service(&service, &refused))
-        })
-        .await
+        let mut response = self
+            .route(&incoming, forward, async |membership, _| {
+                let fleet = membership.link.node().state().borrow().clone();
+                preview(&fleet, &service, &request)
+                    .map_err(|refused| refusal::refused_for_service(&service, &refused))
+            })
+            .await?;
+        let is_direct = incoming.forwarded == Forwarded::Not;
+        let starts = |plan: &&mut v1::RevertPlan| {
+            matches!(plan.action(), v1::RevertAction::RollBack | v1::RevertAction::Deploy)
+        };
+        for plan in response.plans.iter_mut().filter(starts).filter(|_| is_direct) {
+            if let Some(target) = plan.to.clone() {
+                let warnings =
+                    self.data_warnings_of(&service_name(&plan.service)?, &target.try_into()?).await;
+                plan.warnings.extend(warnings);
+            }
+        }
+        Ok(response)
     }
 }
 

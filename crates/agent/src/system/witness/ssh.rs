@@ -90,7 +90,9 @@ async fn offer(
     logins: &[SshLogin],
     host_keys: &[String],
 ) -> io::Result<Answer> {
-    let dir = tempfile::tempdir()?;
+    let dir = tempfile::Builder::new()
+        .permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700))
+        .tempdir()?;
     let mut child = command(dir.path(), address, logins, host_keys)?.spawn()?;
     let output = child.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?;
     let mut lines = BufReader::new(output.take(MAX_OUTPUT_BYTES)).split(b'\n');

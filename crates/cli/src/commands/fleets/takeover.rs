@@ -103,7 +103,7 @@ fn update_folder(copy: &Path, folder: &Path, record: &mut Record) -> io::Result<
         for entry in fs::read_dir(folder.join(certificates_folder(kind))).into_iter().flatten() {
             let path = entry?.path();
             if path.is_dir() && (kind == Kind::Host || !path.join("tls.key").exists()) {
-                fs::remove_dir_all(path)?;
+                atomicfile::remove_tree(&path)?;
             }
         }
     }

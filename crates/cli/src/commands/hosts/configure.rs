@@ -26,13 +26,14 @@ use crate::{
 /// The keys of a service that Caddy's configuration depends on.
 const SITE_KEYS: [&str; 5] = ["port", "address", "instances", "beside", "balancer"];
 /// The keys of a service that an agent applies when it reloads.
-const AGENT_KEYS: [&str; 9] = [
+const AGENT_KEYS: [&str; 10] = [
     "after",
     "after_limit",
     "balancer",
     "before_migrate",
     "channel",
     "log_limit_bytes",
+    "readable_by",
     "run",
     "signatures",
     "sources",

@@ -361,6 +361,7 @@ fn rollout(wire: &v1::Rollout) -> Option<Rollout> {
         warnings: Vec::new(),
         ended: None,
         quarantines: None,
+        secrets: Default::default(),
         intent: None,
     })
 }

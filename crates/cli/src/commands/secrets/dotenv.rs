@@ -1,33 +1,93 @@
-//! Parses `.env` files. No message quotes the input, apart from valid names.
+//! Parses `.env` files, and JSON exports. No message quotes the input, apart from valid names.
 //!
 //! The usual library is not used, because it expands `$` in passwords, and its errors contain the whole line.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use model::secrets;
+
+/// The prefixes by which 1Password, vals and dotenvx mark a value that they have yet to resolve.
+const REFERENCES: [&str; 5] = ["op://", "{{op://", "{{ op://", "ref+", "encrypted:"];
 
 #[derive(Default)]
 pub(super) struct Parsed {
     pub(super) values: BTreeMap<String, String>,
     pub(super) warnings: Vec<String>,
+    /// A value may not be what its author meant.
+    pub(super) is_doubtful: bool,
+}
+
+/// A remark about one value.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Note {
+    Repeated,
+    Comment,
+    NewEscape,
+    Reference,
+    UnknownEscape,
+    DoubleBackslash,
+}
+
+impl Note {
+    fn is_doubt(self) -> bool {
+        matches!(self, Self::Reference | Self::UnknownEscape | Self::DoubleBackslash)
+    }
+
+    fn text(self) -> &'static str {
+        match self {
+            Self::Repeated => "is set again, and this value counts",
+            Self::Comment => "ends before its ` #`. To keep the rest, put it in quotes",
+            Self::NewEscape => {
+                "has a backslash before t, ! or a backtick. It is read as an escape, which version 0.4.0 did not do. If \
+                 it belongs to the value, double it"
+            }
+            Self::Reference => {
+                "looks like a reference, but is taken literally, because nothing is expanded. Resolve it first; or, if the \
+                 text is the value, put it in single quotes"
+            }
+            Self::UnknownEscape => {
+                "has an unknown escape, whose backslash is kept. Remove it, or double it if it belongs to the value"
+            }
+            Self::DoubleBackslash => {
+                "keeps both backslashes of a pair in single quotes. `heroku config -s` writes those for one, so import \
+                 `heroku config --json` instead"
+            }
+        }
+    }
 }
 
 pub(super) fn parse(text: &str) -> Result<Parsed, String> {
+    if text.trim_start().starts_with('{') {
+        return parse_json(text);
+    }
+    if text.trim_start().starts_with("===") {
+        return Err("line 1: this is a listing; use `heroku config --json` or `dokku config:export`".into());
+    }
     let text = text.replace("\r\n", "\n");
-    let (mut rest, mut parsed) = (text.trim_start(), Parsed::default());
-    let (mut line, mut counted) = (1, 0);
+    let mut parsed = Parsed::default();
+    let mut rest = text.trim_start();
+    let mut line = 1;
+    let mut counted = 0;
     while !rest.is_empty() {
         let position = text.len() - rest.len();
-        (line, counted) = (line + text[counted..position].matches('\n').count(), position);
+        let passed = &text[counted..position];
+        line += passed.matches(['\n', '\r']).count();
+        counted = position;
+        let gap = &passed[passed.trim_end().len()..];
+        if gap.contains('\r') && !gap.contains('\n') {
+            parsed.warnings.push(format!(
+                "line {line}: a carriage return starts it; 0.4.0 read it as part of the line before"
+            ));
+        }
         if rest.starts_with('#') {
             rest = split_line(rest).1;
         } else {
-            let mut warn = |warning: String| parsed.warnings.push(format!("line {line}: {warning}"));
+            let mut notes = BTreeSet::new();
             let (name, value, after) =
-                variable(rest, &mut warn).map_err(|problem| format!("line {line}: {problem}"))?;
-            if parsed.values.insert(name.to_owned(), value).is_some() {
-                warn(format!("{name} is set again, and this value counts"));
-            }
+                variable(rest, &mut notes).map_err(|problem| format!("line {line}: {problem}"))?;
+            notes.extend(parsed.values.insert(name.to_owned(), value).map(|_| Note::Repeated));
+            parsed.is_doubtful |= notes.iter().any(|note| note.is_doubt());
+            parsed.warnings.extend(notes.iter().map(|note| format!("line {line}: {name} {}", note.text())));
             rest = after;
         }
         rest = rest.trim_start();
@@ -35,12 +95,23 @@ pub(super) fn parse(text: &str) -> Result<Parsed, String> {
     Ok(parsed)
 }
 
+fn parse_json(text: &str) -> Result<Parsed, String> {
+    let values: BTreeMap<String, String> = serde_json::from_str(text).map_err(|error| {
+        format!("line {}: JSON must be one object whose values are strings", error.line())
+    })?;
+    for (name, value) in &values {
+        secrets::check_name(name)?;
+        secrets::check_value(name, value)?;
+    }
+    Ok(Parsed { values, ..Parsed::default() })
+}
+
 fn split_line(text: &str) -> (&str, &str) {
-    text.split_once('\n').unwrap_or((text, ""))
+    text.split_once(['\n', '\r']).unwrap_or((text, ""))
 }
 
 /// Returns the name, the value, and the text after the variable's last line.
-fn variable<'t>(text: &'t str, warn: &mut impl FnMut(String)) -> Result<(&'t str, String, &'t str), String> {
+fn variable<'t>(text: &'t str, notes: &mut BTreeSet<Note>) -> Result<(&'t str, String, &'t str), String> {
     let (name, _) = split_line(text)
         .0
         .split_once('=')
@@ -58,46 +129,98 @@ fn variable<'t>(text: &'t str, warn: &mut impl FnMut(String)) -> Result<(&'t str
     let start = raw.trim_start_matches([' ', '\t']);
     let (value, rest) = match start.chars().next() {
         Some(quote @ ('"' | '\'' | '`')) => {
-            quoted(&start[1..], quote).map_err(|problem| format!("{name} {problem}"))?
+            quoted(&start[1..], quote, notes).map_err(|problem| format!("{name} {problem}"))?
         }
         _ => {
             let (line, rest) = split_line(raw);
             let comment = [" #", "\t#"].into_iter().filter_map(|mark| line.find(mark)).min();
             let value = line[..comment.unwrap_or(line.len())].trim();
-            if comment.is_some() && value.contains(['"', '\'']) {
-                warn(format!("the value of {name} ends before its ` #`. To keep the rest, put it in quotes"));
+            if comment.is_some_and(|at| value.contains(['"', '\'']) || !line[at + 2..].starts_with(' ')) {
+                notes.insert(Note::Comment);
+            }
+            if value.match_indices('$').any(|(at, _)| is_expansion(&value[at + 1..])) {
+                notes.insert(Note::Reference);
             }
             (value.to_owned(), rest)
         }
     };
     secrets::check_value(name, &value)?;
-    if !start.starts_with('\'') && (value.contains("${") || value.contains("$(")) {
-        warn(format!("the value of {name} is taken literally, because `$` is never expanded"));
+    if notes.contains(&Note::Reference) && [format!("${name}"), format!("${{{name}}}")].contains(&value) {
+        return Err(format!(
+            "{name} only refers to the variable of that name, and nothing is expanded. Write the value itself, as `kamal \
+             secrets print` does; or, if the text is the value, put it in single quotes"
+        ));
+    }
+    if !start.starts_with('\'') && REFERENCES.iter().any(|prefix| value.starts_with(prefix)) {
+        notes.insert(Note::Reference);
     }
     Ok((name, value, rest))
 }
 
-/// `text` begins after the opening quote. Only double quotes have escapes.
-fn quoted(text: &str, quote: char) -> Result<(String, &str), &'static str> {
+/// Whether a shell or Compose would replace a `$` that precedes this text.
+fn is_expansion(after: &str) -> bool {
+    after.starts_with(|next: char| next.is_ascii_alphabetic() || "_{($".contains(next))
+}
+
+/// The following lines, if the rest of this one has at most a comment.
+fn next_lines(text: &str) -> Option<&str> {
+    let (after, rest) = split_line(text);
+    (after.trim().is_empty() || after.trim_start().starts_with('#')).then_some(rest)
+}
+
+/// `text` begins after the opening quote.
+fn quoted<'t>(
+    text: &'t str,
+    quote: char,
+    notes: &mut BTreeSet<Note>,
+) -> Result<(String, &'t str), &'static str> {
     const UNCLOSED: &str = "has a quote that is not closed";
-    let (mut value, mut characters) = (String::new(), text.chars());
+    let mut value = String::new();
+    let mut characters = text.chars();
     loop {
-        match characters.next().ok_or(UNCLOSED)? {
-            end if end == quote => break,
-            '\\' if quote == '"' => match characters.next().ok_or(UNCLOSED)? {
-                'n' => value.push('\n'),
-                'r' => value.push('\r'),
-                escaped @ ('"' | '\\' | '$') => value.push(escaped),
-                other => value.extend(['\\', other]),
-            },
-            other => value.push(other),
+        let character = characters.next().ok_or(UNCLOSED)?;
+        let rest = characters.as_str();
+        match (quote, character) {
+            // Dokku writes a quote as a shell needs it: 'it'\''s'.
+            ('\'', '\'') if let Some(rest) = rest.strip_prefix(r"\''") => {
+                value.push('\'');
+                characters = rest.chars();
+            }
+            // Compose has 'it\'s', but 'C:\' ends with a backslash.
+            ('\'', '\'') if value.ends_with('\\') && next_lines(rest).is_none() => {
+                value.pop();
+                value.push('\'');
+            }
+            _ if character == quote => break,
+            ('"', '\\') => unescape(characters.next().ok_or(UNCLOSED)?, &mut value, notes),
+            _ => {
+                notes.extend(match (quote, character) {
+                    ('\'', '\\') if rest.starts_with('\\') => Some(Note::DoubleBackslash),
+                    ('"' | '`', '$') if is_expansion(rest) => Some(Note::Reference),
+                    _ => None,
+                });
+                value.push(character);
+            }
         }
     }
-    let (after, rest) = split_line(characters.as_str());
-    if after.trim().is_empty() || after.trim_start().starts_with('#') {
-        return Ok((value, rest));
+    let rest = next_lines(characters.as_str());
+    Ok((value, rest.ok_or("has text after its closing quote; put each variable on its own line, or use another kind of quote around the value")?))
+}
+
+fn unescape(escaped: char, value: &mut String, notes: &mut BTreeSet<Note>) {
+    match escaped {
+        'n' => value.push('\n'),
+        'r' => value.push('\r'),
+        '"' | '\\' | '$' => value.push(escaped),
+        't' | '!' | '`' => {
+            value.push(if escaped == 't' { '\t' } else { escaped });
+            notes.insert(Note::NewEscape);
+        }
+        _ => {
+            value.extend(['\\', escaped]);
+            notes.insert(Note::UnknownEscape);
+        }
     }
-    Err("has text after its closing quote; use another kind of quote around the value")
 }
 
 #[cfg(test)]
@@ -106,12 +229,12 @@ mod tests {
 
     #[test]
     fn files_are_read_as_people_write_them() {
-        let text = "# keys\r\n\r\nexport A = one two # note\r\nB='x\r\n$y\\n' # note\r\nC=\"p\\nq\\\"\\d\"\r\nD=\r\nE=a#b$c==\r\nexported=`'\"`\nF= # none";
+        let text = "# keys\r\n\r\nexport A = one two # note\r\nB='x\r\n$y\\n' # note\r\nC=\"p\\nq\\\"\\\\d\"\r\nD=\r\nE=a#b$1==\r\nexported=`'\"`\nF= # none";
         let parsed = parse(text).unwrap();
         let values: Vec<_> = parsed.values.iter().map(|(name, value)| format!("{name}:{value}")).collect();
         assert_eq!(
             values,
-            ["A:one two", "B:x\n$y\\n", "C:p\nq\"\\d", "D:", "E:a#b$c==", "F:", "exported:'\""]
+            ["A:one two", "B:x\n$y\\n", "C:p\nq\"\\d", "D:", "E:a#b$1==", "F:", "exported:'\""]
         );
         assert_eq!(parsed.warnings, [""; 0]);
         assert_eq!(parse("A=1\nA=${B}\n").unwrap().warnings.len(), 2);
@@ -127,11 +250,39 @@ mod tests {
             ("hunter2/+x=", "line 1: a name must"),
             ("KEY=abc\nhunter2==", "line 2: it looks like"),
             ("KEY=abc\nhunter2AbCdEf0=", "line 2: it looks like"),
+            ("KEY=$KEY", "line 1: KEY only refers"),
+            ("KEY=\"${KEY}\"", "line 1: KEY only refers"),
+            ("{\"A\": [\"hunter2\"]}", "line 1: JSON must"),
             ("PORT=hunter2", "line 1: PORT is set by"),
             ("A=hunter2\0", "line 1: the value of A contains a NUL"),
         ] {
             let error = parse(text).err().unwrap();
             assert!(error.starts_with(expected) && !error.contains("hunter2"), "{error}");
+        }
+    }
+
+    #[test]
+    fn exports_are_read_or_questioned() {
+        for (text, value, warning, is_doubtful) in [
+            (r#"A="wow\!\`\t""#, "wow!`\t", "0.4.0", false),
+            (r"export A='it'\''s\'\'''", r"it's\'", "", false),
+            (r"A='it\'s'", "it's", "", false),
+            (r"A='C:\' # drive", r"C:\", "", false),
+            ("# keys\rA=one\rB=two\r", "one", "0.4.0", false),
+            ("A='$A'", "$A", "", false),
+            (r#"A="\$A""#, "$A", "", false),
+            (r#"{"A": "a\\b $A"}"#, r"a\b $A", "", false),
+            ("A=$(cat key)", "$(cat key)", "reference", true),
+            ("A=pg://u:$PASSWORD@db", "pg://u:$PASSWORD@db", "reference", true),
+            ("A=op://prod/db", "op://prod/db", "reference", true),
+            (r#"A="\d""#, r"\d", "unknown escape", true),
+            (r"A='a\\b'", r"a\\b", "heroku", true),
+        ] {
+            let parsed = parse(text).unwrap();
+            assert_eq!(parsed.values["A"], value, "{text}");
+            assert_eq!(parsed.is_doubtful, is_doubtful, "{text}");
+            assert_eq!(parsed.warnings.is_empty(), warning.is_empty(), "{text}");
+            assert!(parsed.warnings.concat().contains(warning), "{text}");
         }
     }
 }

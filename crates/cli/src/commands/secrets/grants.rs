@@ -6,7 +6,14 @@ use model::{HostId, Revision, ServiceName, secrets::list};
 use super::{describe, services};
 use crate::{
     args::SecretsGrant,
-    commands::{Context, operator, shared::secrets::to_rotate},
+    commands::{
+        Context, operator,
+        shared::{
+            connection,
+            provision::local::{self, LocalState},
+            secrets::to_rotate,
+        },
+    },
     failure::Failure,
     render::{self, Done},
 };
@@ -25,8 +32,9 @@ pub(super) async fn grant_first_hosts(
     }
     if listed.in_use {
         render::warn(&format!(
-            "{} may not have the secrets of {service}, which blocks its rollouts. If you trust a host: `deployinator secrets grant HOST --service {service}`",
-            list(&hosts)
+            "{} may not have the secrets of {service}, which blocks its rollouts. If you trust a host: `deployinator secrets grant {} --service {service}`",
+            list(&hosts),
+            hosts[0]
         ));
         return Ok(listed);
     }
@@ -79,6 +87,17 @@ pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bo
         ));
     }
     if revoke {
+        // An interrupted `setup` must not make these grants later.
+        if local::folder_of(&context.options).is_some()
+            && let Ok(mut setup) =
+                LocalState::open(connection::saved_fleets()?, context.options.fleet.as_deref(), false)
+        {
+            setup
+                .record
+                .pending_grants
+                .retain(|(host, service)| !hosts.contains(host) || !names.contains(service));
+            setup.save()?;
+        }
         lines.extend(hosts.iter().flat_map(|host| to_rotate(&listed, host)));
         lines.extend(
             hosts

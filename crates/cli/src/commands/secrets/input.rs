@@ -11,7 +11,11 @@ use model::secrets;
 use rustix::termios::{self, LocalModes, OptionalActions, SpecialCodeIndex, Termios};
 
 use super::dotenv;
-use crate::{commands::shared::input, failure::Failure, render};
+use crate::{
+    commands::shared::{confirm, input},
+    failure::Failure,
+    render,
+};
 
 const CTRL_C: u8 = 3;
 const CTRL_D: u8 = 4;
@@ -76,6 +80,11 @@ pub(super) fn file(path: &Path) -> Result<BTreeMap<String, String>, Failure> {
         return Err(failed("it has no NAME=VALUE line".into()));
     }
     parsed.warnings.iter().for_each(|warning| render::warn(&format!("{source}: {warning}")));
+    let has_user =
+        confirm::may_ask() || (input::is_stdin(path) && confirm::has_terminal() && !confirm::is_ci());
+    if parsed.is_doubtful && has_user {
+        confirm::prompt("secrets import")?;
+    }
     Ok(parsed.values)
 }
 

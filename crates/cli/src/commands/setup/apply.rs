@@ -9,6 +9,7 @@ use model::{
 
 use super::plan::{HostPlan, Refresh};
 use crate::{
+    args::Setup,
     commands::{
         Context, operator_name,
         shared::provision::{
@@ -83,13 +84,27 @@ pub(super) fn activate(session: &Session<'_>, HostPlan { host, .. }: &HostPlan) 
     Ok(())
 }
 
-/// Grants secrets to the `named` hosts: those of all its services to a new host, and otherwise those of the `added`
-/// ones. An existing host could have declared any other service by itself.
-pub(super) async fn grant_secrets(
+/// Records the services that this run adds to the named hosts. Once their files are written, a resumed run could not
+/// tell those from a service whose grant was revoked, or that a host has declared by itself.
+pub(super) fn record_grants(
     session: &mut Session<'_>,
-    named: &[&HostPlan],
-    added: &[ServiceName],
+    plans: &[HostPlan],
+    args: &Setup,
 ) -> Result<(), Failure> {
+    for HostPlan { host, settings, .. } in plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh)) {
+        let known = host.facts.files.services();
+        let is_added = |name: &&ServiceName| {
+            host.is_new() || (args.service.contains(name) && !known.contains(name.as_str()))
+        };
+        let added = settings.services.keys().filter(is_added).map(|name| (host.name(), name.clone()));
+        session.local.record.pending_grants.extend(added);
+    }
+    session.local.save()
+}
+
+/// Makes the recorded grants of these hosts.
+pub(super) async fn grant_secrets(session: &mut Session<'_>, plans: &[HostPlan]) -> Result<(), Failure> {
+    let pending = &session.local.record.pending_grants;
     let Context { client, printer, .. } = &mut *session.context;
     if client.status(None).await?.fleet_level < LEVEL_4 {
         return Ok(());
@@ -97,7 +112,7 @@ pub(super) async fn grant_secrets(
     let services = client.secrets(None).await?.services;
     for service in &services {
         let Ok(name) = service.service.parse::<ServiceName>() else { continue };
-        let own = named.iter().filter(|plan| plan.host.is_new() || added.contains(&name));
+        let own = plans.iter().filter(|plan| pending.contains(&(plan.host.name(), name.clone())));
         let mut hosts: Vec<String> = own.map(|plan| plan.host.name().to_string()).collect();
         hosts.retain(|host| service.hosts.iter().any(|it| it.host == *host && !it.granted));
         if hosts.is_empty() {

@@ -76,6 +76,14 @@ pub(crate) fn deployed(status: &StatusResponse) -> Option<Vec<ServiceName>> {
 
 /// Leaves out the services that their first release has added, unless all are that new.
 pub(crate) fn with_earlier_release(services: Vec<ServiceName>, status: &StatusResponse) -> Vec<ServiceName> {
+    let targets =
+        || services.iter().filter_map(|name| status.service(name.as_str())?.rollback_target.as_ref());
+    // A service that has quarantined the others' target is not new, and must not be left behind.
+    let mut quarantines =
+        services.iter().filter_map(|name| status.service(name.as_str())).flat_map(|it| &it.quarantine);
+    if quarantines.any(|it| targets().any(|target| target.id == it.release)) {
+        return services;
+    }
     let is_new = |name: &ServiceName| {
         status.service(name.as_str()).is_some_and(|it| it.rollback_target.is_none() && it.active.is_none())
     };

@@ -54,6 +54,15 @@ pub(crate) fn has_terminal() -> bool {
     std::io::stderr().is_terminal() && File::open(TERMINAL).is_ok()
 }
 
+/// Whether a command that did not always ask may do so. Some CI runners have a terminal.
+pub(crate) fn may_ask() -> bool {
+    can_prompt() && !is_ci()
+}
+
+pub(crate) fn is_ci() -> bool {
+    std::env::var_os("CI").is_some()
+}
+
 /// Prompts, and fails unless the user types "yes".
 pub(crate) fn prompt(action: &str) -> Result<(), Failure> {
     let mut err = std::io::stderr().lock();

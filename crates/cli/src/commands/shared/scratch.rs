@@ -1,7 +1,9 @@
 //! Temporary directories that are removed even if a signal ends the command.
 
 use std::{
+    fs::Permissions,
     io,
+    os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -13,7 +15,7 @@ const PREFIX: &str = ".deployinator-scratch-";
 /// A thread may still be adding files, which fails a removal. It cannot add any once their directory is gone.
 const MAX_REMOVALS: usize = 100;
 
-/// A temporary directory that is removed on drop. Use it within [`with_cleanup`].
+/// A private temporary directory that is removed on drop. Use it within [`with_cleanup`].
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
@@ -22,7 +24,8 @@ impl Scratch {
     }
 
     pub(crate) fn inside(parent: &Path) -> io::Result<Self> {
-        Ok(Self(tempfile::Builder::new().prefix(PREFIX).tempdir_in(parent)?.keep()))
+        let private = Permissions::from_mode(0o700);
+        Ok(Self(tempfile::Builder::new().prefix(PREFIX).permissions(private).tempdir_in(parent)?.keep()))
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -32,7 +35,7 @@ impl Scratch {
 
 impl Drop for Scratch {
     fn drop(&mut self) {
-        (0..MAX_REMOVALS).find(|_| dirstore::remove_tree(&self.0).is_ok());
+        (0..MAX_REMOVALS).find(|_| atomicfile::remove_tree(&self.0).is_ok());
     }
 }
 
@@ -77,7 +80,7 @@ fn is_ignored(number: i32) -> bool {
     child.output().is_ok_and(|ended| ended.status.success())
 }
 
-/// Runs work on a blocking thread, so that the runtime's only thread can handle signals and answer keepalives.
+/// Runs work on a blocking thread, so that the command can still handle signals.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     let ended = tokio::task::spawn_blocking(work).await;
     ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))

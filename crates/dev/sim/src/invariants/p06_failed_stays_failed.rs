@@ -151,5 +151,6 @@ fn is_excused(world: &World, service: ServiceNo, release: &ReleaseId, act: &Act)
     let said =
         matches!(act, Act::Ask { request: Request::ResolveMigration { verdict: Word::Failed, .. }, .. });
     let killed = world.killed.contains(&(service, release.clone()));
-    !well || said || killed
+    let had_wrong_secret = world.secrets.failed_untested.contains(&(service, release.clone()));
+    !well || said || killed || world.excuses(Exception::UntestedSecret, had_wrong_secret)
 }

@@ -51,6 +51,12 @@ pub(crate) enum Item {
     Restart { service: ServiceNo },
     /// An operator sets a secret of these services. A wrong value makes processes exit.
     Secrets { services: Vec<ServiceNo>, stage: bool, wrong: bool },
+    /// An operator removes a secret.
+    UnsetSecret { service: ServiceNo, stage: bool },
+    /// An operator grants a host the secrets, or revokes them.
+    GrantSecrets { service: ServiceNo, host: HostNo, revoke: bool },
+    /// An operator rolls back with the staged secrets.
+    RollBackWithSecrets { service: ServiceNo },
     /// An operator pauses.
     Pause { service: ServiceNo },
     /// An operator resumes.
@@ -259,6 +265,9 @@ words! {
     Item::Contract { .. } => "contract",
     Item::Restore { .. } => "restore the database",
     Item::Secrets { .. } => "set a secret",
+    Item::UnsetSecret { .. } => "unset a secret",
+    Item::GrantSecrets { .. } => "grant or revoke secrets",
+    Item::RollBackWithSecrets { .. } => "roll back with secrets",
     Item::Again { .. } => "push again",
     Item::Rollback { .. } => "rollback",
     Item::Race { .. } => "two operators at once",

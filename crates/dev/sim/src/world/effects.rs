@@ -255,7 +255,7 @@ impl World {
         }
         self.watch(|invariants, world| invariants.starts(world, spot.host, spot.service, release, fence));
         self.spawn(spot, &release.id, fence, 0);
-        if self.has_wrong_secret(spot.service, release) {
+        if self.fails_on_secret(spot.service, release) {
             self.later(0, Happening::Exit { spot, pid: self.keeper(spot).pid() });
         }
         Ok(())

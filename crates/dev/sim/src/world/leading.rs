@@ -94,6 +94,7 @@ impl World {
         let after = self.fleet.clone();
         self.coverage.entry(&before, &after, &command.act, &reply);
         let applied = Applied { before: &before, after: &after, command, act: &command.act, reply: &reply };
+        self.record_secrets(&applied);
         self.watch(|invariants, world| invariants.applied(world, &applied));
         self.check_gated_entry(&applied);
         self.storage.name_backup(&before, &after);

@@ -115,6 +115,7 @@ pub(crate) struct World {
     /// With `--advice`: the real database and its backups.
     pub(crate) storage: advice::Storage,
     pub(crate) on_call: advice::OnCall,
+    pub(crate) secrets: secrets::Truth,
     /// Releases of which a process was killed, or made to fail, from outside.
     pub(crate) killed: BTreeSet<(ServiceNo, ReleaseId)>,
     /// Items that wait for a host to come to its work, and until when.
@@ -186,6 +187,7 @@ impl World {
             got_stuck: BTreeSet::new(),
             storage: advice::Storage::default(),
             on_call: advice::OnCall::default(),
+            secrets: secrets::Truth::default(),
             armed: Vec::new(),
             settling: false,
             settles_until: 0,

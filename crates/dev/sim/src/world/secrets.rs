@@ -1,26 +1,39 @@
 //! Operators change secrets, and hosts fetch them. Values are not simulated: some host always has them.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use model::{
-    Release,
-    fleet::{Act, Report, Request, SecretsChange, SecretsGrant},
-    secrets::Held,
+    Fence, HostId, Release, ReleaseId,
+    fleet::{Act, Reply, Report, Request, Revert, SecretsChange, SecretsGrant},
+    secrets::{BatchId, Held},
 };
 
 use super::{From, World};
-use crate::{HostNo, ServiceNo};
+use crate::{HostNo, ServiceNo, invariants::Applied};
 
-/// A batch whose id ends with this digit has a wrong value.
-const WRONG: char = '1';
+/// The facts about secrets, kept apart from the fleet's records.
+#[derive(Default)]
+pub(crate) struct Truth {
+    /// A process that starts with one of these values exits.
+    wrong: BTreeSet<BatchId>,
+    /// The values that no restart can test: they were staged, or set while the service ran nothing.
+    untested: BTreeSet<(ServiceNo, BatchId)>,
+    /// The values in each environment file that a host has written.
+    files: BTreeMap<(ServiceNo, Fence), Vec<BatchId>>,
+    revoked: BTreeSet<(ServiceNo, HostId)>,
+    /// The releases that have exited because of an untested value.
+    pub(crate) failed_untested: BTreeSet<(ServiceNo, ReleaseId)>,
+}
 
 impl World {
     pub(super) fn set_secret(&mut self, services: &[ServiceNo], stage: bool, wrong: bool) {
         for &service in services {
-            self.ask(
-                service,
-                Request::GrantSecrets(SecretsGrant { future_hosts: true, ..Default::default() }),
-            );
+            if self.secrets.revoked.iter().all(|(other, _)| *other != service) {
+                self.grant_all_hosts(service);
+            }
         }
-        let batch = u128::from(self.people) << 4 | u128::from(wrong);
+        let batch = u128::from(self.people);
+        self.secrets.wrong.extend(wrong.then(|| batch.into()));
         let change = SecretsChange {
             also: services[1..].iter().map(|other| self.services[*other].clone()).collect(),
             set: Some((batch.into(), [format!("KEY{}", self.people % 3)].into())),
@@ -30,6 +43,59 @@ impl World {
         self.ask(services[0], Request::ChangeSecrets(change));
     }
 
+    pub(super) fn unset_secret(&mut self, service: ServiceNo, stage: bool) {
+        let unset = [format!("KEY{}", self.people % 3)].into();
+        self.ask(service, Request::ChangeSecrets(SecretsChange { unset, stage, ..Default::default() }));
+    }
+
+    pub(super) fn grant_secrets(&mut self, service: ServiceNo, host: HostNo, revoke: bool) {
+        let Some(host) = self.hosts.get(host) else { return };
+        let grant = SecretsGrant { hosts: [host.name.clone()].into(), future_hosts: revoke, revoke };
+        self.ask(service, Request::GrantSecrets(grant));
+    }
+
+    pub(super) fn roll_back_with_secrets(&mut self, service: ServiceNo) {
+        self.ask(service, Request::Revert(Revert { with_staged_secrets: true, ..Revert::default() }));
+    }
+
+    fn grant_all_hosts(&mut self, service: ServiceNo) {
+        self.ask(service, Request::GrantSecrets(SecretsGrant { future_hosts: true, ..Default::default() }));
+    }
+
+    /// After the faults, the operator grants the hosts that wait for it.
+    pub(super) fn restore_grants(&mut self) {
+        for service in 0..self.services.len() {
+            if self.known(service).is_some_and(|known| known.secrets.is_used() && !known.secrets.all_hosts) {
+                self.grant_all_hosts(service);
+            }
+        }
+    }
+
+    /// Takes note of an operator's accepted request.
+    pub(super) fn record_secrets(&mut self, applied: &Applied<'_>) {
+        let Act::Ask { service, request, .. } = applied.act else { return };
+        match (request, self.service_number(service)) {
+            _ if matches!(applied.reply, Reply::Refused(_))
+                || applied.before.services == applied.after.services => {}
+            (Request::ChangeSecrets(SecretsChange { set: Some((batch, _)), also, stage, .. }), _) => {
+                for name in also.iter().chain([service]) {
+                    let before = &applied.before.services[name];
+                    if *stage || before.stopped.is_some() || before.last_completed().is_none() {
+                        self.secrets.untested.extend(self.service_number(name).map(|it| (it, batch.clone())));
+                    }
+                }
+            }
+            (Request::GrantSecrets(grant), Some(number)) if grant.revoke => {
+                self.secrets.revoked.extend(grant.hosts.iter().map(|host| (number, host.clone())));
+            }
+            (Request::GrantSecrets(grant), Some(number)) => {
+                let is_granted = |host| grant.future_hosts || grant.hosts.contains(&host);
+                self.secrets.revoked.retain(|(of, host)| *of != number || !is_granted(host.clone()));
+            }
+            _ => (),
+        }
+    }
+
     /// A host that is in contact with the leader stores the versions that it is assigned, and reports them.
     pub(super) fn fetch_secrets(&mut self, host: HostNo) {
         let name = self.hosts[host].name.clone();
@@ -37,26 +103,37 @@ impl World {
             let service = self.services[number].clone();
             let here = self.fleet.hosts[&name].services.get(&service);
             let Some((here, known)) = here.zip(self.fleet.services.get(&service)) else { continue };
-            let versions = known.secrets.versions.iter().map(|version| version.id).collect();
-            let held = Held { versions, ..Held::default() };
-            if known.secrets.is_granted(&name) && self.hosts[host].full == 0 && here.secrets != held {
-                self.hosts[host].disks[number].secrets.extend(&held.versions);
-                self.submit(
-                    host,
-                    From::Nobody,
-                    Act::Report { host: name.clone(), service, report: Report::Secrets(held) },
-                );
+            let versions = if known.secrets.is_granted(&name) { &known.secrets.versions[..] } else { &[] };
+            let held =
+                Held { versions: versions.iter().map(|version| version.id).collect(), ..Held::default() };
+            if self.hosts[host].full != 0 || here.secrets == held {
+                continue;
             }
+            if !versions.is_empty() && self.secrets.revoked.contains(&(number, name.clone())) {
+                return self.break_promise("P23", format!("h{host} gets secrets after their revocation"));
+            }
+            for version in versions {
+                let values = version.entries.values().map(|entry| entry.batch.clone());
+                self.secrets.files.insert((number, version.id), values.collect());
+            }
+            self.hosts[host].disks[number].secrets.extend(&held.versions);
+            self.submit(
+                host,
+                From::Nobody,
+                Act::Report { host: name.clone(), service, report: Report::Secrets(held) },
+            );
         }
     }
 
-    /// Whether the release runs with a wrong value that is on trial. One that a push applies counts as right for that release.
-    pub(crate) fn has_wrong_secret(&self, service: ServiceNo, release: &Release) -> bool {
-        self.fleet.services.get(&self.services[service]).is_some_and(|known| {
-            let is_trial =
-                known.active().is_some_and(|it| it.changes_secrets() && it.target.as_ref() == Some(release));
-            let edits = known.secrets.edits_of(release.secrets);
-            is_trial && edits.into_values().flatten().any(|entry| String::from(entry.batch).ends_with(WRONG))
-        })
+    /// Whether a process that starts now has a wrong value. Like every fault, that ends when the fleet is to settle.
+    pub(super) fn fails_on_secret(&mut self, service: ServiceNo, release: &Release) -> bool {
+        let Truth { wrong, untested, files, failed_untested, .. } = &mut self.secrets;
+        let file =
+            release.secrets.and_then(|version| files.get(&(service, version))).filter(|_| !self.settling);
+        let wrong: Vec<&BatchId> = file.into_iter().flatten().filter(|batch| wrong.contains(batch)).collect();
+        if wrong.iter().any(|batch| untested.contains(&(service, (*batch).clone()))) {
+            failed_untested.insert((service, release.id.clone()));
+        }
+        !wrong.is_empty()
     }
 }

@@ -31,6 +31,7 @@ impl World {
             return self.break_promise("liveness", why);
         }
         self.remove_the_dead();
+        self.restore_grants();
         for service in 0..self.services.len() {
             for request in self.what_helps(service) {
                 self.ask(service, request);

@@ -98,7 +98,7 @@ impl World {
                 let result = self
                     .keeper(Duration::ZERO, self.supervisor.tail(fence, migration, TAIL_LIMIT_BYTES))
                     .await;
-                let result = result.map(|tail| self.mask().excerpt(&tail));
+                let result = result.map(|tail| crate::instances::mask_tail(&tail, &self.mask()));
                 Event::TailRead { ticket, result: result.map_err(|error| convert::supervisor_fault(&error)) }
             }
         })

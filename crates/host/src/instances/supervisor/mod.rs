@@ -231,7 +231,7 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         let ended: Vec<usize> =
             (0..present).filter(|number| matches!(seen[*number].process, Process::Exited { .. })).collect();
         let of = if ended.is_empty() { (0..present).collect() } else { ended };
-        let head = |number: usize| format!("--- instance {number} ---\n");
+        let head = |number: usize| format!("{TAIL_HEADING}{number} ---\n");
         let room = (limit / of.len()).saturating_sub(head(present).len() + 1);
         let tails = join_all(of.iter().map(|number| self.keepers[*number].tail(fence, false, room))).await;
         let mut text = String::new();
@@ -245,6 +245,23 @@ impl<S: Supervisor> Supervisor for Supervisors<S> {
         }
         Ok(text)
     }
+}
+
+const TAIL_HEADING: &str = "--- instance ";
+
+/// Masks the output of each instance separately, because each was cut separately.
+pub(crate) fn mask_tail(tail: &str, mask: &crate::masking::Mask) -> String {
+    let mut masked = String::new();
+    let mut section = String::new();
+    for line in tail.split_inclusive('\n') {
+        if line.starts_with(TAIL_HEADING) {
+            masked += &mask.excerpt(&std::mem::take(&mut section));
+            masked += &mask.excerpt(line);
+        } else {
+            section += line;
+        }
+    }
+    masked + &mask.excerpt(&section)
 }
 
 #[cfg(test)]

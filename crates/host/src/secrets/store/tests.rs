@@ -52,12 +52,12 @@ fn old_and_unclaimed_values_are_deleted() {
     let _ = store.assemble(&old, true);
     store.receive(batch(2, &[("A", "new-a")]), NOW).unwrap();
     store.receive(batch(3, &[("A", "refused")]), NOW).unwrap();
-    store.prune(&old, Revision(5), &[].into(), NOW).unwrap();
-    store.prune(&new, Revision(9), &[fence(5)].into(), NOW).unwrap();
+    store.prune(&old, Revision(5), &[].into(), NOW, &Masks::default()).unwrap();
+    store.prune(&new, Revision(9), &[fence(5)].into(), NOW, &Masks::default()).unwrap();
     assert!(store.file(fence(5)).path.exists(), "the host may have to go back");
-    store.prune(&old, Revision(6), &[].into(), NOW).unwrap();
+    store.prune(&old, Revision(6), &[].into(), NOW, &Masks::default()).unwrap();
     assert!(all_text(&store).contains("new-a"), "an outdated assignment deletes nothing");
-    store.prune(&new, Revision(10), &[].into(), WallTime(NOW.0 + UNCLAIMED_MS)).unwrap();
+    store.prune(&new, Revision(10), &[].into(), WallTime(NOW.0 + UNCLAIMED_MS), &Masks::default()).unwrap();
     let text = all_text(&store);
     assert_eq!(
         ["old-a", "refused", "new-a", "kept-b"].map(|it| text.contains(it)),

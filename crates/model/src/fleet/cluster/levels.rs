@@ -23,8 +23,8 @@ pub const LEVEL_3: u32 = 3;
 /// begins, refusal codes, the database's history, queued joint pushes, secrets, and the changes that name this constant.
 pub const LEVEL_4: u32 = 4;
 
-/// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to a newer push, and
-/// a stuck host that is stopped gets another turn.
+/// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to a newer push, a
+/// push waits for a change of secrets, a rollback can apply staged secrets, and the changes that name this constant.
 pub const LEVEL_5: u32 = 5;
 
 /// The fleet level is higher than this build supports.
@@ -75,6 +75,9 @@ impl Act {
     #[must_use]
     pub fn needs(&self) -> Option<(&'static str, u32)> {
         match self {
+            Self::Ask { request: Request::Revert(revert), .. } if revert.with_staged_secrets => {
+                Some(("rollbacks with staged secrets", LEVEL_5))
+            }
             Self::Ask { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
             Self::Ask { request: Request::ChangeSecrets(_) | Request::GrantSecrets(_), .. }
             | Self::Report { report: Report::Secrets(_), .. } => Some(("secrets", LEVEL_4)),

@@ -213,6 +213,10 @@ pub enum Rejection {
     UnknownSecret { name: String },
     #[error("no change of secrets is staged")]
     NoStagedSecrets,
+    #[error("this would start no new rollback that could apply the staged secrets")]
+    NoRollbackForSecrets,
+    #[error("this would skip {release}, which is quarantined for {service}")]
+    SkipsQuarantined { service: ServiceName, release: ReleaseId },
     #[error("{service} would have more than {limit} secrets")]
     TooManySecrets { service: ServiceName, limit: usize },
     #[error("{rollout} of {service} has not ended")]

@@ -9,8 +9,8 @@ use super::{Program, Task};
 use crate::{
     HostId, Release, ReleaseId, ServiceName,
     fleet::{
-        Availability, HostService, MigrationState, Migrations, PhaseKind, Purpose, Refusal, Rejection,
-        Rollout, RolloutKind, RolloutPhase, Service,
+        Availability, HostService, LEVEL_5, MigrationState, Migrations, PhaseKind, Purpose, Refusal,
+        Rejection, Rollout, RolloutKind, RolloutPhase, Service,
         view::{Named, View},
     },
 };
@@ -233,13 +233,15 @@ impl<'a> View<'a> {
         has_downtime: bool,
     ) -> Result<(), Obstacle> {
         // If a partner has a downtime for this migration, that partner must run the migration.
-        let stops_for_it = service.active().is_some_and(|it| {
+        let stopping = service.active().filter(|it| {
             it.downtime.requested && it.target.as_ref().is_some_and(|target| target.id == release.id)
         });
-        if name != self.name && (service.migration_lock.is_some() || (stops_for_it && !has_downtime)) {
+        if name != self.name && (service.migration_lock.is_some() || (stopping.is_some() && !has_downtime)) {
             return Err(Obstacle::OtherService { service: name.clone() });
         }
-        if has_downtime && service.policy.downtime {
+        // A joint push that is still queued elsewhere is no companion, but its `--downtime` holds.
+        let is_forced = LEVEL_5 <= self.level && stopping.is_some_and(|it| it.downtime.forced);
+        if has_downtime && (service.policy.downtime || is_forced) {
             self.check_hosts(named, |_, _| true)?;
         }
         self.check_service(named, release.tolerates())

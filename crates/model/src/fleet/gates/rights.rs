@@ -107,6 +107,7 @@ impl ServiceContext<'_> {
         self.check_ends_stop(request, rights)?;
         match request {
             Request::Revert(revert) if revert.quarantine => rights.check_operator("quarantine a release"),
+            Request::Revert(revert) if revert.with_staged_secrets => rights.check_operator("change secrets"),
             Request::Abort { .. }
                 if self
                     .service

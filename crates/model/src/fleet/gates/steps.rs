@@ -7,7 +7,7 @@ use crate::{
 };
 
 impl View<'_> {
-    fn check_gates(&self, rollout: &Rollout, advance: Advance) -> Result<(), Refusal> {
+    pub(in crate::fleet) fn check_gates(&self, rollout: &Rollout, advance: Advance) -> Result<(), Refusal> {
         if advance == Advance::Start && self.progress(rollout).next != Advance::Start {
             return Ok(());
         }

@@ -20,6 +20,9 @@ pub struct Revert {
     pub to: Option<ReleaseId>,
     /// Also quarantine the release that the service leaves.
     pub quarantine: bool,
+    /// Apply the staged changes of secrets with the rollback.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub with_staged_secrets: bool,
 }
 
 /// The state of one service, as far as it affects a rollback.

@@ -4,7 +4,7 @@ use crate::{
     Release, ReleaseId, RolloutId, ServiceName,
     fleet::{
         Fleet, LEVEL_3, LEVEL_4, Operator, Outcome, PhaseKind, Provenance, PushOptions, Refusal, Rejection,
-        Reply, Retreat, Revert, RevertAction, RevertInput, RolloutKind, View,
+        Reply, Retreat, Revert, RevertAction, RevertInput, RevertPlan, RolloutKind, View,
         context::ServiceContext,
         rollout::{
             admission::{Admission, Claim},
@@ -71,6 +71,9 @@ impl ServiceContext<'_> {
             .collect();
         let mut moving = plans.iter().filter(|plan| plan.action != RevertAction::Nothing);
         let names: Vec<ServiceName> = moving.clone().map(|plan| plan.input.name.clone()).collect();
+        if request.with_staged_secrets && request.to.is_none() {
+            plans.iter().try_for_each(check_none_skipped)?;
+        }
         let reply = match moving.next().map_or(RevertAction::Nothing, |plan| plan.action) {
             RevertAction::Nothing => Reply::Done,
             RevertAction::Join(rollout) => {
@@ -108,6 +111,9 @@ impl ServiceContext<'_> {
                 self.switch_to(&names[0], |context| context.push(&push))??
             }
         };
+        if request.with_staged_secrets {
+            self.take_staged_secrets(&names, &reply)?;
+        }
         for (name, release) in &quarantines {
             self.switch_to(name, |context| context.quarantine_when_left(release, &reply, by))??;
         }
@@ -209,5 +215,18 @@ impl ServiceContext<'_> {
         }
         self.check_floor(&release)?;
         Ok(Reply::Accepted(self.enqueue(release, RolloutKind::Rollback, by)))
+    }
+}
+
+/// A rollback without the old secrets may have quarantined the release that they are meant for.
+fn check_none_skipped(plan: &RevertPlan<'_>) -> Result<(), Rejection> {
+    let service = plan.input.service;
+    let RevertAction::RollBack(target) = plan.action else { return Ok(()) };
+    let mut skipped = service.lineage().into_iter().rev().take_while(|release| release.id != target.id);
+    match skipped.find(|release| service.quarantine.contains_key(&release.id)) {
+        Some(release) => {
+            Err(Rejection::SkipsQuarantined { service: plan.input.name.clone(), release: release.id.clone() })
+        }
+        None => Ok(()),
     }
 }

@@ -78,6 +78,9 @@ impl View<'_> {
                 && !progress.is_down_for_migration
                 && self.companions(active).into_iter().any(|member| self.migration_freeze(member).is_some())
         };
+        // The wait for a window or an alarm must not delay a push that goes back.
+        let awaits_secrets = self.is_testing_secrets(active)
+            && (claim == Push || claim == JointPush || !(self.is_next_exempt() && self.is_gated(active)));
         let busy =
             |phase: &str| Admission::Refuse(Refusal::Busy { rollout: active.id, phase: phase.to_owned() });
 
@@ -87,6 +90,10 @@ impl View<'_> {
             }
             Revert if self.is_restarting_partners(active) => Queue,
             Revert => Now,
+
+            // A wrong value would fail the push, and its release would be blamed.
+            Push | JointPush | Queued if awaits_secrets => Queue,
+            Staged if awaits_secrets => busy(active.phase.word()),
 
             Queued | QueuedRollback if is_stalled && is_retry && !active.is_halted() => Queue,
             // Replacing it at once would restart the watch of alarms that guard an earlier canary.
@@ -204,38 +211,53 @@ impl View<'_> {
             && self.joint_members(push).any(is_stranded)
     }
 
-    /// Whether this rollback has halted, has a stuck host, or cannot change a host because of its target. Lack of
-    /// capacity does not count, because a fix would have to wait too.
-    fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
-        let is_stalled = |member: &Rollout| {
-            let (service, Some(target)) = (self.service_of(member), &member.target) else { return false };
-            let has_state = |host, state| member.parts.get(host).is_some_and(|part| part.state == state);
-            let is_changing = member.parts.values().any(|part| part.state == PartState::Changing);
-            let pending =
-                self.members(&member.service).filter(|(host, _)| has_state(*host, PartState::Pending));
-            let blocked: Vec<bool> = pending
-                .map(|(host, here)| {
-                    !service.fits(target)
-                        || self.check_contracted(target).is_err()
-                        || here.stage_trouble.contains_key(&target.id)
-                        || service
-                            .secrets
-                            .check(host, here, target)
-                            .is_err_and(|why| why != MissingSecrets::Fetching)
-                        || matches!(
-                            service.migration(target, host),
-                            MigrationState::Failed { .. } | MigrationState::Unknown { .. }
-                        )
-                })
-                .collect();
-            // Before its first wave, one host blocks all.
-            let can_continue =
-                member.phase == RolloutPhase::Rolling && (is_changing || blocked.contains(&false));
-            member.is_halted()
-                || (!member.is_undo() && self.has_stuck_host(member))
-                || (blocked.contains(&true) && !can_continue)
+    /// Whether the rollout changes secrets, and can end without an operator.
+    fn is_testing_secrets(&self, rollout: &Rollout) -> bool {
+        let is_held = |member: &Rollout| {
+            member.gating.is_held || self.check_gates(member, self.progress(member).next).is_err()
         };
-        LEVEL_4 <= self.level && rollout.is_protected() && self.whole_push(rollout).any(is_stalled)
+        LEVEL_5 <= self.level
+            && rollout.changes_secrets()
+            && !self.whole_push(rollout).any(|member| self.is_stalled(member) || is_held(member))
+    }
+
+    fn is_next_exempt(&self) -> bool {
+        self.service.next().is_some_and(|next| self.service.is_exempt(next))
+    }
+
+    fn is_stalled_rollback(&self, rollout: &Rollout) -> bool {
+        LEVEL_4 <= self.level
+            && rollout.is_protected()
+            && self.whole_push(rollout).any(|member| self.is_stalled(member))
+    }
+
+    /// Whether this rollout has halted, has a stuck host, or cannot change a host because of its target. Lack of
+    /// capacity does not count, because a fix would have to wait too.
+    fn is_stalled(&self, member: &Rollout) -> bool {
+        let (service, Some(target)) = (self.service_of(member), &member.target) else { return false };
+        let has_state = |host, state| member.parts.get(host).is_some_and(|part| part.state == state);
+        let is_changing = member.parts.values().any(|part| part.state == PartState::Changing);
+        let pending = self.members(&member.service).filter(|(host, _)| has_state(*host, PartState::Pending));
+        let blocked: Vec<bool> = pending
+            .map(|(host, here)| {
+                !service.fits(target)
+                    || self.check_contracted(target).is_err()
+                    || here.stage_trouble.contains_key(&target.id)
+                    || service
+                        .secrets
+                        .check(host, here, target)
+                        .is_err_and(|why| why != MissingSecrets::Fetching)
+                    || matches!(
+                        service.migration(target, host),
+                        MigrationState::Failed { .. } | MigrationState::Unknown { .. }
+                    )
+            })
+            .collect();
+        // Before its first wave, one host blocks all.
+        let can_continue = member.phase == RolloutPhase::Rolling && (is_changing || blocked.contains(&false));
+        member.is_halted()
+            || (!member.is_undo() && self.has_stuck_host(member))
+            || (blocked.contains(&true) && !can_continue)
     }
 
     /// Gives a conflict with a rollback its own code, because the advice for a busy rollout is to abort it.

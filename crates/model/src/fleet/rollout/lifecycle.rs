@@ -7,7 +7,7 @@ use crate::{
     fleet::{
         Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, Halting, Host, LEVEL_4, Operator,
         Outcome, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout, RolloutKind,
-        RolloutPhase, Timer, context::ServiceContext,
+        RolloutPhase, RolloutSecrets, Timer, context::ServiceContext,
     },
 };
 
@@ -50,6 +50,7 @@ impl ServiceContext<'_> {
             quarantines: None,
             intent: (LEVEL_4 <= self.level).then(|| kind.into()),
             warnings: Vec::new(),
+            secrets: RolloutSecrets::default(),
             target,
         };
         let release = rollout.target.as_ref().map(|release| release.id.clone());
@@ -195,6 +196,7 @@ impl ServiceContext<'_> {
             self.service.completed.retain(|release| release.id != target.id);
             let secrets = target.secrets;
             self.service.completed.push(target);
+            self.record_changed_secrets(id, secrets);
             self.adopt_secrets(secrets);
             let surplus = self.service.completed.len().saturating_sub(COMPLETED_KEPT);
             self.service.completed.drain(..surplus);

@@ -77,6 +77,8 @@ pub struct Rollout {
     pub intent: Option<Intent>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub warnings: Vec<Warning>,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub secrets: super::RolloutSecrets,
 }
 
 impl Rollout {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     Release, ReleaseId, RolloutId, ServiceName,
-    fleet::{Declaration, LEVEL_4, Service, View, context::ServiceContext},
+    fleet::{Declaration, LEVEL_4, LEVEL_5, Service, View, context::ServiceContext},
     host::format_duration,
     policy::MigratePer,
     secrets,
@@ -58,6 +58,10 @@ pub enum Warning {
     Undefined { service: ServiceName },
     #[error("this push also applies the staged changes of these secrets of {service}: {names}")]
     StagedSecrets { service: ServiceName, names: String },
+    #[error(
+        "{rollout} is changing these secrets of {service}: {names}. This push waits for it, unless it is blocked. It then replaces {rollout}, and drops values that no host has run with; check with `deployinator secrets list --service {service}`"
+    )]
+    PendingSecrets { service: ServiceName, rollout: RolloutId, names: String },
 }
 
 fn service_flags(services: &[ServiceName]) -> String {
@@ -189,6 +193,11 @@ impl ServiceContext<'_> {
                     service: self.name.clone(),
                     names: secrets::list(service.secrets.staged.keys()),
                 }
+            }),
+            service.active().filter(|it| LEVEL_5 <= self.level && it.changes_secrets()).map(|change| {
+                let edits = service.secrets.edits_of(change.target.as_ref().and_then(|it| it.secrets));
+                let names = secrets::list(edits.keys());
+                Warning::PendingSecrets { service: self.name.clone(), rollout: change.id, names }
             }),
         ];
         let without_hosts = release

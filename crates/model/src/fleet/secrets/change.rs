@@ -160,7 +160,7 @@ impl ServiceContext<'_> {
         }
     }
 
-    fn update_rollouts(&mut self, applies: fn(&Rollout) -> bool) {
+    pub(super) fn update_rollouts(&mut self, applies: fn(&Rollout) -> bool) {
         let open = [self.service.active(), self.service.next()].into_iter().flatten();
         for id in open.filter(|it| applies(it)).map(|it| it.id).collect::<Vec<_>>() {
             self.update_secrets(id);

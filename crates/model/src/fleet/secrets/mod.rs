@@ -5,6 +5,7 @@
 
 mod change;
 mod grants;
+mod rollback;
 mod versions;
 
 use std::{
@@ -14,7 +15,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{change::SecretsChange, grants::SecretsGrant};
+pub use self::{change::SecretsChange, grants::SecretsGrant, rollback::RolloutSecrets};
 use crate::{
     Fence, HostId, Release,
     fleet::{HostService, Rollout, RolloutKind},

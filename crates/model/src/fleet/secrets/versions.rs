@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{Edits, Secrets};
 use crate::{
     Fence, HostId, Release, RolloutId,
-    fleet::{Refusal, RolloutKind, context::ServiceContext},
+    fleet::{LEVEL_5, Refusal, Rollout, RolloutKind, context::ServiceContext},
     secrets::{Entries, Held, Version},
 };
 
@@ -36,19 +36,30 @@ impl Secrets {
 }
 
 impl ServiceContext<'_> {
-    /// The version for a rollout to `release`. Only a push of a new release applies the staged changes, because they
-    /// may not fit the old code.
+    /// The version for a rollout to `release`. Only a push of a new release applies the staged changes unasked, because
+    /// they may not fit the old code.
     pub(in crate::fleet) fn secrets_for(&mut self, release: &Release, kind: RolloutKind) -> Option<Fence> {
-        let is_new = kind == RolloutKind::Push && self.service.is_unapproved(release);
+        if kind != RolloutKind::Push || !self.service.is_unapproved(release) {
+            return self.service.secrets.current;
+        }
         // It may supersede a change, and must have staged those values by then.
-        let change =
-            self.service.active().filter(|active| active.changes_secrets()).and_then(|it| it.target.as_ref());
-        let mut edits = change.map(|it| self.service.secrets.edits_of(it.secrets)).unwrap_or_default();
+        let inherited = self.service.active().map(|active| self.inheritable_edits(active));
+        self.version_with_staged(inherited.unwrap_or_default())
+    }
+
+    /// The changes of secrets that a push takes over if it supersedes `old`. A host must have run with them.
+    fn inheritable_edits(&self, old: &Rollout) -> Edits {
+        let is_proven = self.level < LEVEL_5 || (old.is_proven() && old.failures.is_empty());
+        let target = old.target.as_ref().filter(|_| old.changes_secrets() && is_proven);
+        target.map(|target| self.service.secrets.edits_of(target.secrets)).unwrap_or_default()
+    }
+
+    fn version_with_staged(&mut self, mut edits: Edits) -> Option<Fence> {
         let secrets = &mut self.service.secrets;
         edits.extend(secrets.staged.clone());
         // A log entry can create only one version.
         let has_new_id = secrets.current != Some(self.writer.fence());
-        if !is_new || !has_new_id || edits.is_empty() || secrets.is_outdated() {
+        if !has_new_id || edits.is_empty() || secrets.is_outdated() {
             return secrets.current;
         }
         Some(secrets.version_of(secrets.edited(&edits), self.writer.fence()))
@@ -57,8 +68,14 @@ impl ServiceContext<'_> {
     /// Chooses an open rollout's versions again, because the secrets may have changed since it was accepted.
     pub(in crate::fleet) fn update_secrets(&mut self, id: RolloutId) {
         let rollout = self.rollout(id).ok().filter(|it| it.kind != RolloutKind::Restart);
+        let takes_staged = rollout.is_some_and(|it| it.secrets.takes_staged);
         let Some((Some(target), kind)) = rollout.map(|it| (it.target.clone(), it.kind)) else { return };
-        let (version, current) = (self.secrets_for(&target, kind), self.service.secrets.current);
+        let version = if takes_staged {
+            self.version_with_staged(Edits::new())
+        } else {
+            self.secrets_for(&target, kind)
+        };
+        let current = self.service.secrets.current;
         if let Ok(rollout) = self.rollout_mut(id) {
             rollout.target = Some(target.with_secrets(version));
             rollout.before = rollout.before.as_ref().map(|before| before.with_secrets(current));
@@ -75,14 +92,11 @@ impl ServiceContext<'_> {
         secrets.is_outdated() || secrets.current.is_some_and(is_missing)
     }
 
-    /// Stages the change of a rollout that a push supersedes, so that it is not lost.
+    /// Stages the proven change of a rollout that a push supersedes, so that it is not lost.
     pub(in crate::fleet) fn inherit_secrets(&mut self, old: RolloutId, new: RolloutId) {
         let is_push = self.rollout(new).is_ok_and(|new| new.kind == RolloutKind::Push);
-        let change = self.rollout(old).ok().filter(|old| is_push && old.changes_secrets());
-        let Some(version) = change.and_then(|old| old.target.as_ref()).map(|target| target.secrets) else {
-            return;
-        };
-        for (name, edit) in self.service.secrets.edits_of(version) {
+        let edits = self.rollout(old).ok().filter(|_| is_push).map(|old| self.inheritable_edits(old));
+        for (name, edit) in edits.unwrap_or_default() {
             self.service.secrets.staged.entry(name).or_insert(edit);
         }
     }

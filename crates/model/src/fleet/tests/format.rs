@@ -110,6 +110,7 @@ pub(super) fn every_act() -> Vec<Act> {
             from: Some(id("b")),
             to: Some(id("a")),
             quarantine: true,
+            with_staged_secrets: false,
         })),
         Act::Plan {
             service: web(),

@@ -92,7 +92,7 @@ async fn a_layer_under_another_name_is_not_staged() {
     let release = host.resolve(forged.to_str().unwrap()).await;
     let fault = host.store.stage(&release, &Progress::ignored()).await.unwrap_err();
     assert!(Chain(&fault).to_string().contains("not those of an image"), "{fault:?}");
-    crate::remove_tree(&forged).unwrap();
+    atomicfile::remove_tree(&forged).unwrap();
 }
 
 #[tokio::test]
@@ -153,4 +153,16 @@ async fn an_image_that_cannot_run_is_refused() {
         let problem = host.refusal(&host.origin.put(Image::new(config, vec![base(), top]).saved())).await;
         assert!(problem.contains(expected), "{problem} does not say {expected}");
     }
+}
+
+#[test]
+fn an_oversized_layer_is_refused_before_it_is_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let [layout, release] = ["layout", "release"].map(|name| dir.path().join(name));
+    image("one").write_layout(&layout);
+    let options = ImageOptions::default();
+    let blob = &ociimage::Layout::open(&layout, &options.selection, false).unwrap().layers[0];
+    fs::File::create(&blob.path).unwrap().set_len(Limits::default().bytes + 1).unwrap();
+    let error = LocalRelease::from_layout(&layout, &release, &options, drop).err().unwrap();
+    assert!(format!("{error:?}").contains("the uncompressed image"), "{error:?}");
 }

@@ -91,7 +91,8 @@ pub(super) fn refuse_image_flags(source: &str, args: &Push) -> Result<(), Failur
 }
 
 fn read_manifest(path: &Path) -> Result<Vec<u8>, Failure> {
-    fs::read(path).map_err(|error| {
+    let read = |file| crate::commands::shared::input::read_at_most(file, manifest::MAX_BYTES);
+    fs::File::open(path).and_then(read).map_err(|error| {
         let next = "name a deployinator.toml; `deployinator init` writes one";
         Failure::new(Exit::Rejected, format!("push: read --manifest {}: {error}", path.display()), Some(next))
     })

@@ -49,6 +49,12 @@ pub(in crate::commands::setup) fn check(front: &Front, may_install: bool) -> Res
         )),
     }
     let backends = front.sites.iter().filter(|site| site.is_requested).flat_map(|site| &site.backends);
+    if let Some(own) = backends.clone().find(|it| it.host == host.name() && is_public(it.ip)) {
+        warnings.push(format!(
+            "anyone can bypass Caddy, and reach the service by plain HTTP at the public address {}. Close the service's ports with a firewall",
+            own.ip
+        ));
+    }
     let public: Vec<_> =
         backends.filter(|it| it.host != host.name() && is_public(it.ip)).map(|it| &it.host).collect();
     if !public.is_empty() {

@@ -31,6 +31,15 @@ pub(super) struct Wanted<'a> {
     fronts: Vec<&'a Host>,
 }
 
+fn check_domains(other: &Site, wanted: &[crate::args::Domain]) -> Result<(), Failure> {
+    let Some(domain) = other.domains.iter().find(|domain| wanted.contains(domain)) else { return Ok(()) };
+    let owner = &other.service;
+    let next = format!(
+        "choose another domain; or first give {owner} another: `deployinator setup --service {owner} --domain DOMAIN`"
+    );
+    Err(Failure::new(Exit::Rejected, format!("{domain} is already a domain of {owner}"), Some(&next)))
+}
+
 impl Planner<'_> {
     /// The sites that the hosts have, changed as the options ask.
     pub(super) fn sites(&self) -> Result<Vec<Wanted<'_>>, Failure> {
@@ -58,6 +67,12 @@ impl Planner<'_> {
             let mut domains = options.domains.clone();
             let mut seen = BTreeSet::new();
             domains.retain(|domain| seen.insert(domain.clone()));
+            for other in sites
+                .values()
+                .filter(|it| it.fronts.iter().any(|host| fronts.iter().any(|own| own.name() == host.name())))
+            {
+                check_domains(&other.site, &domains)?;
+            }
             let (acme_directory, has_acme_root) = match (options.acme_directory.as_deref(), &old) {
                 (Some(DEFAULT_ACME), _) | (None, None) => (None, false),
                 (Some(directory), _) => (Some(directory.to_owned()), options.acme_root.is_some()),

@@ -72,7 +72,12 @@ impl Fleet {
             status: &self.status,
             args: &args,
             fleet: &"prod".parse().unwrap(),
-            record: &Record { admin: "ann.lee".parse().unwrap(), hosts: Vec::new(), formed: self.formed },
+            record: &Record {
+                admin: "ann.lee".parse().unwrap(),
+                hosts: Vec::new(),
+                formed: self.formed,
+                pending_grants: Vec::new(),
+            },
             ca: Some("our CA"),
             members: self.members.as_deref(),
             programs: &[Program { name: "deployinatord", processor: Some("x86_64"), content: Vec::new() }],

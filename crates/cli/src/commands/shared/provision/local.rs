@@ -33,6 +33,9 @@ pub(crate) struct Record {
     pub(crate) hosts: Vec<RecordedHost>,
     /// The cluster has answered at least once.
     pub(crate) formed: bool,
+    /// The services that a run has added to hosts, and whose secrets it has yet to grant.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) pending_grants: Vec<(HostId, model::ServiceName)>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -67,7 +70,7 @@ impl LocalState {
         let lock = (!read_only).then(|| lock(&folder)).transpose()?;
         let record = match fs::read(&file) {
             Err(error) if error.kind() == ErrorKind::NotFound => {
-                Record { admin: user_name(), hosts: Vec::new(), formed: false }
+                Record { admin: user_name(), hosts: Vec::new(), formed: false, pending_grants: Vec::new() }
             }
             read => serde_json::from_slice(&read.map_err(failed("read", &file))?)
                 .map_err(failed("read", &file))?,
@@ -95,7 +98,7 @@ impl LocalState {
         if self.fleets.names()?.contains(&self.fleet.to_string()) {
             self.fleets.remove(self.fleet.as_str())?;
         }
-        fs::remove_dir_all(&self.folder).map_err(failed("remove", &self.folder))
+        atomicfile::remove_tree(&self.folder).map_err(failed("remove", &self.folder))
     }
 
     pub(crate) fn save(&self) -> Result<(), Failure> {
@@ -166,10 +169,7 @@ impl LocalState {
     /// Deletes a certificate, and its key if that is here.
     pub(crate) fn forget(&self, kind: Kind, name: &HostId) -> Result<(), Failure> {
         let folder = self.certificates(kind).join(name.as_str());
-        match fs::remove_dir_all(&folder) {
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            removed => removed.map_err(failed("remove", &folder)),
-        }
+        atomicfile::remove_tree(&folder).map_err(failed("remove", &folder))
     }
 
     /// The CA's own certificate. While a CA is being replaced, the old one follows it in the file.

@@ -15,6 +15,7 @@ use model::StageProgress;
 use crate::{args::Destination, failure::Failure, render::ProgressMeter};
 
 const SCRIPT: &str = concat!(
+    include_str!("scripts/remove.sh"),
     include_str!("scripts/programs.sh"),
     include_str!("scripts/caddy.sh"),
     include_str!("scripts/host.sh")
@@ -259,5 +260,11 @@ mod tests {
         assert!(failure.text.ends_with("was cut off"), "{failure:?}");
         assert_eq!(fs::read_to_string(&path).unwrap(), "old");
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
+    }
+
+    #[test]
+    fn the_package_removes_trees_as_setup_does() {
+        let (_, functions) = include_str!("scripts/remove.sh").split_once("\n\n").unwrap();
+        assert!(include_str!("../../../../../../packaging/debian/postrm").contains(functions));
     }
 }

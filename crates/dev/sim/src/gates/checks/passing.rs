@@ -73,7 +73,13 @@ impl Gates {
                 return Err(("P19", format!("{name} contracts despite the window of {}", gate.name)));
             }
             let Some(active) = service.active() else { continue };
-            if passes_start(applied, active) && follows_canary(&self.record, fleet, active) {
+            // The first host then belongs to a later wave, whose window might never overlap that of the start.
+            let record = self.record.of(active);
+            let has_empty_wave = record.soaked > 0 && !record.has_started;
+            if passes_start(applied, active)
+                && (follows_canary(&self.record, fleet, active)
+                    || self.coverage.excuses(Exception::EmptyFirstWave, has_empty_wave))
+            {
                 self.starts(fleet, active, moment)?;
             }
             // A new host may have to migrate for the completed release.

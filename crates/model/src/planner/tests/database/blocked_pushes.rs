@@ -124,3 +124,16 @@ fn downtime_that_can_migrate_does_not_yield() {
     rig.hangs = "";
     assert!(rig.run().starts_with("h2 stops, h1 bin/migrate"));
 }
+
+#[test]
+fn downtime_of_queued_joint_push_holds_earlier_migration() {
+    let mut rig = Rig::partners();
+    rig.hangs = "h2 stops";
+    rig.ask(WEB, push_with(plain("m1"), &[], true));
+    let mut log = rig.ask(WORKER, push_with(plain("m1"), &[WEB], true));
+    rig.hangs = "";
+    log += &rig.run();
+    let (before_migration, _) = log.split_once("bin/migrate").unwrap();
+    assert!(before_migration.contains("h3 stops"), "{log}");
+    assert_completed(&rig, &[WEB, WORKER], &plain("m1"));
+}

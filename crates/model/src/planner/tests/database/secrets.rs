@@ -73,7 +73,7 @@ fn a_staged_change_waits_for_a_new_release_and_outlives_its_rollback() {
 }
 
 #[test]
-fn a_second_operator_is_refused_and_a_push_takes_the_change_over() {
+fn a_second_operator_is_refused_and_a_push_gets_the_change() {
     let mut rig = Rig::with_secrets();
     rig.hangs = "h2 a";
     rig.ask(WEB, set("B", &[], false));
@@ -135,4 +135,90 @@ fn a_change_unblocks_a_rollback_whose_secrets_are_outdated() {
     assert_eq!(rig.ask(WEB, Request::Revert(Revert::default())), "");
     assert_eq!(rig.ask(WEB, set("B", &[], false)), "h1 a, h2 a");
     assert_eq!(rig.names(), "AB");
+}
+
+#[test]
+fn a_push_waits_for_a_change_and_does_not_get_its_wrong_value() {
+    for also in [&[][..], &[WORKER]] {
+        let mut rig = Rig::with_secrets();
+        rig.hangs = "h1 a";
+        rig.ask(WEB, set("B", also, false));
+        assert_eq!(rig.ask(WEB, push_with(plain("b"), also, false)), "");
+        rig.assert_held("queued");
+        rig.hangs = "";
+        rig.fails = "h1 a";
+        rig.run();
+        assert_eq!(rig.phase(WEB), "completed");
+        assert_eq!(rig.names(), "A");
+        assert!(rig.service(WEB).secrets.staged.is_empty());
+    }
+}
+
+#[test]
+fn a_push_replaces_a_blocked_change_and_inherits_only_a_proven_value() {
+    for (hangs, names) in [("h1 a", "A"), ("h2 a", "AB")] {
+        let mut rig = Rig::with_secrets();
+        rig.hangs = hangs;
+        rig.ask(WEB, set("B", &[], false));
+        let web = rig.play.fleet.services.get_mut(&name(WEB)).unwrap();
+        let change = web.active.unwrap();
+        std::sync::Arc::make_mut(web.rollouts.get_mut(&change).unwrap()).phase =
+            RolloutPhase::Halted { during: Halting::Rolling, why: Halt::Alarm { alarm: "errors".into() } };
+        rig.ask(WEB, push(plain("b")));
+        let push = rig.service(WEB).active().unwrap();
+        assert!(push.warnings.iter().any(|it| matches!(it, Warning::PendingSecrets { .. })));
+        rig.hangs = "";
+        rig.run();
+        assert_eq!(rig.names(), names);
+    }
+}
+
+#[test]
+fn a_rollback_applies_staged_secrets_on_request() {
+    let request =
+        Request::Revert(Revert { with_staged_secrets: true, from: Some(plain("b").id), ..Revert::default() });
+    let roll_back = |rig: &mut Rig| {
+        let by = Operator { rights: Rights::ALL, ..Operator::new("ann", "") };
+        rig.play.apply(Act::Ask { service: name(WEB), by, request: request.clone() })
+    };
+    let mut rig = Rig::with_secrets();
+    assert!(matches!(
+        rig.refusal(WEB, request.clone()),
+        Refusal::Rejected(Rejection::OperatorRequired { .. })
+    ));
+    rig.ask(WEB, set("B", &[], true));
+    rig.hangs = "h2 b";
+    rig.ask(WEB, push(plain("b")));
+    assert_eq!(roll_back(&mut rig), Reply::Refused(Rejection::NoRollbackForSecrets.into()));
+    rig.hangs = "";
+    rig.run();
+    rig.ask(WEB, set("C", &[], false));
+    assert_eq!(rig.service(WEB).secrets_changed_since(&plain("a")), ["B"].into());
+    assert_eq!(roll_back(&mut rig), Reply::Refused(Rejection::NoStagedSecrets.into()));
+
+    let unset = SecretsChange { unset: ["B".to_owned()].into(), stage: true, ..Default::default() };
+    rig.ask(WEB, Request::ChangeSecrets(unset));
+    roll_back(&mut rig);
+    assert_eq!(rig.run(), "h1 a, h2 a");
+    assert_eq!(rig.names(), "AC");
+    assert_eq!(roll_back(&mut rig), Reply::Done);
+    rig.ask(WEB, set("D", &[], true));
+    assert_eq!(roll_back(&mut rig), Reply::Refused(Rejection::NoRollbackForSecrets.into()));
+}
+
+#[test]
+fn a_rollback_with_secrets_does_not_skip_a_quarantined_release() {
+    let mut rig = Rig::with_secrets();
+    rig.ask(WEB, push(plain("b")));
+    rig.ask(WEB, push(plain("c")));
+    rig.fails = "h1 b";
+    rig.ask(WEB, Request::Revert(Revert::default()));
+    rig.ask(WEB, set("B", &[], true));
+    let by = Operator { rights: Rights::ALL, ..Operator::new("ann", "") };
+    let request = Request::Revert(Revert { with_staged_secrets: true, ..Revert::default() });
+    let reply = rig.play.apply(Act::Ask { service: name(WEB), by, request });
+    assert_eq!(
+        reply,
+        Reply::Refused(Rejection::SkipsQuarantined { service: name(WEB), release: plain("b").id }.into())
+    );
 }

@@ -237,7 +237,7 @@ fn a_queued_request_quarantines_the_release_that_it_named() {
     rig.wait(20);
     rig.set_policy(|policy| policy.gates = vec![approval(GatePoint::Start)]);
     let (from, to) = (Some(release("a").id), Some(release("b").id));
-    rig.operate(Request::Revert(Revert { from, to, quarantine: true, also: Vec::new() }));
+    rig.operate(Request::Revert(Revert { from, to, quarantine: true, ..Revert::default() }));
     assert_eq!(rig.wait(45), "cc");
     rig.approve("bob", rig.service().active.unwrap());
     assert_eq!(rig.wait(45), "bb");

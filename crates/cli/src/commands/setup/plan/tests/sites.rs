@@ -203,3 +203,17 @@ fn a_new_service_with_a_domain_leaves_the_probe_to_the_release() {
     assert_eq!(probe("--domain api.example.com --probe /up"), Some("http".into()));
     assert_eq!(probe("--user api"), Some("tcp".into()));
 }
+
+#[test]
+fn a_public_front_host_is_warned_of() {
+    let mut fleet = with_caddy(Fleet::default().with_new(1), "2.6.2");
+    fleet.hosts[0].facts.ssh_address = Some([203, 0, 113, 1].into());
+    assert!(fleet.whole_plan(SHOP).unwrap().fronts[0].warnings[0].contains("bypass Caddy"));
+}
+
+#[test]
+fn a_domain_of_another_service_is_refused() {
+    let refusal =
+        serving(2, "2.6.2").whole_plan("--service blog --port 9000 --domain shop.example.com").unwrap_err();
+    assert!(format!("{refusal:?}").contains("already a domain of web"), "{refusal:?}");
+}

@@ -65,7 +65,7 @@ caddy_log() {
 uninstall_caddy() {
     systemctl disable --quiet --now caddy 2> /dev/null || true
     ! command -v caddy > /dev/null || packages remove caddy
-    rm -rf "$sites" "$caddyfile"
+    remove_tree "$sites" "$caddyfile"
 }
 
 request_site() {

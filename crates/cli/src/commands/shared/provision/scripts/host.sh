@@ -1,5 +1,5 @@
 #!/bin/sh
-# Runs on a host, as root, after programs.sh and caddy.sh. $1 is SSH_CONNECTION.
+# Runs on a host, as root, after the other scripts of this folder. $1 is SSH_CONNECTION.
 #
 # Standard input has one request per line; the bytes of a file follow its request. Requests are never evaluated as
 # shell code, and keys never appear in a command line.
@@ -88,7 +88,7 @@ check_draft() {
 
 # new_key FOLDER: reports a self-signed certificate, which carries the public key. Every release's CLI can create that pair.
 new_key() {
-    rm -rf "$1/.new"
+    remove_tree "$1/.new"
     deployinator ca new request --ca "$1/.new" > /dev/null
     report request "$(hex < "$1/.new/ca.crt")"
 }
@@ -98,7 +98,7 @@ install_key() {
     trap '' HUP PIPE
     mv -f "$1/.new/ca.key" "$1/tls.key"
     mv -f "$1/.new/tls.crt" "$1/tls.crt"
-    rm -rf "$1/.new"
+    remove_tree "$1/.new"
 }
 
 agent_pid() {
@@ -172,7 +172,7 @@ while read -r request argument; do
         remove) rm -f "$argument" ;;
         schedule) touch "$pending.$argument" ;;
         check) check ;;
-        begin-draft) rm -rf "$draft" && trap 'rm -rf "$draft"' EXIT ;;
+        begin-draft) remove_tree "$draft" && trap 'remove_tree "$draft"' EXIT ;;
         check-draft) check_draft ;;
         new-key) new_key "$argument" ;;
         install-key) install_key "$argument" ;;

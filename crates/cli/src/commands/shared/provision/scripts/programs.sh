@@ -14,7 +14,7 @@ stage() {
 }
 
 discard_programs() {
-    rm -rf "$staging"
+    remove_tree "$staging"
 }
 
 try_programs() {
@@ -55,20 +55,20 @@ upgrade() {
     trap '' HUP PIPE
     # Otherwise the copies of an interrupted run are the programs that are known to work.
     if runs_installed_agent || [ ! -d "$previous" ]; then
-        rm -rf "$previous"
+        remove_tree "$previous"
         mkdir "$previous"
         for program in $programs; do [ ! -e "$bin/$program" ] || ln "$bin/$program" "$previous/"; done
     fi
     for program in $programs; do mv -f "$staging/$program" "$bin/$program"; done
     discard_programs
     if [ -z "$1" ]; then
-        rm -rf "$previous"
+        remove_tree "$previous"
     elif cause=$(restart_agent "$1" && { runs_installed_agent || fail "its unit starts another program"; } 2>&1); then
-        rm -rf "$previous"
+        remove_tree "$previous"
         report version "$(/proc/"$(agent_pid)"/exe --version)"
     else
         for program in $programs; do [ ! -e "$previous/$program" ] || mv -f "$previous/$program" "$bin/$program"; done
-        rm -rf "$previous"
+        remove_tree "$previous"
         again=$(restart_agent "$1") || fail "$cause; with its old programs back, $again"
         fail "$cause; it runs its old programs again"
     fi
@@ -107,9 +107,19 @@ remove_if_empty() {
     if [ -n "$(ls -A "$1")" ]; then report kept "$1"; else rmdir "$1" 2> /dev/null || true; fi
 }
 
-# Deletes a folder's content, except for what is mounted in it or on it: other hosts may share that.
-empty() {
-    [ ! -d "$1" ] || mountpoint -q "$1" || find "$1" -xdev -mindepth 1 -delete 2> /dev/null || true
+keep() {
+    report kept "$1 (mounted)"
+}
+
+# Other hosts may share what an operator has linked, so only the link is removed.
+report_links() {
+    for link; do
+        if [ ! -L "$link" ] || [ ! -d "$link" ]; then continue; fi
+        case $(readlink -f "$link") in
+            "$(readlink -f "$state")"/*) ;;
+            *) report kept "$(readlink -f "$link") (linked)" ;;
+        esac
+    done
 }
 
 # uninstall [data]
@@ -125,21 +135,26 @@ uninstall() {
             userdel -- "$account"
             report deleted "$account"
         done
-        for folder in "$state/data" "$state/homes" "$homes"; do empty "$folder"; done
+        for folder in "$state/data" "$state/homes" "$homes"; do
+            report_links "$folder" "$folder"/* "$folder"/*/*
+            remove_tree "$folder"
+        done
+    else
+        for folder in "$state/data" "$state/homes" "$homes"; do remove_if_empty "$folder"; done
     fi
-    [ ! -d "$state" ] || find "$state/" -mindepth 1 -maxdepth 1 ! -name data ! -name homes -exec rm -rf {} +
-    for folder in "$state/data" "$state/homes" "$homes"; do remove_if_empty "$folder"; done
+    report_links "$state"/*
+    remove_content "$state" data homes
     rmdir "$state" 2> /dev/null || true
-    rm -rf /etc/systemd/system/deployinatord.service* /etc/systemd/system/deployinator-services.service*
+    remove_tree /etc/systemd/system/deployinatord.service* /etc/systemd/system/deployinator-services.service*
     systemctl daemon-reload
     systemctl reset-failed deployinatord deployinator-services 2> /dev/null || true
     for program in $programs; do rm -f "$bin/$program"; done
-    rm -rf "$staging" "$previous" /run/deployinator /run/deployinator-setup.*
+    remove_tree "$staging" "$previous" /run/deployinator /run/deployinator-setup.*
     if command -v deployinatord > /dev/null; then report package; fi
     if [ -d /etc/deployinator ]; then
         # tls/ca.crt goes last: it tells the next run that the host belongs to this fleet.
-        rm -rf /etc/deployinator/*.toml /etc/deployinator/tls
-        [ "$1" != data ] || find /etc/deployinator/ -xdev -mindepth 1 -delete
+        remove_tree /etc/deployinator/*.toml /etc/deployinator/tls
+        [ "$1" != data ] || remove_content /etc/deployinator
         remove_if_empty /etc/deployinator
     fi
 }

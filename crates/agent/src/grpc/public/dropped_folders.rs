@@ -1,0 +1,140 @@
+//! Warns of the persistent folders with data that a push or a rollback would leave behind. Hosts are asked only if a name is dropped.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use api::{Push, v1};
+use config::Definition;
+use futures_util::{StreamExt as _, future::join_all, stream};
+use host::data::Data;
+use model::{Release, ServiceName, secrets::list};
+use tokio::time::{Instant, timeout_at};
+
+use super::dispatch::Dispatcher;
+use crate::cluster::link::{Link, VERSION};
+
+/// A host that takes longer counts as having data.
+const TIMEOUT: Duration = Duration::from_secs(3);
+const CONCURRENT_CALLS: usize = 32;
+
+impl Dispatcher {
+    pub(super) async fn data_warnings(&self, push: &Push, release: &Release) -> Vec<String> {
+        let each = push.services().map(|service| self.data_warnings_of(service, release));
+        join_all(each).await.concat()
+    }
+
+    pub(super) async fn data_warnings_of(&self, service: &ServiceName, release: &Release) -> Vec<String> {
+        // Without a status there is no leader, and the request fails too.
+        let status = Box::pin(self.own_status(Some(service.to_string()))).await.unwrap_or_default();
+        match (self.membership(), status.services.into_iter().next()) {
+            (Ok(membership), Some(status)) => of_service(&membership.link, service, status, release).await,
+            _ => Vec::new(),
+        }
+    }
+}
+
+async fn of_service(
+    link: &Link,
+    service: &ServiceName,
+    status: v1::ServiceStatus,
+    release: &Release,
+) -> Vec<String> {
+    let names = |release: &Release| -> Vec<String> {
+        let definition = Definition::of(release, service, &BTreeSet::new()).unwrap_or_default();
+        definition.persistent.iter().map(|name| text(name)).collect()
+    };
+    let running = status.hosts.iter().filter_map(|host| host.current.clone());
+    let current = running.chain(status.completed).chain(status.active.and_then(|active| active.target));
+    let current: BTreeMap<String, v1::Release> = current.map(|it| (it.id.clone(), it)).collect();
+    let before: BTreeSet<String> =
+        current.into_values().filter_map(|it| Release::try_from(it).ok()).flat_map(|it| names(&it)).collect();
+    let after = names(release);
+    let dropped: Vec<&String> = before.iter().filter(|name| !after.contains(name)).collect();
+    if dropped.is_empty() {
+        return Vec::new();
+    }
+    let request = &v1::DroppedFoldersRequest {
+        version: VERSION,
+        cluster: link.cluster().to_string(),
+        service: service.to_string(),
+        before: before.iter().cloned().collect(),
+        after,
+    };
+    let deadline = Instant::now() + TIMEOUT;
+    let ask = |host: v1::HostStatus| async move {
+        let call =
+            async { link.client(host.address.parse().ok()?).dropped_folders(request.clone()).await.ok() };
+        let answer = timeout_at(deadline, call).await.ok().flatten();
+        (host.host, answer.map(|answer| answer.into_inner().folders))
+    };
+    let answers: BTreeMap<_, _> =
+        stream::iter(status.hosts).map(ask).buffer_unordered(CONCURRENT_CALLS).collect().await;
+    let mut hosts: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for (host, folders) in answers {
+        let texts = match folders {
+            Some(folders) => folders.iter().map(|folder| describe(service, folder)).collect(),
+            None => vec![format!(
+                "{service} no longer lists {} as persistent, and the host could not be checked for data. Any data stays in \
+                 data/{service} in its state directory. To go on using it, keep the entry",
+                list(&dropped)
+            )],
+        };
+        texts.into_iter().for_each(|text| hosts.entry(text).or_default().push(host.clone()));
+    }
+    let writable = Definition::of(release, service, &BTreeSet::new()).unwrap_or_default().writable;
+    let is_writable =
+        |name: &&&String| writable.iter().any(|folder| host::data::overlaps(folder, Path::new(name)));
+    let moved = dropped.iter().filter(is_writable).filter(|_| !hosts.is_empty()).map(|name| {
+        format!(
+            "{name} of {service} becomes writable, so each release starts without its files. Hosts that have had the \
+             persistent folder keep what is written there; new hosts delete it with the release"
+        )
+    });
+    hosts.iter().map(|(text, hosts)| format!("{}: {text}", list(hosts))).chain(moved).collect()
+}
+
+fn describe(service: &ServiceName, folder: &v1::DroppedFolder) -> String {
+    let v1::DroppedFolder { name, path, successor, successor_exists } = folder;
+    let quote = |path: &str| format!("'{}'", path.replace('\'', r"'\''"));
+    let other_way = match successor {
+        Some(new) if *successor_exists => {
+            format!(
+                ". The release uses {new}, which exists too; folders are never merged, so copy the files that it needs"
+            )
+        }
+        Some(new) => format!(
+            "; or, to rename it, first run this on these hosts: `ln -sT {} {}`. Once the release has started, copy the files instead",
+            quote(path),
+            quote(new)
+        ),
+        None => String::new(),
+    };
+    format!(
+        "{service} will no longer see the data of its persistent folder {name}, which stays in {path}. To go on using it, \
+         keep {name} under persistent{other_way}"
+    )
+}
+
+/// This host's answer. Blocks.
+pub(crate) fn of_this_host(
+    state: &Path,
+    service: &ServiceName,
+    request: &v1::DroppedFoldersRequest,
+) -> v1::DroppedFoldersResponse {
+    let paths = |names: &[String]| names.iter().map(PathBuf::from).collect::<Vec<_>>();
+    let dropped = Data::of(state, service).dropped(&paths(&request.before), &paths(&request.after));
+    let folders = dropped.into_iter().map(|folder| v1::DroppedFolder {
+        name: text(&folder.name),
+        path: text(&folder.path),
+        successor_exists: folder.successor.as_deref().is_some_and(Path::exists),
+        successor: folder.successor.as_deref().map(text),
+    });
+    v1::DroppedFoldersResponse { folders: folders.collect() }
+}
+
+fn text(path: &Path) -> String {
+    path.display().to_string()
+}

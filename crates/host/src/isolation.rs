@@ -1,0 +1,135 @@
+//! Keeps applications on one host from reading each other's releases and folders.
+//!
+//! ACLs deny only the accounts of other services, so web servers and cron still read `current`. They are on directories
+//! that the agent owns, so a service cannot open its files to others by changing their modes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+};
+
+use config::Settings;
+use dirstore::isolation::{Isolation, deny};
+use model::{ReleaseId, ServiceName};
+use supervisor::account;
+
+use crate::{checks::service::directories, data, ledger, writable};
+
+static NOTICE: Mutex<Option<String>> = Mutex::new(None);
+
+/// A service, and an account that it has or had.
+type User = (ServiceName, u32);
+
+/// Updates all ACLs. `starting` is about to run a release, which no file may record yet. Blocks.
+pub fn update(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) {
+    let error = set_acls(settings, starting).err();
+    *NOTICE.lock().unwrap_or_else(PoisonError::into_inner) = error.map(|error| {
+        format!("cannot keep its applications from reading each other's files: {error}. Use a file system with POSIX ACLs")
+    });
+}
+
+/// The failure of the last update.
+pub fn notice() -> Option<String> {
+    NOTICE.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
+fn set_acls(settings: &Settings, starting: Option<(&ServiceName, &ReleaseId)>) -> io::Result<()> {
+    let releases = directories(settings).releases;
+    let store = Isolation::lock(&releases);
+    let access = Access::read(settings, &store, starting);
+    let mut allowed: BTreeMap<PathBuf, BTreeSet<u32>> = BTreeMap::new();
+    for (release, root) in entries::<ReleaseId>(&releases) {
+        allowed.insert(root, access.to_release(&release));
+    }
+    for parent in [writable::MIRRORS, writable::HOMES, data::FOLDER] {
+        for (service, folder) in entries::<ServiceName>(&settings.agent.state_dir.join(parent)) {
+            allowed.entry(folder).or_default().extend(access.to_folders(&service));
+        }
+    }
+    // A shared persistent folder is a link to that of another service, which may have left the host.
+    for (service, folder) in entries::<ServiceName>(&settings.agent.state_dir.join(data::FOLDER)) {
+        for (_, target) in entries::<String>(&folder) {
+            for (_, users) in allowed.iter_mut().filter(|(other, _)| target.starts_with(other)) {
+                users.extend(access.to_folders(&service));
+            }
+        }
+    }
+    let all: BTreeSet<u32> = access.accounts.values().copied().collect();
+    let mut result = store.set_default(&all);
+    for (path, users) in allowed {
+        if let Err(error) = deny(&path, &(&all - &users))
+            && error.kind() != io::ErrorKind::NotFound
+        {
+            result = Err(io::Error::new(error.kind(), format!("set the ACL of {}: {error}", path.display())));
+        }
+    }
+    result
+}
+
+struct Access<'a> {
+    settings: &'a Settings,
+    /// The services whose accounts an ACL can keep out.
+    accounts: BTreeMap<&'a ServiceName, u32>,
+    users: BTreeMap<ReleaseId, BTreeSet<User>>,
+    current: BTreeMap<&'a ServiceName, ReleaseId>,
+}
+
+impl<'a> Access<'a> {
+    fn read(
+        settings: &'a Settings,
+        store: &Isolation<'_>,
+        starting: Option<(&ServiceName, &ReleaseId)>,
+    ) -> Self {
+        let agent = rustix::process::geteuid().as_raw();
+        let staged = store.users().into_iter().map(|(release, users)| (release, users.into_iter().collect()));
+        let mut access =
+            Self { settings, accounts: BTreeMap::new(), users: staged.collect(), current: BTreeMap::new() };
+        for (name, service) in settings.services.iter().filter(|_| settings.services.len() > 1) {
+            let login = account::resolve(service.programs.user.as_deref(), service.programs.group.as_deref());
+            let uid = login.ok().flatten().map_or(agent, |login| login.account.uid);
+            if uid != agent && uid != 0 {
+                access.accounts.insert(name, uid);
+            }
+            let ledger =
+                ledger::load(&ledger::service_dir(&settings.agent.state_dir, name)).unwrap_or_default();
+            let next = starting.filter(|(service, _)| *service == name).map(|(_, release)| release);
+            let current = next.or(ledger.front_release().map(|it| &it.id));
+            access.current.extend(current.map(|release| (name, release.clone())));
+            for release in ledger.ran().chain(ledger.releases().map(|it| &it.id)).chain(next) {
+                access.users.entry(release.clone()).or_default().insert((name.clone(), uid));
+            }
+        }
+        access
+    }
+
+    /// The accounts of a service, and of those that it admits.
+    fn of(&self, name: &ServiceName) -> Vec<u32> {
+        let admitted = self.settings.services.get(name).into_iter().flat_map(|service| &service.readable_by);
+        admitted.chain([name]).filter_map(|service| self.accounts.get(service).copied()).collect()
+    }
+
+    fn to_release(&self, release: &ReleaseId) -> BTreeSet<u32> {
+        let users = self.users.get(release).into_iter().flatten();
+        users.flat_map(|(service, uid)| self.of(service).into_iter().chain([*uid])).collect()
+    }
+
+    /// The users of a service's current release are one application. An earlier release may have been pushed by mistake.
+    fn to_folders(&self, name: &ServiceName) -> BTreeSet<u32> {
+        let partners =
+            self.current.get(name).and_then(|release| self.users.get(release)).into_iter().flatten();
+        let own = self.users.values().flatten().filter(|(service, _)| service == name);
+        partners.chain(own).map(|(_, uid)| *uid).chain(self.of(name)).collect()
+    }
+}
+
+/// The folders whose names are valid for `T`, without links in their paths.
+fn entries<T: std::str::FromStr>(dir: &Path) -> impl Iterator<Item = (T, PathBuf)> + use<T> {
+    fs::read_dir(dir).into_iter().flatten().flatten().filter_map(|entry| {
+        Some((
+            entry.file_name().to_str()?.parse().ok()?,
+            entry.path().canonicalize().ok().filter(|it| it.is_dir())?,
+        ))
+    })
+}

@@ -1,0 +1,102 @@
+//! Rolls back a release together with the secrets that came with it (fleet level 5).
+//!
+//! Hosts delete old values, so an operator stages them again, and the rollback applies them.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Fence, Release, RolloutId, ServiceName,
+    fleet::{
+        LEVEL_5, Outcome, Refusal, Rejection, Reply, Rollout, RolloutKind, Service, Warning,
+        context::ServiceContext,
+    },
+};
+
+/// A rollout's effect on the secrets.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct RolloutSecrets {
+    /// An operator has asked this rollback to apply the staged changes.
+    pub takes_staged: bool,
+    /// The secrets that changed when it completed.
+    pub changed: BTreeSet<String>,
+}
+
+impl Rollout {
+    /// Below fleet level 5, only a warning has recorded the names.
+    fn changed_secrets(&self) -> Vec<&str> {
+        let versions = self.target.as_ref().zip(self.before.as_ref());
+        if !self.secrets.changed.is_empty() || versions.is_none_or(|(new, old)| new.secrets == old.secrets) {
+            return self.secrets.changed.iter().map(String::as_str).collect();
+        }
+        let lists = self.warnings.iter().filter_map(|warning| match warning {
+            Warning::StagedSecrets { names, .. } => Some(names),
+            _ => None,
+        });
+        lists.flat_map(|names| names.split(", ")).filter_map(|name| name.split(' ').next()).collect()
+    }
+}
+
+impl Service {
+    /// The secrets that have changed together with the code since `release` last completed.
+    #[must_use]
+    pub fn secrets_changed_since(&self, release: &Release) -> BTreeSet<&str> {
+        let deployments = self.rollouts.values().rev().filter(|rollout| {
+            rollout.outcome() == Some(&Outcome::Completed)
+                && matches!(rollout.kind, RolloutKind::Push | RolloutKind::Rollback)
+        });
+        deployments
+            .take_while(|rollout| rollout.target.as_ref().is_none_or(|target| target.id != release.id))
+            .flat_map(|rollout| rollout.changed_secrets())
+            .collect()
+    }
+}
+
+impl ServiceContext<'_> {
+    /// Call this before `version` becomes the current one.
+    pub(in crate::fleet) fn record_changed_secrets(&mut self, id: RolloutId, version: Option<Fence>) {
+        let changed: BTreeSet<String> = self.service.secrets.edits_of(version).into_keys().collect();
+        if LEVEL_5 <= self.level
+            && !changed.is_empty()
+            && let Some(rollout) = self.service.rollouts.get_mut(&id)
+        {
+            Arc::make_mut(rollout).secrets.changed = changed;
+        }
+    }
+
+    /// Makes the rollback that `reply` names apply the staged changes of `services`.
+    pub(in crate::fleet) fn take_staged_secrets(
+        &mut self,
+        services: &[ServiceName],
+        reply: &Reply,
+    ) -> Result<(), Refusal> {
+        let (Reply::Accepted(id) | Reply::Joined(id)) = *reply else {
+            // The next push would get values that were meant for the old release.
+            let is_applied = self.service.secrets.staged.is_empty();
+            return if is_applied { Ok(()) } else { Err(Rejection::NoRollbackForSecrets.into()) };
+        };
+        let view = self.view();
+        let all = || services.iter().filter_map(|name| Some(view.named(name)?.1));
+        let rollouts = || all().filter_map(|service| service.rollouts.get(&id));
+        if rollouts().any(|rollout| rollout.secrets.takes_staged && rollout.outcome().is_none()) {
+            return Ok(());
+        }
+        if all().all(|service| service.secrets.staged.is_empty()) {
+            return Err(Rejection::NoStagedSecrets.into());
+        }
+        if id != self.new_rollout_id() || rollouts().any(|rollout| rollout.is_undo()) {
+            return Err(Rejection::NoRollbackForSecrets.into());
+        }
+        services.iter().try_for_each(|name| {
+            self.switch_to(name, |context| {
+                if context.service.secrets.is_outdated() {
+                    return Err(Rejection::SecretsOutdated { service: name.clone() }.into());
+                }
+                context.rollout_mut(id)?.secrets.takes_staged = true;
+                context.update_rollouts(|rollout| rollout.secrets.takes_staged);
+                Ok(())
+            })?
+        })
+    }
+}

@@ -1,0 +1,318 @@
+//! Random sequences of a user's commands. After each, no file is lost, no secret is shown, and the exit code was true.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    path::{Path, PathBuf},
+};
+
+use anyhow::{Context, Result, ensure};
+use demo::releases::Recipe;
+use tests::{Dice, Stage, answer, says, seeded, service_pids, typed, within};
+
+const STEPS: usize = 10;
+const FOLDERS: [&str; 3] = ["storage", "uploads", "public/media"];
+const NAMES: [&str; 2] = ["KEY", "TOKEN"];
+/// Every value repeats this, so that a part of one is found too.
+const MARKER: &str = "Zq9x";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn data_and_secrets_are_safe() -> Result<()> {
+    seeded("user_commands", 1..=3, async |dice| {
+        let mut user = User::start(dice).await?;
+        for _ in 0..STEPS {
+            user.step().await?;
+            user.check().await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+#[derive(Clone, Default)]
+struct Release {
+    name: String,
+    persistent: Vec<&'static str>,
+    writable: Vec<&'static str>,
+    /// The release starts only if the secret `FORMAT` begins with this number.
+    format: usize,
+}
+
+struct Upload {
+    host: usize,
+    folder: &'static str,
+    /// The path on disk, without links.
+    path: PathBuf,
+    /// Otherwise the folder was writable, and had been persistent before.
+    is_persistent: bool,
+}
+
+/// The fleet, and what its user expects of it.
+struct User {
+    stage: Stage,
+    dice: Dice,
+    hosts: BTreeSet<usize>,
+    drained: Option<usize>,
+    release: Release,
+    previous: Option<Release>,
+    secrets: BTreeMap<&'static str, String>,
+    uploads: Vec<Upload>,
+    counter: usize,
+}
+
+impl User {
+    async fn start(mut dice: Dice) -> Result<Self> {
+        let count = dice.pick(&[1, 2, 3]);
+        let stage = Stage::formed(count).await?;
+        says(&stage, "cluster show", &format!("level {}", model::fleet::SUPPORTED_LEVEL)).await?;
+        stage.set_policy("max_unavailable = 2").await?;
+        let mut user = Self {
+            stage,
+            dice,
+            hosts: (0..count).collect(),
+            drained: None,
+            release: Release::default(),
+            previous: None,
+            secrets: BTreeMap::new(),
+            uploads: Vec::new(),
+            counter: 0,
+        };
+        for host in 0..count {
+            user.grant(host).await?;
+        }
+        user.stage_format(0).await?;
+        user.push(0, false).await?;
+        user.previous = None;
+        user.check().await?;
+        Ok(user)
+    }
+
+    async fn step(&mut self) -> Result<()> {
+        let name = self.dice.pick(&NAMES);
+        let format = self.release.format;
+        match self.dice.index(13) {
+            0 | 1 => self.push(format, false).await,
+            2 => self.push(format, true).await,
+            3 => {
+                self.stage_format(format + 1).await?;
+                self.push(format + 1, false).await
+            }
+            4 | 5 if self.previous.is_some() => self.roll_back().await,
+            6 => {
+                let wrong = format!("wrong{}", self.value(name));
+                if self.dice.once_in(2) {
+                    return self.set(name, &wrong, " --wait", 1).await;
+                }
+                self.set(name, &wrong, "", 0).await?;
+                self.push(format, false).await
+            }
+            7 if self.secrets.remove(name).is_some() => {
+                self.run(&format!("secrets unset {name} --wait"), 0).await.map(drop)
+            }
+            8 => self.run("restart --wait", 0).await.map(drop),
+            9 | 10 => self.change_hosts().await,
+            choice => {
+                let value = self.value(name);
+                let is_overtaken = choice == 11;
+                self.set(name, &value, if is_overtaken { "" } else { " --wait" }, 0).await?;
+                self.secrets.insert(name, value);
+                if is_overtaken { self.push(format, false).await } else { Ok(()) }
+            }
+        }
+    }
+
+    async fn run(&mut self, command: &str, expected: i32) -> Result<String> {
+        eprintln!("$ {command}");
+        let agent = self.dice.pick(&Vec::from_iter(self.hosts.clone()));
+        let (code, output) = typed(&self.stage, &[agent], command).await?;
+        ensure!(code == expected, "`{command}` exited with {code}: {output}");
+        ensure!(!output.contains(MARKER), "`{command}` shows a secret: {output}");
+        Ok(output)
+    }
+
+    /// A new value, which may be long, have many lines, or contain the current one.
+    fn value(&mut self, name: &str) -> String {
+        self.counter += 1;
+        let parts = |count| {
+            (0..count).map(|part| format!("{MARKER}{:03}{part:04}", self.counter)).collect::<Vec<_>>()
+        };
+        match (self.dice.index(6), self.secrets.get(name)) {
+            (0, _) => parts(2000).concat(),
+            (1, _) => parts(300).join("\n"),
+            (2 | 3, Some(old)) => format!("{},{old}", parts(1).concat()),
+            _ => parts(2).concat(),
+        }
+    }
+
+    async fn set(&mut self, name: &str, value: &str, options: &str, code: i32) -> Result<()> {
+        let file = self.stage.dir().join("input.env");
+        fs::write(&file, format!("{name}='{value}'"))?;
+        self.run(&format!("secrets import {}{options}", file.display()), code).await.map(drop)
+    }
+
+    async fn stage_format(&mut self, format: usize) -> Result<()> {
+        let value = format!("{format}:{MARKER}{MARKER}");
+        self.set("FORMAT", &value, " --stage", 0).await?;
+        self.secrets.insert("FORMAT", value);
+        Ok(())
+    }
+
+    async fn push(&mut self, format: usize, is_broken: bool) -> Result<()> {
+        self.counter += 1;
+        let mut new = Release { name: format!("release{}", self.counter), format, ..Release::default() };
+        for folder in FOLDERS {
+            match self.dice.index(4) {
+                0 => (),
+                1 => new.writable.push(folder),
+                _ => new.persistent.push(folder),
+            }
+        }
+        let Release { name, persistent, writable, .. } = &new;
+        let first = format!(
+            r#"echo "starts with $FORMAT"; echo "$KEY and $TOKEN"
+            case $KEY$TOKEN in *wrong*) exit 3;; esac
+            case $FORMAT in {format}:*) ;; *) exit 4;; esac
+            ! {is_broken} || exit 5"#
+        );
+        let source = self.stage.release(&Recipe { first, ..Recipe::good(name) })?;
+        let instances = self.dice.pick(&[1, 1, 2]);
+        let manifest = format!(
+            "version = 1\n[service.web]\ninstances = {instances}\npersistent = {persistent:?}\nwritable = {writable:?}\n"
+        );
+        fs::write(Path::new(&source).join("deployinator.toml"), manifest)?;
+        let output = self.run(&format!("push {source} --wait"), is_broken.into()).await?;
+        for folder in FOLDERS {
+            let is_warned = output.contains(&format!("persistent folder {folder},"));
+            ensure!(!is_warned || !persistent.contains(&folder), "a false warning: {output}");
+            let is_dropped = self.release.persistent.contains(&folder) && !persistent.contains(&folder);
+            ensure!(is_warned || !is_dropped, "no warning for {folder}: {output}");
+        }
+        if !is_broken {
+            self.previous = Some(std::mem::replace(&mut self.release, new));
+        }
+        Ok(())
+    }
+
+    async fn roll_back(&mut self) -> Result<()> {
+        let target = self.previous.take().context("an earlier release")?;
+        let needs_secret = target.format != self.release.format;
+        let preview = self.run("rollback --dry-run", 0).await?;
+        ensure!(preview.contains("secrets set FORMAT --stage") == needs_secret, "{preview}");
+        if needs_secret {
+            self.stage_format(target.format).await?;
+        }
+        self.run(if needs_secret { "rollback --with-staged-secrets --wait" } else { "rollback --wait" }, 0)
+            .await?;
+        self.release = target;
+        Ok(())
+    }
+
+    async fn grant(&mut self, host: usize) -> Result<()> {
+        says(&self.stage, "secrets list --output json", &format!("\"host\":\"h{}\"", host + 1)).await?;
+        self.run(&format!("secrets grant h{}", host + 1), 0).await.map(drop)
+    }
+
+    /// The first host is never removed, because the harness asks it.
+    async fn change_hosts(&mut self) -> Result<()> {
+        let host = self.dice.pick(&Vec::from_iter(self.hosts.clone()));
+        match (self.drained.take(), self.dice.index(3)) {
+            (Some(drained), 0 | 1) if self.hosts.len() > 2 => {
+                self.stage.fleet.stop(drained).await?;
+                self.hosts.remove(&drained);
+                self.stage.another_leads(drained).await?;
+                self.run(&format!("hosts remove h{} --reason test --yes", drained + 1), 0).await?;
+            }
+            (Some(drained), _) => drop(self.run(&format!("hosts admit h{} --wait", drained + 1), 0).await?),
+            (None, 0) if self.hosts.len() < 4 => {
+                let new = self.stage.fleet.add()?;
+                self.stage.fleet.start(new)?;
+                self.grant(new).await?;
+                self.hosts.insert(new);
+            }
+            (None, 1) if host != 0 => {
+                self.run(&format!("hosts drain h{} --reason test --wait", host + 1), 0).await?;
+                self.drained = Some(host);
+            }
+            (None, _) => {
+                eprintln!("reboot h{}", host + 1);
+                self.stage.reboot(host)?;
+            }
+        }
+        // No command has promised that a new or rebooted host is ready.
+        for host in self.serving() {
+            let is_ready = async || {
+                self.check_process(host).await.ok()?;
+                let (code, _) = typed(&self.stage, &[host], "status").await.ok()?;
+                (code == 0).then_some(())
+            };
+            within("the host serves", is_ready).await?;
+        }
+        Ok(())
+    }
+
+    fn serving(&self) -> Vec<usize> {
+        self.hosts.iter().copied().filter(|host| self.drained != Some(*host)).collect()
+    }
+
+    async fn check(&mut self) -> Result<()> {
+        for host in self.serving() {
+            let root = self.check_process(host).await?;
+            self.check_and_upload(host, &root)?;
+        }
+        for upload in &self.uploads {
+            ensure!(upload.path.exists(), "{} is lost", upload.path.display());
+        }
+        let backup = self.stage.dir().join("backup");
+        self.run(&format!("cluster backup --to {}", backup.display()), 0).await?;
+        ensure!(!String::from_utf8_lossy(&fs::read(&backup)?).contains(MARKER), "the backup has a secret");
+        fs::remove_file(backup)?;
+        for command in ["events --output json", "status --output json", "logs --tail 1000"] {
+            self.run(command, 0).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the service's working directory.
+    async fn check_process(&self, host: usize) -> Result<PathBuf> {
+        let agent = &self.stage.fleet.agents[host];
+        let response = answer(agent.address.ip()).await?;
+        let mut root = None;
+        for pid in service_pids(agent) {
+            let directory = root.insert(fs::read_link(format!("/proc/{pid}/cwd"))?);
+            ensure!(
+                fs::read_to_string(directory.join("NAME"))?.trim() == self.release.name,
+                "another release runs"
+            );
+            ensure!(
+                response.contains(&*directory.file_name().context("an id")?.to_string_lossy()),
+                "{response}"
+            );
+            let variables = fs::read_to_string(format!("/proc/{pid}/environ"))?;
+            let variables: BTreeMap<&str, &str> =
+                variables.split('\0').filter_map(|it| it.split_once('=')).collect();
+            for name in NAMES.into_iter().chain(["FORMAT"]) {
+                let expected = self.secrets.get(name).map(String::as_str);
+                ensure!(variables.get(name).copied() == expected, "{} has another {name}", agent.host);
+            }
+        }
+        root.context("a process")
+    }
+
+    fn check_and_upload(&mut self, host: usize, root: &Path) -> Result<()> {
+        for &folder in self.release.persistent.iter().chain(&self.release.writable) {
+            let is_persistent = self.release.persistent.contains(&folder);
+            let location = root.join(folder).canonicalize()?;
+            let mut earlier =
+                self.uploads.iter().filter(|it| it.host == host && it.folder == folder && it.is_persistent);
+            if is_persistent {
+                ensure!(earlier.all(|it| it.path.starts_with(&location)), "{folder} lacks earlier files");
+            } else if earlier.next().is_none() {
+                continue;
+            }
+            let path = location.join(self.uploads.len().to_string());
+            fs::write(&path, "")?;
+            self.uploads.push(Upload { host, folder, path, is_persistent });
+        }
+        Ok(())
+    }
+}
