@@ -47,6 +47,18 @@ struct Upload {
     is_persistent: bool,
 }
 
+impl Upload {
+    /// A mirror that has uploads is moved instead of deleted.
+    fn exists(&self) -> bool {
+        let moved = || {
+            let (state, rest) = self.path.to_str()?.split_once("/mirrors/web/")?;
+            let (release, file) = rest.split_once('/')?;
+            Some(PathBuf::from(format!("{state}/data/web/.deployinator-writable/{release}/mirror/{file}")))
+        };
+        self.path.exists() || moved().is_some_and(|path| path.exists())
+    }
+}
+
 /// The fleet, and what its user expects of it.
 struct User {
     stage: Stage,
@@ -260,7 +272,7 @@ impl User {
             self.check_and_upload(host, &root)?;
         }
         for upload in &self.uploads {
-            ensure!(upload.path.exists(), "{} is lost", upload.path.display());
+            ensure!(upload.exists(), "{} is lost", upload.path.display());
         }
         let backup = self.stage.dir().join("backup");
         self.run(&format!("cluster backup --to {}", backup.display()), 0).await?;

@@ -86,7 +86,7 @@ pub(crate) async fn follow(
             return ended;
         }
         () = deadline => Exit::GaveUp,
-        _ = tokio::signal::ctrl_c() => Exit::Interrupted,
+        () = super::scratch::interrupted() => Exit::Interrupted,
         // A witness stays: without it, the host would roll back its system.
         () = reader::left_before_result(), if !options.witness && !options.outlives_reader => {
             cause = "the output was closed";

@@ -72,6 +72,17 @@ pub(crate) fn received(kind: SignalKind) -> impl Future<Output = i32> {
     }
 }
 
+/// Handles Ctrl-C from now on. `tokio::signal::ctrl_c` does so only once it is polled, which may be after the first output.
+pub(crate) fn interrupted() -> impl Future<Output = ()> {
+    let stream = signal(SignalKind::interrupt());
+    async move {
+        match stream {
+            Ok(mut stream) => stream.recv().await,
+            Err(_) => std::future::pending().await,
+        };
+    }
+}
+
 /// A child inherits ignored signals, so it survives one that it sends to itself. `sigaction` would need unsafe code, and
 /// macOS has no procfs.
 fn is_ignored(number: i32) -> bool {

@@ -110,7 +110,7 @@ pub(crate) async fn until(
     let code = tokio::select! {
         reached = poll(context, subject, pending, &mut state) => return reached,
         () = deadline => Exit::GaveUp,
-        _ = tokio::signal::ctrl_c() => Exit::Interrupted,
+        () = super::scratch::interrupted() => Exit::Interrupted,
     };
     let (code, why) = match (code, state.outage_reason()) {
         (Exit::GaveUp, Some(missing)) => {

@@ -68,7 +68,7 @@ pub(crate) async fn poll<T>(
     };
     tokio::select! {
         result = attempts => result,
-        _ = tokio::signal::ctrl_c() => {
+        () = crate::commands::shared::scratch::interrupted() => {
             Err(Failure::new(Exit::Interrupted, "interrupted", Some("run the same command again to resume")))
         }
     }
