@@ -109,7 +109,7 @@ async fn uninstall_keeps_data_unless_told(user: &Workstation) -> Result<()> {
     contains(&output, &["disk 1 (mounted)", "backups (mounted)"])?;
     user.shell(
         0,
-        &format!("rmdir /tmp/disk/photos && umount {MOUNTS} && find /var/lib/deployinator -type d -delete"),
+        &format!("rmdir /tmp/disk/photos && umount {MOUNTS} && find /var/lib/deployinator -mindepth 1 -type d -delete"),
     )?;
     let left = leftovers(user, 0)?;
     ensure!(left.is_empty(), "{left}");

@@ -60,7 +60,7 @@ async fn packed_releases_are_uploaded_only_to_their_own_kind_of_store() {
     dirstore::pack(Path::new(&system), &|_, _| true, File::create(&archive).unwrap(), drop).unwrap();
     let upload = async |path: &Path, target| {
         let unpacked = nixery.path("home/release");
-        atomicfile::remove_tree(&unpacked)?;
+        atomicfile::remove_tree(&unpacked).expect("the test owns this folder");
         let local = atomicfile::blocking(|| match path.is_file() {
             true => LocalRelease::from_file(path, &unpacked, target, &Default::default(), drop),
             false => LocalRelease::from_directory(path, &|_, _| true, target, drop),
