@@ -1,7 +1,7 @@
 //! Finds a service's persistent folders in `data/SERVICE`, and the data that a release leaves unused.
 //!
 //! A folder is stored under its first name. An image's `/app/storage` and a directory's `storage` are *aliases*: if only
-//! one of them exists, both names lead to it. Data is never moved or merged.
+//! one of them exists, both names lead to it. Persistent folders are never moved or merged.
 
 use std::{
     collections::BTreeSet,
@@ -123,7 +123,7 @@ impl<'a> Data<'a> {
         let of_image: Vec<PathBuf> =
             of_image.stored().filter(|it| it.is_absolute() && it != Path::new("/tmp")).collect();
         let mut places = self.stored().flat_map(|name| {
-            let mounts = of_image.iter().filter(|target| **target == name || is_alias(target, &name));
+            let mounts = of_image.iter().filter(|target| overlaps(target, &name));
             let mounts: Vec<PathBuf> = mounts.map(|target| mirror.join(flat_name(target))).collect();
             mounts.into_iter().chain(name.is_relative().then(|| mirror.join(name)))
         });

@@ -98,7 +98,12 @@ impl Folders<'_> {
                         "a folder has replaced the link to the persistent data; move it away",
                     )));
                 }
-            } else if !path.metadata().is_ok_and(|found| self.uid() == 0 || found.uid() == self.uid()) {
+                continue;
+            }
+            let is_usable = path.metadata().is_ok_and(|found| self.uid() == 0 || found.uid() == self.uid());
+            let moved = self.keep_existing(&path, folder, &release.id, definition);
+            if !is_usable {
+                moved?;
                 let place = self.place_writable(&path, folder, &release.id, definition)?;
                 if !place.exists() {
                     self.create_own(&place, |draft| self.fill_writable(draft, root, folder, definition))?;
@@ -146,6 +151,29 @@ impl Folders<'_> {
                 let _ = symlink(stored.file_name().unwrap_or_default(), own);
             }
         }
+    }
+
+    /// Moves a writable folder out of the mirror if it now covers a former persistent one, as after a rollback. If that fails,
+    /// the service can still use it in place.
+    fn keep_existing(
+        &self,
+        path: &Path,
+        folder: &Path,
+        release: &ReleaseId,
+        definition: &Definition,
+    ) -> io::Result<()> {
+        let Some(found) = path.symlink_metadata().ok().filter(Metadata::is_dir) else { return Ok(()) };
+        let Some(kept) = self.data().kept_writable(&definition.persistent, folder, release) else {
+            return Ok(());
+        };
+        Self::create_parents(&kept)?;
+        let kept = kept.with_added_extension(found.uid().to_string());
+        // Other accounts can reach the new location.
+        fs::set_permissions(path, Permissions::from_mode(found.mode() & 0o770))?;
+        fs::rename(path, &kept).map_err(|error| {
+            io::Error::other(format!("move the data in {} to {}: {error}", path.display(), kept.display()))
+        })?;
+        symlink(&kept, path).or_else(|error| fs::rename(&kept, path).and(Err(error)))
     }
 
     /// Where to create the writable folder that the mirror has at `path`. Links it there if that is elsewhere.

@@ -177,6 +177,12 @@ fn scope(hosts: &[Host], args: &AddPerson) -> Result<BTreeSet<model::ServiceName
     if args.all_services || !args.services.is_empty() {
         return Ok(args.services.iter().cloned().collect());
     }
+    if let Some(host) =
+        hosts.iter().find(|host| knows(host, &args.name) && person(host, &args.name).is_none())
+    {
+        let cause = format!("the present rights of {} cannot be read", args.name);
+        return Err(host.refusal(&cause, "add --service SERVICE, or --all-services"));
+    }
     let mut limits: BTreeSet<_> =
         hosts.iter().filter_map(|host| Some(person(host, &args.name)?.services)).collect();
     if limits.len() > 1 {

@@ -60,6 +60,9 @@ impl Folders<'_> {
             let is_writable = source.starts_with(&mirror);
             if is_writable && !source.exists() {
                 source = self.place_writable(&source, &target, &image.release, definition)?;
+            } else if is_writable && starts {
+                // After a failure the folder stays in use, and `Data::rescue` protects it.
+                let _ = self.keep_existing(&source, &target, &image.release, definition);
             }
             if (is_writable || starts) && source.symlink_metadata().is_err() {
                 Self::create_parents(&source)?;

@@ -173,3 +173,17 @@ fn files_written_after_a_rollback_to_a_writable_folder_are_kept() {
     assert!(kept.join("one/mirror/storage/photo").exists());
     assert!(!kept.join("two").exists());
 }
+
+#[test]
+fn a_rollback_moves_a_writable_folder_out_of_its_mirror() {
+    let site = Site::new();
+    let one = site.release("one", &["app.rb"], "['storage']", "[]");
+    fs::write(site.mirror("web", &one).unwrap().join("storage/before"), "").unwrap();
+    site.mirror("web", &site.release("two", &["app.rb"], "[]", "['storage']")).unwrap();
+    let storage = site.mirror("web", &one).unwrap().join("storage");
+    fs::write(storage.join("after"), "").unwrap();
+    let stored = storage.canonicalize().unwrap();
+    // This is what `hosts uninstall` does.
+    remove_tree(&site.dir.path().join(MIRRORS)).unwrap();
+    assert!(stored.join("before").exists() && stored.join("after").exists());
+}

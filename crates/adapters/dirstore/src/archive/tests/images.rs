@@ -156,7 +156,7 @@ async fn an_image_that_cannot_run_is_refused() {
 }
 
 #[test]
-fn an_oversized_layer_is_refused_before_it_is_written() {
+fn an_oversized_layer_is_refused() {
     let dir = tempfile::tempdir().unwrap();
     let [layout, release] = ["layout", "release"].map(|name| dir.path().join(name));
     image("one").write_layout(&layout);

@@ -70,7 +70,9 @@ pub(super) async fn plan(session: &mut Session<'_>, args: &Uninstall) -> Result<
         true => {
             "the applications' persistent folders, and the accounts that setup created with their homes, are deleted permanently"
         }
-        false => "the applications' persistent folders, accounts and homes are kept",
+        false => {
+            "the applications' persistent folders, accounts and homes are kept; writable folders are deleted"
+        }
     };
     effects.push(data.to_owned());
     Ok(Plan { targets, is_whole_fleet, unreached, effects })
