@@ -26,6 +26,7 @@ pub(crate) const ACME: &str = "--acme-directory https://10.77.0.1:14000/dir --ac
 /// In the user's home. It verifies the certificates that pebble issues.
 pub(crate) const ROOT_CERTIFICATE: &str = "root.crt";
 
+const POST: &[&str] = &["--data", "a=1"];
 const THINK: Duration = Duration::from_millis(50);
 /// Indexes the packages, and makes them a host's only source. This machine's Caddy and runc are removed from the host.
 const REPOSITORY: &str = r#"
@@ -37,18 +38,23 @@ rm -rf /etc/apt/sources.list.d/* /var/lib/apt/lists/* /usr/sbin/policy-rc.d
 echo "deb [trusted=yes] file:$PWD ./" > /etc/apt/sources.list
 dpkg --purge --force-depends caddy runc 2> /dev/null
 "#;
-/// Answers with its release's name, after a second for `/slow`. SIGTERM cuts its requests, so only a drain protects them.
+/// Answers with its release's name, after a second for `/slow`, and not at all for `/cut`.
+/// SIGTERM cuts its requests, so only a drain protects them.
 const SERVE: &str = r#"#!/usr/bin/python3
 import http.server, os, time
 class Handler(http.server.BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
     def do_GET(self):
+        self.rfile.read(int(self.headers.get("Content-Length", 0)))
         time.sleep(self.path == "/slow")
+        if self.path == "/cut":
+            return print("cut off", flush=True) or self.connection.shutdown(2)
         body = open("name", "rb").read()
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)
+    do_POST = do_GET
     def log_message(self, *_): pass
 http.server.ThreadingHTTPServer(("", int(os.environ["PORT"])), Handler).serve_forever()
 "#;
@@ -106,24 +112,32 @@ impl Internet {
 
     /// Requests a page with a verified certificate. Returns the body, a space and the status.
     pub(crate) fn get(&self, url: &str) -> Result<String> {
-        get(&self.root.display().to_string(), url)
+        request(&self.root.display().to_string(), url, &[])
     }
 
-    /// Starts two visitors with short requests, and two with slow ones.
+    pub(crate) fn post(&self, url: &str) -> Result<String> {
+        request(&self.root.display().to_string(), url, POST)
+    }
+
+    /// Starts two visitors with short requests, and two with slow ones. One of each sends POSTs.
     pub(crate) fn visitors(&self) -> Visitors {
         let (results, stop) = (Arc::new(Mutex::new(Vec::new())), Arc::new(AtomicBool::new(false)));
-        let visit = |path: &str| {
+        let visit = |(path, options): (&str, &'static [&str])| {
             let (results, stop) = (results.clone(), stop.clone());
             let (root, url) = (self.root.display().to_string(), format!("https://{DOMAIN}{path}"));
             thread::spawn(move || {
                 while !stop.load(Ordering::Relaxed) {
-                    let result = get(&root, &url).map_err(|error| error.to_string());
+                    let result = request(&root, &url, options).map_err(|error| error.to_string());
                     results.lock().expect("no panic under this lock").push(result);
                     thread::sleep(THINK);
                 }
             })
         };
-        Visitors { threads: ["/", "/", "/slow", "/slow"].map(visit).into(), results, stop }
+        Visitors {
+            threads: [("/", &[][..]), ("/", POST), ("/slow", &[]), ("/slow", POST)].map(visit).into(),
+            results,
+            stop,
+        }
     }
 }
 
@@ -141,8 +155,9 @@ pub(crate) fn point_to(user: &Workstation, hosts: &[usize]) -> Result<()> {
     fs::write(user.home.join("hosts"), records).context("write the DNS records")
 }
 
-fn get(root: &str, url: &str) -> Result<String> {
-    net::run(&["curl", "-sSL", "--noproxy", "*", "-m", "20", "--cacert", root, "-w", " %{http_code}", url])
+fn request(root: &str, url: &str, options: &[&str]) -> Result<String> {
+    let curl = ["curl", "-sSL", "--noproxy", "*", "-m", "20", "--cacert", root, "-w", " %{http_code}", url];
+    net::run(&[&curl, options].concat())
 }
 
 pub(crate) struct Visitors {

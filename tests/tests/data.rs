@@ -32,7 +32,7 @@ fn push(stage: &Stage, services: &[&str], persistent: &str) -> Result<String> {
 }
 
 /// Runs a command on a terminal, and declines any question.
-async fn decline(stage: &Stage, arguments: &str, is_ci: bool) -> Result<Option<i32>> {
+pub(crate) async fn decline(stage: &Stage, arguments: &str, is_ci: bool) -> Result<Option<i32>> {
     let pty = nix::pty::openpty(None, None)?;
     let mut terminal = fs::File::from(pty.master);
     terminal.write_all(b"no\n")?;

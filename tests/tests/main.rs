@@ -13,6 +13,7 @@ mod crashes;
 mod damage;
 mod data;
 mod dry_run;
+mod fast_rollouts;
 mod faults_clients;
 mod faults_clocks;
 mod faults_disk;

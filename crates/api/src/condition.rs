@@ -11,7 +11,7 @@ pub enum Condition {
     Ok,
     /// An operator has stopped the service.
     Stopped,
-    /// Some expected hosts are out of service.
+    /// Some expected hosts are out of service, or an excluded one serves a quarantined release.
     Degraded,
     /// No instance serves on any host.
     Down,
@@ -96,11 +96,22 @@ impl ServiceStatus {
         let condition = match (failing, serving) {
             _ if self.stopped.is_some() => Condition::Stopped,
             _ if none_serves && self.hosts.is_empty() => Condition::Down,
-            (0, _) => Condition::Ok,
+            (0, _) if self.excluded_on_quarantined().next().is_none() => Condition::Ok,
+            (0, _) => Condition::Degraded,
             (_, 0) if remaining_instances == 0 => Condition::Down,
             _ => Condition::Degraded,
         };
         Capacity { condition, serving, expected: hosts.len(), remaining_instances }
+    }
+
+    /// The excluded hosts that serve a quarantined release. No rollout takes them off it.
+    pub fn excluded_on_quarantined(&self) -> impl Iterator<Item = &HostStatus> {
+        let excluded = self.hosts.iter().filter(|host| host.excluded.is_some() && host.serves());
+        excluded.filter(|host| {
+            host.current
+                .as_ref()
+                .is_some_and(|current| self.quarantine.iter().any(|it| it.release == current.id))
+        })
     }
 
     /// For `@system`, a host is healthy even without a release, and may be silent while it reboots.

@@ -31,7 +31,7 @@ use crate::{
 const FILE: &str = "deployinator.toml";
 const TASKS: [&str; 2] = ["migrate", "contract"];
 /// Keys that grant rights, or that describe a host's surroundings.
-const HOST_KEYS: [&str; 19] = [
+const HOST_KEYS: [&str; 20] = [
     "user",
     "group",
     "signatures",
@@ -43,6 +43,7 @@ const HOST_KEYS: [&str; 19] = [
     "secrets",
     "balancer",
     "beside",
+    "beside_fallback",
     "address",
     "channel",
     "metadata",

@@ -108,7 +108,18 @@ impl Service {
         placed.instances = definition.instances.unwrap_or(self.instances);
         placed.instances_at_once = self.instances_at_once.or(definition.instances_at_once);
         placed.programs.holds_socket = definition.holds_socket.unwrap_or(self.programs.holds_socket);
-        placed
+        placed.without_beside_conflicts()
+    }
+
+    /// With `beside_fallback`, `beside` must not keep a service from running.
+    pub(crate) fn without_beside_conflicts(mut self) -> Self {
+        if self.beside_fallback && self.programs.holds_socket {
+            self.beside = None;
+        } else if self.beside_fallback && self.beside.is_some() {
+            // An overlap keeps all instances in service anyway.
+            self.instances_at_once = None;
+        }
+        self
     }
 
     /// Why the service cannot run with these settings and this definition, if it cannot.
@@ -142,7 +153,7 @@ impl Service {
                 "a \"tcp\" probe always passes with socket activation: use another probe.kind".into(),
             );
         }
-        self.beside.and(beside_conflict(&placed)).map(|why| format!("the host's beside {why}"))
+        placed.beside.and(beside_conflict(&placed)).map(|why| format!("the host's beside {why}"))
     }
 
     /// The keys of a release's definition that this host sets to other values.

@@ -8,8 +8,8 @@ use std::{num::NonZeroU32, ops::RangeInclusive, time::Duration};
 use model::{
     Policy,
     policy::{
-        CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, HostOrder, MigratePer,
-        OnFailure, WAIT_LIMIT,
+        AfterCanary, CONTRACT_LIMIT, ContractAfter, DEFAULTS, Deadlines, GRACE_LIMIT, HOSTS_LIMIT, HostOrder,
+        MigratePer, OnFailure, WAIT_LIMIT,
     },
 };
 use toml::Value;
@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The top-level policy keys, used to give a specific hint when one is misplaced.
-pub(crate) const POLICY_KEYS: [&str; 19] = [
+pub(crate) const POLICY_KEYS: [&str; 20] = [
     "max_unavailable",
     "canary",
     "wave",
@@ -40,6 +40,7 @@ pub(crate) const POLICY_KEYS: [&str; 19] = [
     "migrate",
     "deadlines",
     "order",
+    "after_canary",
     "gate",
     "alarm",
 ];
@@ -91,6 +92,8 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
     let deadlines = deadlines(root.section("deadlines"));
     let order =
         root.read("order", one_of([("name", HostOrder::Name), ("zone", HostOrder::Zone)])).or(DEFAULTS.order);
+    let paces = one_of([("rolling", AfterCanary::Rolling), ("together", AfterCanary::Together)]);
+    let after_canary = root.read("after_canary", paces).or(DEFAULTS.after_canary);
     let gates = root.tables("gate", gates::gate);
     let alarms = root.tables("alarm", gates::alarm);
     root.finish(|_| None);
@@ -114,6 +117,7 @@ fn read(mut root: Section<'_>) -> Option<Policy> {
         contract_after: contract_after?,
         schema_of: schema_of?,
         order: order?,
+        after_canary: after_canary?,
         gates: gates?,
         alarms: alarms?,
     })
@@ -312,7 +316,7 @@ mod tests {
              p.toml: deadlines.jion: unknown key; did you mean \"join\"?\n\
              p.toml: speed: unknown key; valid keys: max_unavailable, canary, wave, soak, wave_soak, \
              failure_tolerance, on_failure, rollback_parallel, settle, stop_grace, beside, downtime, \
-             contract_after, schema_of, migrate, deadlines, order, gate, alarm"
+             contract_after, schema_of, migrate, deadlines, order, after_canary, gate, alarm"
         );
     }
 

@@ -207,6 +207,12 @@ fn services() -> Vec<Key> {
             "A second port, for [blue-green updates](reference/blue-green.md): the new release starts while the old one serves. Needs a balancer.",
         ),
         key(
+            "service.NAME.beside_fallback",
+            "boolean",
+            code(false),
+            "If the service cannot run twice, and has other hosts, [stop the old release first](reference/blue-green.md#fall-back-to-stopping-first) instead of halting.",
+        ),
+        key(
             "service.NAME.instances",
             "1 to 64",
             code(DEFAULTS.instances),

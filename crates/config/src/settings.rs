@@ -193,6 +193,8 @@ pub struct Service {
     pub address: SocketAddr,
     /// The first port of the second side, where a new release starts beside the old one. Requires a balancer.
     pub beside: Option<u16>,
+    /// Stop the old release first if the service cannot run twice.
+    pub beside_fallback: bool,
     /// Number of processes on this host, on consecutive ports. At least 1.
     pub instances: u16,
     /// Number of instances to update at a time. `None` means all.

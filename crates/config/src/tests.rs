@@ -43,6 +43,7 @@ fn the_example_means_what_it_says() {
     let service = Service {
         host_keys: ["balancer", "environment", "port", "probe", "user"].map(String::from).into(),
         beside: None,
+        beside_fallback: false,
         sources: Vec::new(),
         readable_by: Vec::new(),
         signatures: None,

@@ -60,6 +60,9 @@ pub struct Policy {
     /// The order in which hosts change.
     #[serde(skip_serializing_if = "crate::is_default")]
     pub order: HostOrder,
+    /// The pace after the canary wave, and in rollbacks.
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub after_canary: AfterCanary,
     /// Approvals and time windows.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub gates: Vec<Gate>,
@@ -84,12 +87,13 @@ impl Policy {
         share.or(self.wave.map(NonZeroU32::get))
     }
 
-    /// The policy without gates, alarms, percentages and order, which hosts do not need in assignments and ledgers.
+    /// The policy without gates, alarms, percentages, order and pace, which hosts do not need in assignments and ledgers.
     pub(crate) fn for_hosts(&self) -> Self {
         Self {
             max_unavailable_percent: None,
             wave_percent: None,
             order: HostOrder::Name,
+            after_canary: AfterCanary::Rolling,
             gates: Vec::new(),
             alarms: Vec::new(),
             deadlines: self.deadlines.clone(),
@@ -117,6 +121,17 @@ pub enum HostOrder {
     Name,
     /// One zone after the other.
     Zone,
+}
+
+/// How hosts change after the canary wave, and in rollbacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AfterCanary {
+    /// Every host waits for a slot, and soaks.
+    #[default]
+    Rolling,
+    /// Hosts that stay in service change at once, and soaks are shorter.
+    Together,
 }
 
 /// When `bin/contract` runs, provided that no older generation is still running.
@@ -207,6 +222,7 @@ pub const DEFAULTS: Policy = Policy {
     max_unavailable_percent: None,
     wave_percent: None,
     order: HostOrder::Name,
+    after_canary: AfterCanary::Rolling,
     gates: Vec::new(),
     alarms: Vec::new(),
 };

@@ -162,6 +162,7 @@ mod tests {
     fn known(excluded_by: Option<Operator>, parked_by: Option<Operator>) -> Assignment {
         let here = ServiceAssignment {
             held_by_system: false,
+            falls_back: false,
             overlap: None,
             signatures: Default::default(),
             stage: Vec::new(),

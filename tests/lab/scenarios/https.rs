@@ -137,7 +137,7 @@ async fn s39_a_running_fleet_gets_a_site_in_the_users_own_caddy() -> Result<()> 
         let output = user.setup(&format!("--domain {DOMAIN} {ACME}"), 0).await?;
         contains(&output, &["through Caddy on h2", "admin endpoint", "the site is down if h2 is"])?;
         ensure!(internet.get(SITE)? == "one 200" && blog()? == "blog");
-        contains(&user.shell(1, "cat /etc/caddy/deployinator/web.caddy")?, &["health_fails 2"])?;
+        contains(&user.shell(1, "cat /etc/caddy/deployinator/web.caddy")?, &["health_fails 1"])?;
         contains(&user.over_ssh("hosts uninstall h2 --yes", 5).await?, &["the only host that serves", "--front"])?;
 
         let visitors = internet.visitors();
@@ -197,6 +197,50 @@ async fn s43_a_front_host_is_uninstalled_only_after_its_site_has_moved() -> Resu
         let visitors = internet.visitors();
         user.over_ssh("hosts uninstall h1 --yes", 0).await?;
         visitors.check("the old front host uninstalled", 1)
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s46_closed_ports_are_found_and_fast_rollouts_fail_no_request() -> Result<()> {
+    play(2, async |user: &mut Workstation| {
+        let user = &*user;
+        let internet = Internet::start(user, 0).await?;
+        let firewall = |rule: &str| {
+            let chain = "add table inet f; add chain inet f c { type filter hook input priority 0; }; flush chain inet f c";
+            user.shell(1, &format!("nft '{chain}; add rule inet f c iif != lo {rule}'"))
+        };
+        let command = format!("h1 h2 --service web --port 8080 --probe / --domain {DOMAIN} {ACME} --install");
+        firewall("tcp dport 8080 drop")?;
+        contains(&user.setup(&command, 1).await?, &["cannot reach port 8080 of h2", "no host was changed"])?;
+        firewall("tcp dport 8180 reject")?;
+        contains(&user.setup(&command, 0).await?, &["cannot reach port 8180 of h2", "no blue-green", "--fast"])?;
+        ensure!(!user.shell(0, "cat /etc/caddy/deployinator/web.caddy")?.contains("8180"));
+        for name in ["one", "two"] {
+            release(user, name, None)?;
+        }
+        user.cli("push ./one --wait", 0).await?;
+
+        // The health checks of h2 still pass, so Caddy keeps trying it.
+        firewall("tcp dport 8080 reject with tcp reset")?;
+        for _ in 0..12 {
+            ensure!(internet.post(SITE)? == "one 200");
+        }
+        firewall("accept")?;
+        contains(&internet.post(&format!("{SITE}cut"))?, &[" 503"])?;
+        ensure!(user.cli("logs web", 0).await?.matches("cut off").count() == 1, "the POST was repeated");
+
+        let visitors = internet.visitors();
+        user.setup("--service web --fast", 0).await?;
+        visitors.check("setup --fast", 1)?;
+        contains(&user.cli("push ./two --wait", 0).await?, &["starting: beside", "web is live"])?;
+        user.cli("rollback --urgent --wait", 0).await?;
+        ensure!(internet.get(SITE)? == "one 200");
+        visitors.check("an update and a rollback", 0)?;
+
+        firewall("tcp dport 8181 drop")?;
+        fs::write(user.home.join("scale.toml"), "service.web.instances = 2")?;
+        contains(&user.over_ssh("hosts configure scale.toml", 0).await?, &["warning", "cannot reach port 8181 of h2"])
     })
     .await
 }

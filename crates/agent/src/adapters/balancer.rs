@@ -62,7 +62,9 @@ pub(crate) fn target_groups_in(declaration: &str) -> Vec<(String, u16)> {
 pub(crate) fn declared(balancer: &BalancerSettings) -> String {
     match balancer {
         // Each host may have its own proxy, so addresses, timing, commands and even these two kinds may differ.
-        BalancerSettings::Check(_) | BalancerSettings::Program(_) => "health checks or a program".to_owned(),
+        BalancerSettings::Check(_) | BalancerSettings::Program(_) => {
+            model::fleet::Declaration::OWN_BALANCER.to_owned()
+        }
         BalancerSettings::Local { url, group } => format!("{group} at {url}"),
         BalancerSettings::Aws { groups } => {
             let named: Vec<String> =

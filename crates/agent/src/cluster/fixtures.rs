@@ -11,8 +11,15 @@ use model::{
 /// A fleet whose only host, `h1`, declares the service `web` behind `balancer`.
 pub(crate) fn fleet_behind(balancer: &str) -> Fleet {
     let balancer = Some(balancer.to_owned());
-    let declaration =
-        Declaration { port: 80, probe: None, balancer, channel: None, notifies: false, backs_up: false };
+    let declaration = Declaration {
+        port: 80,
+        probe: None,
+        balancer,
+        channel: None,
+        notifies: false,
+        beside_fallback: false,
+        backs_up: false,
+    };
     let act = Act::Enrol(Enrolment {
         host: "h1".parse().unwrap(),
         state: "1".into(),

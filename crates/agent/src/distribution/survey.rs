@@ -3,8 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use api::v1::{CheckRequest, HostCopy, transfer_client::TransferClient};
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, future::join_all, stream};
 use host::store::sources;
+use model::{Release, ServiceName};
+use tokio::time::timeout;
 use tonic::Status;
 
 use super::{Distribution, tracker::Peer, uploads::parse_key};
@@ -12,6 +14,8 @@ use crate::cluster::link::within;
 
 /// The maximum number of hosts to query. A sample is enough, because the other hosts can fetch the release from those sampled.
 pub(super) const MAX_SURVEYED: usize = 16;
+/// A host that takes longer may have the release.
+const LOSS_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Distribution {
     /// A host that does not answer within `limit` is listed with an error.
@@ -31,6 +35,33 @@ impl Distribution {
             })
         };
         join_all(asked).await.into_iter().zip(hosts).map(or_error).collect()
+    }
+
+    /// Whether every host answers that it neither has the release nor can read its source. Ends at the first other answer.
+    pub(crate) async fn is_lost(
+        self: &Arc<Self>,
+        hosts: &[Peer],
+        service: &ServiceName,
+        release: &Release,
+    ) -> bool {
+        // Only a download would show whether a URL still works.
+        if hosts.is_empty() || !(release.is_uploaded() || release.source.starts_with('/')) {
+            return false;
+        }
+        let copy = &CheckRequest {
+            service: service.to_string(),
+            release: release.id.to_string(),
+            ..Default::default()
+        };
+        let source = &CheckRequest { source: release.source.clone(), ..copy.clone() };
+        let lacks = |peer: Peer| async move {
+            let is_absent =
+                |answer: Result<HostCopy, Status>| answer.is_ok_and(|it| !it.present && !it.receiving);
+            is_absent(self.check_on(&peer, copy).await)
+                && (release.is_uploaded() || is_absent(self.check_on(&peer, source).await))
+        };
+        let answers = stream::iter(hosts.to_vec()).map(lacks).buffer_unordered(MAX_SURVEYED);
+        timeout(LOSS_TIMEOUT, answers.all(std::future::ready)).await.unwrap_or(false)
     }
 
     async fn check_on(self: &Arc<Self>, peer: &Peer, request: &CheckRequest) -> Result<HostCopy, Status> {

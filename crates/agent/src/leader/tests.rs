@@ -25,6 +25,7 @@ async fn enrol(link: &Link, host: &HostId) {
         balancer: None,
         channel: None,
         notifies: false,
+        beside_fallback: false,
         backs_up: false,
     };
     let enrolment = Enrolment {

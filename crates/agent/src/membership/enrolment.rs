@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use model::{
     ServiceName,
     fleet::{
-        Act, Assignment, Declaration, Enrolment, LEVEL_3, LEVEL_4, Refusal, Reply, UnsupportedLevel,
+        Act, Assignment, Declaration, Enrolment, LEVEL_3, LEVEL_4, LEVEL_5, Refusal, Reply, UnsupportedLevel,
         supported_level,
     },
     host::Ledger,
@@ -115,8 +115,10 @@ pub(crate) async fn enrol(
             Ok(enrolment) => enrolment,
             Err(error) => return drop(failed.send_replace(Some(Chain(&error).to_string()))),
         };
-        // Below level 4, the fleet drops `notifies`.
-        let awaits_level = assigned.borrow().level < LEVEL_4 && declares.values().any(|it| it.notifies);
+        // Below these levels, the fleet drops these fields.
+        let fields = declares.values().flat_map(|it| [(it.notifies, LEVEL_4), (it.beside_fallback, LEVEL_5)]);
+        let dropped = fields.filter(|(is_set, level)| *is_set && assigned.borrow().level < *level);
+        let awaited_level = dropped.map(|(_, level)| level).min();
         let answer = link.propose(Act::Enrol(enrolment), Duration::from_secs(5)).await;
         task.record(answer.as_ref().err());
         match answer {
@@ -138,7 +140,7 @@ pub(crate) async fn enrol(
                     let lacks_system =
                         LEVEL_3 <= now.level && now.system.is_none() && context.settings.system.is_some();
                     (revision <= now.revision && (lacks_backup || lacks_system))
-                        || (awaits_level && LEVEL_4 <= now.level)
+                        || awaited_level.is_some_and(|level| now.level >= level)
                         || now.needs_enrolment(link.proposer(), revision)
                 };
                 address_changes::note_enrolled(&context);

@@ -130,6 +130,7 @@ fn declaration(applied: &config::Service, next: &config::Service) -> Declaration
         channel: applied.channel.as_ref().map(|channel| channel.url.to_string()),
         backs_up: applied.programs.before_migrate.is_some(),
         notifies: next.readiness == ports::supervisor::Readiness::Notify,
+        beside_fallback: next.beside_fallback,
     }
 }
 

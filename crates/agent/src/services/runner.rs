@@ -260,6 +260,20 @@ impl Reconfigure for ServiceSettings {
         self.wanted = Table::of(&self.reloads.borrow_and_update(), &self.name);
     }
 
+    fn awaits_stop(&self) -> bool {
+        let falls_back =
+            self.services.assignments.borrow().services.get(&self.name).is_some_and(|it| it.falls_back);
+        let placement = |it: &config::Service| (it.address.port(), it.instances, it.programs.holds_socket);
+        let applied = &self.applied.settings;
+        // The keys that came from the release stay as they are.
+        let mut defined = self.applied.keys.clone();
+        defined.retain(|key, _| !applied.host_keys.contains(key));
+        let wanted = self.wanted.clone().map(|table| table.placed(&defined).settings);
+        falls_back
+            && applied.beside.is_some()
+            && wanted.is_some_and(|it| placement(&it) != placement(applied))
+    }
+
     fn ends_machine(&mut self, ledger: &Ledger, moment: Moment) -> bool {
         if moment != Moment::Between && self.wanted.is_some() {
             let (disk, _) = self.services.context.configuration.on_disk();

@@ -21,7 +21,15 @@ use crate::services::Services;
 /// This host's declaration of `@system`.
 pub(crate) fn declaration(system: &config::System) -> Declaration {
     let channel = system.channel.as_ref().map(|channel| channel.url.to_string());
-    Declaration { port: 0, probe: None, balancer: None, channel, backs_up: false, notifies: false }
+    Declaration {
+        port: 0,
+        probe: None,
+        balancer: None,
+        channel,
+        backs_up: false,
+        notifies: false,
+        beside_fallback: false,
+    }
 }
 
 /// Runs the system machine until the agent stops. Start it after the services.

@@ -91,6 +91,12 @@ impl Client {
         Self { neutralizes: true, ..self }
     }
 
+    /// A client whose responses are unchanged, so that they can be sent back.
+    #[must_use]
+    pub fn verbatim(self) -> Self {
+        Self { neutralizes: false, ..self }
+    }
+
     fn received<M: Texts>(&self, mut message: M) -> M {
         if self.neutralizes {
             message.neutralize();

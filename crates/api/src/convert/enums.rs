@@ -3,7 +3,7 @@
 use model::{
     fleet::{Availability, Cause, PartState, PhaseKind, Verdict},
     planner::GateState,
-    policy::{AlarmAction, GatePoint, HostOrder, MigratePer, OnFailure},
+    policy::{AfterCanary, AlarmAction, GatePoint, HostOrder, MigratePer, OnFailure},
 };
 
 use super::Invalid;
@@ -59,6 +59,7 @@ one_way!(Cause, v1::Cause, { Release = Release, Surroundings = Surroundings });
 two_way!(OnFailure, v1::OnFailure, { Rollback = Rollback, Pause = Pause });
 two_way!(MigratePer, v1::MigratePer, { Fleet = Fleet, Host = Host });
 two_way!(Verdict, v1::Verdict, { Succeeded = Succeeded, Failed = Failed, Retry = Retry });
+two_way!(AfterCanary, v1::AfterCanary, { Rolling = Rolling, Together = Together });
 two_way!(HostOrder, v1::HostOrder, { Name = Name, Zone = Zone });
 two_way!(GatePoint, v1::GatePoint, { Start = Start, Wave = Wave, Done = Done });
 two_way!(AlarmAction, v1::AlarmAction, { Halt = Halt, Rollback = Rollback });

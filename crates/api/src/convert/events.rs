@@ -82,7 +82,7 @@ fn detail_to_wire(event: &Event) -> Option<Detail> {
             Detail::LockBroken(v1::LockBroken { lock, by: Some(by.into()) })
         }
         EventKind::Asked { what, by } => Detail::Asked(v1::Asked { what, by: Some(by.into()) }),
-        EventKind::Enrolled | EventKind::SecondKey { .. } => return None,
+        EventKind::Enrolled | EventKind::StopsFirst | EventKind::SecondKey { .. } => return None,
         EventKind::Departed { evidence } => Detail::Departed(v1::Departed {
             removed_by: match evidence {
                 Evidence::Terminated => None,

@@ -49,6 +49,7 @@ impl From<Policy> for v1::Policy {
             max_unavailable_percent: policy.max_unavailable_percent,
             wave_percent: policy.wave_percent,
             order: policy.order.to_wire(),
+            after_canary: policy.after_canary.to_wire(),
             gates: convert_all(policy.gates),
             alarms: convert_all(policy.alarms),
             knows_gates: true,
@@ -123,6 +124,7 @@ impl TryFrom<v1::Policy> for Policy {
             max_unavailable_percent: wire.max_unavailable_percent,
             wave_percent: wire.wave_percent,
             order: optional_enum("order", wire.order)?.unwrap_or_default(),
+            after_canary: optional_enum("after_canary", wire.after_canary)?.unwrap_or_default(),
             gates: parse_repeated("gates", wire.gates)?,
             alarms: parse_repeated("alarms", wire.alarms)?,
         };

@@ -22,6 +22,7 @@ impl TryFrom<&v1::RevertRequest> for Revert {
             to: wire.to.as_ref().map(|id| parse_id("to", id)).transpose()?,
             quarantine: wire.quarantine,
             with_staged_secrets: wire.with_staged_secrets,
+            urgent: wire.urgent,
         })
     }
 }
@@ -71,11 +72,13 @@ impl v1::RevertPlan {
             warnings: already_undone(plan.input)
                 .filter(|_| request.is_plain())
                 .into_iter()
+                .chain(skipped(request, plan))
                 .chain(dropped(plan))
                 .chain(database_effects(plan))
                 .chain(secrets_warning(plan, &kept_secrets))
                 .collect(),
             kept_secrets,
+            follows_undo: request.is_plain() && plan.input.failed_push().is_some(),
         }
     }
 }
@@ -182,6 +185,21 @@ fn summary(RevertPlan { input, action, from, quarantine }: &RevertPlan<'_>) -> O
             format!("{service} goes forward to {}: this is a push, not a rollback", to.id)
         }
     })
+}
+
+fn skipped(request: &Revert, plan: &RevertPlan<'_>) -> Vec<String> {
+    let service = plan.input.name;
+    // An operator has already rolled back from the others.
+    let is_candidate =
+        |release: &&Release| request.to.is_none() && !plan.input.service.is_rejected(&release.id);
+    let describe = |Release { id, .. }: &Release| {
+        format!(
+            "skipping {id}, which is quarantined ({}). If it is good: `deployinator quarantine lift {id} --service {service} \
+             --reason WHY`, and roll back with `--to {id}`",
+            plan.input.service.quarantine[id].reason
+        )
+    };
+    plan.skipped().into_iter().filter(is_candidate).map(describe).collect()
 }
 
 /// Names the open rollouts that a new rollback replaces.

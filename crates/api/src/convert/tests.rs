@@ -152,6 +152,7 @@ fn gates_and_alarms_survive_the_wire_and_mistakes_name_their_field() {
         max_unavailable_percent: Some(25),
         wave_percent: Some(50),
         order: v1::HostOrder::Zone.into(),
+        after_canary: v1::AfterCanary::Together.into(),
         gates: vec![v1::Gate {
             name: "g".into(),
             at,

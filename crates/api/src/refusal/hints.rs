@@ -142,6 +142,8 @@ fn after_secrets(rejection: &Rejection, of: &str) -> Option<String> {
             "if it failed only for lack of its secrets, first run `deployinator quarantine lift {release} --service {service} --reason WHY`; \
              or name the target with --to"
         ),
+        Rejection::UrgentSystem => "omit --urgent".into(),
+        Rejection::UrgentPush => "omit --urgent, or name an earlier release with --to".into(),
         Rejection::TooManySecrets { .. } => {
             "unset some, or move settings that are not secret to deployinator.toml".into()
         }

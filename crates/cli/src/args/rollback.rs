@@ -20,6 +20,9 @@ pub(crate) struct Rollback {
     /// Also apply the staged changes of secrets, such as old values that the target needs. Needs the role operator.
     #[arg(long)]
     pub(crate) with_staged_secrets: bool,
+    /// Skip the soaks, and roll all services back at once. Drains, probes and max_unavailable still apply.
+    #[arg(long)]
+    pub(crate) urgent: bool,
     /// Show the target release and the migrations that ran after it, without changing anything.
     #[arg(long, conflicts_with = "waits")]
     pub(crate) dry_run: bool,

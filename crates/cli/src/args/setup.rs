@@ -33,6 +33,10 @@ pub(crate) struct Setup {
     /// Account that runs the service; it is created if missing. Default: the service's name.
     #[arg(long, value_name = "ACCOUNT", requires = "service")]
     pub(crate) user: Option<String>,
+    /// Give the services of --service the settings that new ones get: fast checks and blue-green updates for a site, and
+    /// the policy after_canary = "together".
+    #[arg(long, requires = "service", conflicts_with = "no_domain")]
+    pub(crate) fast: bool,
     /// IP addresses for the agents to listen on, one for each HOST, in order. Default: the address on which each
     /// host receives the SSH connection.
     #[arg(long = "address", value_name = "IP", value_delimiter = ',')]

@@ -68,7 +68,7 @@ fn for_system(arg: Arg) -> Arg {
             name.parse().ok().filter(ServiceName::is_system).ok_or(NO_SERVICE)
         }),
         "named" => arg.hide(true).value_parser(|_: &str| Err::<ServiceName, _>(NO_SERVICE)),
-        "downtime" | "manifest" | "platform" => arg.hide(true),
+        "downtime" | "manifest" | "platform" | "urgent" | "with_staged_secrets" => arg.hide(true),
         "witness" => arg.hide(false),
         "source" => arg.help(
             "A NixOS system or an index of systems, such as ./result; or a directory or archive with bin/apply. \

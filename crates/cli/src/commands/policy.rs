@@ -2,8 +2,11 @@
 
 use std::path::Path;
 
-use api::{Exit, Operation, v1::SetPolicyRequest};
-use model::{Policy, RolloutId, ServiceName};
+use api::{
+    Exit, Operation,
+    v1::{AfterCanary, SetPolicyRequest},
+};
+use model::{Policy, RolloutId, ServiceName, fleet::LEVEL_5, policy::DEFAULTS};
 
 use super::{
     Context, operator,
@@ -34,6 +37,7 @@ async fn set(context: &mut Context, args: PolicySet) -> Result<u8, Failure> {
     fleet_level::require(context, fleet_level::policy_feature(&file.policy)).await?;
     let service = context.service(args.service_arg.name()).await?;
     file.confirm_removals(context, std::slice::from_ref(&service), !args.yes).await?;
+    file.check_pace(context, std::slice::from_ref(&service)).await?;
     let hours = config::open_hours(&file.policy);
     let policy = file.policy.into();
     let before = context.try_status(&service).await;
@@ -66,6 +70,7 @@ pub(super) struct PolicyFile {
     /// The file has no keys, as after a failed `policy show > FILE`.
     is_empty: bool,
     is_stdin: bool,
+    sets_pace: bool,
 }
 
 impl PolicyFile {
@@ -87,7 +92,32 @@ impl PolicyFile {
         for warning in config::window_warnings(&policy).into_iter().chain(config::lasting_warnings(&policy)) {
             render::warn(&format!("{named}: {warning}"));
         }
-        Ok(Self { policy, is_empty, is_stdin: input::is_stdin(path) })
+        let sets_pace = text.lines().any(|line| line.trim_start().starts_with("after_canary"));
+        Ok(Self { policy, is_empty, sets_pace, is_stdin: input::is_stdin(path) })
+    }
+
+    /// Refuses `after_canary` below its fleet level, and warns if the file drops the value that `setup` has set.
+    pub(super) async fn check_pace(
+        &self,
+        context: &Context,
+        services: &[ServiceName],
+    ) -> Result<(), Failure> {
+        if self.policy.after_canary != DEFAULTS.after_canary {
+            return fleet_level::check_at_least(
+                LEVEL_5,
+                &context.client.status(None).await?,
+                "the policy key after_canary",
+            );
+        }
+        for service in services.iter().filter(|_| !self.sets_pace) {
+            let status = context.try_status(service).await;
+            if status.is_some_and(|it| it.effective_policy().after_canary() == AfterCanary::Together) {
+                render::warn(&format!(
+                    "this policy makes the rollouts of {service} slower. To keep their pace, add this as its first line: after_canary = \"together\""
+                ));
+            }
+        }
+        Ok(())
     }
 
     /// Names the gates and alarms that an empty file removes. With `should_ask`, a user on a terminal must confirm that.

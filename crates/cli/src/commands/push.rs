@@ -80,6 +80,7 @@ async fn check_and_push(context: &mut Context, args: Push, mut source: Source) -
     let services = services::choose(context, &args, &mut source).await?;
     if let Some(file) = &file {
         file.confirm_removals(context, &services, !args.dry_run).await?;
+        file.check_pace(context, &services).await?;
     }
     let policy = file.map(|file| file.policy);
     let feature = fleet_level::push_feature(&args, &services, source.path(), policy.as_ref());

@@ -37,7 +37,7 @@ struct Snapshot {
 }
 
 pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Failure> {
-    let Rollback { to, from, quarantine, with_staged_secrets, dry_run, services, wait, by } = args;
+    let Rollback { to, from, quarantine, with_staged_secrets, urgent, dry_run, services, wait, by } = args;
     let services = context.services_to_roll_back(services.names()).await?;
     if quarantine && !dry_run && by.reason.trim().is_empty() {
         return Err(Failure::new(Exit::Usage, "--quarantine needs a reason", Some("add --reason WHY")));
@@ -52,6 +52,9 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
     if with_staged_secrets {
         fleet_level::check_at_least(LEVEL_5, &snapshot.status, "--with-staged-secrets")?;
     }
+    if urgent {
+        fleet_level::check_at_least(LEVEL_5, &snapshot.status, "--urgent")?;
+    }
     let mut request = RevertRequest {
         service: services[0].to_string(),
         also: services[1..].iter().map(ToString::to_string).collect(),
@@ -59,6 +62,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
         to: to.map(|typed| snapshot.resolve(&resolve_if_path(typed), false)).transpose()?,
         quarantine,
         with_staged_secrets,
+        urgent,
         by: Some(operator(by).into()),
         basis: None,
     };
@@ -79,16 +83,7 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
             plans.iter().for_each(|plan| context.printer.rollback_plan(plan, dry_run));
             return snapshot.check_unchanged(&plans, if_down);
         }
-        if !with_staged_secrets
-            && plans.iter().any(|plan| !plan.kept_secrets.is_empty())
-            && confirm::may_ask()
-        {
-            plans
-                .iter_mut()
-                .flat_map(|plan| plan.warnings.drain(..))
-                .for_each(|warning| render::warn(&warning));
-            confirm::prompt("roll back with the current secrets")?;
-        }
+        confirm_surprises(&mut plans, with_staged_secrets)?;
         request.basis = basis(&snapshot.status, &services[0]);
         let result = match snapshot.is_legacy() {
             true => legacy::send(context, &snapshot, &request, &plans).await,
@@ -107,6 +102,22 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
         snapshot = snapshot.after_race(context, &services, failure, is_plain).await?;
         context.printer.progress(&format!("{} changed in the meantime", services[0]));
     }
+}
+
+/// Asks on a terminal if the rollback may not do what the user expects.
+fn confirm_surprises(plans: &mut [RevertPlan], with_staged_secrets: bool) -> Result<(), Failure> {
+    let question = if plans.iter().any(|plan| plan.follows_undo) {
+        "go back a second release"
+    } else if !with_staged_secrets && plans.iter().any(|plan| !plan.kept_secrets.is_empty()) {
+        "roll back with the current secrets"
+    } else {
+        return Ok(());
+    };
+    if !confirm::may_ask() {
+        return Ok(());
+    }
+    plans.iter_mut().flat_map(|plan| plan.warnings.drain(..)).for_each(|warning| render::warn(&warning));
+    confirm::prompt(question)
 }
 
 async fn follow(

@@ -12,7 +12,7 @@ use std::{io::ErrorKind, time::Duration};
 use api::{Exit, v1::StatusResponse};
 use tokio::{net::TcpStream, time::timeout};
 
-use self::plan::{HostPlan, Plan, Planner};
+use self::plan::{Findings, HostPlan, Plan, Planner, pace::supports_pace};
 use super::{
     Context,
     shared::provision::{
@@ -77,22 +77,32 @@ pub(super) async fn update(session: &mut Session<'_>) -> Result<(), Failure> {
 }
 
 async fn converge(session: &mut Session<'_>, args: &Setup) -> Result<Done, Failure> {
-    let (plan, programs) = plan(session, args).await.map_err(unchanged)?;
+    let mut inputs = Inputs::gather(session, args).await.map_err(unchanged)?;
+    let mut plan = tested_plan(session, args, &mut inputs).await.map_err(unchanged)?;
     if args.ssh.dry_run {
         return Ok(summary::dry_run(&session.local, &plan));
     }
-    let bare: Vec<&Host> =
-        plan.hosts.iter().map(|it| &it.host).filter(|host| host.needs_programs()).collect();
-    session
+    let bare: Vec<&Host> = inputs.hosts.iter().filter(|host| host.needs_programs()).collect();
+    let staged = session
         .local
         .initialize()
-        .and_then(|()| programs::stage(session, &bare, &programs, plan.fleet_level))
+        .and_then(|()| programs::stage(session, &bare, &inputs.programs, plan.fleet_level))
         .map_err(unchanged)?;
+    if !staged.iter().filter_map(|report| report.get("version")).all(supports_pace) {
+        inputs.findings.has_old_programs = true;
+        plan = inputs
+            .plan(session, args)
+            .inspect_err(|_| programs::discard(session, &bare))
+            .map_err(unchanged)?;
+    }
     // Caddy goes first: if it rejects a site, no host waits for its health checks.
     for front in &plan.fronts {
         https::apply(session, front).map_err(incomplete)?;
     }
+    // Once the hosts have their files, a resumed run could not tell that these services are new.
+    session.local.record.pending_policies.extend(plan.fast.iter().cloned());
     apply_to_hosts(session, args, &plan.hosts).await?;
+    apply::set_policies(session, args.timeout).await?;
     let mut sites = Vec::new();
     for front in &plan.fronts {
         sites.extend(https::verify(session, front, args.timeout).await?);
@@ -100,38 +110,63 @@ async fn converge(session: &mut Session<'_>, args: &Setup) -> Result<Done, Failu
     Ok(summary::ready(&session.local, &plan, sites, args.service.first()))
 }
 
-async fn plan(session: &mut Session<'_>, args: &Setup) -> Result<(Plan, Vec<Program>), Failure> {
-    let hosts = inspect_all(session, args)?;
-    let needs_programs = hosts.iter().any(Host::needs_programs);
-    let programs = if needs_programs { programs::load(args.programs.as_deref())? } else { Vec::new() };
-    let ca = session.local.ca_certificate()?;
-    if ca.is_some() && hosts.iter().any(Host::is_new) {
-        // A dry run must also report a CA that cannot issue certificates.
-        session.local.authority()?;
+/// The facts from which a plan is made.
+struct Inputs {
+    hosts: Vec<Host>,
+    programs: Vec<Program>,
+    ca: Option<String>,
+    request: https::Request,
+    status: StatusResponse,
+    findings: Findings,
+}
+
+impl Inputs {
+    async fn gather(session: &mut Session<'_>, args: &Setup) -> Result<Self, Failure> {
+        let hosts = inspect_all(session, args)?;
+        let needs_programs = hosts.iter().any(Host::needs_programs);
+        let programs = if needs_programs { programs::load(args.programs.as_deref())? } else { Vec::new() };
+        let ca = session.local.ca_certificate()?;
+        if ca.is_some() && hosts.iter().any(Host::is_new) {
+            // A dry run must also report a CA that cannot issue certificates.
+            session.local.authority()?;
+        }
+        let request = https::Request::prepare(session, args, &hosts).await?;
+        let status = match session.members {
+            Ok(_) => session.context.client.status(None).await?,
+            Err(_) => StatusResponse::default(),
+        };
+        Ok(Self { hosts, programs, ca, request, status, findings: Findings::default() })
     }
-    let request = https::Request::prepare(session, args, &hosts).await?;
-    let status = match session.members {
-        Ok(_) => session.context.client.status(None).await?,
-        Err(_) => StatusResponse::default(),
-    };
-    let planner = Planner {
-        args,
-        fleet: &session.local.fleet,
-        record: &session.local.record,
-        ca: ca.as_deref(),
-        members: session.members.as_deref().ok(),
-        programs: &programs,
-        hosts: &hosts,
-        https: &request,
-        status: &status,
-    };
-    let plan = planner.plan()?;
-    check_jump_host(session, &plan.hosts).await?;
+
+    fn plan(&self, session: &Session<'_>, args: &Setup) -> Result<Plan, Failure> {
+        let planner = Planner {
+            args,
+            fleet: &session.local.fleet,
+            record: &session.local.record,
+            ca: self.ca.as_deref(),
+            members: session.members.as_deref().ok(),
+            programs: &self.programs,
+            hosts: &self.hosts,
+            https: &self.request,
+            status: &self.status,
+            findings: &self.findings,
+        };
+        planner.plan()
+    }
+}
+
+async fn tested_plan(session: &Session<'_>, args: &Setup, inputs: &mut Inputs) -> Result<Plan, Failure> {
+    let draft = inputs.plan(session, args)?;
+    check_jump_host(session, &draft.hosts).await?;
+    for front in &draft.fronts {
+        inputs.findings.without_beside.extend(https::ports::check(session, front, &inputs.status)?);
+    }
+    let plan = inputs.plan(session, args)?;
     let of_hosts = plan.hosts.iter().map(|it| (&it.host, &it.warnings));
     for (host, warnings) in of_hosts.chain(plan.fronts.iter().map(|it| (&it.host, &it.warnings))) {
         warnings.iter().for_each(|warning| warn(&format!("{}: {warning}", host.name())));
     }
-    Ok((plan, programs))
+    Ok(plan)
 }
 
 /// Inspects the named hosts, and those of earlier runs unless they have left the cluster.

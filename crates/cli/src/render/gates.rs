@@ -119,7 +119,7 @@ impl Printer {
         );
     }
 
-    fn hold_lines(&self, all: &[(&str, &Hold)], detailed: bool) -> String {
+    pub(super) fn hold_lines(&self, all: &[(&str, &Hold)], detailed: bool) -> String {
         let names_services = self.names_services || spans_services(all);
         let named = |&(service, hold): &(&str, &Hold)| {
             let prefix = if names_services { format!("{service}: ") } else { String::new() };

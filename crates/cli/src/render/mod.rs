@@ -3,6 +3,7 @@
 mod access;
 mod cluster;
 mod database;
+mod deploy;
 mod done;
 mod fleet_options;
 mod fleets;
@@ -32,6 +33,7 @@ mod status_feed;
 mod system;
 mod table;
 mod text;
+mod timeline;
 mod ui;
 mod watch;
 
@@ -115,6 +117,7 @@ pub(crate) struct Printer {
     names_services: bool,
     /// The gate holds that a watch has printed and that still apply, by service and text.
     announced: Vec<(String, String)>,
+    deploy: deploy::Deploy,
 }
 
 impl Printer {
@@ -135,6 +138,7 @@ impl Printer {
             closed: false,
             names_services: false,
             announced: Vec::new(),
+            deploy: deploy::Deploy::new(),
         }
     }
 
@@ -272,6 +276,10 @@ impl Printer {
     }
 
     pub(crate) fn rollout_started(&mut self, services: &[ServiceName], pushed: &PushResponse, waits: bool) {
+        self.deploy.is_brief = self.live.is_some() && !services.iter().any(ServiceName::is_system);
+        if !pushed.joined {
+            self.deploy.timeline.preparation = self.deploy.started.elapsed();
+        }
         pushed.warnings.iter().for_each(|warning| warn(warning));
         if self.json {
             self.write(&json::begun(services, pushed).to_string());

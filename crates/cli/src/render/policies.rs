@@ -6,7 +6,7 @@ use std::{fmt::Write as _, time::Duration};
 
 use api::{
     MaybeStale as _, Texts as _,
-    v1::{HostOrder, MigratePer, OnFailure, Policy, StatusResponse},
+    v1::{AfterCanary, HostOrder, MigratePer, OnFailure, Policy, StatusResponse},
     word,
 };
 use model::output;
@@ -112,6 +112,10 @@ fn fixed_keys(policy: &Policy) -> String {
         "order = \"zone\"\n"
     } else {
         "# order = \"name\"\n"
+    });
+    text.push_str(match policy.after_canary() {
+        AfterCanary::Together => "after_canary = \"together\"\n",
+        AfterCanary::Rolling | AfterCanary::Unspecified => "# after_canary = \"rolling\"\n",
     });
     text.push_str(if policy.downtime { "downtime = true\n" } else { "# downtime = false\n" });
     let is_default = policy.contract_after_ms == Policy::from(model::Policy::default()).contract_after_ms;

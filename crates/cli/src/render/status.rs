@@ -127,6 +127,12 @@ fn next_steps(service: &ServiceStatus) -> Vec<String> {
     if !service.capacity().condition.is_alarming() {
         return steps;
     }
+    steps.extend(service.excluded_on_quarantined().map(|HostStatus { host, .. }| {
+        format!(
+            "{host} is excluded, and serves a quarantined release. To update it: `deployinator hosts include {host} --service {}`",
+            service.service
+        )
+    }));
     let is_held = |host: &HostStatus| service.holds.iter().any(|hold| hold.host.as_ref() == Some(&host.host));
     let hosts = service.hosts.iter().filter(|host| host.parked.is_none() && host.excluded.is_none());
     let (silent, reachable): (Vec<_>, Vec<_>) =

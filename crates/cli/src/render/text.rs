@@ -44,7 +44,9 @@ pub(crate) fn host_phase(phase: i32) -> String {
 pub(crate) fn event(event: &Event, paint: Paint) -> String {
     let host = event.host.as_deref().unwrap_or_default();
     let sentence = match event.kind.as_str() {
-        "host_failed" | "quarantined" | "not_staged" | "alarm_fired" => paint.bad(&event.text),
+        "host_failed" | "quarantined" | "not_staged" | "stops_first" | "alarm_fired" => {
+            paint.bad(&event.text)
+        }
         "host_settled" | "rollout_ended" => paint.good(&event.text),
         "rollout_moved" | "rollout_began" | "wave_started" => paint.strong(&event.text),
         _ => event.text.clone(),
@@ -83,7 +85,7 @@ pub(crate) fn begun(services: &[ServiceName], pushed: &PushResponse, waits: bool
     format!("{word} rollout {rollout} of {all}{release}{hint}")
 }
 
-pub(crate) fn ended(ended: &Ended, is_system: bool, paint: Paint) -> String {
+pub(crate) fn ended(ended: &Ended, is_system: bool, took: Option<String>, paint: Paint) -> String {
     let how = word::<Outcome>(ended.outcome);
     let how = if ended.exit() == 0 { paint.good(&how) } else { paint.bad(&how) };
     let mut text = format!("\n{} {how}", paint.strong(&format!("rollout {}", RolloutId(ended.rollout))));
@@ -104,6 +106,9 @@ pub(crate) fn ended(ended: &Ended, is_system: bool, paint: Paint) -> String {
     }
     for failure in &ended.failures {
         let _ = write!(text, "\n{}", failed(failure, is_system, paint));
+    }
+    if let Some(took) = took {
+        let _ = write!(text, "\n  {took}");
     }
     if !ended.next.is_empty() {
         let _ = write!(text, "\n  next: {}", choices(&ended.next, "    "));

@@ -67,7 +67,8 @@ impl Printer {
         if self.json {
             self.write(&json::ended(ended).to_string());
         } else {
-            let text = lay_out(&text::ended(ended, service.is_system(), self.paint), live::width(), 6);
+            let took = self.deploy.timeline.summary(self.names_services).filter(|_| ended.exit() == 0);
+            let text = lay_out(&text::ended(ended, service.is_system(), took, self.paint), live::width(), 6);
             self.write(text.trim_end());
         }
     }

@@ -14,7 +14,7 @@ use super::{is_policy, policy_key_hint};
 
 use crate::{
     section::{Field, Section},
-    values::{command, duration, kind, name, number, one_of, text},
+    values::{boolean, command, duration, kind, name, number, one_of, text},
 };
 
 mod balancer;
@@ -30,6 +30,7 @@ pub(crate) struct ServiceFragment {
     pub(crate) keys: BTreeSet<String>,
     pub(crate) port: Field<u16>,
     pub(crate) beside: Field<u16>,
+    pub(crate) beside_fallback: Field<bool>,
     pub(crate) instances: Field<u16>,
     pub(crate) instances_at_once: Field<u16>,
     pub(crate) address: Field<IpAddr>,
@@ -79,6 +80,7 @@ pub(super) fn read(mut section: Section<'_>) -> ServiceFragment {
         keys: section.keys("limits"),
         port: section.read("port", number(1..=u16::MAX)),
         beside: section.read("beside", number(1..=u16::MAX)),
+        beside_fallback: section.read("beside_fallback", boolean),
         instances: section.read("instances", number(INSTANCES)),
         instances_at_once: section.read("instances_at_once", number(INSTANCES)),
         address: section.read("address", ip),

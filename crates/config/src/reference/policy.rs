@@ -33,6 +33,12 @@ pub(super) fn policy() -> Vec<Key> {
             "Order of the hosts. With `\"zone\"`, one zone finishes before the next begins.",
         ),
         key(
+            "after_canary",
+            "`\"rolling\"` or `\"together\"`",
+            quoted("rolling"),
+            "With `\"together\"`, hosts that stay in service [change at once](reference/speed.md#change-hosts-together) after the canary, and in rollbacks.",
+        ),
+        key(
             "soak",
             "0s to 1day",
             time(POLICY.soak),

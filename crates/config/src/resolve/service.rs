@@ -147,6 +147,7 @@ fn service(
     let service = Service {
         address: SocketAddr::new(ip?, port?),
         beside: fragment.beside.optional()?,
+        beside_fallback: fragment.beside_fallback.or(false)?,
         instances: instances?,
         instances_at_once: fragment.instances_at_once.optional()?,
         after: after?.into_iter().collect(),
@@ -163,8 +164,9 @@ fn service(
         secrets: fragment.secrets,
         log_limit_bytes: log_limit_bytes?,
         host_keys: fragment.keys,
-    };
-    if let Some((location, why)) = beside.zip(beside_conflict(&service)) {
+    }
+    .without_beside_conflicts();
+    if let Some((location, why)) = beside.zip(service.beside.and(beside_conflict(&service))) {
         sink.at(&location, why);
     }
     Some(service)

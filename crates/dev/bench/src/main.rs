@@ -11,6 +11,7 @@
 mod agentlog;
 mod archive;
 mod beside;
+mod deploy;
 mod etcd;
 mod floor;
 mod handoff;
@@ -86,6 +87,8 @@ enum Role {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum, Serialize)]
 #[serde(rename_all = "snake_case")]
 enum Part {
+    /// An update and a rollback behind Caddy, beside a script with Kamal's method.
+    Deploy,
     /// A whole rollout, beside what the service itself took.
     Overhead,
     /// From a slot's release on one host to its grant on the next.
@@ -119,7 +122,8 @@ enum Part {
 }
 
 impl Part {
-    const ALL: [Self; 15] = [
+    const ALL: [Self; 16] = [
+        Self::Deploy,
         Self::Overhead,
         Self::Handoff,
         Self::Push,
@@ -139,6 +143,7 @@ impl Part {
 
     fn title(self) -> &'static str {
         match self {
+            Self::Deploy => "An update and a rollback",
             Self::Overhead => "Overhead of a rollout",
             Self::Handoff => "Handoff of a slot",
             Self::Push => "Push to first host draining",
@@ -188,6 +193,7 @@ impl Run {
     async fn measure(&self) -> Result<Section> {
         let began = Instant::now();
         let mut section = match self.part {
+            Part::Deploy => deploy::measure(self).await,
             Part::Overhead => overhead::measure(self).await,
             Part::Handoff => handoff::measure(self).await,
             Part::Push => push::measure(self).await,

@@ -56,8 +56,8 @@ async fn measure_case(dir: &Path, case: &Case, section: &mut Section) -> Result<
     stage.roll(0, &stage.release("r0", SERVICE)?, &policy).await?;
     let load = Load::start(LoadOptions {
         short_workers: 0,
-        long_workers: hosts * 2,
-        upload_workers: 0,
+        long_workers: hosts * 2 - 2,
+        upload_workers: 2,
         long_ms: REQUEST_MS..=REQUEST_MS,
         ..LoadOptions::new(stage.balancer.data_address())
     });

@@ -82,7 +82,7 @@ fn load(peer: &Peer) -> Load {
     Load::start(LoadOptions {
         short_workers: 0,
         long_workers: 2 * peer.stage.fleet.agents.len(),
-        upload_workers: 0,
+        upload_workers: 1,
         long_ms: 1000..=1000,
         ..LoadOptions::new(peer.stage.balancer.data_address())
     })

@@ -57,9 +57,7 @@ pub(crate) async fn measure(run: &Run) -> Result<Section> {
         ]);
     }
     section.tables.push(table);
-    section.notes.push(format!(
-        "One host, checked every {INTERVAL:?} for {seconds} s. Each check causes an HTTP probe."
-    ));
+    section.notes.push(format!("One host, checked every {INTERVAL:?} for {seconds} s."));
     Ok(section)
 }
 

@@ -9,7 +9,9 @@ use std::{
 use serde_json::Value;
 
 /// Every part, with how many figures it has at least.
-const PARTS: [(&str, usize); 15] = [
+const PARTS: [(&str, usize); 16] = [
+    // Needs the Caddy of `cargo xtask bench`.
+    ("deploy", 0),
     ("overhead", 6),
     ("handoff", 1),
     ("push", 2),

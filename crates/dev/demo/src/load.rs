@@ -29,6 +29,7 @@ pub const REASONS_LIMIT: usize = 20;
 #[derive(Debug, Clone)]
 pub struct LoadOptions {
     pub target: SocketAddr,
+    /// Every second one sends POSTs.
     pub short_workers: usize,
     /// A worker's pause after each request.
     pub think: Duration,
@@ -93,7 +94,12 @@ impl Load {
         let options = Arc::new(options);
         let (totals, stop, mut workers) = (Arc::default(), CancellationToken::new(), JoinSet::new());
         let LoadOptions { short_workers, long_workers, upload_workers, .. } = *options;
-        let all = [(Kind::Short, short_workers), (Kind::Long, long_workers), (Kind::Upload, upload_workers)];
+        let all = [
+            (Kind::Short, short_workers.div_ceil(2)),
+            (Kind::Post, short_workers / 2),
+            (Kind::Long, long_workers),
+            (Kind::Upload, upload_workers),
+        ];
         for kind in all.into_iter().flat_map(|(kind, workers)| std::iter::repeat_n(kind, workers)) {
             workers.spawn(work(options.clone(), kind, Arc::clone(&totals), stop.clone()));
         }
@@ -137,6 +143,7 @@ impl Drop for Load {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Short,
+    Post,
     /// The response body is streamed slowly.
     Long,
     /// The request body is streamed slowly.
@@ -147,10 +154,15 @@ enum Kind {
 async fn work(options: Arc<LoadOptions>, kind: Kind, totals: Arc<Mutex<Totals>>, stop: CancellationToken) {
     let mut caller = Caller::new(options.target, options.keep);
     while !stop.is_cancelled() {
-        let ms = if kind == Kind::Short { 0 } else { rand::rng().random_range(options.long_ms.clone()) };
+        let ms = if matches!(kind, Kind::Short | Kind::Post) {
+            0
+        } else {
+            rand::rng().random_range(options.long_ms.clone())
+        };
         let takes = Duration::from_millis(ms);
         let spec = match kind {
             Kind::Short => RequestSpec::Get("/".to_owned()),
+            Kind::Post => RequestSpec::Post,
             Kind::Long => RequestSpec::Get(format!("/slow?ms={ms}")),
             Kind::Upload => RequestSpec::Upload(takes),
         };

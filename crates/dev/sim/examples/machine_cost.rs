@@ -61,6 +61,7 @@ impl Stand {
             balancer: Some("lb".into()),
             channel: None,
             notifies: false,
+            beside_fallback: false,
             backs_up: false,
         };
         let declares = self.services.iter().map(|service| (service.clone(), declaration.clone())).collect();

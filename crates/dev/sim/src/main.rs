@@ -78,6 +78,9 @@ struct Arguments {
     /// Adds gates, alarms, freezes, percentages and zones, also with --systems.
     #[arg(long, conflicts_with = "rate")]
     gates: bool,
+    /// Adds hosts that change together, the fallback to stopping first, and urgent rollbacks.
+    #[arg(long, conflicts_with_all = ["systems", "rate"])]
+    fast: bool,
     /// Plays incidents with a real database, and an operator who only follows advice. Their seeds are unrelated to the others.
     #[arg(long, conflicts_with_all = ["databases", "systems", "gates", "rate"])]
     advice: bool,
@@ -104,6 +107,7 @@ impl Arguments {
         let draw = if self.basic { Scenario::draw_basic } else { Scenario::draw };
         let scenario = if self.advice { Scenario::with_advice(seed) } else { draw(seed) };
         let scenario = if self.gates { scenario.with_gates() } else { scenario };
+        let scenario = if self.fast { scenario.with_fast_rollouts() } else { scenario };
         match &self.items {
             Some(items) => scenario.only(items),
             None => scenario,
@@ -331,8 +335,12 @@ fn report(seed: u64, broken: &Broken, arguments: &Arguments) {
     if arguments.brief {
         return;
     }
-    let flags =
-        [(arguments.basic, " --basic"), (arguments.gates, " --gates"), (arguments.advice, " --advice")];
+    let flags = [
+        (arguments.basic, " --basic"),
+        (arguments.gates, " --gates"),
+        (arguments.advice, " --advice"),
+        (arguments.fast, " --fast"),
+    ];
     let flag = flags.map(|(is_set, flag)| if is_set { flag } else { "" }).concat();
     if arguments.systems {
         println!("again, step by step: cargo xtask sim --systems{flag} --replay {seed}");

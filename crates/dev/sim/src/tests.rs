@@ -39,6 +39,11 @@ fn gated_services_keep_their_promises() {
 }
 
 #[test]
+fn fast_rollouts_keep_their_promises() {
+    assert_seeds_pass("--fast", 20);
+}
+
+#[test]
 fn systems_keep_their_promises() {
     assert_seeds_pass("--systems", 20);
 }

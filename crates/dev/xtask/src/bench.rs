@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 
-use crate::{build, images, lab, shell::Shell};
+use crate::{build, images, lab, proxies, shell::Shell};
 
 /// The benchmarks' binary. It expects the others beside it.
 const BENCH: &str = "deployinator-bench";
@@ -27,6 +27,9 @@ pub(crate) fn bench(shell: &Shell, debug: bool, args: &[OsString]) -> Result<Exi
     if lab::is_root() && (words.contains("image") || !words.contains("--only")) {
         images::prepare()?;
         command.env("BENCH_DEBIAN_ROOT", images::debian_root(shell)?);
+    }
+    if words.contains("deploy") || !words.contains("--only") {
+        command.env("PATH", proxies::path_with_caddy(shell)?).env("BENCH_HAS_CADDY", "1");
     }
     // The result is written below the root of the repository.
     let error = command.args(args).current_dir(shell.root()).exec();

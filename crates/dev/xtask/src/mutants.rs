@@ -76,6 +76,9 @@ struct Mutant {
     /// It is looked for with `--advice`.
     #[serde(default)]
     advice: bool,
+    /// It is looked for with `--fast`.
+    #[serde(default)]
+    fast: bool,
     /// The replay of the recorded logs must notice it too.
     #[serde(default)]
     replay: bool,

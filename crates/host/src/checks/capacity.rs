@@ -39,7 +39,7 @@ fn lacks_memory(proc: &Path, pids: BTreeSet<u32>) -> Option<String> {
     })
 }
 
-fn with_descendants(proc: &Path, mut pids: BTreeSet<u32>) -> BTreeSet<u32> {
+pub(super) fn with_descendants(proc: &Path, mut pids: BTreeSet<u32>) -> BTreeSet<u32> {
     let all = fs::read_dir(proc).into_iter().flatten().flatten().filter_map(|entry| {
         let pid: u32 = entry.file_name().to_str()?.parse().ok()?;
         Some((pid, u32::try_from(number(&entry.path().join("status"), "PPid:")?).ok()?))
@@ -51,7 +51,7 @@ fn with_descendants(proc: &Path, mut pids: BTreeSet<u32>) -> BTreeSet<u32> {
     pids
 }
 
-fn number(file: &Path, key: &str) -> Option<u64> {
+pub(super) fn number(file: &Path, key: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     text.lines().find_map(|line| line.strip_prefix(key))?.split_whitespace().next()?.parse().ok()
 }

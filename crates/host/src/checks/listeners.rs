@@ -55,8 +55,6 @@ pub(crate) fn listeners_at(addresses: &[SocketAddr]) -> Vec<Listener> {
         // Skip the read: the kernel may scan its whole connection table, which takes 30 ms on a host with 24 GiB.
         return Vec::new();
     }
-    let tables = ["tcp", "tcp6"].map(|name| fs::File::open(format!("/proc/self/net/{name}")));
-    let all = tables.into_iter().flatten().flat_map(|table| listeners(io::BufReader::new(table)));
     let conflicts = |found: &Listener| {
         addresses.iter().filter(|address| found.address.port() == address.port()).any(|address| {
             let (here, there) = (found.address.ip(), address.ip().to_canonical());
@@ -67,7 +65,12 @@ pub(crate) fn listeners_at(addresses: &[SocketAddr]) -> Vec<Listener> {
                     && (is_same_kind || is_taken(SocketAddr::new(there, address.port()))))
         })
     };
-    all.filter(conflicts).collect()
+    all_listeners().filter(conflicts).collect()
+}
+
+pub(super) fn all_listeners() -> impl Iterator<Item = Listener> {
+    let tables = ["tcp", "tcp6"].map(|name| fs::File::open(format!("/proc/self/net/{name}")));
+    tables.into_iter().flatten().flat_map(|table| listeners(io::BufReader::new(table)))
 }
 
 /// Reads a variable from a process's initial environment.

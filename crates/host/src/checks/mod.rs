@@ -9,6 +9,7 @@ pub mod definition;
 mod disk;
 mod executable;
 mod image;
+mod inner_ports;
 mod listeners;
 pub mod service;
 
@@ -34,6 +35,7 @@ use crate::environment::ReleaseVariables;
 pub(crate) use self::{
     capacity::{outgoing_ports, second_copy_obstacle},
     image::check_image,
+    inner_ports::missing_ports,
     listeners::{Listener, listeners_at, variable, with_owner},
 };
 pub use self::{

@@ -92,6 +92,8 @@ pub trait Reconfigure: Send {
     fn changed(&mut self) -> impl Future<Output = ()> + Send;
     /// Whether the machine must stop at this point.
     fn ends_machine(&mut self, ledger: &Ledger, moment: Moment) -> bool;
+    /// Whether the host should decline an overlap, because its new settings apply only after a stop.
+    fn awaits_stop(&self) -> bool;
 }
 
 fn moment_of(effect: &Effect) -> Option<Moment> {
@@ -134,6 +136,12 @@ pub async fn run(
         let is_granted = matches!(&next, Event::Assigned { assignment, .. } if assignment.change.is_some());
         if is_granted && settings.ends_machine(machine.ledger(), Moment::Preparation) {
             break;
+        }
+        if let Event::PrestartChecked { outlook, .. } = &mut next
+            && settings.awaits_stop()
+        {
+            outlook.beside =
+                Some("its new port, instances or socket apply only after the old release has stopped".into());
         }
         let is_returning = machine.ledger().returning;
         failures.send_modify(|counts| counts.record(&next, sighting.borrow().as_ref(), is_returning));

@@ -1,13 +1,16 @@
 //! Routes each effect to the [`World`] of its side or instances, and checks that a second release can run beside the first.
 
 use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
 use model::{
     Timestamp,
-    host::{Effect, Event, Host, Process, Side},
+    fleet::PhaseKind,
+    host::{Effect, Event, Host, Observation, ProbeError, Process, Side},
 };
 use tokio::time::timeout;
 
@@ -91,7 +94,27 @@ impl Worlds {
                 .take()
                 .or(timeout(CHECK_TIMEOUT, self.capacity_obstacle(side)).await.ok().flatten());
         }
+        if let Event::Probed { result: result @ Ok(()), .. } = &mut event
+            && let Ok(Some(why)) = timeout(CHECK_TIMEOUT, self.missing_ports(side)).await
+        {
+            *result = Err(ProbeError::NotRun(why));
+        }
         Some(event)
+    }
+
+    /// Compares the listeners of a new copy on `side` with the old one's, if its grant asks for that.
+    async fn missing_ports(&self, side: Side) -> Option<String> {
+        let assignment = self.first.site.assignments.borrow().clone();
+        let grant = assignment.services.get(self.first.definitions.service.as_ref()?)?.change.as_ref();
+        let grant = grant.filter(|grant| grant.compares_ports && grant.phase <= PhaseKind::Probing)?;
+        let seen = self.first.supervisor.observe().await.ok()?;
+        if !matches!(seen.of(side).process, Process::Running { fence, .. } if fence == grant.fence) {
+            return None;
+        }
+        let [old, new] = [side.other(), side].map(|side| pids_of(seen.of(side)));
+        let addresses = self.first.site.addresses.iter().chain(&self.second.as_ref()?.site.addresses);
+        let assigned: Vec<u16> = addresses.map(SocketAddr::port).collect();
+        tokio::task::spawn_blocking(move || checks::missing_ports(old, new, &assigned)).await.ok()?
     }
 
     /// Why the service cannot start on the side opposite `serving`, if it cannot.
@@ -100,12 +123,7 @@ impl Worlds {
         // Skip the port check if the service still has a process there: it is stopped before the start.
         let is_empty = seen.of(serving.other()).nothing_runs();
         let addresses = if is_empty { self.of(serving.other()).site.addresses.clone() } else { Vec::new() };
-        let seen = seen.of(serving);
-        let pids = seen.instances.iter().chain([&seen.process]).filter_map(|process| match process {
-            Process::Running { pid, .. } => Some(*pid),
-            Process::Stopped | Process::Exited { .. } => None,
-        });
-        let pids = pids.filter(|_| !self.returns_to_a).collect();
+        let pids = if self.returns_to_a { BTreeSet::new() } else { pids_of(seen.of(serving)) };
         tokio::task::spawn_blocking(move || checks::second_copy_obstacle(&addresses, pids)).await.ok()?
     }
 
@@ -128,4 +146,12 @@ impl Worlds {
         *known() = Some((clock::now(), now.clone()));
         now
     }
+}
+
+fn pids_of(seen: &Observation) -> BTreeSet<u32> {
+    let pids = seen.instances.iter().chain([&seen.process]).filter_map(|process| match process {
+        Process::Running { pid, .. } => Some(*pid),
+        Process::Stopped | Process::Exited { .. } => None,
+    });
+    pids.collect()
 }

@@ -90,6 +90,7 @@ impl Site {
     async fn start(&self, ledger: &Ledger, signatures: Vec<Signature>) -> Guarded<FakeStore> {
         let assignment = ServiceAssignment {
             held_by_system: false,
+            falls_back: false,
             overlap: None,
             signatures: [(release().id, signatures)].into(),
             stage: vec![release()],

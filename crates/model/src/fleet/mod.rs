@@ -89,7 +89,9 @@ pub use self::{
     service::{COMPLETED_KEPT, ROLLOUTS_KEPT, Service},
     slots::{
         Change, PhaseKind, Purpose,
+        fallback::OverlapTest,
         overlap::{Order, Overlap},
+        pace::{Pace, Soak},
     },
 };
 use self::{

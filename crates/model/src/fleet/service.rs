@@ -51,6 +51,9 @@ pub struct Service {
     /// The second ports on which an overlap has succeeded.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub overlapped: BTreeSet<u16>,
+    /// The rollout whose release failed beside the old one, but worked alone. Hosts with `beside_fallback` stop first since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stops_first: Option<RolloutId>,
     /// The operator who stopped the service. No host runs it while this is set.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stopped: Option<Operator>,

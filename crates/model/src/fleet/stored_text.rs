@@ -236,6 +236,8 @@ pub(super) fn rejection_text(rejection: &Rejection) -> String {
         Rejection::SkipsQuarantined { service, release } => {
             format!("this would skip {release}, which is quarantined for {service}")
         }
+        Rejection::UrgentSystem => "the rollback of a system cannot be urgent".into(),
+        Rejection::UrgentPush => "only a rollback can be urgent".into(),
         Rejection::TooManySecrets { service, limit } => {
             format!("{service} would have more than {limit} secrets")
         }

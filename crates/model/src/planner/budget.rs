@@ -72,14 +72,19 @@ impl CapacityBudget {
         slots: u32,
     ) -> Result<(), CapacityLimit> {
         self.check(here, slots)?;
+        self.occupy(host, here);
+        Ok(())
+    }
+
+    /// Counts a grant, even if it exceeds the limits.
+    pub(super) fn occupy(&mut self, host: &HostId, here: &HostService) {
         if !here.counts_toward_capacity() {
-            return Ok(());
+            return;
         }
         self.holders.push((host.clone(), PhaseKind::Granted));
         if here.availability == Availability::In {
             self.out.push((host.clone(), "granted".into()));
         }
-        Ok(())
     }
 }
 

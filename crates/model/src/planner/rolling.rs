@@ -42,7 +42,7 @@ impl<'a> ServicePlanner<'a> {
             if !turn.is_empty() && !self.may_advance(rollout, Advance::Turn) {
                 return;
             }
-            let blocked = self.grant_each(rollout, &turn);
+            let blocked = self.grant_each(rollout, wave.unwrap_or_default(), &turn);
             self.fail_blocked_rollback(rollout, blocked);
             if self.steps.is_empty() {
                 self.swap_in_stopped(rollout);
@@ -169,18 +169,23 @@ impl<'a> ServicePlanner<'a> {
         let advance = self.view.wave_advance(rollout, &wave);
         if self.may_advance(rollout, advance) {
             self.steps.push(Step::StartWave { rollout: rollout.id, hosts: wave });
-            self.grant_each(rollout, &hosts);
+            self.grant_each(rollout, rollout.waves, &hosts);
         } else if advance == Advance::Wave && self.may_pass_start(rollout) {
             self.steps.push(Step::PassStart { rollout: rollout.id });
         }
     }
 
     /// Grants as many slots as capacity allows. Returns whether all hosts are blocked by capacity alone.
-    fn grant_each(&mut self, rollout: &Rollout, hosts: &[&HostId]) -> bool {
+    fn grant_each(&mut self, rollout: &Rollout, wave: u32, hosts: &[&HostId]) -> bool {
         let slots = rollout.slots(&self.service.policy, self.budget.limit);
         let only_serving = self.only_serving_host();
         let mut blocked = true;
-        for host in hosts {
+        let is_together =
+            |host| self.here(host).is_some_and(|here| self.view.pace(rollout, wave, here).together);
+        let mut hosts: Vec<_> = hosts.iter().map(|host| (host, is_together(host))).collect();
+        // These go first, because their grants would revoke the others.
+        hosts.sort_by_key(|(_, together)| !together);
+        for (host, together) in hosts {
             // The new host's change has its own hold.
             let waits = only_serving == Some(host) && self.awaits_new_host(rollout, host);
             let Some(here) = self.here(host).filter(|here| !waits && self.is_ready(rollout, host, here))
@@ -188,7 +193,13 @@ impl<'a> ServicePlanner<'a> {
                 blocked = false;
                 continue;
             };
-            if rollout.takes_over(here) || self.reserve_capacity(Some(rollout), host, slots) {
+            if together {
+                if self.may_take_host(Some(rollout), host, here) {
+                    self.budget.occupy(host, here);
+                    self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
+                }
+                blocked = false;
+            } else if rollout.takes_over(here) || self.reserve_capacity(Some(rollout), host, slots) {
                 self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 blocked = false;
             } else if self.next.hosts.len() < MAX_SUCCESSORS {

@@ -149,7 +149,7 @@ impl Checker {
     /// Whether the checker is still active. Uses a slow balancer's observed interval, so it does not expire between checks.
     fn is_current(&self, settings: &Settings, now: Duration) -> bool {
         let pace = settings.interval.max(self.gap).max(self.mean_gap);
-        now.saturating_sub(self.last) <= pace * settings.silent_intervals()
+        now.saturating_sub(self.last) <= settings.silence_limit(pace)
     }
 
     fn add_gap(&mut self, gap: Duration) {

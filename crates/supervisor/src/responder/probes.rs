@@ -12,6 +12,8 @@ use ports::{ProbeSpec, prober::ProbeFailure};
 use super::protocol::Settings;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Fast checks would otherwise fill the service's access log.
+const PASS_LIFETIME: Duration = Duration::from_secs(1);
 
 type Latest = Arc<tokio::sync::Mutex<Option<(Instant, Result<(), String>)>>>;
 
@@ -30,8 +32,11 @@ impl Probes {
         let latest = self.0.lock().expect("no panic under this lock").entry(port).or_default().clone();
         let mut latest = latest.lock().await;
         // Caching the result also limits the load that clients of the check port can put on the service.
-        let reuse = (settings.interval / 2).min(Duration::from_millis(500));
-        if let Some((_, result)) = latest.as_ref().filter(|(at, _)| at.elapsed() < reuse) {
+        let reuse = |result: &Result<(), String>| match result {
+            Ok(()) if settings.interval < PASS_LIFETIME => PASS_LIFETIME,
+            _ => (settings.interval / 2).min(Duration::from_millis(500)),
+        };
+        if let Some((_, result)) = latest.as_ref().filter(|(at, result)| at.elapsed() < reuse(result)) {
             return result.clone();
         }
         let address = SocketAddr::new(settings.service_ip, port);

@@ -51,9 +51,11 @@ impl Settings {
         }
     }
 
-    /// The number of intervals without a check after which a balancer counts as gone.
-    pub(super) fn silent_intervals(&self) -> u32 {
-        (self.fall + 1).max(4)
+    /// The time without a check after which a balancer with this interval counts as gone.
+    pub(super) fn silence_limit(&self, interval: Duration) -> Duration {
+        // A balancer that stalls for a moment still sends requests afterwards, however fast its checks are.
+        const MINIMUM: Duration = Duration::from_secs(8);
+        (interval * (self.fall + 1).max(4)).max(MINIMUM)
     }
 }
 

@@ -49,7 +49,7 @@ impl Rejections {
     pub(super) fn record(&mut self, settings: &Settings, rejection: Rejection, now: Duration) {
         self.0.retain(|source, (_, expires)| now < *expires && *source != rejection.source);
         if self.0.values().filter(|(known, _)| known.listed == rejection.listed).count() < SENDERS_LIMIT {
-            let lifetime = MIN_LIFETIME.max(settings.interval * settings.silent_intervals());
+            let lifetime = MIN_LIFETIME.max(settings.silence_limit(settings.interval));
             self.0.insert(rejection.source, (rejection, now + lifetime));
         }
     }

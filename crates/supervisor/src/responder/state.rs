@@ -182,7 +182,7 @@ impl State {
         let progress = |(port, admission): (&u16, &Admission)| {
             (*port, self.checkers.progress(settings, *port, *admission != Admission::Draining, now))
         };
-        let warm_up = settings.interval * (settings.rise + settings.silent_intervals());
+        let warm_up = settings.interval * settings.rise + settings.silence_limit(settings.interval);
         Report {
             pid: std::process::id(),
             listen: self.listen,

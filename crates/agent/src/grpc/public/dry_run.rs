@@ -178,7 +178,8 @@ fn describe(
     let obstacles = view.hosts.iter().filter(|(host, _)| takes_part(host));
     let obstacles = obstacles.filter_map(|(host, (_, seen))| {
         let seen = seen.get(&service)?;
-        Some((host.clone(), seen.obstacle.clone().or(seen.obstacle_beside.clone().filter(|_| beside))?))
+        let must_overlap = beside && !fleet.falls_back(host, &service);
+        Some((host.clone(), seen.obstacle.clone().or(seen.obstacle_beside.clone().filter(|_| must_overlap))?))
     });
     with_obstacles(preview, obstacles)
 }

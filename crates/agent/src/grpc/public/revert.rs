@@ -1,8 +1,9 @@
 //! The calls `Revert` and `PreviewRevert`.
 
 use api::{refusal, v1};
+use futures_util::future::try_join_all;
 use model::{
-    ServiceName,
+    Release, ServiceName,
     fleet::{Act, Fleet, Operator, Refusal, Reply, Request, Revert, Rights},
 };
 use tonic::Status;
@@ -15,7 +16,7 @@ use super::{
     routing::Client,
     started::started,
 };
-use crate::grpc::auth::scope;
+use crate::{distribution::tracker::Peer, grpc::auth::scope};
 
 impl Dispatcher {
     pub(super) async fn start_revert(
@@ -59,14 +60,40 @@ impl Dispatcher {
         let starts = |plan: &&mut v1::RevertPlan| {
             matches!(plan.action(), v1::RevertAction::RollBack | v1::RevertAction::Deploy)
         };
-        for plan in response.plans.iter_mut().filter(starts).filter(|_| is_direct) {
-            if let Some(target) = plan.to.clone() {
-                let warnings =
-                    self.data_warnings_of(&service_name(&plan.service)?, &target.try_into()?).await;
-                plan.warnings.extend(warnings);
-            }
-        }
+        let plans = response.plans.iter_mut().filter(starts).filter(|_| is_direct);
+        try_join_all(plans.map(|plan| self.ask_hosts(plan))).await?;
         Ok(response)
+    }
+
+    /// Adds what only the hosts know about a plan's target.
+    async fn ask_hosts(&self, plan: &mut v1::RevertPlan) -> Result<(), Status> {
+        let Some(target) = plan.to.clone() else { return Ok(()) };
+        let target = Release::try_from(target)?;
+        let service = service_name(&plan.service)?;
+        let (is_lost, warnings) =
+            tokio::join!(self.is_lost(&service, &target), self.data_warnings_of(&service, &target));
+        if is_lost {
+            let text = format!("no host of {service} has {} any more, or can fetch it", target.id);
+            let next = format!(
+                "push its files again, or name another release with --to; to list them: `deployinator history {service}`"
+            );
+            return Err(refusal::rejected(text, Some(&next)));
+        }
+        plan.warnings.extend(warnings);
+        Ok(())
+    }
+
+    async fn is_lost(&self, service: &ServiceName, release: &Release) -> bool {
+        let Ok(membership) = self.membership() else { return false };
+        let hosts = async {
+            let status = Box::pin(self.own_status(Some(service.to_string()))).await.ok()?;
+            let hosts = status.service(service.as_str())?.hosts.iter();
+            hosts
+                .map(|it| Some(Peer { host: it.host.parse().ok()?, address: it.address.parse().ok()? }))
+                .collect::<Option<Vec<_>>>()
+        };
+        let Some(hosts) = hosts.await.filter(|_| !service.is_system()) else { return false };
+        membership.distribution.is_lost(&hosts, service, release).await
     }
 }
 

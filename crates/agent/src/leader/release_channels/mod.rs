@@ -161,6 +161,7 @@ mod tests {
                 channel,
                 backs_up: false,
                 notifies: false,
+                beside_fallback: false,
             };
             let act = Act::Enrol(Enrolment {
                 host: format!("h{number}").parse().unwrap(),

@@ -321,6 +321,8 @@ fn operator(wire: Option<&v1::Operator>) -> Operator {
 fn rollout(wire: &v1::Rollout) -> Option<Rollout> {
     let ended = |outcome| RolloutPhase::Ended { outcome };
     Some(Rollout {
+        urgent: false,
+        overlap_test: Default::default(),
         id: RolloutId(wire.id),
         service: wire.service.parse().ok()?,
         target: release(wire.target.as_ref()),

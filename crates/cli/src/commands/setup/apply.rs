@@ -1,10 +1,15 @@
 //! Carries out the plan of each host.
 
-use api::{Operation, v1::GrantSecretsRequest};
+use std::time::Duration;
+
+use api::{
+    Operation,
+    v1::{AfterCanary, GrantSecretsRequest, ServiceStatus, SetPolicyRequest},
+};
 use atomicfile::{PRIVATE, PUBLIC};
 use model::{
     ServiceName,
-    fleet::{LEVEL_4, Operator},
+    fleet::{LEVEL_4, LEVEL_5, Operator},
 };
 
 use super::plan::{HostPlan, Refresh};
@@ -15,6 +20,7 @@ use crate::{
         shared::provision::{
             Session,
             certificates::NewKey,
+            cluster,
             facts::Host,
             files::{CONFIG_DIR, UNIT_DIR},
             ssh::Requests,
@@ -128,6 +134,34 @@ pub(super) async fn grant_secrets(session: &mut Session<'_>, plans: &[HostPlan])
                 "{name} has no secrets, unlike other services. If it needs some: `deployinator secrets import FILE --service {name}`"
             ));
         }
+    }
+    Ok(())
+}
+
+/// Adds `after_canary = "together"` to the policies of the recorded services.
+pub(super) async fn set_policies(session: &mut Session<'_>, timeout: Duration) -> Result<(), Failure> {
+    while let Some(service) = session.local.record.pending_policies.pop() {
+        // A new cluster raises its level just after it has formed.
+        let goal = ("the fleet is not at level 5", "upgrade all agents; then run the same command again");
+        let status = cluster::poll(session, goal, timeout, async |client| {
+            let status =
+                client.clone().verbatim().status(None).await.map_err(|error| Failure::from(error).text)?;
+            if status.fleet_level >= LEVEL_5 {
+                Ok(status)
+            } else {
+                Err(format!("it is at level {}", status.fleet_level))
+            }
+        })
+        .await?;
+        let policy = status.service(service.as_str()).map(ServiceStatus::effective_policy);
+        if let Some(mut policy) = policy.filter(|it| it.after_canary() != AfterCanary::Together) {
+            session.progress(&format!("{service}: adding after_canary = \"together\" to its policy"));
+            policy.set_after_canary(AfterCanary::Together);
+            let by = Some(Operator::new(operator_name(None), "setup").into());
+            let request = SetPolicyRequest { service: service.to_string(), by, policy: Some(policy) };
+            session.context.client.operate(Operation::SetPolicy(request)).await?;
+        }
+        session.local.save()?;
     }
     Ok(())
 }

@@ -1,6 +1,7 @@
 //! Configures Caddy on the front hosts, and verifies their sites.
 
 mod caddyfile;
+pub(super) mod ports;
 pub(super) mod preflight;
 mod request;
 
@@ -14,7 +15,7 @@ use serde_json::Value;
 
 pub(super) use self::request::Request;
 use crate::{
-    args::Domain,
+    args::{Destination, Domain},
     commands::shared::provision::{
         Session,
         caddy::{CADDYFILE, OWN_CADDYFILE, SITES_DIR, Site},
@@ -44,6 +45,7 @@ pub(super) struct FrontSite {
     pub(super) acme_root: Option<String>,
     /// `--domain` names this site and this host.
     pub(super) is_requested: bool,
+    pub(super) is_new: bool,
 }
 
 /// A host of a site's service.
@@ -52,6 +54,11 @@ pub(super) struct Backend {
     pub(super) host: HostId,
     pub(super) ip: IpAddr,
     pub(super) ports: Vec<u16>,
+    /// The ports of a `beside` that this run adds.
+    pub(super) optional: Vec<u16>,
+    pub(super) ssh: Destination,
+    /// This run adds the service to the host.
+    pub(super) is_new: bool,
     pub(super) check: CheckBalancer,
 }
 

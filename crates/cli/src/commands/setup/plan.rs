@@ -4,6 +4,7 @@
 //! second cluster: it would need every existing host, and those direct it to the existing cluster.
 
 mod checks;
+pub(super) mod pace;
 mod services;
 mod sites;
 #[cfg(test)]
@@ -45,6 +46,17 @@ pub(super) struct Plan {
     /// Every service already has a release.
     pub(super) is_deployed: bool,
     pub(super) fleet_level: u32,
+    /// The services that get `after_canary = "together"`.
+    pub(super) fast: BTreeSet<ServiceName>,
+}
+
+/// The results of testing an earlier plan on the hosts.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// The sites that get no `beside`, because a front host cannot reach that port.
+    pub(super) without_beside: BTreeSet<ServiceName>,
+    /// The programs for new hosts are older than 0.5.0.
+    pub(super) has_old_programs: bool,
 }
 
 #[derive(Debug)]
@@ -78,6 +90,7 @@ pub(super) struct Planner<'a> {
     pub(super) https: &'a https::Request,
     /// Empty if the cluster does not answer.
     pub(super) status: &'a StatusResponse,
+    pub(super) findings: &'a Findings,
 }
 
 /// A host's new configuration, before it is validated.
@@ -117,6 +130,7 @@ impl Planner<'_> {
         let is_deployed = hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
         Ok(Plan {
             fronts: self.plan_fronts(&sites, &hosts)?,
+            fast: self.fast_services(&hosts)?,
             hosts,
             is_deployed,
             fleet_level: self.status.fleet_level,

@@ -19,7 +19,7 @@ use crate::{
     render::Done,
 };
 
-pub(super) fn dry_run(local: &LocalState, Plan { hosts: plans, fronts, .. }: &Plan) -> Done {
+pub(super) fn dry_run(local: &LocalState, Plan { hosts: plans, fronts, fast, .. }: &Plan) -> Done {
     let mut done = Done { services: services(plans), ..Done::plain("setup --dry-run") }
         .line(format!("plan for fleet {}", local.fleet));
     if !local.ca_folder().exists() {
@@ -38,6 +38,8 @@ pub(super) fn dry_run(local: &LocalState, Plan { hosts: plans, fronts, .. }: &Pl
         let caddy = fronts.iter().filter(|front| front.host.name() == agent.host).flat_map(caddy_steps);
         done.details.extend(caddy.chain(steps(plan)).map(|step| format!("  {step}")));
     }
+    done.details
+        .extend(fast.iter().map(|name| format!("add after_canary = \"together\" to the policy of {name}")));
     provision::dry_run(done)
 }
 

@@ -121,6 +121,8 @@ struct FollowState {
     not_pushed: Option<String>,
     /// The last status. An agent sends one just before the outcome.
     status: StatusResponse,
+    /// The rollout was seen in progress, so the last status shows its result.
+    was_active: bool,
     /// The services in which a wave has started.
     changed: BTreeSet<String>,
     /// The rollout that was named, or seen in progress. Its result stands even if the channel has changed since.
@@ -192,6 +194,10 @@ async fn follow_to_end(
                 |it: &&ServiceStatus| options.has_ended || !state.changed.contains(&it.service);
             context.printer.end_live_view();
             options.if_down.check(state.status.with_system().filter(is_unchanged))?;
+            if state.was_active || options.outlives_reader {
+                let changed = state.status.services.iter().filter(|it| !is_unchanged(it));
+                changed.for_each(|service| context.printer.completed(service));
+            }
             if options.release.is_some() && options.has_ended {
                 state.status.service(service.as_str()).map_or(Ok(()), release::check_no_failed_release)?;
             }
@@ -218,7 +224,7 @@ async fn stream_until_done(
         }
         match step {
             Step::Item(Item::Event(event)) => {
-                context.printer.event(&event);
+                context.printer.rollout_event(&event, rollout);
                 state.changed.extend(event.service.filter(|_| event.kind == "wave_started"));
             }
             Step::Item(Item::Gap(gap)) => context.printer.gap(&gap),
@@ -226,6 +232,7 @@ async fn stream_until_done(
                 context.printer.live_status(&snapshot);
                 state.status = snapshot.clone();
                 rollout = rollout.or_else(|| active_rollout(&snapshot, service));
+                state.was_active |= rollout.is_some() && rollout == active_rollout(&snapshot, service);
                 if !snapshot.stale {
                     state.no_quorum = None;
                     soaked = is_past_canary(&snapshot, rollout);
@@ -241,7 +248,9 @@ async fn stream_until_done(
                     }
                     if options.until != Until::Held || held_snapshots == 0 {
                         context.printer.gate_holds(&holds);
+                        context.printer.blockers(&holds);
                     }
+                    context.printer.live_services(&snapshot, rollout);
                 }
             }
             Step::Item(Item::Ended(ended)) => {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, combinators::UnsyncBoxBody};
+use http_body_util::{BodyExt, Empty, Full, combinators::UnsyncBoxBody};
 use hyper::{
     Request, Response,
     body::Incoming,
@@ -41,6 +41,8 @@ struct Connection {
 pub(super) enum RequestSpec {
     /// A path, with its query.
     Get(String),
+    /// A small body of known length. A proxy hides a failed GET by repeating it, but must not repeat this.
+    Post,
     /// An upload that is spread over this duration.
     Upload(Duration),
 }
@@ -50,13 +52,14 @@ impl RequestSpec {
     fn name(&self) -> String {
         match self {
             Self::Get(path) => format!("GET {}", path.split('?').next().unwrap_or(path)),
-            Self::Upload(_) => "POST /upload".to_owned(),
+            Self::Post | Self::Upload(_) => "POST /upload".to_owned(),
         }
     }
 
     fn request(&self) -> hyper::http::Result<Request<Body>> {
         let (builder, body) = match self {
             Self::Get(path) => (Request::get(path), Empty::new().boxed_unsync()),
+            Self::Post => (Request::post("/upload"), Full::new(Bytes::from_static(b"a=1")).boxed_unsync()),
             Self::Upload(takes) => {
                 (Request::post("/upload"), SlowBody::new(*takes, Bytes::from_static(b"!")).boxed_unsync())
             }

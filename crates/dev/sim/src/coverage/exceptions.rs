@@ -26,6 +26,10 @@ pub(crate) enum Exception {
     Suspended,
     StuckHostTakenOver,
     FailedTrial,
+    SoakTogether,
+    UrgentSoak,
+    UrgentOrder,
+    BothFailed,
 }
 
 words! {
@@ -52,6 +56,10 @@ words! {
     Exception::Suspended => "P1: stopped during a rollout",
     Exception::StuckHostTakenOver => "P5: stuck host is taken over",
     Exception::FailedTrial => "P13: old release cannot return",
+    Exception::SoakTogether => "P4: no soak after the canary",
+    Exception::UrgentSoak => "P4: no soak in an urgent rollback",
+    Exception::UrgentOrder => "joint: urgent rollback",
+    Exception::BothFailed => "P6: both releases of a rollback failed",
 }
 
 impl Coverage {

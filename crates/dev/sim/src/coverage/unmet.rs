@@ -23,6 +23,7 @@ pub(crate) const UNMET: &[(Group, &str, &str)] = &[
     (Group::Request, "retry migration", NO_ADVICE),
     (Group::Hold, "service_stopped", NO_ADVICE),
     (Group::Hold, "contract_pending: not scheduled", NO_ADVICE),
+    (Group::Item, "urgent rollback", "it is played with --fast"),
     (Group::Item, "incident", NO_ADVICE),
     (Group::Command, "outbox", "no host sends notifications"),
     (Group::Command, "ban", NO_GATES),

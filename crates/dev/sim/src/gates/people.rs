@@ -204,7 +204,7 @@ fn any_rollback(chance: &mut Chance, service: &Service, by: &mut Operator) -> Re
         return push(release, None, also);
     }
     let [from, to] = [(); 2].map(|()| Some(any_release(chance, service).filter(|_| chance.one_in(3))?.id));
-    Request::Revert(Revert { also, from, to, quarantine: chance.one_in(5), with_staged_secrets: false })
+    Request::Revert(Revert { also, from, to, quarantine: chance.one_in(5), ..Revert::default() })
 }
 
 fn any_gate(chance: &mut Chance, Service { policy, .. }: &Service) -> String {

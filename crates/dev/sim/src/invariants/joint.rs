@@ -2,7 +2,7 @@
 
 use model::fleet::{Outcome, PartState, Purpose, Rollout, RolloutPhase};
 
-use super::{Applied, Verdict};
+use super::{Applied, Verdict, soaks::is_urgent};
 use crate::{coverage::Exception, world::World};
 
 pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
@@ -22,7 +22,13 @@ pub(crate) fn applied(world: &World, applied: &Applied<'_>) -> Verdict {
                 must_be_through &= other != name;
                 let problem = match after.services[other].rollouts.get(&id) {
                     None if service.active == Some(id) => "has no such rollout",
-                    Some(it) if must_be_through && !is_through(it) => "comes first and is not through",
+                    Some(it)
+                        if must_be_through
+                            && !is_through(it)
+                            && !world.excuses(Exception::UrgentOrder, is_urgent(world, rollout)) =>
+                    {
+                        "comes first and is not through"
+                    }
                     Some(it) if has_completed(rollout) && !has_completed(it) => "has not completed",
                     Some(it)
                         if service.active == Some(id)

@@ -28,6 +28,7 @@ pub(crate) mod p22_no_dead_end;
 mod p23_secrets;
 mod recorded;
 pub(crate) mod rollbacks;
+mod soaks;
 mod users;
 
 use model::{
@@ -124,6 +125,7 @@ pub(crate) struct Invariants {
     waits: p10_reasons::Waits,
     acknowledged: p11_acknowledged::Acknowledged,
     secrets: p23_secrets::Secrets,
+    soaks: soaks::Soaks,
     pub(crate) users: users::Users,
 }
 
@@ -143,6 +145,7 @@ impl Invariants {
             waits: p10_reasons::Waits::default(),
             acknowledged: p11_acknowledged::Acknowledged::default(),
             secrets: p23_secrets::Secrets::default(),
+            soaks: soaks::Soaks::default(),
             users: users::Users::default(),
         }
     }
@@ -150,6 +153,7 @@ impl Invariants {
     /// A log entry was applied.
     pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) -> Verdict {
         self.overridden.applied(world, applied);
+        self.soaks.applied(world, applied);
         self.outages.applied(applied, &self.downtime);
         self.capacity.applied(world, &self.outages, applied)?;
         self.migrate_once.applied(world, applied)?;
@@ -181,7 +185,7 @@ impl Invariants {
         }
         p13_no_gap::leaves(world, &self.overridden, spot)?;
         self.batches.disturbs(world, spot)?;
-        self.capacity.disturbs(world, &self.overridden, spot.host, spot.service)
+        self.capacity.disturbs(world, &self.overridden, spot)
     }
 
     /// A process is about to be told to stop.
@@ -190,7 +194,7 @@ impl Invariants {
         p04_order::stops(world, spot)?;
         p13_no_gap::stops(world, spot)?;
         self.batches.disturbs(world, spot)?;
-        self.capacity.disturbs(world, &self.overridden, spot.host, spot.service)
+        self.capacity.disturbs(world, &self.overridden, spot)
     }
 
     /// A process is about to be started.
@@ -247,7 +251,9 @@ impl Invariants {
     /// A change has ended on a host, which has just written it down.
     pub(crate) fn ends(&mut self, world: &World, host: HostNo, service: ServiceNo, fence: Fence) -> Verdict {
         let front = world.front(host, service);
-        world.instances(front).try_for_each(|spot| p04_order::ends(world, spot, fence, &self.overridden))?;
+        world
+            .instances(front)
+            .try_for_each(|spot| p04_order::ends(world, spot, fence, &self.overridden, &self.soaks))?;
         self.batches.ends(world, front)?;
         self.secrets.ends(world, host, service)?;
         p13_no_gap::ends(world, front, fence)

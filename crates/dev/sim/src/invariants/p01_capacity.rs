@@ -10,8 +10,14 @@ use model::{
     fleet::{Availability, Fleet, HostService, PhaseKind, Purpose, Request, RolloutKind, Service},
 };
 
-use super::{Applied, Verdict, downtime::is_stop, outages::Outages, overridden::Overridden};
-use crate::{HostNo, ServiceNo, coverage::Exception, world::World};
+use super::{
+    Applied, Verdict, downtime::is_stop, outages::Outages, overridden::Overridden, soaks::is_past_canary,
+};
+use crate::{
+    HostNo, ServiceNo,
+    coverage::Exception,
+    world::{Spot, World},
+};
 
 /// What it remembers.
 pub(crate) struct Capacity {
@@ -25,6 +31,8 @@ pub(crate) struct Capacity {
     stopped: BTreeSet<(ServiceNo, Fence)>,
     /// Changes that were under way while their host was excluded. Their slots may have gone to others, and `include` cannot undo that.
     excluded: BTreeSet<(ServiceNo, HostNo, Fence)>,
+    /// Changes that were granted without budget.
+    together: BTreeSet<(ServiceNo, HostNo, Fence)>,
 }
 
 impl Capacity {
@@ -35,6 +43,7 @@ impl Capacity {
             known_out: BTreeSet::new(),
             stopped: BTreeSet::new(),
             excluded: BTreeSet::new(),
+            together: BTreeSet::new(),
         }
     }
 
@@ -43,6 +52,7 @@ impl Capacity {
             if let Some(number) = world.service_number(name) {
                 self.follow_policy(applied.after, name, number);
                 self.note_excluded(world, applied.after, number);
+                self.note_together(world, applied, number)?;
             }
             self.note_known_out(world, applied, name);
             if service.stopped.is_some() {
@@ -78,6 +88,20 @@ impl Capacity {
         self.budget[number] = if is_quiet { limit } else { self.budget[number].max(limit) };
     }
 
+    fn note_together(&mut self, world: &World, applied: &Applied<'_>, service: ServiceNo) -> Verdict {
+        let name = &world.services[service];
+        for (host, here) in applied.after.declaring(name) {
+            let Some(change) = applied.new_change(here).filter(|change| change.pace.together) else {
+                continue;
+            };
+            if change.order.replaces() || !is_past_canary(&applied.after.services[name], change) {
+                return Err(("P1", format!("{host} gets a grant without budget, but must take a slot")));
+            }
+            self.together.extend(world.number(host).map(|host| (service, host, change.fence)));
+        }
+        Ok(())
+    }
+
     fn note_excluded(&mut self, world: &World, fleet: &Fleet, service: ServiceNo) {
         for (host, here) in fleet.declaring(&world.services[service]) {
             if here.excluded.is_some()
@@ -108,13 +132,8 @@ impl Capacity {
     }
 
     /// A host is taken out, or its process is stopped.
-    pub(crate) fn disturbs(
-        &mut self,
-        world: &World,
-        overridden: &Overridden,
-        host: HostNo,
-        service: ServiceNo,
-    ) -> Verdict {
+    pub(crate) fn disturbs(&mut self, world: &World, overridden: &Overridden, spot: Spot) -> Verdict {
+        let Spot { host, service, .. } = spot;
         let counts = |host: HostNo| {
             let record = world.fleet.hosts.get(&world.hosts[host].name);
             record
@@ -131,6 +150,11 @@ impl Capacity {
             || self.taken[service].contains_key(&host)
             || overridden.contains(service, host)
         {
+            return Ok(());
+        }
+        // P13 checks that an overlap keeps the host in service. If the host stops first instead, it needs budget.
+        let overlaps = world.ledger(spot).change.as_ref().is_some_and(|change| !change.order.replaces());
+        if overlaps && self.together.contains(&(service, host, fence)) {
             return Ok(());
         }
         let exclusion = Request::Exclude { host: world.hosts[host].name.clone() };
@@ -212,7 +236,9 @@ fn as_counted(
         let then = before.hosts.get(host).and_then(|record| record.services.get(name));
         let change = then.and_then(|then| then.change.as_ref());
         let availability = then.map_or(Availability::Out, |then| then.availability);
-        if here.change.as_ref().is_some_and(|change| is_stop(service, change)) {
+        if here.change.as_ref().is_some_and(|change| {
+            is_stop(service, change) || (change.pace.together && !change.order.replaces())
+        }) {
             continue;
         }
         if let Some(granted) = &here.change

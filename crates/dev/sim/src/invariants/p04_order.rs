@@ -7,7 +7,7 @@ use model::{
     host::{Phase, TargetHealth},
 };
 
-use super::{Verdict, overridden::Overridden};
+use super::{Verdict, overridden::Overridden, soaks::Soaks};
 use crate::{
     coverage::Exception,
     scenario::ms,
@@ -48,7 +48,13 @@ pub(crate) fn joins(world: &World, spot: Spot) -> Verdict {
 
 /// A change has ended on a host, as it has just written down: where it came through, it has been in service for as long as it must. It may
 /// tell of it much later.
-pub(crate) fn ends(world: &World, spot: Spot, fence: Fence, overridden: &Overridden) -> Verdict {
+pub(crate) fn ends(
+    world: &World,
+    spot: Spot,
+    fence: Fence,
+    overridden: &Overridden,
+    soaks: &Soaks,
+) -> Verdict {
     let ledger = world.ledger(spot);
     let changed = |report: &Report| matches!(report, Report::Changed { fence: of } if *of == fence);
     if !ledger.reports.iter().any(|unanswered| changed(&unanswered.report)) {
@@ -62,7 +68,7 @@ pub(crate) fn ends(world: &World, spot: Spot, fence: Fence, overridden: &Overrid
     }
     // Clocks run a little fast or slow, and policies change.
     let shortest = spec.policies.iter().map(|policy| policy.soak).min().unwrap_or_default();
-    let soak = ms(shortest.max(serving.soak(&world.services[spot.service]))) * 9 / 10;
+    let soak = ms(soaks.required(world, spot, fence, shortest, serving)) * 9 / 10;
     let balancer = &world.balancers[spot.service];
     let target = world.target(spot);
     // Asked at the end of the soak, the balancer still told of the time before the host had left: nobody could know better.

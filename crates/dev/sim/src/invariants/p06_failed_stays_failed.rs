@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use model::{
     Fence, Release, ReleaseId, Revision, RolloutId,
-    fleet::{Act, Halting, PhaseKind, Request, Rollout, RolloutPhase, Verdict as Word},
+    fleet::{Act, Halting, PhaseKind, Report, Request, Rollout, RolloutPhase, Verdict as Word},
 };
 
 use super::{Applied, Verdict};
@@ -44,7 +44,14 @@ impl FailedStaysFailed {
                     before.quarantine.keys().filter(|release| !service.quarantine.contains_key(*release))
                 {
                     self.since.remove(&(number, release.clone()));
-                    if applied.pardoned() != Some(release) {
+                    let rollout = before.quarantine[release].rollout.and_then(|id| before.rollouts.get(&id));
+                    let is_target = rollout.is_some_and(|it| it.goes_back());
+                    if applied.pardoned() != Some(release)
+                        && !world.excuses(
+                            Exception::BothFailed,
+                            is_target && old_release_failed(world, number, applied),
+                        )
+                    {
                         return Err((
                             "P6",
                             format!("{release} is no longer condemned after {:?}", applied.act),
@@ -116,6 +123,13 @@ impl FailedStaysFailed {
         }
         Ok(())
     }
+}
+
+/// Whether the entry reports a stuck host whose old release really fails.
+fn old_release_failed(world: &World, service: ServiceNo, applied: &Applied<'_>) -> bool {
+    let Act::Report { host, service: name, report: Report::Stuck { .. } } = applied.act else { return false };
+    let old = applied.after.hosts[host].services[name].current.as_ref();
+    old.is_some_and(|old| is_excused(world, service, &old.id, applied.act))
 }
 
 /// The rollout that a host changes for, if it is being rolled back.

@@ -57,6 +57,8 @@ pub(crate) enum Item {
     GrantSecrets { service: ServiceNo, host: HostNo, revoke: bool },
     /// An operator rolls back with the staged secrets.
     RollBackWithSecrets { service: ServiceNo },
+    /// `rollback --urgent`, with the services that share the database.
+    UrgentRollback { service: ServiceNo },
     /// An operator pauses.
     Pause { service: ServiceNo },
     /// An operator resumes.
@@ -270,6 +272,7 @@ words! {
     Item::RollBackWithSecrets { .. } => "roll back with secrets",
     Item::Again { .. } => "push again",
     Item::Rollback { .. } => "rollback",
+    Item::UrgentRollback { .. } => "urgent rollback",
     Item::Race { .. } => "two operators at once",
     Item::Channel { release: Some(_), .. } => "a channel names a release",
     Item::Channel { release: None, .. } => "a channel shows an error page",

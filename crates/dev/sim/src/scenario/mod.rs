@@ -7,6 +7,7 @@ mod advice;
 mod database;
 mod definitions;
 mod draw;
+mod fast;
 mod gates;
 mod item;
 mod secrets;
@@ -50,6 +51,9 @@ pub(crate) struct Service {
     pub(crate) headful: bool,
     /// Most hosts have a second port for it.
     pub(crate) beside: bool,
+    pub(crate) beside_fallback: bool,
+    /// Its balancer, if it has one, is declared as a target group.
+    pub(crate) has_target_group: bool,
     /// A second copy on a host exits at once.
     pub(crate) singleton: bool,
     /// Its instances on each host.

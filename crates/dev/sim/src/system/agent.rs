@@ -108,6 +108,7 @@ impl World {
             balancer: None,
             channel: None,
             notifies: false,
+            beside_fallback: false,
             backs_up: false,
         };
         let enrolment = Enrolment {

@@ -212,9 +212,12 @@ impl World {
                 let declaration = Declaration {
                     port: if 0 < odd[service] { 81 } else { 80 },
                     probe: spec.probe.then(|| "GET /".into()),
-                    balancer: spec.headful.then(|| "group".into()),
+                    balancer: spec.headful.then(|| {
+                        if spec.has_target_group { "group" } else { Declaration::OWN_BALANCER }.into()
+                    }),
                     channel: None,
                     notifies: false,
+                    beside_fallback: spec.beside_fallback,
                     backs_up: self.scenario.backs_up(host, service),
                 };
                 (name.clone(), declaration)
@@ -312,6 +315,14 @@ impl World {
         let fleet = old.unwrap_or_else(|| self.fleet.clone());
         let assignment = fleet.assignment(&self.hosts[host].name);
         let mine = assignment.state.as_ref().is_none_or(|state| *state == self.hosts[host].state);
+        // Below level 5, the fleet has dropped `beside_fallback`.
+        let recorded =
+            fleet.hosts.get(&self.hosts[host].name).into_iter().flat_map(|record| &record.services);
+        let mut dropped = recorded.filter(|(_, here)| !here.declaration.beside_fallback);
+        let is_fallback_unknown = assignment.level >= model::fleet::LEVEL_5
+            && dropped.any(|(name, _)| {
+                self.scenario.services.iter().any(|it| it.beside_fallback && it.name == name.as_str())
+            });
         let proposer = self.proposer(host);
         let Some(agent) = &mut self.hosts[host].agent else { return };
         // Members are not all equally far: one run of an agent goes by the newest that it has seen.
@@ -321,8 +332,10 @@ impl World {
         agent.view = Some(assignment.revision);
         let mut hooks = self.services.iter().enumerate().filter(|(it, _)| self.scenario.backs_up(host, *it));
         let is_hook_unknown = hooks.any(|(_, name)| assignment.without_backup.contains(name));
-        let again =
-            !agent.enrolling && (assignment.needs_enrolment(&proposer, agent.enrolled_in) || is_hook_unknown);
+        let again = !agent.enrolling
+            && (assignment.needs_enrolment(&proposer, agent.enrolled_in)
+                || is_hook_unknown
+                || is_fallback_unknown);
         if assignment.enrolled && mine && again {
             self.enrol(host);
         }

@@ -42,6 +42,14 @@ impl World {
             Item::Secrets { services, stage, wrong } => self.set_secret(&services, stage, wrong),
             Item::UnsetSecret { service, stage } => self.unset_secret(service, stage),
             Item::GrantSecrets { service, host, revoke } => self.grant_secrets(service, host, revoke),
+            Item::UrgentRollback { service } => {
+                let partners = self.scenario.sharing(service).filter(|other| *other != service);
+                let also = partners.map(|other| self.services[other].clone()).collect();
+                self.ask(
+                    service,
+                    Request::Revert(model::fleet::Revert { also, urgent: true, ..Default::default() }),
+                );
+            }
             Item::RollBackWithSecrets { service } => self.roll_back_with_secrets(service),
             Item::Pause { service } => self.ask(service, Request::Pause),
             Item::Resume { service } => self.ask(service, Request::Resume),

@@ -20,8 +20,14 @@ struct Broken {
 }
 
 pub(super) fn search(binary: &Path, mutant: &Mutant, seeds: u64) -> Result<Option<Caught>> {
-    let Mutant { name, seed, basic, systems, gates, advice, .. } = mutant;
-    let flags = [(basic, " --basic"), (systems, " --systems"), (gates, " --gates"), (advice, " --advice")];
+    let Mutant { name, seed, basic, systems, gates, advice, fast, .. } = mutant;
+    let flags = [
+        (basic, " --basic"),
+        (systems, " --systems"),
+        (gates, " --gates"),
+        (advice, " --advice"),
+        (fast, " --fast"),
+    ];
     let world = &flags.map(|(is_set, flag)| if *is_set { flag } else { "" }).concat();
     let known = seed.map(|seed| run(binary, world, name, seed, 1)).transpose()?.flatten();
     let found = known.map_or_else(|| run(binary, world, name, 1, seeds), |broken| Ok(Some(broken)))?;

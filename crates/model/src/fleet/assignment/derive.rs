@@ -85,6 +85,12 @@ impl Fleet {
                     && queued_upload(now) == queued_upload(then)
             });
         let mut hosts = BTreeSet::new();
+        for name in self.services.keys() {
+            if self.has_several_hosts(name) != before.has_several_hosts(name) {
+                let affected = self.declaring(name).filter(|(_, here)| here.declaration.beside_fallback);
+                hosts.extend(affected.map(|(host, _)| host));
+            }
+        }
         let mut earlier = before.hosts.iter().peekable();
         for (host, record) in &self.hosts {
             while let Some((forgotten, _)) = earlier.next_if(|(other, _)| *other < host) {
@@ -178,6 +184,8 @@ impl Fleet {
             phase: change.phase,
             order: change.order,
             first_overlap: change.first_overlap,
+            together: change.pace.together,
+            compares_ports: change.compares_ports,
         });
         let missing = wanted.iter().filter(|release| !here.staged.contains(&release.id));
         let signatures = missing.filter_map(|release| {
@@ -186,10 +194,12 @@ impl Fleet {
         });
         let mut policy = service.policy.for_hosts();
         let next = here.change.as_ref().and_then(|change| change.to.as_ref()).or(here.current.as_ref());
-        policy.soak = policy.soak.max(next.map(|release| release.soak(name)).unwrap_or_default());
+        let soak = here.change.as_ref().map(|change| change.pace.soak).unwrap_or_default();
+        policy.soak = soak.length(policy.soak, next.map(|release| release.soak(name)).unwrap_or_default());
         Some(ServiceAssignment {
             signatures: signatures.collect(),
             overlap: (OVERLAP_LEVEL <= self.level).then(|| here.overlap.clone()),
+            falls_back: self.falls_back(host, name),
             keep,
             stage: wanted.into_iter().cloned().collect(),
             migrate,

@@ -83,7 +83,7 @@ pub struct ServiceAssignment {
     pub availability: Availability,
     /// The host's staged releases, as recorded by the fleet.
     pub staged: BTreeSet<ReleaseId>,
-    /// The policy settings that apply to hosts, such as timeouts. The release may have lengthened the soak.
+    /// The policy settings that apply to hosts, such as timeouts. The soak is that of the current change.
     pub policy: Policy,
     /// Signatures of the releases that are still to be staged here.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -91,6 +91,9 @@ pub struct ServiceAssignment {
     /// The host's overlap state, as recorded by the fleet. `None` if the fleet level does not support overlaps.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overlap: Option<Overlap>,
+    /// If the host declines an overlap, it gets a grant to stop first. An obstacle to overlaps then does not block staging.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub falls_back: bool,
 }
 
 /// Permission to run a release's migration.
@@ -136,6 +139,12 @@ pub struct ChangeGrant {
     /// This is the service's first overlap on this port. The change completes only after the old process has exited.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub first_overlap: bool,
+    /// The grant does not allow the host to leave service.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub together: bool,
+    /// The probe requires the new copy to listen on as many ports as the old one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compares_ports: bool,
 }
 
 impl Assignment {

@@ -217,6 +217,10 @@ pub enum Rejection {
     NoRollbackForSecrets,
     #[error("this would skip {release}, which is quarantined for {service}")]
     SkipsQuarantined { service: ServiceName, release: ReleaseId },
+    #[error("a system must soak before it becomes the boot default, so its rollback cannot be urgent")]
+    UrgentSystem,
+    #[error("this would be a push, and only a rollback can be urgent")]
+    UrgentPush,
     #[error("{service} would have more than {limit} secrets")]
     TooManySecrets { service: ServiceName, limit: usize },
     #[error("{rollout} of {service} has not ended")]

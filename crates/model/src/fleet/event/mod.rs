@@ -117,6 +117,8 @@ pub enum EventKind {
     Retired {
         release: ReleaseId,
     },
+    /// An overlap has failed, so the rest of the rollout stops the old release first.
+    StopsFirst,
     /// A release failed on a host.
     HostFailed {
         release: Option<ReleaseId>,
@@ -222,6 +224,7 @@ impl EventKind {
             Self::HostMoved { .. } => "host_moved",
             Self::Retiring { .. } => "retiring",
             Self::Retired { .. } => "retired",
+            Self::StopsFirst => "stops_first",
             Self::HostFailed { .. } => "host_failed",
             Self::HostSettled { .. } => "host_settled",
             Self::Availability { .. } => "availability",

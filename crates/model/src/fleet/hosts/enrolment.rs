@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Fence, HostId, Incarnation, Release, ServiceName,
     fleet::{
-        Declaration, EventKind, Evidence, Fleet, Host, HostService, LEVEL_3, LEVEL_4, PhaseKind, Refusal,
-        Reply, context::EventWriter,
+        Declaration, EventKind, Evidence, Fleet, Host, HostService, LEVEL_3, LEVEL_4, LEVEL_5, PhaseKind,
+        Refusal, Reply, context::EventWriter,
     },
 };
 
@@ -123,6 +123,7 @@ impl Fleet {
             here.declaration = Declaration {
                 backs_up: declaration.backs_up && LEVEL_3 <= self.level,
                 notifies: declaration.notifies && LEVEL_4 <= self.level,
+                beside_fallback: declaration.beside_fallback && LEVEL_5 <= self.level,
                 ..declaration.clone()
             };
             self.services.entry(name.clone()).or_default();

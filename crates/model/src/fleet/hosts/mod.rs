@@ -39,6 +39,18 @@ pub struct Declaration {
     /// Whether the service has `ready = "notify"`. It is recorded from fleet level 4 on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub notifies: bool,
+    /// Whether the host has `beside_fallback`. It is recorded from fleet level 5 on.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub beside_fallback: bool,
+}
+
+impl Declaration {
+    /// The description of every balancer that has no target groups.
+    pub const OWN_BALANCER: &str = "health checks or a program";
+
+    pub(in crate::fleet) fn has_target_group(&self) -> bool {
+        self.balancer.as_deref().is_some_and(|balancer| balancer != Self::OWN_BALANCER)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]

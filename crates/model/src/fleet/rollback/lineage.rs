@@ -37,7 +37,9 @@ impl Service {
             .filter(|rollout| rollout.outcome() == Some(&Outcome::Completed) && !rollout.is_undo())
     }
 
-    pub(in crate::fleet) fn is_rejected(&self, release: &ReleaseId) -> bool {
+    /// Whether a requested rollback has left this release.
+    #[must_use]
+    pub fn is_rejected(&self, release: &ReleaseId) -> bool {
         self.retreats.get(release).is_some_and(|retreat| retreat.is_rejected)
     }
 

@@ -23,6 +23,9 @@ pub struct Revert {
     /// Apply the staged changes of secrets with the rollback.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub with_staged_secrets: bool,
+    /// Skip the soaks, and change all services at once.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub urgent: bool,
 }
 
 /// The state of one service, as far as it affects a rollback.
@@ -88,6 +91,26 @@ impl<'a> RevertAction<'a> {
     }
 }
 
+impl<'a> RevertPlan<'a> {
+    /// The quarantined releases that the rollback passes over, newest first.
+    #[must_use]
+    pub fn skipped(&self) -> Vec<&'a Release> {
+        let service = self.input.service;
+        let RevertAction::RollBack(target) = self.action else { return Vec::new() };
+        let passed = service.lineage().into_iter().rev().take_while(|release| release.id != target.id);
+        passed.filter(|release| service.quarantine.contains_key(&release.id)).collect()
+    }
+
+    fn check_urgent(&self) -> Result<(), Rejection> {
+        match self.action {
+            _ if self.input.name.is_system() => Err(Rejection::UrgentSystem),
+            RevertAction::Deploy(_) => Err(Rejection::UrgentPush),
+            RevertAction::Join(rollout) if rollout.has_canary() => Err(Rejection::UrgentPush),
+            _ => Ok(()),
+        }
+    }
+}
+
 impl Revert {
     /// Whether the request names no release.
     #[must_use]
@@ -123,6 +146,9 @@ impl Revert {
             }
         }
         check_joint(&plans)?;
+        if self.urgent {
+            plans.iter().try_for_each(RevertPlan::check_urgent)?;
+        }
         Ok(plans)
     }
 }

@@ -90,7 +90,15 @@ impl ServiceContext<'_> {
                 }
                 Reply::Joined(id)
             }
-            RevertAction::Abort(rollout) => Reply::Accepted(self.abort_all(&names, rollout.id, by)?),
+            RevertAction::Abort(rollout) => {
+                let id = rollout.id;
+                if request.urgent {
+                    self.switch_to(&names[0], |context| {
+                        context.for_joint(id, |member| member.make_urgent(id))
+                    })??;
+                }
+                Reply::Accepted(self.abort_all(&names, id, by)?)
+            }
             RevertAction::RollBack(target) => {
                 let target = target.clone();
                 let named = request.to.as_ref().map(|_| &target);
@@ -113,6 +121,13 @@ impl ServiceContext<'_> {
         };
         if request.with_staged_secrets {
             self.take_staged_secrets(&names, &reply)?;
+        }
+        if let (Reply::Accepted(id) | Reply::Joined(id), true) = (&reply, request.urgent) {
+            for name in &names {
+                // After an abort, a service whose hosts had not changed has no such rollout.
+                let _ =
+                    self.switch_to(name, |context| context.for_joint(*id, |member| member.make_urgent(*id)))?;
+            }
         }
         for (name, release) in &quarantines {
             self.switch_to(name, |context| context.quarantine_when_left(release, &reply, by))??;
@@ -220,10 +235,7 @@ impl ServiceContext<'_> {
 
 /// A rollback without the old secrets may have quarantined the release that they are meant for.
 fn check_none_skipped(plan: &RevertPlan<'_>) -> Result<(), Rejection> {
-    let service = plan.input.service;
-    let RevertAction::RollBack(target) = plan.action else { return Ok(()) };
-    let mut skipped = service.lineage().into_iter().rev().take_while(|release| release.id != target.id);
-    match skipped.find(|release| service.quarantine.contains_key(&release.id)) {
+    match plan.skipped().first() {
         Some(release) => {
             Err(Rejection::SkipsQuarantined { service: plan.input.name.clone(), release: release.id.clone() })
         }

@@ -15,6 +15,8 @@ impl ServiceContext<'_> {
         self.revoke_unstarted(id);
         let Ok(rollout) = self.rollout(id) else { return };
         let before = rollout.before.clone();
+        let urgent = rollout.urgent;
+        let fallback = rollout.stops_first().then_some(rollout.overlap_test);
         self.request_reverts(id);
         let kind = RolloutKind::RollbackOf { rollout: id, aborted };
         let rollback = self.begin(before, kind, by, RolloutPhase::Rolling);
@@ -22,6 +24,11 @@ impl ServiceContext<'_> {
         self.inherit_downtime(id, rollback);
         self.set_phase(id, RolloutPhase::RollingBack { by: rollback });
         self.service.active = Some(rollback);
+        if let Ok(rollback) = self.rollout_mut(rollback) {
+            rollback.urgent = urgent;
+            rollback.overlap_test = fallback.unwrap_or_default();
+        }
+        self.shorten_soaks();
         if let Some(next) = self.service.next {
             // A push does not supersede a running rollback.
             self.set_phase(next, RolloutPhase::Queued);

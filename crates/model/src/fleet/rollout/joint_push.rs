@@ -69,12 +69,18 @@ impl<'a> View<'a> {
         })
     }
 
-    /// Checks that all rollouts of the joint push are rolling and not paused, and that the earlier ones have updated their hosts.
+    /// Checks that the rollout may change its hosts.
     pub(crate) fn check_turn(&self, rollout: &Rollout) -> Result<(), Obstacle> {
+        self.check_members(rollout, !rollout.is_urgent())
+    }
+
+    /// Checks that all rollouts of the joint push are rolling and not paused. With `in_order`, the earlier ones must have
+    /// updated their hosts.
+    fn check_members(&self, rollout: &Rollout, in_order: bool) -> Result<(), Obstacle> {
         let mut earlier = self.joint_members(rollout).take_while(|it| it.service != rollout.service);
         let held =
             self.joint_members(rollout).find(|it| it.phase != RolloutPhase::Rolling || it.paused.is_some());
-        let first = held.or_else(|| earlier.find(|it| !it.is_rolled_out()));
+        let first = held.or_else(|| earlier.find(|it| in_order && !it.is_rolled_out()));
         first.map_or(Ok(()), |it| Err(Obstacle::OtherService { service: it.service.clone() }))
     }
 
@@ -82,7 +88,7 @@ impl<'a> View<'a> {
     pub(crate) fn check_completes(&self, rollout: &Rollout) -> Result<(), Obstacle> {
         match rollout.joint.last() {
             Some(last) if *last != rollout.service => Err(Obstacle::OtherService { service: last.clone() }),
-            _ => self.check_turn(rollout),
+            _ => self.check_members(rollout, true),
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     Release, RolloutId,
     fleet::{
         Advance, COMPLETED_KEPT, Downtime, EventKind, Gating, Halt, Halting, Host, LEVEL_4, Operator,
-        Outcome, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout, RolloutKind,
+        Outcome, OverlapTest, PartState, Provenance, ROLLOUTS_KEPT, Refusal, Rejection, Rollout, RolloutKind,
         RolloutPhase, RolloutSecrets, Timer, context::ServiceContext,
     },
 };
@@ -51,6 +51,8 @@ impl ServiceContext<'_> {
             intent: (LEVEL_4 <= self.level).then(|| kind.into()),
             warnings: Vec::new(),
             secrets: RolloutSecrets::default(),
+            urgent: false,
+            overlap_test: OverlapTest::Pending,
             target,
         };
         let release = rollout.target.as_ref().map(|release| release.id.clone());

@@ -79,6 +79,11 @@ pub struct Rollout {
     pub warnings: Vec<Warning>,
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub secrets: super::RolloutSecrets,
+    /// An urgent rollback was requested. If this rollout is undone, the undo inherits that.
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub urgent: bool,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub overlap_test: super::OverlapTest,
 }
 
 impl Rollout {

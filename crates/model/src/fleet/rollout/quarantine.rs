@@ -10,8 +10,8 @@ use super::progress::Impact;
 use crate::{
     HostId, ReleaseId, RolloutId,
     fleet::{
-        Ambiguity, EventKind, LEVEL_4, MigrationState, Operator, Outcome, Refusal, Rejection, Reply,
-        RolloutKind, context::ServiceContext,
+        Ambiguity, Change, EventKind, LEVEL_4, LEVEL_5, MigrationState, Operator, Outcome, Refusal,
+        Rejection, Reply, RolloutKind, context::ServiceContext,
     },
 };
 
@@ -78,6 +78,28 @@ impl ServiceContext<'_> {
         }
         self.emit(None, None, EventKind::QuarantineReleased { release: release.clone(), by: by.clone() });
         Ok(Reply::Done)
+    }
+
+    /// Lifts the quarantine of a rollback's target, because the release that it was to replace fails on the same host. The cause
+    /// is then likely outside both, such as a database that is down.
+    pub(in crate::fleet) fn acquit_rollback_target(
+        &mut self,
+        id: RolloutId,
+        host: &HostId,
+    ) -> Result<(), Refusal> {
+        let here = self.host(host)?;
+        let Some(Change { to: Some(to), from: Some(from), .. }) = &here.change else { return Ok(()) };
+        let service = &*self.service;
+        let is_rollback = service.rollouts.get(&id).is_some_and(|it| it.kind == RolloutKind::Rollback);
+        let both_failed = here.failed.as_ref().is_some_and(|(failed, _)| *failed == to.id)
+            && !service.quarantine.contains_key(&from.id)
+            && service.fits(from);
+        let is_blamed = service.quarantine.get(&to.id).is_some_and(|it| it.rollout == Some(id));
+        if LEVEL_5 <= self.level && is_rollback && both_failed && is_blamed {
+            let by = Operator { reason: format!("{} fails on {host} too", from.id), ..Operator::default() };
+            self.lift_quarantine(&to.id.clone(), &by)?;
+        }
+        Ok(())
     }
 
     pub(in crate::fleet) fn add_quarantine(

@@ -62,6 +62,10 @@ pub enum Warning {
         "{rollout} is changing these secrets of {service}: {names}. This push waits for it, unless it is blocked. It then replaces {rollout}, and drops values that no host has run with; check with `deployinator secrets list --service {service}`"
     )]
     PendingSecrets { service: ServiceName, rollout: RolloutId, names: String },
+    #[error(
+        "{service} could not run twice on a host in {rollout}, so its hosts stop the old release first, which is slower. To try again: `deployinator restart {service} --wait`"
+    )]
+    StopsFirst { service: ServiceName, rollout: RolloutId },
 }
 
 fn service_flags(services: &[ServiceName]) -> String {
@@ -188,6 +192,10 @@ impl ServiceContext<'_> {
                 .filter(|_| migrates && service.migrates_per(release) == MigratePer::Fleet),
             service.contract_warning(self.name, release, true),
             view.short_soak(release),
+            service
+                .stops_first
+                .filter(|_| service.policy.beside && self.members().any(|(_, here)| view.may_fall_back(here)))
+                .map(|rollout| Warning::StopsFirst { service: self.name.clone(), rollout }),
             (!service.secrets.staged.is_empty() && service.is_unapproved(release)).then(|| {
                 Warning::StagedSecrets {
                     service: self.name.clone(),

@@ -68,6 +68,7 @@ impl ServiceContext<'_> {
             let unstarted = granted.filter_map(|(host, here)| Some((host, here.change.as_ref()?)));
             let unstarted = unstarted.filter(|(_, change)| change.phase == PhaseKind::Granted);
             let unstarted = unstarted.filter(|(_, change)| !(change.is_stop() && self.service.is_stopping()));
+            let unstarted = unstarted.filter(|(_, change)| !change.pace.together);
             let newest = unstarted.max_by_key(|(host, change)| (change.fence, *host));
             let Some(host) = newest.map(|(host, _)| host.clone()) else { return };
             self.revoke(&host);

@@ -4,7 +4,7 @@ use crate::{
     Fence, HostId, RolloutId,
     fleet::{
         Availability, Cause, Change, EventKind, Failure, Halt, Halting, HostService, LEVEL_3, LEVEL_4, Order,
-        PartState, PhaseKind, Purpose, Refusal, RolloutPhase, Settled, context::ServiceContext,
+        OverlapTest, PartState, PhaseKind, Purpose, Refusal, RolloutPhase, Settled, context::ServiceContext,
     },
 };
 
@@ -37,6 +37,7 @@ impl ServiceContext<'_> {
         let is_restart = LEVEL_4 <= self.level && (from, to) == (PhaseKind::Parked, PhaseKind::Starting);
         let change = self.change_of(host, fence)?;
         if change.phase != from
+            || (change.pace.together && to == PhaseKind::Draining)
             || !(is_valid_transition(from, to) || change.order.allows_extra_transition(from, to))
         {
             let (assumed, actual) =
@@ -50,6 +51,7 @@ impl ServiceContext<'_> {
         }
         if to == PhaseKind::Draining {
             (change.order, change.first_overlap) = (Order::Replace, false);
+            change.compares_ports = false;
         }
         let rollout = change.purpose.rollout();
         self.on_host_begun(rollout.filter(|_| from == PhaseKind::Granted));
@@ -107,6 +109,7 @@ impl ServiceContext<'_> {
         let change = self.end_change(host, fence)?;
         self.on_host_begun(change.purpose.rollout().filter(|_| change.phase == PhaseKind::Granted));
         self.mark_port_proven(host, &change);
+        self.record_overlap_test(host, &change);
         let has_completed = self.service.last_completed().is_some();
         let here = self.host_mut(host)?;
         here.current.clone_from(&change.to);
@@ -153,11 +156,13 @@ impl ServiceContext<'_> {
             // The release was not at fault, so retry the host. Back off first, unless the revert was requested.
             Purpose::Rollout(rollout) if self.part(rollout, host) == Some(PartState::Changing) => {
                 self.requeue_host(rollout, host);
-                let here = self.host_mut(host)?;
-                here.abandoned = here.abandoned.saturating_add(increment);
-                here.setbacks = here.setbacks.saturating_add(increment);
-                let limit = if change.order == Order::Trial { 1 } else { MAX_SETBACKS };
-                self.halt_after_setbacks(rollout, host, limit)?;
+                let is_trial = change.order == Order::Trial || change.compares_ports;
+                if !(is_trial && self.fall_back(rollout, host, OverlapTest::Failed)) {
+                    let here = self.host_mut(host)?;
+                    here.abandoned = here.abandoned.saturating_add(increment);
+                    here.setbacks = here.setbacks.saturating_add(increment);
+                    self.halt_after_setbacks(rollout, host, if is_trial { 1 } else { MAX_SETBACKS })?;
+                }
             }
             Purpose::Converge => {
                 let here = self.host_mut(host)?;
@@ -207,6 +212,9 @@ impl ServiceContext<'_> {
             Some(host),
             EventKind::HostFailed { release: from, failure: failure.clone() },
         );
+        if let Some(rollout) = purpose.rollout().filter(|_| failure.cause == Cause::Release) {
+            self.acquit_rollback_target(rollout, host)?;
+        }
         // A rollback continues without the host. Any other rollout is left as it is: a failure of its release has already
         // been counted, and a failed revert is not that release's fault.
         for id in [purpose.rollout(), self.service.active].into_iter().flatten() {
@@ -241,6 +249,10 @@ impl ServiceContext<'_> {
         }
         let end = Settled::Abandoned { reason: reason.to_owned() };
         self.emit(change.purpose.rollout(), Some(host), EventKind::HostSettled { release, end });
+        let is_declined_overlap = change.phase == PhaseKind::Granted && !change.order.replaces();
+        if let Some(rollout) = change.purpose.rollout().filter(|_| is_declined_overlap) {
+            self.fall_back(rollout, host, OverlapTest::Declined);
+        }
         self.mark_changed_if_on_target(host);
         Ok(())
     }

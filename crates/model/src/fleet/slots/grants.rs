@@ -3,8 +3,9 @@
 use crate::{
     HostId, Release, RolloutId,
     fleet::{
-        Advance, Availability, Change, EventKind, HostService, LEVEL_5, MigrationState, PartState, PhaseKind,
-        Purpose, Refusal, Rejection, Rollout, RolloutPhase, View, context::ServiceContext,
+        Advance, Availability, Change, EventKind, HostService, LEVEL_5, MigrationState, Order, Pace,
+        PartState, PhaseKind, Purpose, Refusal, Rejection, Rollout, RolloutPhase, Soak, View,
+        context::ServiceContext,
     },
 };
 
@@ -161,7 +162,9 @@ impl ServiceContext<'_> {
             self.check_no_system_change(host)?;
         } else {
             self.check_free(host, purpose)?;
-            self.check_budget(host, limit)?;
+            if !self.pace(here, purpose).together {
+                self.check_budget(host, limit)?;
+            }
         }
         if let Some(to) = &to {
             self.check_release(host, to)?;
@@ -176,6 +179,15 @@ impl ServiceContext<'_> {
         self.record_slot(host, purpose, to)
     }
 
+    fn pace(&self, here: &HostService, purpose: Purpose) -> Pace {
+        let view = self.view();
+        match purpose.rollout().and_then(|id| self.rollout(id).ok()) {
+            Some(rollout) => view.pace(rollout, rollout.waves.saturating_sub(1), here),
+            None if view.changes_together() => Pace { together: false, soak: Soak::Policy },
+            None => Pace::default(),
+        }
+    }
+
     pub(in crate::fleet) fn record_slot(
         &mut self,
         host: &HostId,
@@ -183,8 +195,17 @@ impl ServiceContext<'_> {
         to: Option<Release>,
     ) -> Result<(), Refusal> {
         let fence = self.writer.fence();
-        let order = self.order(self.host(host)?, purpose, to.as_ref());
-        let first_overlap = self.is_first_overlap(self.host(host)?, order);
+        let here = self.host(host)?;
+        let rollout = purpose.rollout().and_then(|id| self.rollout(id).ok());
+        let order = match purpose {
+            Purpose::Park | Purpose::System => Order::Replace,
+            Purpose::Rollout(_) | Purpose::Converge => self.view().order(here, rollout, to.as_ref()),
+        };
+        let first_overlap = self.is_first_overlap(here, order);
+        let pace = self.pace(here, purpose);
+        let compares_ports = here.declaration.beside_fallback
+            && !order.replaces()
+            && rollout.is_some_and(Rollout::tests_overlap);
         let here = self.host_mut(host)?;
         let (from, phase) = (here.current.clone(), PhaseKind::Granted);
         let release = to.as_ref().map(|release| release.id.clone());
@@ -198,8 +219,13 @@ impl ServiceContext<'_> {
             order,
             first_overlap,
             ran_twice: false,
+            pace,
+            compares_ports,
         });
         self.emit(purpose.rollout(), Some(host), EventKind::Granted { fence, to: release });
+        if pace.together {
+            self.revoke_over_budget();
+        }
         Ok(())
     }
 

@@ -3,15 +3,20 @@
 mod break_lock;
 mod capacity;
 mod change_reports;
+pub(super) mod fallback;
 pub(super) mod grants;
 pub(super) mod overlap;
+pub(super) mod pace;
 mod revocation;
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Fence, Release, RolloutId, fleet::Order};
+use crate::{
+    Fence, Release, RolloutId,
+    fleet::{Order, Pace},
+};
 
 /// A change of one host under a grant.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -33,6 +38,11 @@ pub struct Change {
     /// The old release ran until the new one was in service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub ran_twice: bool,
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub pace: Pace,
+    /// The new copy must listen on as many ports as the old one, or it could be using one of the old one's.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub compares_ports: bool,
 }
 
 /// Why a host is changed.

@@ -1,14 +1,14 @@
 //! Decides when a new release starts beside the old one, and tracks the old one while it drains.
 //!
-//! Such a change takes a slot and counts as out like any other, so P1 holds even if both releases fail.
+//! Such a change counts as out like any other, so P1 holds even if both releases fail.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, Release, ReleaseId,
     fleet::{
-        Availability, Change, EventKind, HostService, LEVEL_3, PhaseKind, Purpose, Refusal, Service,
-        context::ServiceContext,
+        Availability, Change, EventKind, HostService, LEVEL_3, OverlapTest, PhaseKind, Refusal, Rollout,
+        Service, View, context::ServiceContext,
     },
 };
 
@@ -85,29 +85,40 @@ impl HostService {
     }
 }
 
-impl ServiceContext<'_> {
-    /// Chooses the order for a new grant.
-    pub(super) fn order(&self, here: &HostService, purpose: Purpose, to: Option<&Release>) -> Order {
+impl View<'_> {
+    /// Chooses the order for a new grant of an update.
+    pub(super) fn order(&self, here: &HostService, rollout: Option<&Rollout>, to: Option<&Release>) -> Order {
         let (Some(port), Some(from), Some(to)) = (here.overlap.port, &here.current, to) else {
             return Order::Replace;
         };
         let is_useful = here.availability != Availability::Out || here.is_warm(to);
-        if !is_useful || !self.service.policy.beside || matches!(purpose, Purpose::Park | Purpose::System) {
+        if !is_useful || !self.service.policy.beside || self.has_fallen_back(here, rollout) {
             return Order::Replace;
         }
         // A failed trial reverts and halts, so it needs a requested rollout and a release to revert to.
-        let is_requested =
-            purpose.rollout().and_then(|id| self.rollout(id).ok()).is_some_and(|it| !it.is_undo());
+        let is_requested = rollout.is_some_and(|it| !it.is_undo());
         let halts = is_requested && !self.service.quarantine.contains_key(&from.id);
         let proven = self.service.overlapped.contains(&port);
-        let doubtful = from.has_same_code(to) || !proven;
+        let has_passed = rollout.is_some_and(|it| it.overlap_test == OverlapTest::Passed);
+        if self.may_fall_back(here) {
+            match rollout {
+                // Any release can be the first that cannot run twice.
+                Some(it) if it.tests_overlap() => return if halts { Order::Trial } else { Order::Replace },
+                // A rollback has no time for a trial.
+                Some(it) if !it.has_canary() && !proven => return Order::Replace,
+                _ => (),
+            }
+        }
+        let doubtful = (from.has_same_code(to) && !has_passed) || !proven;
         match (halts && doubtful, halts || proven) {
             (true, _) => Order::Trial,
             (false, true) => Order::Beside,
             (false, false) => Order::Replace,
         }
     }
+}
 
+impl ServiceContext<'_> {
     pub(super) fn is_first_overlap(&self, here: &HostService, order: Order) -> bool {
         let is_unproven = here.overlap.port.is_some_and(|port| !self.service.overlapped.contains(&port));
         LEVEL_3 <= self.level && order == Order::Trial && is_unproven
@@ -121,6 +132,10 @@ impl ServiceContext<'_> {
 
     /// A trial that fails before its soak makes the host's second port unproven: the service may be unable to run twice.
     pub(super) fn mark_port_unproven(&mut self, host: &HostId, phase: PhaseKind) -> Result<(), Refusal> {
+        if self.view().may_fall_back(self.host(host)?) {
+            // The second attempt decides.
+            return Ok(());
+        }
         let here = self.host_mut(host)?;
         let tried = here.change.as_ref().is_some_and(|change| change.order == Order::Trial);
         if let Some(port) = here.overlap.port.filter(|_| tried && phase < PhaseKind::Soaking) {

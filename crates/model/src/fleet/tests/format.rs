@@ -6,7 +6,8 @@ use super::*;
 use crate::{
     Schema,
     policy::{
-        Alarm, AlarmAction, AlarmSource, ContractAfter, DEFAULT_LASTING, Gate, GatePoint, HostOrder, Window,
+        AfterCanary, Alarm, AlarmAction, AlarmSource, ContractAfter, DEFAULT_LASTING, Gate, GatePoint,
+        HostOrder, Window,
     },
 };
 
@@ -111,6 +112,7 @@ pub(super) fn every_act() -> Vec<Act> {
             to: Some(id("a")),
             quarantine: true,
             with_staged_secrets: false,
+            urgent: false,
         })),
         Act::Plan {
             service: web(),
@@ -119,6 +121,10 @@ pub(super) fn every_act() -> Vec<Act> {
         },
         ask(Request::RecordRestore { backup: Revision(41) }),
         ask(Request::RetryMigration { release: id("b") }),
+        ask(Request::Revert(Revert { with_staged_secrets: true, urgent: true, ..Revert::default() })),
+        ask(Request::SetPolicy {
+            policy: Policy { after_canary: AfterCanary::Together, ..Policy::default() },
+        }),
     ]);
     acts
 }

@@ -211,6 +211,8 @@ fn an_assignment_is_the_hosts_own_view() {
         revert: false,
         phase: PhaseKind::Granted,
         first_overlap: false,
+        together: false,
+        compares_ports: false,
     };
     assert_eq!(view.change, Some(change));
     assert_eq!(view.keep, [id("a"), id("m1")].into());

@@ -87,6 +87,7 @@ pub(super) fn declaration() -> Declaration {
         balancer: Some("web".into()),
         channel: None,
         notifies: false,
+        beside_fallback: false,
         backs_up: false,
     }
 }

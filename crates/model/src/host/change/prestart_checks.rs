@@ -44,10 +44,6 @@ struct LastCheck {
 }
 
 impl Prestart {
-    fn obstacle(&self, release: &ReleaseId) -> Option<&String> {
-        self.obstacle_in(Order::Beside, release)
-    }
-
     fn obstacle_in(&self, order: Order, release: &ReleaseId) -> Option<&String> {
         let LastCheck { outlook, .. } = self.last_check.as_ref()?;
         outlook
@@ -144,8 +140,13 @@ impl Host {
         let checked = std::mem::take(&mut self.prestart.checking);
         self.prestart.last_check = Some(LastCheck { at: now, checked, outlook });
         let mut reported = std::mem::take(&mut self.prestart.reported);
-        reported.retain(|release, why| self.prestart.obstacle(release) == Some(why));
+        reported.retain(|release, why| self.staging_obstacle(release) == Some(why));
         self.prestart.reported = reported;
+    }
+
+    fn staging_obstacle(&self, release: &ReleaseId) -> Option<&String> {
+        let falls_back = self.assigned.as_ref().is_some_and(|(_, assigned)| assigned.falls_back);
+        self.prestart.obstacle_in(if falls_back { Order::Replace } else { Order::Beside }, release)
     }
 
     /// The last result, or `None` during a change.
@@ -180,7 +181,7 @@ impl Host {
     /// Whether a release in the store may be reported as staged.
     pub(crate) fn is_startable(&self, release: &ReleaseId) -> bool {
         !self.is_blockable()
-            || (self.prestart.has_checked(release) && self.prestart.obstacle(release).is_none())
+            || (self.prestart.has_checked(release) && self.staging_obstacle(release).is_none())
     }
 
     /// Returns a staged release that an obstacle blocks, with the reason. Each reason is returned once.
@@ -189,7 +190,7 @@ impl Host {
         let ServiceAssignment { stage, staged, .. } = assigned;
         let (release, why) = stage.iter().map(|release| &release.id).find_map(|id| {
             let why =
-                self.prestart.obstacle(id).filter(|_| self.prestart.has_checked(id) && self.is_staged(id))?;
+                self.staging_obstacle(id).filter(|_| self.prestart.has_checked(id) && self.is_staged(id))?;
             let is_unreported = !staged.contains(id) && self.prestart.reported.get(id) != Some(why);
             is_unreported.then(|| (id.clone(), why.clone()))
         })?;

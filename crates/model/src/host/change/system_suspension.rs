@@ -107,6 +107,8 @@ impl Host {
             phase: PhaseKind::Granted,
             order: Order::Replace,
             first_overlap: false,
+            together: false,
+            compares_ports: false,
         };
         self.begin(grant, true, now);
     }

@@ -146,6 +146,9 @@ impl Host {
                 return self.decline(grant.fence, "asked to go back before it had begun", now);
             }
             Some(grant) if known.port != overlap.port || self.awaits_free_side(&grant) => None,
+            Some(grant) if grant.together && self.order_of(&grant).replaces() => {
+                return self.decline(grant.fence, "the old release would have to stop first", now);
+            }
             // Wait for the store to confirm that the release is still staged.
             Some(_) if self.calls.query_staged.is_in_flight() => None,
             Some(grant) if !self.may_have_release(&grant) => {

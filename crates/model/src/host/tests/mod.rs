@@ -86,6 +86,7 @@ fn idle_assignment(current: Option<&str>) -> ServiceAssignment {
         parked: false,
         parked_by: None,
         held_by_system: false,
+        falls_back: false,
         excluded_by: None,
         availability: if current.is_some() { Availability::In } else { Availability::Out },
         staged: BTreeSet::new(),
@@ -105,6 +106,8 @@ fn grant(revision: u64, from: Option<&str>, to: Option<&str>) -> ChangeGrant {
         phase: PhaseKind::Granted,
         order: Default::default(),
         first_overlap: false,
+        together: false,
+        compares_ports: false,
     }
 }
 

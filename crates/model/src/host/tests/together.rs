@@ -121,6 +121,7 @@ fn together(setup: Setup) -> World {
             balancer: Some("web".into()),
             channel: None,
             notifies: false,
+            beside_fallback: false,
             backs_up: false,
         },
     )]);

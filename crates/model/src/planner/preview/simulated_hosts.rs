@@ -142,6 +142,12 @@ impl Sandbox<'_> {
                 PhaseKind::Aborting => Report::Abandoned { fence, reason: "it had given up".into() },
                 PhaseKind::Reverting => Report::Reverted { fence },
                 _ if change.revert && may_revert => Report::Reverted { fence },
+                _ if change.first_overlap => {
+                    // A warm release proves the port, so that later hosts can change together.
+                    let warm = Overlap { warm: true, ..here.overlap.clone() };
+                    reports.push((host.clone(), Report::Overlap(warm)));
+                    Report::Changed { fence }
+                }
                 _ => Report::Changed { fence },
             };
             reports.push((host.clone(), report));

@@ -150,7 +150,8 @@ impl Simulation<'_> {
         let out = sandbox
             .fleet
             .declaring(sandbox.service)
-            .filter(|(_, here)| here.counts_toward_capacity() && here.is_out());
+            .filter(|(_, here)| here.counts_toward_capacity() && here.is_out())
+            .filter(|(_, here)| !here.change.as_ref().is_some_and(|change| change.pace.together));
         let out = u32::try_from(out.count()).unwrap_or(u32::MAX);
         let changing = sandbox.fleet.declaring(sandbox.service).filter_map(|(host, here)| {
             let change = here.change.as_ref().filter(|change| change.purpose == ours)?;

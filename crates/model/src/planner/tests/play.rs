@@ -55,6 +55,7 @@ impl Harness {
             balancer: None,
             channel: None,
             notifies: false,
+            beside_fallback: false,
             backs_up: false,
         };
         let enrolment = Enrolment {

@@ -161,3 +161,13 @@ fn only_a_lasting_slower_interval_is_reported() {
     run.checks(2, true, &[12., 15., 18., 21., 24., 27., 30., 33., 36.]);
     assert_eq!(run.coverage(36.).slow, [(ip(2), Duration::from_secs(3))].into());
 }
+
+#[test]
+fn a_drain_waits_for_a_stalled_balancer_despite_fast_checks() {
+    let mut run = Run::new();
+    run.settings.interval = Duration::from_millis(200);
+    run.checks(1, true, &[0.0, 0.2, 0.4]);
+    run.checks(2, false, &[5.0, 5.2, 5.4, 5.6]);
+    assert_eq!(run.draining(5.6), Progress::Falling);
+    assert!(matches!(run.draining(9.0), Progress::Refused(_)));
+}

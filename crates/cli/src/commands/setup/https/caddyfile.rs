@@ -5,6 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use super::{Backend, FrontSite};
 use crate::commands::shared::provision::{caddy::SITES_DIR, join};
 
+/// Otherwise Caddy 2.6 closes a request's body when a host refuses the connection, and cannot try another host.
+const BUFFER_SMALL_BODIES: &str =
+    "\t# Keep bodies below 100 kB in memory, so that they can go to another host.
+\t@small header_regexp Content-Length ^[0-9]{1,5}$
+\tvars @small body {http.request.body}
+";
+
 /// `is_recent` is whether Caddy is 2.9 or later.
 pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
     let mut tls = String::new();
@@ -17,7 +24,7 @@ pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
         r#"{first_line}
 # "deployinator setup" rewrites this file.
 {domains} {{
-{tls}{proxy}
+{tls}{BUFFER_SMALL_BODIES}{proxy}
 	handle_errors {{
 		method GET
 		rewrite * /{page}

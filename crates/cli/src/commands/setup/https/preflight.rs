@@ -79,3 +79,12 @@ fn is_public(ip: IpAddr) -> bool {
         IpAddr::V6(ip) => !(ip.is_unique_local() || ip.is_loopback() || ip.is_unicast_link_local()),
     }
 }
+
+/// Warns if the user's own Caddy would log every check of an idle port.
+pub(in crate::commands::setup) fn logged_checks(front: &Front) -> Option<String> {
+    const LOGGER: &str = "http.handlers.reverse_proxy.health_checker.active";
+    front.host.facts.caddy.caddyfile.as_ref().filter(|text| !text.contains(LOGGER))?;
+    Some(format!(
+        "Caddy logs each check of an idle port, several times a second. To avoid that, put `exclude {LOGGER}` into a `log default` block in the global options of {CADDYFILE}"
+    ))
+}

@@ -6,7 +6,7 @@ use api::Exit;
 use config::{Balancer, Service};
 use model::{HostId, ServiceName};
 
-use super::{Draft, Host, HostPlan, Planner};
+use super::{Draft, Host, HostPlan, Planner, pace};
 use crate::{
     args::DEFAULT_ACME,
     commands::{
@@ -190,30 +190,45 @@ impl Planner<'_> {
             .or_else(|| (1024..=FIRST_CHECK_PORT).rev().find(|it| !used.contains(it)))
             .unwrap_or(FIRST_CHECK_PORT);
         let mut beside = number(&earlier, service, &["beside"]);
-        if let ([only], None) = (members, beside)
-            && self.needs_beside(wanted, only)
-        {
+        let is_renewed = earlier.0.is_empty() || self.is_named_fast(service);
+        let is_fast = is_renewed || number(&earlier, service, &["balancer", "fall"]) == Some(1);
+        let checks = pace::check_keys(is_fast, members.len());
+        let falls_back =
+            (is_renewed && self.has_level_5()) || value(&earlier, service, &["beside_fallback"]).is_some();
+        let adds_beside = match members {
+            _ if beside.is_some() || self.findings.without_beside.contains(service) => false,
+            [only] => self.needs_beside(wanted, only),
+            _ => {
+                let has = |key| members.iter().any(|draft| self.has_key(draft, service, key));
+                is_renewed && falls_back && !["beside", "instances_at_once", "socket"].into_iter().any(has)
+            }
+        };
+        if adds_beside {
             let above = (port..=u16::MAX).step_by(BESIDE_OFFSET);
             beside = above
                 .chain((1024..=port).rev().step_by(BESIDE_OFFSET))
                 .find(|it| !used.contains(it) && *it != check_port);
         }
         let beside = beside.map(|port| format!("beside = {port}\n")).unwrap_or_default();
+        let fallback = if falls_back { "beside_fallback = true\n" } else { "" };
         Ok(format!(
             r#"# "deployinator setup" rewrites this file. Override its values in one of your own.
 [service.{}]
 port = {port}
-{beside}balancer = {{ kind = "check", port = {check_port}, interval = "2s", fall = 2, rise = 2, from = [{from}] }}
+{beside}{fallback}balancer = {{ kind = "check", port = {check_port}, {checks}, from = [{from}] }}
 "#,
             service_key(service)
         ))
     }
 
+    fn has_key(&self, draft: &Draft<'_>, service: &ServiceName, key: &str) -> bool {
+        value(&draft.files, service, &[key]).is_some() || self.defined(service, key).is_some()
+    }
+
     /// Whether the only host of a service must start new releases beside old ones. Warns if it cannot.
     fn needs_beside(&self, wanted: &Wanted<'_>, draft: &mut Draft<'_>) -> bool {
         let service = &wanted.site.service;
-        let has =
-            |key| value(&draft.files, service, &[key]).is_some() || self.defined(service, key).is_some();
+        let has = |key| self.has_key(draft, service, key);
         let is_old_agent =
             draft.host.facts.version.as_deref().and_then(version_number).is_some_and(|it| it < [0, 4, 0]);
         let obstacle = if has("beside") || has("instances_at_once") {
@@ -282,6 +297,9 @@ port = {port}
             if front.is_requested() {
                 front.warnings = preflight::check(&front, self.args.https.install)?;
             }
+            if front.sites.iter().any(|it| it.is_requested || self.is_named_fast(&it.site.service)) {
+                front.warnings.extend(preflight::logged_checks(&front));
+            }
             let caddy = &host.facts.caddy;
             if !front.sites.is_empty() || caddy.sites().next().is_some() || caddy.is_reload_due {
                 fronts.push(front);
@@ -311,10 +329,21 @@ port = {port}
                 }
             }
             ports.sort_unstable();
+            let has_beside = |host: &Host| value(&host.facts.files, name, &["beside"]).is_some();
+            let optional = match self.hosts.iter().any(has_beside) {
+                true => Vec::new(),
+                false => {
+                    let first = self.ports(name, &Service { beside: None, ..service.clone() });
+                    self.ports(name, service).split_off(first.len())
+                }
+            };
             Some(Backend {
                 host: host.name(),
                 ip: service.address.ip(),
                 ports,
+                optional,
+                ssh: host.ssh.clone(),
+                is_new: before.is_none(),
                 check: check_of(service)?.clone(),
             })
         };
@@ -332,6 +361,7 @@ port = {port}
             acme_root: asset(&self.https.acme_root, wanted.site.root_file())
                 .filter(|_| wanted.site.has_acme_root),
             is_requested: is_named && self.https.front.as_ref() == Some(front),
+            is_new: self.is_new_site(name),
             backends,
         }
     }

@@ -69,6 +69,7 @@ impl Fleet {
         };
         Planner {
             https: &https,
+            findings: &Findings::default(),
             status: &self.status,
             args: &args,
             fleet: &"prod".parse().unwrap(),
@@ -77,6 +78,7 @@ impl Fleet {
                 hosts: Vec::new(),
                 formed: self.formed,
                 pending_grants: Vec::new(),
+                pending_policies: Vec::new(),
             },
             ca: Some("our CA"),
             members: self.members.as_deref(),

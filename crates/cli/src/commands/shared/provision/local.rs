@@ -36,6 +36,9 @@ pub(crate) struct Record {
     /// The services that a run has added to hosts, and whose secrets it has yet to grant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) pending_grants: Vec<(HostId, model::ServiceName)>,
+    /// The services that a run has yet to give `after_canary = "together"`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) pending_policies: Vec<model::ServiceName>,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -69,9 +72,13 @@ impl LocalState {
         }
         let lock = (!read_only).then(|| lock(&folder)).transpose()?;
         let record = match fs::read(&file) {
-            Err(error) if error.kind() == ErrorKind::NotFound => {
-                Record { admin: user_name(), hosts: Vec::new(), formed: false, pending_grants: Vec::new() }
-            }
+            Err(error) if error.kind() == ErrorKind::NotFound => Record {
+                admin: user_name(),
+                hosts: Vec::new(),
+                formed: false,
+                pending_grants: Vec::new(),
+                pending_policies: Vec::new(),
+            },
             read => serde_json::from_slice(&read.map_err(failed("read", &file))?)
                 .map_err(failed("read", &file))?,
         };
@@ -142,6 +149,7 @@ impl LocalState {
                 agents.push(agent.clone());
             }
         }
+        self.record.pending_grants.retain(|(name, _)| hosts.iter().any(|host| host.name == *name));
         self.fleets.add(self.fleet.as_str(), &SavedFleet { agents, tls })?;
         self.fleets.offer_as_default(self.fleet.as_str())?;
         self.record.hosts = hosts;

@@ -10,6 +10,7 @@ mod gates;
 mod history;
 mod joint;
 mod needs_person;
+mod pace;
 mod partners;
 mod recovery;
 mod rollbacks;
@@ -87,8 +88,15 @@ fn set_policy(edit: impl FnOnce(&mut Policy)) -> Request {
 }
 
 fn enrolment(host: u32, service: &str, backs_up: bool) -> Enrolment {
-    let declaration =
-        Declaration { port: 80, probe: None, balancer: None, channel: None, notifies: false, backs_up };
+    let declaration = Declaration {
+        port: 80,
+        probe: None,
+        balancer: None,
+        channel: None,
+        notifies: false,
+        beside_fallback: false,
+        backs_up,
+    };
     Enrolment {
         host: h(host),
         state: "state".into(),

@@ -52,7 +52,7 @@ fn the_checks_of_a_single_host_name_their_port_in_each_version_of_caddy() {
     assert!(site(&serving(1, "2.6.2")).contains(r#"Targets "10.0.0.1=8080 [0:0:0:0:0:ffff:a00:1]=8180""#));
     let recent = serving(1, "v2.10.2 h1:abc=");
     assert!(
-        site(&recent).contains("10.0.0.1:8080 10.0.0.1:8180 {") && site(&recent).contains("health_fails 2")
+        site(&recent).contains("10.0.0.1:8080 10.0.0.1:8180 {") && site(&recent).contains("health_fails 1")
     );
 
     let mut fleet = with_caddy(Fleet::running(1), "2.6.2");
@@ -216,4 +216,34 @@ fn a_domain_of_another_service_is_refused() {
     let refusal =
         serving(2, "2.6.2").whole_plan("--service blog --port 9000 --domain shop.example.com").unwrap_err();
     assert!(format!("{refusal:?}").contains("already a domain of web"), "{refusal:?}");
+}
+
+#[test]
+fn a_new_site_and_a_new_worker_are_fast() {
+    let mut fleet = with_caddy(Fleet::default().with_new(3), "2.6.2");
+    let plan = fleet.whole_plan(SHOP).unwrap();
+    assert!(plan.hosts.iter().all(|host| web(host).beside == Some(8180) && web(host).beside_fallback));
+    assert_eq!(plan.fast, ["web".parse().unwrap()].into());
+    fleet.apply_with(SHOP);
+    assert!(site(&fleet).contains("health_interval 200ms"));
+    fleet.status.fleet_level = 5;
+    assert!(fleet.whole_plan(SHOP).unwrap().fast.is_empty(), "the user may have changed the policy");
+    assert_eq!(fleet.whole_plan("--service worker").unwrap().fast, ["worker".parse().unwrap()].into());
+}
+
+#[test]
+fn an_existing_site_keeps_its_settings_until_asked() {
+    let mut fleet = serving(2, "2.9.0");
+    for host in 0..2 {
+        fleet.edit(host, HTTPS_FILE, r#""200ms", fall = 1, rise = 1"#, r#""2s", fall = 2, rise = 2"#);
+    }
+    fleet.assert_refused("--service web --fast", "needs fleet level 5");
+    fleet.status.fleet_level = 5;
+    let plan = fleet.whole_plan(SHOP).unwrap();
+    assert!(plan.fast.is_empty() && plan.hosts.iter().all(|host| host.files.is_empty()));
+    for options in ["--service web --fast", ""] {
+        fleet.apply_with(options);
+        assert!(site(&fleet).contains("health_interval 200ms") && site(&fleet).contains("10.0.0.2:8180"));
+        assert!(fleet.file(1, HTTPS_FILE).contains("beside_fallback = true"));
+    }
 }

@@ -196,6 +196,9 @@ while read -r request argument; do
         await-certificate) await_certificate $argument ;;
         await-service) await_service "$argument" ;;
         reach) reach $argument ;;
+        connect) connect $argument ;;
+        listen) listen $argument ;;
+        stop-listening) stop_listening $argument ;;
         end) report end && exit ;;
         *) fail "unknown request: $request" ;;
     esac < /dev/null

@@ -1,0 +1,78 @@
+//! P4: the shortest soak that each change may have, by the manual's rules.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use model::{
+    Fence, Release,
+    fleet::{Change, Request, Rollout, Service},
+    policy::AfterCanary,
+};
+
+use super::Applied;
+use crate::{
+    HostNo, ServiceNo,
+    coverage::Exception,
+    world::{Spot, World},
+};
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Shortcut {
+    PastCanary,
+    Together,
+    Urgent,
+}
+
+#[derive(Default)]
+pub(crate) struct Soaks(BTreeMap<(ServiceNo, HostNo, Fence), Shortcut>);
+
+impl Soaks {
+    pub(crate) fn applied(&mut self, world: &World, applied: &Applied<'_>) {
+        for (name, service) in &applied.after.services {
+            for (host, here) in applied.after.declaring(name) {
+                let Some(change) = &here.change else { continue };
+                let Some((number, host)) = world.service_number(name).zip(world.number(host)) else {
+                    continue;
+                };
+                let key = (number, host, change.fence);
+                if service.active().is_some_and(|active| is_urgent(world, active)) {
+                    self.0.insert(key, Shortcut::Urgent);
+                } else if applied.new_change(here).is_some() && is_past_canary(service, change) {
+                    self.0.insert(
+                        key,
+                        if change.order.replaces() { Shortcut::PastCanary } else { Shortcut::Together },
+                    );
+                }
+            }
+        }
+    }
+
+    pub(crate) fn required(
+        &self,
+        world: &World,
+        spot: Spot,
+        fence: Fence,
+        of_policy: Duration,
+        release: &Release,
+    ) -> Duration {
+        let Some(&shortcut) = self.0.get(&(spot.service, spot.host, fence)) else {
+            return of_policy.max(release.soak(&world.services[spot.service]));
+        };
+        let is_skipped = !world.scenario.service(spot.service).has_target_group
+            && (world.excuses(Exception::SoakTogether, shortcut == Shortcut::Together)
+                || world.excuses(Exception::UrgentSoak, shortcut == Shortcut::Urgent));
+        if is_skipped { Duration::ZERO } else { of_policy }
+    }
+}
+
+/// Whether `after_canary = "together"` applies to a change that has just been granted.
+pub(super) fn is_past_canary(service: &Service, change: &Change) -> bool {
+    let rollout = change.purpose.rollout().and_then(|id| service.rollouts.get(&id));
+    service.policy.after_canary == AfterCanary::Together
+        && rollout.is_none_or(|it| it.goes_back() || (it.waves > 1 && it.is_proven()))
+}
+
+pub(super) fn is_urgent(world: &World, rollout: &Rollout) -> bool {
+    rollout.urgent
+        && rollout.goes_back()
+        && world.was_asked(|request| matches!(request, Request::Revert(revert) if revert.urgent))
+}

@@ -1,0 +1,44 @@
+//! Detects a second copy of a service that may depend on a port of the first, as nginx does on php-fpm.
+//!
+//! Such a copy passes its probe until the first one stops. The ports may be derived from `PORT`, so they are
+//! only counted.
+
+use std::{collections::BTreeSet, fs, path::Path};
+
+use super::{
+    capacity::{number, outgoing_ports, with_descendants},
+    listeners::all_listeners,
+};
+
+/// Describes the difference if the processes `new` and their descendants listen on fewer fixed ports than `old`.
+pub(crate) fn missing_ports(old: BTreeSet<u32>, new: BTreeSet<u32>, assigned: &[u16]) -> Option<String> {
+    let random = outgoing_ports()?;
+    let is_fixed = |port| !random.contains(&port) && !assigned.contains(&port);
+    let listeners: Vec<_> = all_listeners().filter(|it| is_fixed(it.address.port())).collect();
+    let [old, new] = [old, new].map(|pids| -> BTreeSet<u16> {
+        let sockets = sockets_of(pids);
+        listeners.iter().filter(|it| sockets.contains(&it.socket)).map(|it| it.address.port()).collect()
+    });
+    let missing: Vec<String> = old.difference(&new).map(u16::to_string).collect();
+    (new.len() < old.len()).then(|| {
+        format!(
+            "the old copy also listens on port {}, and the new one may depend on that (a policy with beside = false stops the old one first)",
+            missing.join(", ")
+        )
+    })
+}
+
+fn sockets_of(pids: BTreeSet<u32>) -> BTreeSet<u64> {
+    // Start at the keepers, which adopt a process that has become a daemon.
+    let parent = |pid| number(Path::new(&format!("/proc/{pid}/status")), "PPid:")?.try_into().ok();
+    let is_keeper = |pid: &u32| {
+        fs::read_to_string(format!("/proc/{pid}/cmdline")).is_ok_and(|it| it.contains("\0keeper\0--dir\0"))
+    };
+    let roots = pids.into_iter().map(|pid| parent(pid).filter(is_keeper).unwrap_or(pid)).collect();
+    let all = with_descendants(Path::new("/proc"), roots).into_iter();
+    let files = all.filter_map(|pid| fs::read_dir(format!("/proc/{pid}/fd")).ok()).flatten().flatten();
+    let inode = |file: fs::DirEntry| {
+        fs::read_link(file.path()).ok()?.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    };
+    files.filter_map(inode).collect()
+}

@@ -1,0 +1,156 @@
+//! `after_canary = "together"` and urgent rollbacks.
+
+use std::sync::Arc;
+
+use super::*;
+use crate::{
+    definition::{Definition, ServiceDefinition},
+    policy::AfterCanary,
+};
+
+const OWN: &str = Declaration::OWN_BALANCER;
+
+/// A release with a soak of 15 s. The policy's is 5 s.
+fn slow(id: &str) -> Release {
+    let service = |service| ServiceDefinition {
+        name: name(service),
+        line: 1,
+        keys: Default::default(),
+        soak: Duration::from_secs(15),
+    };
+    let definition = Definition { services: [WEB, WORKER].map(service).into(), ..Default::default() };
+    Release { definition: Some(Arc::new(definition)), ..plain(id) }
+}
+
+fn rollback(urgent: bool) -> Request {
+    Request::Revert(Revert { also: vec![name(WORKER)], urgent, ..Revert::default() })
+}
+
+impl Rig {
+    /// `web` with a second port on h1, h2 and h4, and `worker` on h3 and h5. All run `b`.
+    fn fast(balancer: &str) -> Self {
+        let mut rig = Self::new();
+        for host in [1, 2, 4] {
+            let mut enrolment = enrolment(host, WEB, false);
+            enrolment.declares.values_mut().for_each(|it| it.balancer = Some(balancer.into()));
+            rig.play.apply(Act::Enrol(enrolment));
+        }
+        rig.enrol(5, WORKER, false);
+        for service in [WEB, WORKER] {
+            rig.ask(service, set_policy(|it| it.after_canary = AfterCanary::Together));
+        }
+        for host in [1, 2, 4] {
+            rig.report(host, Report::Overlap(Overlap { port: Some(81), ..Overlap::default() }));
+        }
+        rig.turns(push_with(slow("b"), &[WORKER], false));
+        rig
+    }
+
+    /// Stages and plans, and returns the changes that were granted.
+    fn grants(&mut self) -> Vec<(HostId, ServiceName, ServiceAssignment)> {
+        loop {
+            let before = self.play.fleet.clone();
+            let mut granted = Vec::new();
+            for (host, _) in before.present() {
+                for (service, assigned) in before.assignment(host).services {
+                    if assigned.change.is_some() {
+                        granted.push((host.clone(), service, assigned));
+                    } else if let Some(report) = self.next_report(host, &assigned) {
+                        self.play.apply(Act::Report { host: host.clone(), service, report });
+                    }
+                }
+            }
+            self.play.sightings.observe(&self.play.fleet, self.play.now);
+            for act in plan(&self.play.fleet, &self.play.sightings, self.play.now).acts {
+                self.play.apply(act);
+            }
+            if self.play.fleet.revision == before.revision {
+                return granted;
+            }
+        }
+    }
+
+    /// The groups of hosts that change at once, each host with its soak in seconds.
+    fn turns(&mut self, request: Request) -> String {
+        let reply = self.play.ask(&name(WEB), request);
+        assert!(!matches!(reply, Reply::Refused(_)), "{reply:?}");
+        let mut turns = Vec::new();
+        loop {
+            let mut turn = Vec::new();
+            for (host, service, assigned) in self.grants() {
+                turn.push(format!("{host}:{}", assigned.policy.soak.as_secs()));
+                let warm = Overlap { warm: true, ..assigned.overlap.unwrap() };
+                for report in
+                    [Report::Overlap(warm), Report::Changed { fence: assigned.change.unwrap().fence }]
+                {
+                    self.play.apply(Act::Report { host: host.clone(), service: service.clone(), report });
+                }
+            }
+            if turn.is_empty() {
+                return turns.join(", ");
+            }
+            turns.push(turn.join(" "));
+        }
+    }
+}
+
+#[test]
+fn hosts_change_together_after_the_canary_and_in_rollbacks() {
+    let mut rig = Rig::fast(OWN);
+    assert_eq!(rig.turns(push_with(slow("c"), &[WORKER], false)), "h1:15, h2:0 h4:0, h3:15, h5:5");
+    assert_eq!(rig.turns(rollback(false)), "h1:0 h2:0 h4:0, h3:5, h5:5");
+    assert_eq!(rig.turns(Request::Restart), "h1:15, h2:0 h4:0");
+}
+
+#[test]
+fn target_groups_keep_the_soak_of_the_policy() {
+    let mut rig = Rig::fast("arn");
+    assert_eq!(rig.turns(push_with(slow("c"), &[WORKER], false)), "h1:15, h2:5 h4:5, h3:15, h5:5");
+    assert_eq!(rig.turns(rollback(true)), "h1:5 h2:5 h3:0 h4:5, h5:0");
+}
+
+#[test]
+fn a_host_that_stops_first_waits_for_a_slot() {
+    let mut rig = Rig::fast(OWN);
+    rig.report(2, Report::Overlap(Overlap::default()));
+    assert_eq!(rig.turns(push(slow("c"))), "h1:15, h4:0, h2:5");
+}
+
+#[test]
+fn an_urgent_rollback_keeps_the_capacity_limit() {
+    let mut rig = Rig::fast(OWN);
+    rig.ask(WEB, set_policy(|_| ()));
+    assert_eq!(rig.turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
+    assert_eq!([WEB, WORKER].map(|service| rig.phase(service)), ["completed"; 2]);
+    let forward = Revert { to: Some(plain("b").id), urgent: true, ..Revert::default() };
+    assert_eq!(rig.refusal(WEB, Request::Revert(forward)), Rejection::UrgentPush.into());
+}
+
+#[test]
+fn a_rollback_in_progress_can_become_urgent() {
+    let mut rig = Rig::fast(OWN);
+    rig.ask(WEB, set_policy(|_| ()));
+    rig.play.ask(&name(WEB), rollback(false));
+    assert_eq!(rig.grants()[0].2.policy.soak, Duration::from_secs(5));
+    assert_eq!(rig.turns(rollback(true)), "h1:0 h3:0, h2:0 h5:0, h4:0");
+}
+
+#[test]
+fn a_grant_without_budget_cannot_drain() {
+    let mut rig = Rig::fast(OWN);
+    rig.play.ask(&name(WEB), rollback(false));
+    let (host, service, assigned) = rig.grants().remove(0);
+    let fence = assigned.change.unwrap().fence;
+    let report = Report::Moved { fence, from: PhaseKind::Granted, to: PhaseKind::Draining, reason: None };
+    assert!(matches!(rig.play.apply(Act::Report { host, service, report }), Reply::Refused(_)));
+}
+
+#[test]
+fn the_new_requests_need_level_5() {
+    let mut rig = Rig::new();
+    rig.play.fleet.level = LEVEL_4;
+    let with_secrets = Request::Revert(Revert { with_staged_secrets: true, ..Revert::default() });
+    for request in [rollback(true), with_secrets, set_policy(|it| it.after_canary = AfterCanary::Together)] {
+        assert!(rig.refusal(WEB, request).to_string().contains("fleet level 5"));
+    }
+}
