@@ -18,7 +18,7 @@ async fn site(hosts: usize, first: &Recipe) -> Result<Stage> {
     stage.fleet.start_all()?;
     stage.fleet.formed().await?;
     stage.serve(first).await?;
-    stage.set_policy("after_canary = 'together'\nsoak = '300ms'\ndeadlines.healthy = '10s'").await?;
+    stage.set_policy("after_canary = 'together'\ndeadlines.healthy = '10s'").await?;
     Ok(stage)
 }
 
@@ -166,4 +166,21 @@ async fn a_second_step_back_is_questioned_and_a_lost_target_refused() -> Result<
     ends_with(&stage, &[], 0, &format!("rollback --to {}", first.id), (5, "no host of web has"))
         .await
         .map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_rollback_falls_back_but_the_only_included_host_does_not() -> Result<()> {
+    let stage = site(2, &starting_with("r1", &format!("export PORT={}", demo::fleet::SERVICE_PORT))).await?;
+    let status = stage.fleet.status().await?;
+    let first = tests::web(&status).and_then(|web| web.completed.clone()).context("a release")?.id;
+    for name in ["r2", "r3"] {
+        push(&stage, &Recipe::good(name), (0, "starting: beside")).await?;
+    }
+    ends_with(&stage, &[], 0, &format!("rollback --to {first} --wait"), (0, FALLBACK)).await?;
+    done(&stage, &[0], "hosts exclude h2 --reason off --yes").await?;
+    let output =
+        push(&stage, &Recipe { bad: Some(Bad::Exit), ..Recipe::good("bad") }, (1, "quarantined")).await?;
+    assert!(!output.contains(FALLBACK), "{output}");
+    Ok(())
 }

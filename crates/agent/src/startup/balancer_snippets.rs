@@ -73,6 +73,7 @@ fn caddy(targets: &[SocketAddr], check: &CheckBalancer, timeout: Duration) -> St
         Some(own) => format!("health_upstream {own}"),
         None => format!("health_port {}", listen.port()),
     };
+    // The last two lines buffer small requests. Caddy can cut off the response to one that it streams.
     format!(
         "reverse_proxy {} {{
     health_uri /
@@ -86,6 +87,8 @@ fn caddy(targets: &[SocketAddr], check: &CheckBalancer, timeout: Duration) -> St
     }}
     lb_try_duration 5s
 }}
+@small_body header_regexp Content-Length ^[0-9]{{1,5}}$
+vars @small_body body {{http.request.body}}
 ",
         upstreams.join(" "),
         time(*interval),

@@ -6,7 +6,9 @@ mod legacy;
 
 use api::{
     Exit,
-    v1::{HistoryResponse, RevertAction, RevertPlan, RevertRequest, RevertResponse, StatusResponse},
+    v1::{
+        HistoryResponse, Quarantine, RevertAction, RevertPlan, RevertRequest, RevertResponse, StatusResponse,
+    },
 };
 use model::{
     RolloutId, ServiceName,
@@ -71,7 +73,14 @@ pub(super) async fn run(context: &mut Context, args: Rollback) -> Result<u8, Fai
         // During an election there is no preview, but the request itself waits for the new leader.
         let plans = match snapshot.is_legacy() || snapshot.status.stale {
             true => legacy::plan(&snapshot, &request),
-            false => Ok(context.client.preview_revert(&request).await?.plans),
+            false => {
+                let preview = context.client.preview_revert(&request).await;
+                if request.to.is_none() && preview.as_ref().is_err_and(|error| error.exit() == Exit::Rejected)
+                {
+                    snapshot.name_quarantined_targets();
+                }
+                Ok(preview?.plans)
+            }
         };
         let is_change =
             |plan: &RevertPlan| !matches!(plan.action(), RevertAction::Nothing | RevertAction::Join);
@@ -162,6 +171,25 @@ impl Snapshot {
     fn check_unchanged(&self, plans: &[RevertPlan], if_down: IfDown) -> Result<u8, Failure> {
         let unchanged = plans.iter().filter(|plan| plan.action() == RevertAction::Nothing);
         if_down.check(unchanged.filter_map(|plan| self.status.service(&plan.service))).map(|()| 0)
+    }
+
+    /// Explains why a service with earlier releases has none to roll back to.
+    fn name_quarantined_targets(&self) {
+        for (name, history) in &self.services {
+            let Some(now) = self.status.service(name.as_str()).filter(|it| it.rollback_target.is_none())
+            else {
+                continue;
+            };
+            let completed =
+                || history.rollouts.iter().filter(|it| it.exit_code() == Some(0)).flat_map(|it| &it.target);
+            for Quarantine { release, reason, .. } in &now.quarantine {
+                if completed().any(|it| it.id == *release) && !now.rolled_back.contains(release) {
+                    render::warn(&format!(
+                        "skipping {release}, which is quarantined ({reason}). If it is good: `deployinator quarantine lift {release} --service {name} --reason WHY`"
+                    ));
+                }
+            }
+        }
     }
 
     fn is_legacy(&self) -> bool {

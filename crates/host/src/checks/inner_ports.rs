@@ -1,20 +1,18 @@
 //! Detects a second copy of a service that may depend on a port of the first, as nginx does on php-fpm.
 //!
-//! Such a copy passes its probe until the first one stops. The ports may be derived from `PORT`, so they are
+//! Such a copy passes its probe until the first one stops. The ports may be random or derived from `PORT`, so they are
 //! only counted.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
 use super::{
-    capacity::{number, outgoing_ports, with_descendants},
+    capacity::{number, with_descendants},
     listeners::all_listeners,
 };
 
-/// Describes the difference if the processes `new` and their descendants listen on fewer fixed ports than `old`.
+/// Describes the difference if the processes `new` and their descendants listen on fewer ports than `old`.
 pub(crate) fn missing_ports(old: BTreeSet<u32>, new: BTreeSet<u32>, assigned: &[u16]) -> Option<String> {
-    let random = outgoing_ports()?;
-    let is_fixed = |port| !random.contains(&port) && !assigned.contains(&port);
-    let listeners: Vec<_> = all_listeners().filter(|it| is_fixed(it.address.port())).collect();
+    let listeners: Vec<_> = all_listeners().filter(|it| !assigned.contains(&it.address.port())).collect();
     let [old, new] = [old, new].map(|pids| -> BTreeSet<u16> {
         let sockets = sockets_of(pids);
         listeners.iter().filter(|it| sockets.contains(&it.socket)).map(|it| it.address.port()).collect()
@@ -22,7 +20,7 @@ pub(crate) fn missing_ports(old: BTreeSet<u32>, new: BTreeSet<u32>, assigned: &[
     let missing: Vec<String> = old.difference(&new).map(u16::to_string).collect();
     (new.len() < old.len()).then(|| {
         format!(
-            "the old copy also listens on port {}, and the new one may depend on that (a policy with beside = false stops the old one first)",
+            "the old copy also listens on port {}, and the new one may depend on that (if so, a policy with beside = false stops the old one first; if not, beside_fallback = false on the hosts skips this check)",
             missing.join(", ")
         )
     })

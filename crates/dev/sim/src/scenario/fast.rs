@@ -12,7 +12,7 @@ impl Scenario {
             if service.headful && service.instances == 1 && !chance.one_in(4) {
                 service.beside = true;
                 service.singleton = chance.one_in(8);
-                service.policies[2].beside = chance.one_in(2);
+                service.policies.iter_mut().skip(2).for_each(|policy| policy.beside = chance.one_in(2));
             }
             service.beside_fallback = chance.one_in(2);
             service.has_target_group = chance.one_in(3);

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     HostId, RolloutId, ServiceName,
     fleet::{
-        Change, EventKind, Fleet, HostService, Rollout, RolloutKind, RolloutPhase, View,
+        Change, EventKind, Failure, Fleet, HostService, PhaseKind, Rollout, RolloutKind, RolloutPhase, View,
         context::ServiceContext,
     },
 };
@@ -42,6 +42,11 @@ impl Rollout {
     }
 }
 
+/// Only hosts that count toward capacity keep another one from taking the service down.
+fn are_several<'a>(hosts: impl Iterator<Item = (&'a HostId, &'a HostService)>) -> bool {
+    hosts.filter(|(_, here)| here.counts_toward_capacity()).nth(1).is_some()
+}
+
 impl Fleet {
     /// Whether the host stops the service's old release first if it cannot run a second copy.
     #[must_use]
@@ -51,14 +56,14 @@ impl Fleet {
     }
 
     pub(in crate::fleet) fn has_several_hosts(&self, service: &ServiceName) -> bool {
-        self.declaring(service).nth(1).is_some()
+        are_several(self.declaring(service))
     }
 }
 
 impl View<'_> {
     /// The only host never falls back, because that would take the service down.
     pub(in crate::fleet) fn may_fall_back(&self, here: &HostService) -> bool {
-        here.declaration.beside_fallback && self.members(self.name).nth(1).is_some()
+        here.declaration.beside_fallback && are_several(self.members(self.name))
     }
 
     pub(in crate::fleet) fn has_fallen_back(&self, here: &HostService, rollout: Option<&Rollout>) -> bool {
@@ -81,6 +86,21 @@ impl ServiceContext<'_> {
             self.emit(Some(id), Some(host), EventKind::StopsFirst);
         }
         true
+    }
+
+    /// Gives a rollback's target a second attempt if it has failed to start beside the other release. Returns whether it does.
+    pub(super) fn retries_rollback(&mut self, host: &HostId, failure: &Failure) -> bool {
+        let Some(change) = self.host(host).ok().and_then(|here| here.change.as_ref()) else { return false };
+        let Some(id) = change.purpose.rollout() else { return false };
+        let can_revert = change
+            .from
+            .as_ref()
+            .is_some_and(|from| !self.service.quarantine.contains_key(&from.id) && self.service.fits(from));
+        can_revert
+            && !change.order.replaces()
+            && failure.phase < PhaseKind::Soaking
+            && self.rollout(id).is_ok_and(|rollout| rollout.kind == RolloutKind::Rollback)
+            && self.fall_back(id, host, OverlapTest::Failed)
     }
 
     /// Records what a successful change has shown about running twice.

@@ -107,7 +107,7 @@ fn a_drain_waits_for_the_slowest_balancer_until_it_falls_silent() {
         let is_waiting = run.draining(f64::from(second)) == Progress::Falling;
         assert_eq!(is_waiting, second <= 12 + 4 * 6, "at {second} s");
     }
-    assert_eq!(run.draining(45.), Progress::Unchecked { admitted: false });
+    assert_eq!(run.draining(49.), Progress::Unchecked { admitted: false });
 }
 
 #[test]

@@ -95,6 +95,11 @@ async fn the_responder_keeps_the_balancer_contract() {
     let rig = Rig::new().await;
     let _checker = rig.checker([127, 0, 0, 1], true);
     eventually("checks arrive", async || rig.client().check(&rig.targets()[0]).await.is_ok()).await;
+    // An unchecked port is a permanent fault only after the responder's warm-up.
+    let strict = ResponderClient::new(Options { required: [1].into(), ..rig.options.clone() });
+    let is_warm =
+        async || strict.check(&rig.targets()[0]).await.is_err_and(|it| it.kind == FaultKind::Permanent);
+    eventually("the warm-up has ended", is_warm).await;
     let (dir, trouble) = (tempfile::tempdir().unwrap(), Arc::default());
     let listener = UnixListener::bind(dir.path().join("responder.sock")).unwrap();
     let _relay =

@@ -6,6 +6,7 @@ use super::{Backend, FrontSite};
 use crate::commands::shared::provision::{caddy::SITES_DIR, join};
 
 /// Otherwise Caddy 2.6 closes a request's body when a host refuses the connection, and cannot try another host.
+/// Later versions too can cut off a response that arrives while they still stream the request.
 const BUFFER_SMALL_BODIES: &str =
     "\t# Keep bodies below 100 kB in memory, so that they can go to another host.
 \t@small header_regexp Content-Length ^[0-9]{1,5}$

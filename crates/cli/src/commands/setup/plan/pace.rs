@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::Exit;
-use model::{ServiceName, fleet::LEVEL_5};
+use model::{Policy, ServiceName, fleet::LEVEL_5};
 
 use super::{HostPlan, Planner};
 use crate::{commands::shared::provision::facts::version_number, failure::Failure};
@@ -64,13 +64,17 @@ impl Planner<'_> {
         }
         let fast = services().filter(|(name, service)| {
             let gets_site = self.https.front.is_some() && self.https.service.as_ref() == Some(name);
+            let has_own_policy = self
+                .status
+                .service(name.as_str())
+                .is_some_and(|it| it.effective_policy() != Policy::default().into());
             let is_known = self.status.service(name.as_str()).is_some()
                 || self
                     .hosts
                     .iter()
                     .any(|host| !host.is_new() && host.facts.files.services().contains(name.as_str()));
             self.is_named_fast(name)
-                || (gets_site && self.is_new_site(name))
+                || (gets_site && self.is_new_site(name) && !has_own_policy)
                 || (!is_known && service.port().is_none())
         });
         Ok(fast.map(|(name, _)| name.clone()).filter(|_| self.has_level_5()).collect())
