@@ -10,7 +10,7 @@ use demo::{
 };
 use tests::{Stage, done, ends_with, says, service_pids, typed, within};
 
-const FALLBACK: &str = "now stops the old one first";
+const FALLBACK: &str = "now stops the old release first";
 
 async fn site(hosts: usize, first: &Recipe) -> Result<Stage> {
     let mut stage =
@@ -64,6 +64,7 @@ async fn a_service_that_cannot_run_twice_falls_back_and_is_remembered() -> Resul
     let output = push(&stage, &starting_with("r4", &lock), (0, "could not run twice")).await?;
     let output = output + &done(&stage, &[0], "rollback --wait").await?;
     assert!(!output.contains("failed"), "{output}");
+    ends_with(&stage, &[], 0, "restart web --wait", (0, FALLBACK)).await?;
     push(&stage, &Recipe::good("r5"), (0, "deployinator restart web")).await?;
     done(&stage, &[0], "restart web --wait").await?;
     push(&stage, &Recipe::good("r6"), (0, "starting: beside")).await?;

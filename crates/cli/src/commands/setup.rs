@@ -58,15 +58,16 @@ pub(super) async fn run(context: &mut Context, args: &Setup) -> Result<u8, Failu
     }
     let kind = if is_new { "new" } else { "existing" };
     session.progress(&format!("checking the hosts for the {kind} fleet {}", session.local.fleet));
-    let done = converge(&mut session, args).await?;
+    let (done, _) = converge(&mut session, args).await?;
     session.finish(&done)
 }
 
-/// Brings the hosts' inventories and Caddy's sites up to date, after another command has changed the fleet.
-pub(super) async fn update(session: &mut Session<'_>) -> Result<(), Failure> {
+/// Brings the hosts' inventories and Caddy's sites up to date, after another command has changed the fleet. Returns
+/// the warnings about closed ports.
+pub(super) async fn update(session: &mut Session<'_>) -> Result<Vec<String>, Failure> {
     session.progress("updating the lists of hosts");
     let updated = converge(session, &Setup { timeout: UPDATE_TIMEOUT, ..Setup::default() }).await;
-    updated.map(drop).map_err(|failure| {
+    updated.map(|(_, findings)| findings.closed_ports).map_err(|failure| {
         let text = failure.text.replace("\n  no host was changed", "");
         Failure::new(
             Exit::Failed,
@@ -76,11 +77,11 @@ pub(super) async fn update(session: &mut Session<'_>) -> Result<(), Failure> {
     })
 }
 
-async fn converge(session: &mut Session<'_>, args: &Setup) -> Result<Done, Failure> {
+async fn converge(session: &mut Session<'_>, args: &Setup) -> Result<(Done, Findings), Failure> {
     let mut inputs = Inputs::gather(session, args).await.map_err(unchanged)?;
     let mut plan = tested_plan(session, args, &mut inputs).await.map_err(unchanged)?;
     if args.ssh.dry_run {
-        return Ok(summary::dry_run(&session.local, &plan));
+        return Ok((summary::dry_run(&session.local, &plan), inputs.findings));
     }
     let bare: Vec<&Host> = inputs.hosts.iter().filter(|host| host.needs_programs()).collect();
     let staged = session
@@ -107,7 +108,8 @@ async fn converge(session: &mut Session<'_>, args: &Setup) -> Result<Done, Failu
     for front in &plan.fronts {
         sites.extend(https::verify(session, front, args.timeout).await?);
     }
-    Ok(summary::ready(&session.local, &plan, sites, args.service.first()))
+    sites.extend(inputs.findings.closed_ports.clone());
+    Ok((summary::ready(&session.local, &plan, sites, args.service.first()), inputs.findings))
 }
 
 /// The facts from which a plan is made.
@@ -159,8 +161,9 @@ async fn tested_plan(session: &Session<'_>, args: &Setup, inputs: &mut Inputs) -
     let draft = inputs.plan(session, args)?;
     check_jump_host(session, &draft.hosts).await?;
     for front in &draft.fronts {
-        inputs.findings.without_beside.extend(https::ports::check(session, front, &inputs.status)?);
+        https::ports::check(session, front, &inputs.status, &mut inputs.findings)?;
     }
+    inputs.findings.closed_ports.iter().for_each(|warning| warn(warning));
     let plan = inputs.plan(session, args)?;
     let of_hosts = plan.hosts.iter().map(|it| (&it.host, &it.warnings));
     for (host, warnings) in of_hosts.chain(plan.fronts.iter().map(|it| (&it.host, &it.warnings))) {

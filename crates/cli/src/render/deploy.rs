@@ -3,13 +3,15 @@
 use std::{collections::BTreeSet, time::Instant};
 
 use api::v1::{
-    Event, Hold, HostStatus, RolloutWord, ServiceStatus, SettledWord, StatusResponse, event::Detail,
+    Event, Hold, HostPhase, HostStatus, PartState, Rollout, RolloutKind, RolloutWord, ServiceStatus,
+    SettledWord, StatusResponse, event::Detail,
 };
 use model::RolloutId;
 
 use super::{Printer, short, some_of, status, timeline::Timeline, warn};
 
 const MAX_LISTED_HOSTS: usize = 6;
+const SLOW_PROBE_MS: u64 = 10_000;
 /// The holds of work in progress.
 const WORKING: [&str; 7] =
     ["alarm_watch", "changing", "leader_learning", "migrating", "staging", "system_change", "wave_soak"];
@@ -20,6 +22,9 @@ pub(super) struct Deploy {
     /// The live view replaces routine events.
     pub(super) is_brief: bool,
     live_services: BTreeSet<String>,
+    delayed_hosts: BTreeSet<String>,
+    /// The program output that was printed.
+    tails: BTreeSet<String>,
     /// The blockers that were printed, by service, name and host.
     blockers: BTreeSet<(String, String, Option<String>)>,
 }
@@ -31,6 +36,8 @@ impl Deploy {
             timeline: Timeline::default(),
             is_brief: false,
             live_services: BTreeSet::new(),
+            delayed_hosts: BTreeSet::new(),
+            tails: BTreeSet::new(),
             blockers: BTreeSet::new(),
         }
     }
@@ -41,8 +48,37 @@ impl Printer {
         if followed.is_none_or(|id| event.rollout == Some(id.0)) {
             self.deploy.timeline.record(event);
         }
-        if !(self.deploy.is_brief && is_routine(event)) {
-            self.event(event);
+        match &event.detail {
+            _ if !self.deploy.is_brief => self.event(event),
+            // A second attempt usually fails with the same output.
+            Some(Detail::HostFailed(_)) if !self.deploy.tails.insert(event.tail.clone()) => {
+                self.event(&Event { tail: String::new(), ..event.clone() });
+            }
+            _ if is_routine(event) => (),
+            _ => self.event(event),
+        }
+    }
+
+    /// Says once why a host is slow, and how a rollback gets past an unreachable one.
+    fn explain_delays(&mut self, service: &ServiceStatus, active: &Rollout) {
+        let stages_rollback =
+            active.kind() == RolloutKind::Rollback && active.phase_word() == RolloutWord::Staging;
+        for status @ HostStatus { host, trouble, .. } in &service.hosts {
+            let is_slow = status
+                .change
+                .as_ref()
+                .is_some_and(|it| it.phase() == HostPhase::Probing && it.since_ms > SLOW_PROBE_MS);
+            let text = if stages_rollback && status.silent_ms.is_some() && status.part() == PartState::Pending
+            {
+                format!("to roll back the other hosts now: `deployinator hosts exclude {host} --reason WHY`")
+            } else if is_slow && !trouble.is_empty() {
+                format!("{} is not healthy on {host} yet: {trouble}", service.service)
+            } else {
+                continue;
+            };
+            if self.deploy.delayed_hosts.insert(host.clone()) {
+                self.progress(&text);
+            }
         }
     }
 
@@ -61,16 +97,20 @@ impl Printer {
         }
     }
 
-    /// Announces the services of a joint push that are done before the others.
-    pub(crate) fn live_services(&mut self, status: &StatusResponse, rollout: Option<RolloutId>) {
+    /// Announces the services of a joint push that are done before the others, and the hosts that are late.
+    pub(crate) fn rollout_status(&mut self, status: &StatusResponse, rollout: Option<RolloutId>) {
         for service in &status.services {
+            // The last service is announced with the result.
+            let is_last = |active: &Rollout| active.joint.last().is_none_or(|last| *last == service.service);
             let Some(active) = service.active.as_ref().filter(|it| Some(RolloutId(it.id)) == rollout) else {
                 continue;
             };
+            self.explain_delays(service, active);
             let (done, all) = status::progress(active);
             if let Some(target) = &active.target
                 && active.phase_word() == RolloutWord::Rolling
                 && done == all
+                && !is_last(active)
             {
                 self.announce_live(service, &target.id);
             }
@@ -105,7 +145,7 @@ impl Printer {
         let hosts: Vec<&String> = service
             .hosts
             .iter()
-            .filter(|host| runs(host, release) && host.parked.is_none())
+            .filter(|host| runs(host, release) && host.parked.is_none() && host.silent_ms.is_none())
             .map(|it| &it.host)
             .collect();
         if !hosts.is_empty() && self.deploy.live_services.insert(service.service.clone()) {

@@ -277,9 +277,7 @@ impl Printer {
 
     pub(crate) fn rollout_started(&mut self, services: &[ServiceName], pushed: &PushResponse, waits: bool) {
         self.deploy.is_brief = self.live.is_some() && !services.iter().any(ServiceName::is_system);
-        if !pushed.joined {
-            self.deploy.timeline.preparation = self.deploy.started.elapsed();
-        }
+        self.deploy.timeline.is_own = !pushed.joined;
         pushed.warnings.iter().for_each(|warning| warn(warning));
         if self.json {
             self.write(&json::begun(services, pushed).to_string());

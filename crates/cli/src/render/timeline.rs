@@ -11,8 +11,8 @@ const SHORTEST_WAIT_MS: u64 = 50;
 
 #[derive(Debug, Default)]
 pub(super) struct Timeline {
-    /// The time that this command took to start the rollout.
-    pub(super) preparation: Duration,
+    /// This command has started the rollout, so its own time counts too.
+    pub(super) is_own: bool,
     has_canary: bool,
     /// Empty if the rollout's first event was not seen.
     steps: Vec<Step>,
@@ -49,9 +49,10 @@ impl Timeline {
     }
 
     /// Such as "took 7.1 s: staging 0.2 s, canary 5.9 s, other hosts 1.0 s".
-    pub(super) fn summary(&self, names_services: bool) -> Option<String> {
-        self.steps.first()?;
-        let mut parts = vec![("request".to_owned(), api::millis(self.preparation))];
+    pub(super) fn summary(&self, elapsed: Duration, names_services: bool) -> Option<String> {
+        let span = self.last_ms.saturating_sub(self.steps.first()?.began_ms);
+        let request = self.is_own.then(|| ("request".to_owned(), api::millis(elapsed).saturating_sub(span)));
+        let mut parts = Vec::from_iter(request);
         let ends = self.steps.iter().skip(1).map(|step| step.began_ms).chain([self.last_ms]);
         for (step, end) in self.steps.iter().zip(ends) {
             let name = match step.service.as_ref().filter(|_| names_services) {
@@ -66,8 +67,8 @@ impl Timeline {
         }
         let total = seconds(parts.iter().map(|(_, length)| length).sum());
         parts.retain(|(name, length)| name != "waiting" || *length >= SHORTEST_WAIT_MS);
-        let shown = parts.iter().skip(usize::from(self.preparation.is_zero()));
-        let shown: Vec<String> = shown.map(|(name, length)| format!("{name} {}", seconds(*length))).collect();
+        let shown: Vec<String> =
+            parts.iter().map(|(name, length)| format!("{name} {}", seconds(*length))).collect();
         Some(format!("took {total}: {}", shown.join(", ")))
     }
 }

@@ -30,7 +30,18 @@ impl Printer {
     pub(crate) fn live_status(&mut self, status: &StatusResponse) {
         self.names_services = 1 < status.services.len();
         if let Some(live) = &mut self.live {
-            let picture = status::live_view(status, self.paint, live::width());
+            let mut status = status.clone();
+            let shown: Vec<String> = status.services.iter().map(|it| it.service.clone()).collect();
+            for service in &mut status.services {
+                // The leader's holds can outlast their rollout for a moment. The services of a joint push show their own order.
+                let is_open = service.active.is_some();
+                service.holds.retain(|hold| {
+                    let is_in_turn = hold.name == "other_service"
+                        && hold.behind.as_ref().is_none_or(|it| shown.contains(it));
+                    (is_open || hold.rollout.is_none()) && !is_in_turn
+                });
+            }
+            let picture = status::live_view(&status, self.paint, live::width());
             live.draw(&paint::copyable(&with_fleet_options(&picture), live::width()));
         }
     }
@@ -67,7 +78,11 @@ impl Printer {
         if self.json {
             self.write(&json::ended(ended).to_string());
         } else {
-            let took = self.deploy.timeline.summary(self.names_services).filter(|_| ended.exit() == 0);
+            let took = self
+                .deploy
+                .timeline
+                .summary(self.deploy.started.elapsed(), self.names_services)
+                .filter(|_| ended.exit() == 0);
             let text = lay_out(&text::ended(ended, service.is_system(), took, self.paint), live::width(), 6);
             self.write(text.trim_end());
         }

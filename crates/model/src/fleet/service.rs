@@ -163,6 +163,7 @@ impl ServiceContext<'_> {
             self.adopt_policy(policy)?;
             self.disarm_changed(policy);
             self.service.policy = policy.clone();
+            self.service.stops_first.take_if(|_| !policy.beside);
             self.emit(None, None, EventKind::Asked { what: "new policy".into(), by: by.clone() });
             self.revoke_over_budget();
             self.recheck_first_grants();

@@ -56,15 +56,18 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
     differences.iter().for_each(|line| session.progress(line));
     edits::apply(&mut session, &edits).await?;
     let changed = changed_service_keys(&edits);
-    if affects_site(&edits, &name, &changed, args) {
-        setup::update(&mut session).await?;
-    }
+    let closed_ports = match affects_site(&edits, &name, &changed, args) {
+        true => setup::update(&mut session).await?,
+        false => Vec::new(),
+    };
     let (hosts, state) =
         (join(edits.iter().map(|it| it.host.name())), if args.remove { "is not on" } else { "is on" });
     done = done.line(format!("{name} {state} {hosts}"));
+    let when = if closed_ports.is_empty() { "now" } else { "once those ports are open" };
+    done.details.extend(closed_ports);
     let pending = changed.iter().filter(|(_, key)| !AGENT_KEYS.contains(&key.as_str()));
     for service in pending.map(|(service, _)| service).collect::<BTreeSet<_>>() {
-        done = done.line(format!("{service} gets its new settings at its next push, or now: `deployinator restart {service} --wait`"));
+        done = done.line(format!("{service} gets its new settings at its next push, or {when}: `deployinator restart {service} --wait`"));
     }
     session.finish(&done.next("see pending settings and warnings: `deployinator status`"))
 }

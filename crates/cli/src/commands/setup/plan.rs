@@ -55,6 +55,8 @@ pub(super) struct Plan {
 pub(super) struct Findings {
     /// The sites that get no `beside`, because a front host cannot reach that port.
     pub(super) without_beside: BTreeSet<ServiceName>,
+    /// The warnings about closed ports. The summary repeats them.
+    pub(super) closed_ports: Vec<String>,
     /// The programs for new hosts are older than 0.5.0.
     pub(super) has_old_programs: bool,
 }

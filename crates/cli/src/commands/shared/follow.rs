@@ -250,7 +250,7 @@ async fn stream_until_done(
                         context.printer.gate_holds(&holds);
                         context.printer.blockers(&holds);
                     }
-                    context.printer.live_services(&snapshot, rollout);
+                    context.printer.rollout_status(&snapshot, rollout);
                 }
             }
             Step::Item(Item::Ended(ended)) => {

@@ -82,7 +82,7 @@ impl fmt::Display for EventKind {
             Self::Retiring { release } => write!(f, "{release} is draining on the other port"),
             Self::Retired { release } => write!(f, "{release} has drained and is stopped"),
             Self::StopsFirst => f.write_str(
-                "the release did not run beside the old one, so this rollout now stops the old one first",
+                "the blue-green update did not go through, so this rollout now stops the old release first",
             ),
             Self::HostFailed { release, failure } => {
                 let release = release.as_ref().map_or("the service", ReleaseId::as_str);

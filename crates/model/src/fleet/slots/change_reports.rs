@@ -80,6 +80,7 @@ impl ServiceContext<'_> {
         change.phase = PhaseKind::Reverting;
         let (to, purpose) = (change.to.clone(), change.purpose);
         self.mark_port_unproven(host, failure.phase)?;
+        self.shorten_revert(host, failure)?;
         let is_retried = failure.cause == Cause::Release && self.retries_rollback(host, failure);
         let failure = &Failure {
             cause: if is_retried { Cause::Surroundings } else { failure.cause },

@@ -113,7 +113,7 @@ impl ServiceContext<'_> {
         let result = rollout.overlap_test;
         let is_restart = rollout.kind == RolloutKind::Restart;
         let has_canary = rollout.has_canary();
-        if rollout.retests_overlap() {
+        if rollout.retests_overlap() && !change.order.replaces() {
             self.service.stops_first = None;
         }
         match (result, change.order.replaces()) {

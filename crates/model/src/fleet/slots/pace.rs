@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::{
     HostId, RolloutId,
-    fleet::{Availability, HostService, Order, Refusal, Rollout, View, context::ServiceContext},
+    fleet::{
+        Availability, Failure, HostService, Order, PhaseKind, Refusal, Rollout, View, context::ServiceContext,
+    },
     policy::AfterCanary,
 };
 
@@ -85,6 +87,19 @@ impl ServiceContext<'_> {
         self.rollout_mut(id)?.urgent = true;
         self.touch();
         self.shorten_soaks();
+        Ok(())
+    }
+
+    /// The old process has served throughout a second copy's failed start, so the second attempt need not wait for its soak.
+    pub(super) fn shorten_revert(&mut self, host: &HostId, failure: &Failure) -> Result<(), Refusal> {
+        let here = self.host(host)?;
+        let soak = Soak::shortest(here);
+        if self.view().may_fall_back(here)
+            && failure.phase <= PhaseKind::Probing
+            && let Some(change) = self.host_mut(host)?.change.as_mut().filter(|it| it.order == Order::Trial)
+        {
+            change.pace.soak = soak;
+        }
         Ok(())
     }
 

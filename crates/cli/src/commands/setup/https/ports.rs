@@ -3,10 +3,10 @@
 use std::{collections::BTreeSet, net::SocketAddr};
 
 use api::{Exit, v1::StatusResponse};
-use model::ServiceName;
 
 use super::{Backend, Front, FrontSite};
 use crate::{
+    commands::setup::plan::Findings,
     commands::shared::provision::{
         Session,
         facts::Host,
@@ -14,16 +14,15 @@ use crate::{
         ssh::{Report, Requests},
     },
     failure::Failure,
-    render::warn,
 };
 
-/// Refuses a new site with a closed port, and warns of other closed ports. Returns the sites that must do without `beside`.
+/// Refuses a new site with a closed port, and warns of other closed ports.
 pub(in crate::commands::setup) fn check(
     session: &Session<'_>,
     front: &Front,
     status: &StatusResponse,
-) -> Result<BTreeSet<ServiceName>, Failure> {
-    let mut without_beside = BTreeSet::new();
+    findings: &mut Findings,
+) -> Result<(), Failure> {
     let from = front.host.name();
     for site in &front.sites {
         let service = &site.site.service;
@@ -47,19 +46,19 @@ pub(in crate::commands::setup) fn check(
                     Some(&format!("{allow}; then run the same command again")),
                 ));
             }
-            warn(&format!(
+            findings.closed_ports.push(format!(
                 "{text}, so requests to {service} can fail: {allow} before its next push or restart"
             ));
         }
         if closed.iter().any(is_optional) {
-            warn(&format!(
+            findings.closed_ports.push(format!(
                 "{text}, so {service} gets no blue-green updates: each host leaves service to update. To get them, {allow}; then: \
                  `deployinator setup --service {service} --fast`"
             ));
-            without_beside.insert(service.clone());
+            findings.without_beside.insert(service.clone());
         }
     }
-    Ok(without_beside)
+    Ok(())
 }
 
 fn closed_ports<'a>(
