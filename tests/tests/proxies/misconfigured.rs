@@ -32,6 +32,8 @@ async fn halts_until_corrected(setup: Setup, wrong: fn(Kind, &Stage) -> String) 
     let traffic = site.traffic();
     let cause = format!("no balancer checks {}:{CHECK_PORT}", stage.fleet.agents[0].address.ip());
     traffic.flows().await?;
+    // For a few seconds, a silent balancer may only have stalled.
+    says(stage, "status", &cause).await?;
 
     let policy = stage.dir().join("policy.toml");
     fs::write(&policy, format!("{SOAK}[deadlines]\nstage = \"8s\"\n"))?;

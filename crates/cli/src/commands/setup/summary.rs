@@ -171,9 +171,10 @@ pub(super) fn ready(
         before.zip(after).is_some_and(|(before, after)| before != i64::from(after))
     };
     for name in services.iter().filter(|name| plans.iter().any(|plan| is_moving(plan, name))) {
-        let has_beside =
-            plans.iter().any(|plan| plan.settings.services.get(name).is_some_and(|it| it.beside.is_some()));
-        done = done.line(match has_beside {
+        let hosts: Vec<_> = plans.iter().filter_map(|plan| plan.settings.services.get(name)).collect();
+        let never_stops =
+            hosts.iter().any(|it| it.beside.is_some() && !(it.beside_fallback && hosts.len() > 1));
+        done = done.line(match never_stops {
             true => format!(
                 "releases of {name} may now set the new port. Because of `beside`, it keeps alternating between its \
                  old ports until it is next stopped; visitors notice no difference"
