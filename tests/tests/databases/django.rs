@@ -28,6 +28,7 @@ async fn web_and_worker_go_from_build_to_rollback() -> Result<()> {
     site.follow(PAGE, "The project", 0).await?;
     // The names that the test's clients send.
     site.run(r#"echo 'ALLOWED_HOSTS += ["demo", "web"]' >> notes/settings.py"#, 0).await?;
+    site.run(r#"echo 'urlpatterns += [path("upload", latest)]' >> notes/urls.py"#, 0).await?;
     site.follow(PAGE, "Build", 0).await?;
     // The project does not use these 3,000 files, and a debug build is slow to upload them.
     site.run("rm -r vendor/django/contrib", 0).await?;

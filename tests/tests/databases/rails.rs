@@ -70,6 +70,7 @@ async fn a_renamed_worker_a_moved_probe_and_a_wrong_password_fail_no_request() -
         site.stage.fleet.agents.iter().map(address).map(|(host, ip)| format!("'{host}' => '{ip}'")).collect();
     let bind = format!("ip = {{ {} }}[ENV['DEPLOYINATOR_HOST']]\nport ENV['PORT'], ip\n", hosts.join(", "));
     site.write("config/puma.rb", &bind)?;
+    site.run(r#"sed -i '/root /a post "/upload", to: "notes#latest"' config/routes.rb"#, 0).await?;
     site.follow(PAGE, "Deploy", 0).await?;
     wait_for_note(&site, "worker").await?;
     let log = site.stage.fleet.agents[0].state.join("current/web/log/production.log");

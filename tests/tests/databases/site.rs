@@ -153,7 +153,7 @@ pub(crate) fn venv() -> Result<PathBuf> {
     found.context("find the Python packages: `cargo verify --only databases` installs them")
 }
 
-/// Sends `GET /` continuously, without retries.
+/// Sends `GET /` and `POST /upload` continuously, without retries.
 pub(crate) fn load(target: SocketAddr) -> Load {
     Load::start_for_test(LoadOptions {
         short_workers: 3,
