@@ -1,6 +1,7 @@
 //! `init`: writes a `deployinator.toml` for the project in the current folder.
 
 mod dockerfile;
+mod mix;
 mod project;
 #[cfg(test)]
 mod tests;
@@ -47,12 +48,6 @@ pub(super) fn run(printer: &mut Printer, args: &Init) -> Result<u8, Failure> {
         names.join(", ")
     ));
     done.details.extend(project.notes.iter().cloned());
-    let next = match project.is_image {
-        true => {
-            "check the file, run `docker build -t app .`, then preview a push: `deployinator push docker-daemon:app --dry-run`"
-        }
-        false => "check the file, then preview a push: `deployinator push . --dry-run`",
-    };
-    printer.done(&Done { services, ..done }.next(next));
+    printer.done(&Done { services, ..done }.next(project.next_step()));
     Ok(Exit::Done.code())
 }

@@ -6,13 +6,29 @@ use config::FIRST_UNPRIVILEGED_PORT;
 use model::ServiceName;
 use toml::Value;
 
-use super::dockerfile::Dockerfile;
+use super::{dockerfile::Dockerfile, mix::Mix};
 
 const WEB: &str = "web";
 const DEFAULT_PORT: u16 = 8080;
 const TCP_PROBE: &str = "probe = { kind = \"tcp\" }    # better: { kind = \"http\", path = \"/healthz\" }\n";
 
+const ELIXIR_COMMENT: &str = "\
+# Without distribution, several copies can run on a host. To turn it on, first make RELEASE_COOKIE a secret.
+# tmp is relative to the working directory, DEPLOYINATOR_ROOT.
+";
+
 type Words = Vec<String>;
+
+/// The form in which a project is pushed.
+#[derive(Debug, Default)]
+enum Artifact {
+    #[default]
+    Folder,
+    /// The output of `mix release`, with the release's name.
+    MixRelease(String),
+    StorePath,
+    Image,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Project {
@@ -21,12 +37,12 @@ pub(super) struct Project {
     pub(super) notes: Vec<String>,
     migrate: Option<Words>,
     environment: Vec<(&'static str, String)>,
+    environment_comment: &'static str,
     services: Vec<(String, Words)>,
     health_path: Option<&'static str>,
     writable: Vec<&'static str>,
     persistent: Vec<&'static str>,
-    /// The project is deployed as a container image.
-    pub(super) is_image: bool,
+    artifact: Artifact,
     /// `web` runs the image's own command.
     keeps_cmd: bool,
     port: Option<u16>,
@@ -34,12 +50,19 @@ pub(super) struct Project {
 
 impl Project {
     pub(super) fn detect(root: &Path) -> Self {
-        let mut project = rails(root).or_else(|| django(root)).or_else(|| node(root)).unwrap_or_default();
+        let mut project = rails(root)
+            .or_else(|| django(root))
+            .or_else(|| elixir(root))
+            .or_else(|| node(root))
+            .unwrap_or_default();
         if let Some(procfile) = read(root, "Procfile") {
             project.add_procfile(&procfile);
         }
         if let Some(dockerfile) = Dockerfile::find(root) {
             project.add_dockerfile(&dockerfile);
+        }
+        if root.join("flake.nix").is_file() {
+            project.add_flake();
         }
         if project.services.is_empty() {
             project.services.push((WEB.to_owned(), words("bin/serve")));
@@ -57,17 +80,55 @@ impl Project {
         self.services.iter().filter_map(|(name, _)| name.parse().ok()).collect()
     }
 
+    pub(super) fn next_step(&self) -> String {
+        let file = manifest::FILE;
+        let (build, source) = match &self.artifact {
+            Artifact::Folder => (String::new(), ".".to_owned()),
+            Artifact::MixRelease(name) => (
+                format!(" run `MIX_ENV=prod mix release && cp {file} _build/prod/rel/{name}`,"),
+                format!("_build/prod/rel/{name}"),
+            ),
+            Artifact::StorePath => {
+                (format!(" run `git add {file} && nix build`,"), "./result --nix-key KEY_FILE".to_owned())
+            }
+            Artifact::Image => (" run `docker build -t app .`,".to_owned(), "docker-daemon:app".to_owned()),
+        };
+        format!("check the file,{build} then preview a push: `deployinator push {source} --dry-run`")
+    }
+
+    /// A Dockerfile takes precedence, because many flakes provide only a development shell.
+    fn add_flake(&mut self) {
+        let copy = format!("add `cp {} $out/` to the package's postInstall", manifest::FILE);
+        if matches!(self.artifact, Artifact::Image) {
+            self.notes.push(format!(
+                "to deploy with flake.nix instead, set the commands, {copy}, run `nix build`, and push ./result"
+            ));
+            return;
+        }
+        self.kind = if self.kind.is_empty() {
+            "a Nix flake".into()
+        } else {
+            format!("a Nix flake with {}", self.kind)
+        };
+        self.artifact = Artifact::StorePath;
+        self.notes.push(format!("the file must be in the root of the store path: {copy}"));
+    }
+
     /// The image brings its own variables and command. The framework still supplies migration, workers and folders.
     fn add_dockerfile(&mut self, dockerfile: &Dockerfile) {
         let Dockerfile { name, ports, volumes, has_command, copies_manifest } = dockerfile;
         self.kind =
             if self.kind.is_empty() { format!("a {name}") } else { format!("a {name} with {}", self.kind) };
-        self.is_image = true;
+        let is_elixir = matches!(self.artifact, Artifact::MixRelease(_));
+        self.artifact = Artifact::Image;
         self.port = ports.iter().copied().find(|port| FIRST_UNPRIVILEGED_PORT <= *port);
         let uses_npm = self.environment.iter().any(|(name, _)| *name == "NODE_ENV");
         self.migrate.iter_mut().filter(|_| uses_npm).for_each(|command| *command = words("npm run migrate"));
-        self.environment.clear();
-        self.notes.retain(|note| note.contains("Procfile"));
+        // Copies of an Elixir image share the host's network, so they need the same settings as a folder.
+        if !is_elixir {
+            self.environment.clear();
+            self.notes.retain(|note| note.contains("Procfile"));
+        }
         let low = ports.first().filter(|_| self.port.is_none());
         self.keeps_cmd = self.services.is_empty() || (*has_command && low.is_none());
         if self.services.is_empty() {
@@ -131,6 +192,7 @@ impl Project {
             None => writeln!(text, "# migrate = [\"bin/migrate\"]"),
         };
         text.push_str("\n# Keep secrets out of this file.\n[environment]\n");
+        text.push_str(self.environment_comment);
         for (name, value) in &self.environment {
             let _ = writeln!(text, "{name} = {}", Value::from(value.as_str()));
         }
@@ -214,6 +276,52 @@ fn django(root: &Path) -> Option<Project> {
         migrate: Some(words("python3 manage.py migrate --noinput")),
         environment: module.into_iter().chain([("PYTHONPATH", "vendor".into()), ("PYTHONUNBUFFERED", "1".into())]).collect(),
         services: vec![(WEB.to_owned(), [words("python3 -m gunicorn"), vec![application]].concat())],
+        ..Project::default()
+    })
+}
+
+fn elixir(root: &Path) -> Option<Project> {
+    let mix = Mix::find(root)?;
+    let mut notes = Vec::new();
+    let name = mix.release.unwrap_or_else(|| {
+        notes.push("mix.exs names no release: replace NAME in the commands".into());
+        "NAME".into()
+    });
+    let mut environment = vec![
+        ("LANG", "C.UTF-8".into()),
+        ("ERL_CRASH_DUMP", "tmp/erl_crash.dump".into()),
+        ("RELEASE_TMP", "tmp".into()),
+        ("RELEASE_DISTRIBUTION", "none".into()),
+    ];
+    if mix.is_distributed {
+        // A known cookie would let anyone who can reach the node run code on it.
+        notes.push(
+            "a file in rel turns distribution on: set the secret RELEASE_COOKIE, and give each copy on a host its own node name"
+                .into(),
+        );
+    } else {
+        // The start script needs a value, and Nix's `mixRelease` removes the release's own.
+        environment.push(("RELEASE_COOKIE", "unused".into()));
+    }
+    if mix.uses_phoenix {
+        environment.push(("PHX_SERVER", "true".into()));
+        notes.push(
+            "set what config/runtime.exs reads, such as PHX_HOST and the secret SECRET_KEY_BASE".into(),
+        );
+        notes.push("the release must contain its compiled assets".into());
+    }
+    if mix.uses_ecto && mix.migration_module.is_none() {
+        notes.push(format!("set migrate to a `bin/{name} eval` that runs Ecto's migrations"));
+    }
+    Some(Project {
+        kind: if mix.uses_phoenix { "Phoenix" } else { "Elixir" }.into(),
+        notes,
+        migrate: mix.migration_module.map(|module| words(&format!("bin/{name} eval {module}.migrate()"))),
+        environment,
+        environment_comment: ELIXIR_COMMENT,
+        services: vec![(WEB.to_owned(), words(&format!("bin/{name} start")))],
+        writable: vec!["tmp"],
+        artifact: Artifact::MixRelease(name),
         ..Project::default()
     })
 }

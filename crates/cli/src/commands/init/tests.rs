@@ -2,14 +2,20 @@ use std::{collections::BTreeSet, fs};
 
 use super::*;
 
-/// The manifest for a project with these files. It must be valid.
-fn manifest(files: &[(&str, &str)]) -> String {
+const MIX: (&str, &str) = ("mix.exs", "def project, do: [app: :shop]");
+
+fn detect(files: &[(&str, &str)]) -> Project {
     let dir = tempfile::tempdir().unwrap();
     for (name, text) in files {
         fs::create_dir_all(dir.path().join(name).parent().unwrap()).unwrap();
         fs::write(dir.path().join(name), text).unwrap();
     }
-    let text = Project::detect(dir.path()).manifest();
+    Project::detect(dir.path())
+}
+
+/// The manifest for a project with these files. It must be valid.
+fn manifest(files: &[(&str, &str)]) -> String {
+    let text = detect(files).manifest();
     assert!(manifest::parse(text.as_bytes()).unwrap().application().unwrap().is_some(), "{text}");
     text
 }
@@ -74,6 +80,85 @@ fn a_dockerfile_that_leaves_out_the_manifest_gets_a_note() {
         fs::write(dir.path().join("Dockerfile"), text).unwrap();
         let notes = Project::detect(dir.path()).notes.concat();
         assert_eq!(notes.contains("COPY deployinator.toml"), is_left_out, "{text}");
+    }
+}
+
+#[test]
+fn the_release_name_comes_from_mix_exs() {
+    for (text, name) in [
+        ("[otp_app: :other,\r\n  # app: :old\r\n  app: :my_shop2]", "my_shop2"),
+        ("@app :shop\n[app: @app, releases: [{@app, []}]]", "shop"),
+        ("[app: :shop, releases: [\n  # first\n  store: [], other: []]]", "store"),
+        ("[app: :shop, releases: [{:store, []}]]", "store"),
+        ("[apps_path: \"apps\", releases: releases()]\ndefp releases do\n  [store: []]\nend", "store"),
+        ("[app: :shop, default_release: :other, releases: [store: [], other: []]]", "other"),
+        ("[apps_path: \"apps\"]", "NAME"),
+    ] {
+        let manifest = manifest(&[("mix.exs", text), ("package.json", "{}")]);
+        assert!(manifest.contains(&format!(r#"command = ["bin/{name}", "start"]"#)), "{text}\n{manifest}");
+    }
+}
+
+/// The example's settings are tested on real agents.
+#[test]
+fn elixir_gets_the_settings_of_the_example() {
+    let example = include_str!("../../../../../terraform/examples/nixos/app/deployinator.toml");
+    let example: toml::Table = example.parse().unwrap();
+    let module = ("lib/shop/release.ex", "defmodule Shop.Release do\n  def migrate do");
+    let written: toml::Table = manifest(&[MIX, module]).parse().unwrap();
+    assert_eq!(written["migrate"], example["migrate"]);
+    assert_eq!(written["environment"], example["environment"]);
+    for key in ["command", "port", "writable"] {
+        assert_eq!(written["service"]["web"][key], example["service"]["web"][key]);
+    }
+}
+
+#[test]
+fn phoenix_starts_its_server() {
+    let files = [("mix.exs", r#"[app: :shop, deps: [{:phoenix, "~> 1.7"}, {:ecto_sql, "~> 3.10"}]]"#)];
+    assert!(manifest(&files).contains(r#"PHX_SERVER = "true""#));
+    assert!(detect(&files).notes.concat().contains("`bin/shop eval` that runs Ecto's migrations"));
+    assert!(!manifest(&[MIX]).contains("PHX_SERVER"));
+}
+
+#[test]
+fn a_distributed_node_gets_no_known_cookie() {
+    for (file, is_distributed) in [
+        (("rel/env.sh.eex", "export RELEASE_DISTRIBUTION=name"), true),
+        (("rel/env.sh.eex", "# export RELEASE_DISTRIBUTION=name"), false),
+        (("rel/vm.args.eex", "-sname shop"), true),
+        (("rel/vm.args.eex", "## -mode/-name/-sname/-setcookie are configured via env vars"), false),
+    ] {
+        assert_eq!(manifest(&[MIX, file]).contains("RELEASE_COOKIE ="), !is_distributed, "{file:?}");
+        assert_eq!(
+            detect(&[MIX, file]).notes.concat().contains("RELEASE_COOKIE"),
+            is_distributed,
+            "{file:?}"
+        );
+    }
+}
+
+#[test]
+fn an_elixir_image_runs_without_distribution() {
+    let text = manifest(&[MIX, ("Dockerfile", "FROM debian\nCMD [\"/app/bin/server\"]")]);
+    assert!(text.contains(r#"RELEASE_DISTRIBUTION = "none""#) && text.contains("\n# command = "), "{text}");
+}
+
+#[test]
+fn the_next_step_pushes_what_the_project_builds() {
+    let flake = ("flake.nix", "");
+    let projects: [(&[_], &str, &str); 5] = [
+        (&[], "this folder", "check the file, then preview a push: `deployinator push . --dry-run`"),
+        (&[MIX], "Elixir", "push _build/prod/rel/shop "),
+        (&[flake], "a Nix flake", "nix build`, then preview a push: `deployinator push ./result "),
+        (&[MIX, flake], "a Nix flake with Elixir", "push ./result "),
+        (&[("Dockerfile", "FROM a"), flake], "a Dockerfile", "push docker-daemon:app "),
+    ];
+    for (files, kind, next_step) in projects {
+        let project = detect(files);
+        assert_eq!(project.kind, kind);
+        assert!(project.next_step().contains(next_step), "{}", project.next_step());
+        assert_eq!(project.notes.concat().contains("cp deployinator.toml $out/"), files.contains(&flake));
     }
 }
 
