@@ -6,6 +6,8 @@
 {
   version ? "1.0.0",
   broken ? false,
+  # Without rel/env.sh.eex, this is an ordinary release that has only the settings of `deployinator init`.
+  withConsole ? true,
   src ? ../../terraform/examples/nixos/app,
 }:
 derivation {
@@ -14,7 +16,7 @@ derivation {
   src = builtins.path {
     name = "source";
     path = src;
-    filter = path: _: baseNameOf path != "_build";
+    filter = path: _: baseNameOf path != "_build" && (withConsole || baseNameOf path != "rel");
   };
   PATH = "/usr/bin:/bin";
   LANG = "C.UTF-8";

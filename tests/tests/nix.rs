@@ -3,6 +3,7 @@
 #[path = "../../crates/adapters/nixstore/tests/real/caches.rs"]
 #[allow(dead_code)]
 mod caches;
+mod nix_elixir;
 mod nix_uploads;
 #[path = "../../crates/adapters/nixstore/tests/real/nixery.rs"]
 #[allow(dead_code)]

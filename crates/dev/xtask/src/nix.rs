@@ -16,7 +16,7 @@ const TESTS: [&str; 4] = ["--test", "real", "--test", "nix"];
 
 /// Runs them.
 pub(crate) fn nix(shell: &Shell) -> Result<ExitCode> {
-    let missing = setup::missing(&["nix", "nix-store", "nix-build", "nix-daemon"]);
+    let missing = setup::missing(&["nix", "nix-store", "nix-build", "nix-daemon", "mix", "dialyzer"]);
     if !missing.is_empty() {
         bail!(
             "{} not on the path: `cargo xtask setup nix` installs what these tests need",

@@ -65,9 +65,18 @@ pub(super) const PARTS: [Part; 13] = [
     },
     Part {
         name: "nix",
-        about: "Nix and OpenSSH's client, for the tests of releases that are store paths (`cargo xtask nix`)",
-        packages: &["nix-bin", "openssh-client", "shellcheck"],
-        programs: &["nix", "nix-store", "nix-build", "nix-daemon", "ssh-keygen", "shellcheck"],
+        about: "Nix, Elixir with Dialyzer, and OpenSSH's client, for the tests of releases that are store paths (`cargo xtask nix`)",
+        packages: &["nix-bin", "elixir", "erlang-dialyzer", "iproute2", "openssh-client", "shellcheck"],
+        programs: &[
+            "nix",
+            "nix-store",
+            "nix-build",
+            "nix-daemon",
+            "mix",
+            "dialyzer",
+            "ssh-keygen",
+            "shellcheck",
+        ],
         works: &[],
     },
     Part {

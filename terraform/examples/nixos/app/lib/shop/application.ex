@@ -4,7 +4,7 @@ defmodule Shop.Application do
   use Application
 
   @impl true
-  @spec start(Application.start_type(), term()) :: Supervisor.on_start()
+  @spec start(Application.start_type(), term()) :: {:ok, pid()} | {:error, term()}
   def start(_type, _arguments) do
     role = Application.fetch_env!(:shop, :role)
     Supervisor.start_link(children(role), strategy: :one_for_one, name: Shop.Supervisor)

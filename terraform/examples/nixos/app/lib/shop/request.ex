@@ -30,7 +30,7 @@ defmodule Shop.Request do
       else: {"200 OK", "ok\n"}
   end
 
-  defp route(method, "/") when method in [:GET, :POST] do
+  defp route(method, path) when {method, path} == {:GET, "/"} or method == :POST do
     secret = if Application.fetch_env!(:shop, :secret_key_base), do: "present", else: "missing"
     {"200 OK", "shop #{Shop.version()} secret=#{secret}\n"}
   end
