@@ -162,3 +162,15 @@ resource "aws_autoscaling_group" "fleet" {
     aws_vpc_security_group_ingress_rule.witnesses,
   ]
 }
+
+# Not an initial_lifecycle_hook, because changing those replaces the group. The group's very first instances may therefore start without it.
+resource "aws_autoscaling_lifecycle_hook" "launch" {
+  count = var.launch_hook == null ? 0 : 1
+
+  name                   = "${local.hook}-launch"
+  autoscaling_group_name = aws_autoscaling_group.fleet.name
+  lifecycle_transition   = "autoscaling:EC2_INSTANCE_LAUNCHING"
+  # The agent sends no heartbeats, so this limits the whole first boot.
+  heartbeat_timeout = var.launch_hook.timeout_seconds
+  default_result    = "ABANDON"
+}

@@ -15,7 +15,9 @@ variable "metrics" {
 
   validation {
     condition = alltrue([for port in var.metrics[*].port :
-      port != local.agent_port && alltrue([for service in var.services : port != service.port && port != service.beside])
+      port != local.agent_port && alltrue(flatten([for service in var.services :
+        [for first in [service.port, service.beside] : port < first || port >= first + service.instances if first != null]
+      ]))
     ])
     error_message = "The agent or a service already uses the metrics port. Set metrics.port to a free one."
   }

@@ -9,7 +9,7 @@ resource "aws_security_group" "host" {
   }
 }
 
-# Agents know who asks. Still, a port that nobody reaches cannot be attacked: it takes groups only, no addresses.
+# Agents authenticate every caller. Their port is still open only to the fleet and to named operators.
 resource "aws_vpc_security_group_ingress_rule" "agents" {
   security_group_id            = aws_security_group.host.id
   referenced_security_group_id = aws_security_group.host.id
@@ -30,11 +30,23 @@ resource "aws_vpc_security_group_ingress_rule" "operators" {
   to_port                      = local.agent_port
 }
 
+resource "aws_vpc_security_group_ingress_rule" "operator_addresses" {
+  for_each = toset(var.operator_cidrs)
+
+  security_group_id = aws_security_group.host.id
+  cidr_ipv4         = strcontains(each.key, ":") ? null : each.key
+  cidr_ipv6         = strcontains(each.key, ":") ? each.key : null
+  description       = "Agents, from operators"
+  ip_protocol       = "tcp"
+  from_port         = local.agent_port
+  to_port           = local.agent_port
+}
+
 locals {
   # The ids may be unknown until they are made, so the keys are numbers.
   requests = merge(flatten([for name, service in var.services : [for at, group in service.security_group_ids : [
-    { "${name}-${at}" = { port = service.port, group = group } },
-    { for port in [service.beside] : "${name}-${at}-beside" => { port = port, group = group } if port != null },
+    { "${name}-${at}" = { port = service.port, instances = service.instances, group = group } },
+    { for port in [service.beside] : "${name}-${at}-beside" => { port = port, instances = service.instances, group = group } if port != null },
   ]]])...)
 }
 
@@ -46,7 +58,7 @@ resource "aws_vpc_security_group_ingress_rule" "services" {
   description                  = "Requests of a load balancer"
   ip_protocol                  = "tcp"
   from_port                    = each.value.port
-  to_port                      = each.value.port
+  to_port                      = each.value.port + each.value.instances - 1
 }
 
 resource "aws_vpc_security_group_egress_rule" "all" {

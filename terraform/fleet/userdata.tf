@@ -4,7 +4,7 @@ locals {
   bootstrap_expect = coalesce(var.bootstrap_expect, floor(var.size / 2) + 1)
 
   # JSON's text and lists are TOML's, too.
-  store = var.nixos == null ? ["kind = \"directory\""] : concat(
+  store = try(var.nixos.store, "directory") == "directory" ? ["kind = \"directory\""] : concat(
     ["kind = \"nix\""],
     [for key, values in {
       substituters        = var.nixos.substituters
@@ -56,14 +56,15 @@ locals {
     EOT
   ], local.access, local.metrics, local.alarms, [for lines in concat(local.people, local.system) : "${join("\n", lines)}\n"], [for service in var.services : "${trimspace(service.config)}\n"]))
 
-  files = { for file, text in {
+  files = { for file, text in merge({
     (local.admin_ca_file)       = var.admin_ca
     (local.system_signers_file) = local.system_signers
-  } : file => trimspace(text) if text != null }
+  }, values(var.services)[*].files...) : file => trimspace(text) if text != null }
 
   common = join("", [
     file("${path.module}/userdata/common.sh"),
     length(local.files) == 0 ? "" : templatefile("${path.module}/userdata/files.sh.tftpl", { files = local.files }),
+    length(var.packages) == 0 ? "" : templatefile("${path.module}/userdata/packages.sh.tftpl", { packages = join(" ", var.packages) }),
     var.nixos != null || length(local.users) == 0 ? "" : templatefile("${path.module}/userdata/accounts.sh.tftpl", {
       users     = join(" ", local.users)
       needs_nft = local.needs_nft

@@ -178,15 +178,37 @@ variable "package" {
   }
 }
 
+variable "packages" {
+  type        = list(string)
+  default     = []
+  description = "For Debian, Ubuntu and Amazon Linux: packages of the distribution to install at the first boot. Container images need runc."
+
+  validation {
+    condition     = alltrue([for name in var.packages : can(regex("^[A-Za-z0-9][A-Za-z0-9+._-]*$", name))])
+    error_message = "List one package name per element, such as [\"runc\", \"libpq5\"]."
+  }
+
+  validation {
+    condition     = var.nixos == null || length(var.packages) == 0
+    error_message = "On NixOS, packages belong to the system: set services.deployinator.extraPackages there."
+  }
+}
+
 variable "nixos" {
   type = object({
     system              = string
     substituters        = optional(list(string), [])
     trusted_public_keys = optional(list(string), [])
     release             = optional(string, "26")
+    store               = optional(string, "nix")
   })
   default     = null
-  description = "For NixOS: the store path of a prebuilt system, or the URL of an object that contains the path, with the caches that serve it and their keys. The first boot adds these two lists to Nix's own. For releases, a list that is not empty replaces Nix's own: include NixOS' cache and its key if releases need them. `release` is a prefix of the image's NixOS version; a year alone selects its latest release that has images."
+  description = "For NixOS: the store path of a prebuilt system, or the URL of an object that contains the path, with the caches that serve it and their keys. The first boot adds these two lists to Nix's own. For releases, a list that is not empty replaces Nix's own: include NixOS' cache and its key if releases need them. `release` is a prefix of the image's NixOS version; a year alone selects its latest release that has images. With `store = \"directory\"`, services take folders, archives and container images instead of store paths."
+
+  validation {
+    condition     = contains(["nix", "directory"], try(var.nixos.store, "nix"))
+    error_message = "The store is nix, for store paths, or directory, for folders, archives and container images."
+  }
 
   validation {
     condition     = var.nixos == null || can(regex("^(/nix/store/|s3://|https://)", var.nixos.system))
@@ -202,7 +224,8 @@ variable "nixos" {
 variable "services" {
   type = map(object({
     config             = string
-    port               = number
+    port               = optional(number)
+    instances          = optional(number, 1)
     beside             = optional(number)
     target_group_arns  = optional(list(string), [])
     security_group_ids = optional(list(string), [])
@@ -210,9 +233,15 @@ variable "services" {
     secrets            = optional(list(string), [])
     user               = optional(string)
     metadata           = optional(bool)
+    files              = optional(map(string), {})
   }))
   default     = {}
   description = "Services to run: a map from each name to the `fleet` output of its `service` module."
+
+  validation {
+    condition     = alltrue([for service in var.services : service.port != null || length(service.security_group_ids) == 0])
+    error_message = "A service with security_group_ids needs the port to open to them."
+  }
 }
 
 variable "readable_objects" {
@@ -242,6 +271,28 @@ variable "operator_security_group_ids" {
   type        = list(string)
   default     = []
   description = "Security groups that may reach the agents' port. Callers still need a role: see `people`."
+}
+
+variable "operator_cidrs" {
+  type        = list(string)
+  default     = []
+  description = "Address ranges that may reach the agents' port, such as an office's or a VPN's. Callers still need a role: see `people`."
+
+  validation {
+    condition     = alltrue([for range in var.operator_cidrs : try(cidrsubnet(range, 0, 0) == range, false)])
+    error_message = "An address range looks like 203.0.113.0/24, or 203.0.113.7/32 for one address."
+  }
+}
+
+variable "launch_hook" {
+  type        = object({ timeout_seconds = optional(number, 900) })
+  default     = null
+  description = "With `{}`, a new instance counts as healthy only once its services serve, and is terminated if that takes longer than `timeout_seconds`. Needs agents of 0.5.0 or later: with older ones, every new instance is terminated."
+
+  validation {
+    condition     = alltrue([for seconds in var.launch_hook[*].timeout_seconds : 30 <= seconds && seconds <= 7200 && floor(seconds) == seconds])
+    error_message = "The launch hook's timeout is a whole number of seconds from 30 to 7200."
+  }
 }
 
 variable "key_name" {

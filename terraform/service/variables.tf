@@ -8,13 +8,33 @@ variable "name" {
   }
 }
 
-variable "vpc_id" {
-  type        = string
-  description = "ID of the VPC of the hosts and the load balancer."
+variable "worker" {
+  type        = bool
+  default     = false
+  nullable    = false
+  description = "Set to true for a service without a load balancer. It gets no target group, port or probe."
 
   validation {
-    condition     = startswith(var.vpc_id, "vpc-")
-    error_message = "The id of a VPC begins with vpc-."
+    condition     = !var.worker || var.beside == null
+    error_message = "A worker has no load balancer, which beside needs."
+  }
+}
+
+variable "manifest" {
+  type        = bool
+  default     = false
+  nullable    = false
+  description = "Set to true if the release's deployinator.toml defines the service. `port`, `instances` and `health_path` then configure only the load balancer and the security groups, and must fit that file. By default, they also override it on the hosts."
+}
+
+variable "vpc_id" {
+  type        = string
+  default     = null
+  description = "ID of the VPC of the hosts and the load balancer. Required, except for a worker."
+
+  validation {
+    condition     = var.vpc_id == null ? var.worker : startswith(var.vpc_id, "vpc-")
+    error_message = "Give the id of a VPC, which begins with vpc-."
   }
 }
 
@@ -29,10 +49,26 @@ variable "port" {
   }
 }
 
+variable "instances" {
+  type        = number
+  default     = null
+  description = "Number of processes on each host, on consecutive ports; 1 by default. With `manifest`, the most that a release may ask for."
+
+  validation {
+    condition     = var.instances == null ? true : contains(range(1, 65), var.instances)
+    error_message = "A service has 1 to 64 instances on a host."
+  }
+
+  validation {
+    condition     = var.instances == null || !can(regex("(?m)^[ \\t]*instances[ \\t]*=", var.settings))
+    error_message = "Set instances here or in settings, not in both."
+  }
+}
+
 variable "beside" {
   type        = number
   default     = null
-  description = "Second port. The hosts admit the load balancer to it; add an egress rule for it to the load balancer's security group. Each new release starts beside the old one, so hosts stay in service. Changing it closes the old port immediately: keep that open with your own rule until the hosts are replaced."
+  description = "Second port. The hosts admit the load balancer to it; add an egress rule for it to the load balancer's security group, from the `ports` output. Each new release starts beside the old one, so hosts stay in service. Changing it closes the old port immediately: keep that open with your own rule until the hosts are replaced."
 
   validation {
     condition     = var.beside == null ? true : 1 <= var.beside && var.beside <= 65535 && var.beside != 7100
@@ -64,7 +100,13 @@ variable "drain_seconds" {
 
 variable "load_balancer_security_group_ids" {
   type        = list(string)
-  description = "Security groups of the load balancer, which may reach the service's port."
+  default     = null
+  description = "Security groups of the load balancer, which may reach the service's ports. Required, except for a worker."
+
+  validation {
+    condition     = var.worker || var.load_balancer_security_group_ids != null
+    error_message = "List the load balancer's security groups, or it cannot reach the hosts."
+  }
 }
 
 variable "listener" {
@@ -77,8 +119,8 @@ variable "listener" {
   description = "Creates a dedicated listener: on port 443 with a certificate, otherwise on port 80."
 
   validation {
-    condition     = (var.listener == null) != (var.rule == null)
-    error_message = "Give either listener, to make one for this service, or rule, to share one that exists."
+    condition     = var.worker ? var.listener == null && var.rule == null : (var.listener == null) != (var.rule == null)
+    error_message = "Give exactly one of these: listener, to make one for this service; rule, to share one that exists; or worker = true."
   }
 }
 
@@ -107,6 +149,23 @@ variable "channel" {
     condition     = var.channel == null || can(regex("^(s3|https?)://[^/]+/.+$", var.channel))
     error_message = "A channel looks like s3://BUCKET/KEY or https://HOST/PATH."
   }
+}
+
+variable "channel_poll" {
+  type        = string
+  default     = null
+  description = "How often the fleet reads the channel, such as 2s; 10s by default."
+
+  validation {
+    condition     = var.channel_poll == null || (var.channel != null && can(regex("^([0-9]+(ms|s|m|h) ?)+$", var.channel_poll)))
+    error_message = "channel_poll needs a channel, and looks like 500ms, 2s or 1m."
+  }
+}
+
+variable "first_policy" {
+  type        = string
+  default     = null
+  description = "Rollout policy as TOML, in the format of `deployinator policy set`. It applies only while the service has no policy and no release. Needs agents of 0.5.0 or later."
 }
 
 variable "environment" {
@@ -161,7 +220,7 @@ variable "metadata" {
 variable "settings" {
   type        = string
   default     = ""
-  description = "Additional TOML for [service.NAME], such as `instances = 2`. Any program on the hosts can read it, so include no secrets."
+  description = "Additional TOML for [service.NAME], such as `beside_fallback = true`. Any program on the hosts can read it, so include no secrets."
 }
 
 variable "tags" {

@@ -130,7 +130,8 @@ async fn a_package_from_a_web_server_is_installed_once_though_its_first_download
     assert_eq!(fs::read_to_string(host.path("etc/deployinator/20-fleet.toml"))?, format!("{CONFIG}\n"));
     assert_eq!(fs::read_to_string(host.path("usr/local/bin/deployinatord"))?, "one");
     let started = "deployinatord check\nsystemctl daemon-reload\nsystemctl enable deployinatord\nsystemctl restart deployinatord\n";
-    assert_eq!(host.calls(), started);
+    assert_eq!(host.calls(), format!("{started}deployinatord check --help\n"));
+    assert!(!host.said().contains("join"), "an agent without --connect cannot tell");
 
     // What was changed since then stays, and the agent is left alone.
     fs::write(host.path("usr/local/bin/deployinatord"), "newer")?;
@@ -202,6 +203,36 @@ async fn a_run_that_was_killed_is_finished_by_the_next_boot() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs curl"]
+async fn a_host_reports_failing_steps_until_it_has_joined() -> Result<()> {
+    const AGENT: &str = r#"#!/bin/sh
+case $2 in
+--help) echo "  --connect" ;;
+--connect) echo "ok: identity: fine"; [ -e "$DESTDIR/allowed" ] || { echo "failed: inventory: denied"; exit 69; } ;;
+esac"#;
+    let files = Files::start().await?;
+    for is_fixed in [true, false] {
+        let host = Host::new(None).await?;
+        host.program("deployinatord", AGENT)?;
+        let (file, sum) = package(host.dir.path(), "one")?;
+        let script = script(&files.put(&file)?, &sum)?;
+        let running = host.start(&script)?;
+        host.says("deployinator: failed: inventory: denied").await?;
+        if is_fixed {
+            fs::write(host.path("allowed"), "")?;
+        }
+        host.ends(running).await?;
+        let said = host.said();
+        assert_eq!(said.contains("has joined"), is_fixed, "{said}");
+        assert!(said.matches("failed: ").count() == 1 && !said.contains("ok: "), "{said}");
+        // A failed check must not make the next boot install the package again.
+        host.ends(host.start(&script)?).await?;
+        assert!(host.said().ends_with("this host is set up already\n"), "{}", host.said());
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
 async fn what_can_never_work_is_refused_at_once() -> Result<()> {
     let host = Host::new(None).await?;
     let mut running = host.start(&script("https://example.com/deployinator.rpm?x=1", "0")?)?;
@@ -245,7 +276,7 @@ async fn nixos_is_switched_once_to_the_system_that_an_object_names() -> Result<(
     assert!(calls.starts_with(&set), "{calls}");
     assert!(
         calls.ends_with(
-            "switch-to-configuration switch\ndeployinatord check\nsystemctl restart deployinatord\n"
+            "switch-to-configuration switch\ndeployinatord check\nsystemctl restart deployinatord\ndeployinatord check --help\n"
         ),
         "{calls}"
     );

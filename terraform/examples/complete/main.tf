@@ -32,8 +32,8 @@ resource "aws_vpc_security_group_egress_rule" "hosts" {
   security_group_id            = aws_security_group.balancer.id
   referenced_security_group_id = module.fleet.security_group_id
   ip_protocol                  = "tcp"
-  from_port                    = 8080
-  to_port                      = 8080
+  from_port                    = module.web.ports.port.from
+  to_port                      = module.web.ports.port.to
 }
 
 # Only if `beside` is set in the module "web".
@@ -43,8 +43,8 @@ resource "aws_vpc_security_group_egress_rule" "beside" {
   security_group_id            = aws_security_group.balancer.id
   referenced_security_group_id = module.fleet.security_group_id
   ip_protocol                  = "tcp"
-  from_port                    = module.web.fleet.beside
-  to_port                      = module.web.fleet.beside
+  from_port                    = module.web.ports.beside.from
+  to_port                      = module.web.ports.beside.to
 }
 
 resource "aws_lb" "this" {

@@ -120,3 +120,20 @@ is_finished() { [ "$(cat "$finished")" = "$wanted" ]; }
 skip() { say "this host is set up already"; exit 0; }
 
 finish() { sync; echo "$wanted" > "$finished"; say "this host is set up"; }
+
+# Shows on the console why the host cannot join, for about ten minutes. The agent keeps trying by itself, so a failure here fails nothing.
+report_join() {
+    # Agents before 0.5.0 cannot tell.
+    deployinatord check --help 2>&1 | grep -q -e --connect || return 0
+    say "waits for this host to join its cluster"
+    reported=''
+    for _ in $(seq 60); do
+        exit_if_released
+        steps=$(deployinatord check --connect 2>&1) && { say "this host has joined its cluster"; return; }
+        failed=$(printf '%s\n' "$steps" | grep -v '^ok:')
+        [ "$failed" = "$reported" ] || printf '%s\n' "$failed" | sed 's/^/deployinator: /' >&2
+        reported=$failed
+        sleep 10
+    done
+    say "this host has not passed its checks: see the failed steps above, or run deployinatord check --connect"
+}
