@@ -49,6 +49,12 @@ in
     signingKeySecret = text "/builder/signing-key" "The secret key that signs releases. ${secret}";
     cache = text "s3://acme-cache?region=eu-west-1" "The binary cache that releases are copied to.";
     channel = text "s3://acme-releases/web/stable" "The object that the fleet's `service.NAME.channel.url` names. `deployinator-publish --channel` overrides it.";
+    cli = lib.mkOption {
+      type = lib.types.nullOr lib.types.package;
+      default = null;
+      example = lib.literalExpression "deployinator.packages.x86_64-linux.aws";
+      description = "The package that puts `deployinator` on the runner's `PATH`, so that jobs can push and wait for the result.";
+    };
   };
 
   config = lib.mkIf cfg.enable {
@@ -64,7 +70,7 @@ in
       workDir = lib.mkDefault "/var/cache/${work}";
       # For a dynamic user, systemd would make that directory a symbolic link into a private mount.
       user = lib.mkDefault user;
-      extraPackages = [ publish ];
+      extraPackages = [ publish ] ++ lib.optional (cfg.cli != null) cfg.cli;
       serviceOverrides = {
         # Only root can read the file, so systemd hands the key to the runner.
         LoadCredential = "signing-key:${secrets}/signing-key";

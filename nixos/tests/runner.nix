@@ -33,7 +33,7 @@ let
           RuntimeDirectory = "github-runner/${name}";
           WorkingDirectory = work;
           BindPaths = lib.optional (cfg.workDir != null) work;
-          Environment = "HOME=${work}";
+          Environment = [ "HOME=${work}" ] ++ map (name: "${name}=${cfg.extraEnvironment.${name}}") (builtins.attrNames cfg.extraEnvironment);
           InaccessiblePaths = "-${cfg.tokenFile}";
           DynamicUser = cfg.user == null;
           NoNewPrivileges = true;
@@ -64,6 +64,7 @@ in
       tokenFile = text;
       replace = option types.bool false;
       extraPackages = list;
+      extraEnvironment = option types.attrs { };
       serviceOverrides = option types.attrs { };
     };
   }))) { };

@@ -13,11 +13,22 @@ fail() {
 
 # GitHub does not enforce `required`.
 check_inputs() {
-    [[ $INPUT_CLI_URL ]] || fail 64 "the input cli-url is required"
     [[ $INPUT_AGENTS ]] || fail 64 "the input agents is required"
     [[ $INPUT_RELEASE ]] || fail 64 "the input release is required"
     [[ ${INPUT_DOWNTIME:-false} =~ ^(true|false)$ ]] || fail 64 "downtime must be true or false"
-    [[ $INPUT_CLI_SHA256 =~ ^[0-9a-fA-F]{64}$ ]] || fail 64 "cli-sha256 must have 64 hexadecimal digits, as sha256sum prints them"
+    # A key in place of its file would be printed in the error about a missing file.
+    [[ -z $INPUT_NIX_KEY || -r $INPUT_NIX_KEY ]] || fail 64 "nix-key must name a readable file that has the key"
+}
+
+find_cli() {
+    if [[ $INPUT_CLI_URL ]]; then
+        [[ $INPUT_CLI_SHA256 =~ ^[0-9a-fA-F]{64}$ ]] || fail 64 "cli-sha256 must have 64 hexadecimal digits, as sha256sum prints them"
+        cli=$work/deployinator
+        fetch
+    else
+        [[ -z $INPUT_CLI_SHA256 ]] || fail 64 "cli-sha256 checks only a download; set cli-url too, or remove it"
+        cli=$(command -v deployinator) || fail 64 "deployinator is not on the PATH; install it in an earlier step, or set cli-url"
+    fi
 }
 
 # The URL is never printed: it may be presigned.
@@ -44,13 +55,16 @@ push() {
     [[ -z $INPUT_OIDC ]] || export DEPLOYINATOR_OIDC=$INPUT_OIDC
     local options=(--wait) services service
     [[ -z $INPUT_RELEASE_SHA256 ]] || options+=("--sha256=$INPUT_RELEASE_SHA256")
+    [[ -z $INPUT_NIX_KEY ]] || options+=("--nix-key=$INPUT_NIX_KEY")
+    [[ -z $INPUT_MANIFEST ]] || options+=("--manifest=$INPUT_MANIFEST")
+    [[ -z $INPUT_PLATFORM ]] || options+=("--platform=$INPUT_PLATFORM")
     IFS=', ' read -ra services <<< "${INPUT_SERVICE//$'\n'/ }"
     for service in "${services[@]}"; do options+=("--service=$service"); done
     [[ $INPUT_DOWNTIME != true ]] || options+=(--downtime)
     [[ -z $INPUT_POLICY ]] || options+=("--policy=$INPUT_POLICY")
     [[ -z $INPUT_UNTIL ]] || options+=("--until=$INPUT_UNTIL")
     [[ -z $INPUT_TIMEOUT ]] || options+=("--timeout=$INPUT_TIMEOUT")
-    "$work/deployinator" whoami && "$work/deployinator" push "${options[@]}" -- "$INPUT_RELEASE"
+    "$cli" whoami && "$cli" push "${options[@]}" -- "$INPUT_RELEASE"
 }
 
 # As in docs/reference/exit-codes.md.
@@ -69,7 +83,7 @@ meaning() {
     esac
 }
 
-(check_inputs && fetch && push) < /dev/null 2>&1 | tee "$work/log"
+(check_inputs && find_cli && push) < /dev/null 2>&1 | tee "$work/log"
 code=${PIPESTATUS[0]}
 
 echo "exit-code=$code" >> "$GITHUB_OUTPUT"

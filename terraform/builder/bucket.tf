@@ -4,6 +4,7 @@ data "aws_partition" "current" {}
 
 resource "aws_s3_bucket" "releases" {
   bucket_prefix = "${var.name}-"
+  force_destroy = var.force_destroy
   tags          = var.tags
 }
 

@@ -52,17 +52,20 @@ locals {
   cache   = "s3://${aws_s3_bucket.releases.id}?region=${local.region}"
   channel = "s3://${aws_s3_bucket.releases.id}/${var.channel}"
 
-  userdata = templatefile("${path.module}/userdata.sh.tftpl", {
-    files              = local.files
+  settings = {
     organisation       = var.organisation
     token_secret       = var.token_secret
     signing_key_secret = var.signing_key_secret
     cache              = local.cache
     channel            = local.channel
     label              = var.name
+    region             = local.region
+    public_key         = var.public_key
+    cli_source         = var.cli_source
     # Unique even where two builders have the same name, and the same for an instance that replaces this one.
     runner_name = aws_s3_bucket.releases.id
-  })
+  }
+  userdata = templatefile("${path.module}/userdata.sh.tftpl", merge(local.settings, { files = local.files }))
 
   # Not every NixOS image unpacks gzip. EC2 takes 16 KB, and Base64 has 4 characters for 3 bytes.
   is_plain = length(base64encode(local.userdata)) * 3 / 4 <= 16384
@@ -83,6 +86,11 @@ resource "aws_vpc_security_group_egress_rule" "all" {
   security_group_id = aws_security_group.builder.id
   cidr_ipv4         = "0.0.0.0/0"
   ip_protocol       = "-1"
+}
+
+# New settings replace the instance. A new version of this module's scripts does not, because that would cost the Nix store and any running job.
+resource "terraform_data" "settings" {
+  triggers_replace = [local.settings, var.nixos_folder == null ? null : sha256(jsonencode(local.files))]
 }
 
 resource "aws_instance" "builder" {
@@ -109,7 +117,13 @@ resource "aws_instance" "builder" {
 
   lifecycle {
     # A new image each week is no reason for a new instance.
-    ignore_changes = [ami]
+    ignore_changes       = [ami, user_data_base64]
+    replace_triggered_by = [terraform_data.settings]
+
+    precondition {
+      condition     = var.cli_source == null || data.aws_ec2_instance_type.builder.memory_size >= 12 * 1024
+      error_message = "Building the CLI takes 9 GB of memory, which ${var.instance_type} cannot spare. Choose a type with 16 GB, such as m6i.xlarge."
+    }
 
     precondition {
       condition     = alltrue([for text in values(local.files) : text != ""])

@@ -23,6 +23,10 @@ locals {
       Action   = ["s3:ListBucket", "s3:GetBucketLocation"]
       Resource = [aws_s3_bucket.releases.arn]
     }
+    FindFleets = {
+      Action   = ["ec2:DescribeInstances"]
+      Resource = var.find_fleets ? ["*"] : []
+    }
     Publish = {
       Action   = ["s3:GetObject", "s3:PutObject", "s3:AbortMultipartUpload"]
       Resource = ["${aws_s3_bucket.releases.arn}/*"]

@@ -99,10 +99,33 @@ variable "reader_account_ids" {
   }
 }
 
+variable "force_destroy" {
+  type        = bool
+  default     = false
+  description = "Lets `terraform destroy` delete the bucket with all releases."
+}
+
+variable "find_fleets" {
+  type        = bool
+  default     = false
+  description = "Allows ec2:DescribeInstances, so that jobs can find a fleet's agents with `ec2:NAME`."
+}
+
+variable "cli_source" {
+  type        = string
+  default     = null
+  description = "Public URL of a tarball of Deployinator's sources. The instance builds the CLI from it, and puts it on the runner's PATH. Needs 16 GB of memory."
+
+  validation {
+    condition     = var.cli_source == null || can(regex("^https://[A-Za-z0-9._~:/?&=%+@-]+$", var.cli_source))
+    error_message = "The sources' URL looks like https://github.com/OWNER/deployinator/archive/COMMIT.tar.gz."
+  }
+}
+
 variable "instance_type" {
   type        = string
   default     = "t3.large"
-  description = "EC2 instance type, with the same architecture as the fleet. Nix needs at least 4 GB of memory."
+  description = "EC2 instance type, with the same architecture as the fleet. Nix needs at least 4 GB of memory. Building Deployinator with AWS support, as for a fleet's system, takes 9 GB: choose 16 GB for that, such as m6i.xlarge."
 }
 
 variable "disk_gb" {

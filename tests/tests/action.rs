@@ -1,6 +1,9 @@
 //! The step of `action.yml`, run as GitHub's runner would run it.
 
-use std::{collections::BTreeMap, env, fs, path::Path, process::Command, time::Duration};
+use std::{
+    collections::BTreeMap, env, fs, os::unix::fs::PermissionsExt as _, path::Path, process::Command,
+    time::Duration,
+};
 
 use anyhow::{Context, Result, ensure};
 use demo::releases::{Bad, Recipe};
@@ -181,4 +184,36 @@ async fn the_action_passes_services_and_downtime_to_the_cli() -> Result<()> {
     job.with("downtime", "yes").ends(64, &["downtime must be true or false"]).await?;
     // The name is valid, so the refusal is the fleet's: it has no [system].
     job.with("service", "@system").ends(5, &["--service=@system -- "]).await
+}
+
+#[tokio::test]
+async fn the_action_uses_the_cli_on_the_path_and_passes_the_release_options() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let job = |path: String| {
+        Job { environment: vec![("PATH".to_owned(), path)], ..Job::default() }
+            .with("agents", "ec2:shop")
+            .with("release", "./result")
+    };
+    let (program, key) = (dir.path().join("deployinator"), dir.path().join("key"));
+    fs::write(&program, "#!/bin/sh\necho \"$DEPLOYINATOR_AGENTS $*\"\n[ $1 = whoami ]\n")?;
+    fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
+    fs::write(&key, "")?;
+    let key = key.to_str().context("a path")?;
+
+    let job_with_cli = job(format!("{}:{}", dir.path().display(), env::var("PATH")?));
+    let pushed =
+        format!("ec2:shop push --wait --nix-key={key} --manifest=a b --platform=linux/arm64 -- ./result");
+    job_with_cli
+        .with("nix-key", key)
+        .with("manifest", "a b")
+        .with("platform", "linux/arm64")
+        .ends(1, &[&pushed])
+        .await?;
+    job_with_cli.with("nix-key", "cache-1:secret").ends(64, &["must name a readable file"]).await?;
+    job_with_cli.with("cli-sha256", &"0".repeat(64)).ends(64, &["set cli-url too"]).await?;
+
+    let others = env::split_paths(&env::var("PATH")?)
+        .filter(|folder| !folder.join("deployinator").exists())
+        .collect::<Vec<_>>();
+    job(env::join_paths(others)?.to_string_lossy().into_owned()).ends(64, &["is not on the PATH"]).await
 }

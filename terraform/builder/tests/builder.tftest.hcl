@@ -122,3 +122,40 @@ run "wrong_values" {
     var.name, var.organisation, var.token_secret, var.signing_key_secret, var.public_key, var.channel, var.reader_account_ids, var.disk_gb,
   ]
 }
+
+run "jobs_that_push" {
+  variables {
+    find_fleets = true
+    cli_source  = "https://example.com/deployinator.tar.gz"
+  }
+
+  override_data {
+    target = data.aws_ec2_instance_type.builder
+    values = { memory_size = 16384 }
+  }
+
+  assert {
+    condition     = strcontains(aws_iam_role_policy.builder.policy, "ec2:DescribeInstances")
+    error_message = "Jobs may find the fleet."
+  }
+
+  assert {
+    condition     = strcontains(output.userdata, "builtins.fetchTarball \"https://example.com/deployinator.tar.gz\"")
+    error_message = "The instance builds the CLI."
+  }
+}
+
+run "too_small_to_build_the_cli" {
+  command = plan
+
+  variables {
+    cli_source = "https://example.com/deployinator.tar.gz"
+  }
+
+  override_data {
+    target = data.aws_ec2_instance_type.builder
+    values = { memory_size = 8192 }
+  }
+
+  expect_failures = [aws_instance.builder]
+}

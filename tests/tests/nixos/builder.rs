@@ -69,6 +69,12 @@ fn a_builder_publishes_what_it_has_signed_and_then_names_it_in_the_channel() -> 
     said(publish(&["--channel", "s3://releases/jobs?region=eu-west-1", link])?)?;
     assert_eq!(fs::read_to_string(&sent)?, format!("s3 cp - s3://releases/jobs\n{named}"));
 
+    fs::remove_file(&sent)?;
+    let other = nixery.build(&Recipe { serve: "exit 0".into(), ..Recipe::default() });
+    said(publish(&["--no-channel", &other])?)?;
+    assert!(nixery.path("cache").join(format!("{}.narinfo", hash(&other))).exists());
+    assert!(!sent.exists(), "it wrote the channel");
+
     for words in [&[link, "another"][..], &["--channel"], &["--channel", link], &["--channel", "jobs", link]]
     {
         let refused = publish(words)?;
@@ -110,6 +116,9 @@ fn the_builder_of_terraform_updates_itself_and_has_a_name_and_a_label() -> Resul
     let (module, _) = rest.split_once("END_OF_FILE").context("its end")?;
     // Each variable stands for its own name.
     let module = module
+        .replace("%{ if cli_source != null ~}", "")
+        .replace("%{ endif ~}", "")
+        .replace(r#"builtins.fetchTarball "${cli_source}""#, ROOT)
         .replace("\"${", "\"")
         .replace("}\"", "\"")
         .replace("./image.nix", "")
@@ -117,5 +126,7 @@ fn the_builder_of_terraform_updates_itself_and_has_a_name_and_a_label() -> Resul
     assert_eq!(bench.evaluated(&module, "system.autoUpgrade.enable")?, json!(true));
     let runner = bench.evaluated(&module, RUNNER)?;
     assert_eq!((&runner["name"], &runner["extraLabels"]), (&json!("runner_name"), &json!(["label"])));
+    assert_eq!(runner["extraEnvironment"], json!({ "AWS_REGION": "region" }));
+    assert_eq!(runner["extraPackages"][1], text(&bench.nixery.path("programs")), "the CLI is on its PATH");
     Ok(())
 }
