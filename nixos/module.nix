@@ -11,18 +11,12 @@ let
   cfg = config.services.deployinator;
   toml = pkgs.formats.toml { };
 
-  # A `bin/serve` finds here what other systems have in /usr. These are links into the running system: a store path might be collected while a
-  # service that knows it runs on.
-  surroundings = {
-    PATH = "/run/current-system/sw/bin:/usr/bin:/bin";
-    LOCALE_ARCHIVE = "/run/current-system/sw/lib/locale/locale-archive";
-    TZDIR = "/etc/zoneinfo";
-  };
   service = {
     freeformType = toml.type;
     options.environment = mkOption {
       type = types.attrsOf types.str;
-      description = "Environment variables for the service. `PATH`, `LOCALE_ARCHIVE` and `TZDIR` default to the system's.";
+      default = { };
+      description = "Environment variables for the service. They override the release's, also in a container image.";
     };
     options.user = mkOption {
       type = types.nullOr types.str;
@@ -34,8 +28,6 @@ let
       default = null;
       description = "Set to `false` to block `user` from EC2 instance metadata, and so from the instance's credentials.";
     };
-    # Not `mkDefault`, which would conflict with that of another module.
-    config.environment = lib.mapAttrs (_: lib.mkOptionDefault) surroundings;
   };
 
   # Not a default within `settings`: there, one free-form key cannot depend on another.
@@ -162,6 +154,13 @@ in
       };
     };
 
+    extraPackages = mkOption {
+      type = types.listOf types.package;
+      default = [ ];
+      example = lib.literalExpression "[ pkgs.runc ]";
+      description = "Packages for the `PATH` of the agent and its services. Container images need runc.";
+    };
+
     requiredFiles = mkOption {
       type = types.listOf types.str;
       default = [ ];
@@ -222,7 +221,7 @@ in
     ++ map isQuoted secretFiles;
     warnings = builtins.concatMap warnIfCopied secretFiles;
 
-    environment.systemPackages = [ cfg.package ];
+    environment.systemPackages = [ cfg.package ] ++ cfg.extraPackages;
     environment.etc."deployinator/10-nixos.toml".source = source;
     networking.firewall.allowedTCPPorts = portIf cfg.openFirewall listen ++ portIf cfg.openMetricsFirewall metricsListen;
 
@@ -242,7 +241,8 @@ in
         pkgs.openssh
         # For services with `metadata = false`.
         pkgs.nftables
-      ];
+      ]
+      ++ cfg.extraPackages;
       restartTriggers = [ source ];
       # By default it would be stopped before everything else is activated, and started after that.
       stopIfChanged = false;

@@ -62,6 +62,8 @@ let
     system.autoUpgrade.enable = option types.bool false;
     system.nixos.release = text;
     system.stateVersion = text;
+    # Set by Terraform's example.
+    nixpkgs.hostPlatform = text;
     # Of a host in a virtual machine, where Nix may be off by default.
     nix.enable = option types.bool false;
     networking.primaryIPAddress = text;

@@ -70,5 +70,6 @@ in
   nftables = "nft";
   nix = "nix nix-build nix-env nix-instantiate nix-store";
   openssh = "ssh ssh-keygen";
+  runc = "runc";
   systemd = "journalctl systemctl systemd-notify systemd-run";
 }

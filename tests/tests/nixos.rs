@@ -140,14 +140,10 @@ fn a_host_gets_a_configuration_that_the_agent_takes_and_runs_it_by_the_packaged_
     let module = host(&[LISTEN, STORE, WEB].concat(), "services.deployinator.openFirewall = true;");
     let file = bench.built(&module, FILE)?;
     let written = fs::read_to_string(&file)?;
-    for expected in [
-        r#""PATH" = "/run/current-system/sw/bin:/usr/bin:/bin""#,
-        r#""TZDIR" = "/zones""#,
-        r#""LANG" = "C""#,
-        r#""listen" = "127.0.0.1:7100""#,
-    ] {
+    for expected in [r#""TZDIR" = "/zones""#, r#""LANG" = "C""#, r#""listen" = "127.0.0.1:7100""#] {
         ensure!(written.contains(expected), "{expected} is not in {written}");
     }
+    ensure!(!written.contains("PATH"), "it would replace an image's PATH: {written}");
     assert_eq!(bench.evaluated(&module, "networking.firewall.allowedTCPPorts")?, json!([7100]));
 
     let programs = text(&bench.nixery.path("programs")).to_owned();
@@ -169,6 +165,36 @@ fn a_host_gets_a_configuration_that_the_agent_takes_and_runs_it_by_the_packaged_
     for unit in [agent, holder] {
         assert_eq!(unit["serviceConfig"], json!({}), "how it runs is said in packaging/systemd alone");
     }
+    Ok(())
+}
+
+#[test]
+fn extra_packages_reach_the_agent_and_the_services() -> Result<()> {
+    let bench = Bench::new()?;
+    let host = host(WEB, "services.deployinator.extraPackages = [ pkgs.runc ];");
+    let module = format!("{{ pkgs, ... }}: {host}");
+    for list in ["systemd.services.deployinatord.path", "environment.systemPackages"] {
+        let packages = bench.evaluated(&module, list)?.to_string();
+        assert!(packages.contains("-runc\""), "{list}: {packages}");
+    }
+    Ok(())
+}
+
+#[test]
+fn the_system_of_the_terraform_example_has_aws_support_and_the_accounts() -> Result<()> {
+    let mut bench = Bench::new()?;
+    // Only the fake library lists the sources in place of copying them.
+    bench.libraries.truncate(1);
+    fs::create_dir(bench.nixery.path("virtualisation"))?;
+    fs::write(bench.nixery.path("virtualisation/amazon-image.nix"), "{ }")?;
+    let module = format!(
+        r#"{{ pkgs, ... }}: import {ROOT}/terraform/examples/nixos/system/configuration.nix {{ inherit pkgs; modulesPath = "{}"; }}"#,
+        text(&bench.nixery.path(""))
+    );
+    let features = bench.evaluated(&module, "services.deployinator.package.made.buildFeatures")?;
+    assert_eq!(features, json!(["agent/aws", "cli/aws"]));
+    let accounts = fs::read_to_string(format!("{}/etc/sysusers.d/nixos.conf", bench.system(&module)?))?;
+    assert_eq!(accounts, "u web\nu worker\n");
     Ok(())
 }
 

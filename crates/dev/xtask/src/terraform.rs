@@ -1,5 +1,5 @@
 //! `cargo xtask terraform`: checks the modules below `terraform/`, with Terraform itself and the provider for AWS. Nothing of it asks AWS: the modules'
-//! tests have a provider that invents its answers, and the example is applied to moto, an independent stand-in for AWS.
+//! tests have a provider that invents its answers, and the examples are applied to moto, an independent stand-in for AWS.
 //!
 //! All is done in a copy below the target directory, because Terraform writes beside what it reads.
 
@@ -29,12 +29,12 @@ use crate::{
 /// What the modules and their tests read.
 const READ: [&str; 3] = ["terraform", "nixos", "docs/guide/aws.md"];
 /// What is applied.
-const EXAMPLE: &str = "terraform/examples/complete";
+const EXAMPLES: [&str; 2] = ["terraform/examples/complete", "terraform/examples/nixos"];
 
 /// What is done.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Only apply the example to moto.
+    /// Only apply the examples to moto.
     #[arg(long)]
     apply: bool,
     /// Show what Terraform says while it runs.
@@ -42,13 +42,13 @@ pub(crate) struct Options {
     pub(crate) verbose: bool,
 }
 
-/// Checks the modules, or applies the example.
+/// Checks the modules, or applies the examples.
 pub(crate) fn terraform(shell: &Shell, options: &Options) -> Result<ExitCode> {
     prepare(shell)?;
     let verdict = match options.apply {
         true => {
             let work = Work::new(shell)?;
-            verdict(&work, vec![apply::apply(shell, &work)?])
+            verdict(&work, apply::apply(shell, &work)?)
         }
         false => check(shell)?,
     };
@@ -77,7 +77,7 @@ pub(crate) fn check(shell: &Shell) -> Result<StepResult> {
         let found = work.modules.iter().map(|module| try_out(shell, &work, module));
         let mut found = found.collect::<Result<Vec<_>>>()?;
         found.push(formatted(shell, &work)?);
-        found.push(applied.join().expect("it does not panic")?);
+        found.extend(applied.join().expect("it does not panic")?);
         Ok(verdict(&work, found))
     })
 }

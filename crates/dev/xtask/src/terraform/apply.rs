@@ -1,4 +1,4 @@
-//! Applies the example to moto, on this machine's loopback, and plans once more: a second apply must replace nothing.
+//! Applies the examples to moto, on this machine's loopback, and plans once more: a second apply must replace nothing.
 //!
 //! moto is the provider's proxy, so that no request leaves the machine, whatever its address. It also answers at the names that S3 makes of an account.
 
@@ -14,16 +14,21 @@ use std::{
 use anyhow::{Context, Result, bail};
 use serde::Deserialize;
 
-use super::{EXAMPLE, Found, Work, copy};
+use super::{EXAMPLES, Found, Work, copy};
 use crate::{metadata::Metadata, python, shell::Shell};
 
-/// Somebody who may do everything on the hosts, which nobody starts.
-const ADMIN: &str = "arn:aws:iam::123456789012:role/Admin";
+/// The examples' required variables. Terraform ignores those that an example does not declare.
+const VARIABLES: [(&str, &str); 4] = [
+    ("TF_VAR_admin", "arn:aws:iam::123456789012:role/Admin"),
+    ("TF_VAR_operator_cidrs", r#"["203.0.113.7/32"]"#),
+    ("TF_VAR_organisation", "acme"),
+    ("TF_VAR_public_key", "builds-1:mXLl3qtKrWNPKXhcWMUDLFUVHTJrSjBBlKLHSK3nkTo="),
+];
 
 /// What moto is, with all that it needs: the same as for the comparison with fakeaws, and in the same environment.
 const REQUIREMENTS: &str = "crates/dev/fakeaws/conformance/requirements.txt";
 const ENVIRONMENT: &str = "conformance/moto";
-/// The image that the example looks for, which moto does not have.
+/// The images that the examples look for, which moto does not have.
 const IMAGES: &str = include_str!("images.json");
 /// Where the provider believes AWS to be: a name that no server has.
 const AWS: &str = "http://aws.test";
@@ -35,26 +40,35 @@ pub(super) fn prepare(shell: &Shell) -> Result<()> {
     python::prepare(shell, "conformance")
 }
 
-/// Applies it.
-pub(super) fn apply(shell: &Shell, work: &Work) -> Result<Found> {
+/// Applies each example.
+pub(super) fn apply(shell: &Shell, work: &Work) -> Result<Vec<Found>> {
     let target = Metadata::of_workspace(shell)?.target_directory;
     let python = python::environment(shell, REQUIREMENTS, &target.join(ENVIRONMENT))?;
-    let began = Instant::now();
     let moto = Moto::start(&python, &work.folder)?;
-    // In a folder of its own: the example is checked at the same time.
+    // In a folder of its own: the examples are checked at the same time.
     let root = work.folder.join("applied");
     copy(shell, &root)?;
-    let folder = root.join(EXAMPLE);
+    thread::scope(|scope| {
+        let (root, moto) = (&root, &moto);
+        let applies =
+            EXAMPLES.map(|example| scope.spawn(move || apply_one(shell, work, moto, root, example)));
+        applies.into_iter().map(|apply| apply.join().expect("it does not panic")).collect()
+    })
+}
+
+fn apply_one(shell: &Shell, work: &Work, moto: &Moto, root: &Path, example: &str) -> Result<Found> {
+    let began = Instant::now();
+    let folder = root.join(example);
     write(&folder.join("moto_override.tf"), PROVIDER)?;
     // Nothing of it is run.
-    let package = root.join("deployinator.deb");
-    let release = root.join(format!("hello-{}.tar.zst", "0".repeat(64)));
+    let package = folder.join("deployinator.deb");
+    let release = folder.join(format!("hello-{}.tar.zst", "0".repeat(64)));
     write(&package, "a package")?;
     write(&release, "a release")?;
 
     let terraform = |words: &[&str]| {
         let mut command = work.terraform.command(&folder);
-        command.env("TF_VAR_package", &package).env("TF_VAR_release", &release).env("TF_VAR_admin", ADMIN);
+        command.env("TF_VAR_package", &package).env("TF_VAR_release", &release).envs(VARIABLES);
         command.env("HTTP_PROXY", &moto.url).env("HTTPS_PROXY", &moto.url);
         command.env_remove("NO_PROXY").env_remove("no_proxy");
         command.env("AWS_ENDPOINT_URL", AWS).env("AWS_EC2_METADATA_DISABLED", "true");
@@ -67,7 +81,7 @@ pub(super) fn apply(shell: &Shell, work: &Work) -> Result<Found> {
         let ran = terraform(words)?;
         if !ran.succeeded {
             return Ok(Found::Bad(format!(
-                "{EXAMPLE}: terraform {} on moto\n{}",
+                "{example}: terraform {} on moto\n{}",
                 words[0],
                 errors(&ran.unseen)
             )));
@@ -77,9 +91,9 @@ pub(super) fn apply(shell: &Shell, work: &Work) -> Result<Found> {
     Ok(match changes(&again.output) {
         // moto forgets a few attributes, which are then to be changed each time.
         Some(Changes { add: 0, remove: 0, .. }) => {
-            Found::Good(format!("{EXAMPLE}: applied to moto in {:.0} s", began.elapsed().as_secs_f64()))
+            Found::Good(format!("{example}: applied to moto in {:.0} s", began.elapsed().as_secs_f64()))
         }
-        _ => Found::Bad(format!("{EXAMPLE}: a second apply would replace something\n{}", again.output)),
+        _ => Found::Bad(format!("{example}: a second apply would replace something\n{}", again.output)),
     })
 }
 

@@ -1,0 +1,29 @@
+output "url" {
+  description = "URL of the service. It responds after the first release."
+  value       = "http://${aws_lb.this.dns_name}"
+}
+
+output "region" {
+  description = "AWS region."
+  value       = var.region
+}
+
+output "cluster" {
+  description = "Name of the cluster and its Auto Scaling group."
+  value       = module.fleet.autoscaling_group_name
+}
+
+output "agents" {
+  description = "Value of --agent for engineers in `operator_cidrs`."
+  value       = "ec2-public:${var.name}"
+}
+
+output "tls" {
+  description = "Value of --tls."
+  value       = module.fleet.tls
+}
+
+output "userdata" {
+  description = "The hosts' first-boot script."
+  value       = module.fleet.userdata
+}

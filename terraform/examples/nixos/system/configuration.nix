@@ -1,0 +1,28 @@
+# Every host runs this system. Terraform's userdata adds the fleet's settings as /etc/deployinator/20-fleet.toml.
+{ modulesPath, pkgs, ... }:
+let
+  deployinator = ../../../../nixos;
+in
+{
+  imports = [
+    "${modulesPath}/virtualisation/amazon-image.nix"
+    deployinator
+  ];
+
+  services.deployinator = {
+    enable = true;
+    package = pkgs.callPackage (deployinator + "/package.nix") { withAws = true; };
+    requiredFiles = [ "20-fleet.toml" ];
+  };
+
+  # The accounts that main.tf names.
+  users.users.web = { isSystemUser = true; group = "web"; };
+  users.users.worker = { isSystemUser = true; group = "worker"; };
+  users.groups = { web = { }; worker = { }; };
+
+  # The security group filters, and Terraform keeps its ports in step with the services.
+  networking.firewall.enable = false;
+
+  nixpkgs.hostPlatform = "x86_64-linux";
+  system.stateVersion = "26.11";
+}
