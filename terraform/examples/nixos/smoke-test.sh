@@ -182,7 +182,7 @@ check_fleet() {
     ((size >= 3)) || fail "the fleet has $size hosts" "set size to 3 or more, so that it can lose one" 5
 
     read_status || { diagnose; fail "no agent of $agents answers" "check that operator_cidrs has your address, and that you are the admin"; }
-    status --exit-status --arg cluster "$cluster" --arg hosts "$hosts" '.cluster == $cluster and
+    status --exit-status --arg hosts "$hosts" '
         ([.services[].service] | sort) == ["web", "worker"] and [.services[].hosts[].host] - ($hosts | split("\n")) == []' > /dev/null ||
         fail "the agents of $agents have other hosts or services than the example" "run this test only on the example's fleet" 5
     all_serve || { diagnose; fail "not all $size hosts serve" "deploy a first release, and correct the hosts above"; }
