@@ -1,7 +1,7 @@
 //! A stand-in for the parts of AWS that are used here, for tests and the demo: one state behind three doors.
 //!
 //! - **The APIs** as the SDKs speak them, over plain HTTP: EC2 (`DescribeInstances`), ELBv2 (load balancers, listeners,
-//!   target groups and their targets), Auto Scaling (termination hooks), S3 (`GetObject`, `HeadObject`, `PutObject`), STS
+//!   target groups and their targets), Auto Scaling (lifecycle hooks), S3 (`GetObject`, `HeadObject`, `PutObject`), STS
 //!   (`GetCallerIdentity`), CloudWatch (`DescribeAlarms`), and the metadata service of instances (IMDSv2).
 //! - **The data plane**: each listener of a load balancer forwards HTTP/1.1 to healthy targets, as an ALB does, with
 //!   health checks of its own, and counts what becomes of every request. One of an NLB carries connections.
@@ -15,7 +15,7 @@
 //! Promise: STS believes signatures only, so that whoever verifies others by `GetCallerIdentity` can be tested with it.
 //!
 //! Absent on purpose: TLS, signatures elsewhere than in STS and S3 (who calls is told by the access key), connection reuse to
-//! targets, and writes through the APIs other than registrations and objects.
+//! targets, and writes through the APIs other than registrations, objects and terminations.
 //!
 //! # How AWS differs
 //!
@@ -68,6 +68,7 @@ pub use control::client::{Control, Failed};
 pub use server::{Options, Server};
 pub use wire::{
     AccessKey, Act, BalancerKind, BalancerView, CallCount, CheckBy, Counters, Credentials, Fault, FaultKind,
-    GroupOptions, GroupView, InstanceView, ListenerView, NewBalancer, NewInstance, NewKey, NewListener, Rate,
-    SCALING_TAG, Sample, ScalingOptions, Settings, TargetName, TargetType, TargetView, TerminationHook,
+    GroupOptions, GroupView, InstanceView, LaunchHook, LifecycleState, ListenerView, NewBalancer,
+    NewInstance, NewKey, NewListener, Rate, SCALING_TAG, Sample, ScalingOptions, Settings, TargetName,
+    TargetType, TargetView, TerminationHook,
 };

@@ -1,9 +1,14 @@
-//! Auto Scaling: what an instance waits for before it is terminated.
+//! Auto Scaling: groups, their lifecycle hooks, and the termination of an instance.
 
 use std::sync::Arc;
 
 use super::{Call, Reply, elb_views::seconds_at_least_one, no_such_action};
-use crate::{cloud::Cloud, query::Params, refusal::Refusal, shared::Shared};
+use crate::{
+    cloud::{Cloud, HookAnswer},
+    query::Params,
+    refusal::Refusal,
+    shared::Shared,
+};
 
 pub(super) const NAMESPACE: &str = "http://autoscaling.amazonaws.com/doc/2011-01-01/";
 
@@ -12,23 +17,29 @@ pub(super) fn execute(shared: &Arc<Shared>, cloud: &Cloud, call: &Call) -> Resul
     match call.action.as_str() {
         "DescribeAutoScalingGroups" => groups(cloud, params),
         "DescribeLifecycleHooks" => hooks(cloud, params),
-        "RecordLifecycleActionHeartbeat" => answer(shared, call, false),
-        "CompleteLifecycleAction" => {
-            let result = params.need("LifecycleActionResult")?;
-            if !["CONTINUE", "ABANDON"].contains(&result) {
-                return Err(Refusal::validation(format!("Invalid Lifecycle Action Result: {result}")));
-            }
-            answer(shared, call, true)
-        }
+        "RecordLifecycleActionHeartbeat" => answer(shared, call, HookAnswer::Heartbeat),
+        "CompleteLifecycleAction" => match params.need("LifecycleActionResult")? {
+            "CONTINUE" => answer(shared, call, HookAnswer::Continue),
+            "ABANDON" => answer(shared, call, HookAnswer::Abandon),
+            result => Err(Refusal::validation(format!("Invalid Lifecycle Action Result: {result}"))),
+        },
+        "TerminateInstanceInAutoScalingGroup" => terminate(shared, call),
         _ => Err(no_such_action(call)),
     }
 }
 
-fn answer(shared: &Arc<Shared>, call: &Call, completed: bool) -> Result<Reply, Refusal> {
+fn answer(shared: &Arc<Shared>, call: &Call, answer: HookAnswer) -> Result<Reply, Refusal> {
     let of = |name| call.params.need(name);
     let (group, hook) = (of("AutoScalingGroupName")?, of("LifecycleHookName")?);
     let instance = of("InstanceId")?;
-    shared.change(|cloud, now| cloud.answer_hook(group, hook, instance, completed, now))?;
+    shared.change(|cloud, now| cloud.answer_hook(group, hook, instance, answer, now))?;
+    Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
+}
+
+fn terminate(shared: &Arc<Shared>, call: &Call) -> Result<Reply, Refusal> {
+    let instance = call.params.need("InstanceId")?;
+    call.params.need("ShouldDecrementDesiredCapacity")?;
+    shared.change(|cloud, now| cloud.scale_in(instance, now))?;
     Ok(Reply::query(NAMESPACE, &call.action, |_| ()))
 }
 
@@ -51,13 +62,17 @@ fn groups(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
 
 fn hooks(cloud: &Cloud, params: &Params) -> Result<Reply, Refusal> {
     let group = cloud.scaling_group(params.need("AutoScalingGroupName")?)?;
+    let launching = group.options.launch_hooks.iter().map(|it| (&it.name, "LAUNCHING", it.timeout, None));
+    let terminating =
+        group.options.hooks.iter().map(|it| (&it.name, "TERMINATING", it.timeout, it.notifies.as_ref()));
+    let hooks = launching.chain(terminating);
     Ok(Reply::query(NAMESPACE, "DescribeLifecycleHooks", |xml| {
-        xml.list("LifecycleHooks", "member", &group.options.hooks, |xml, hook| {
-            xml.leaf("LifecycleHookName", &hook.name);
+        xml.list("LifecycleHooks", "member", hooks, |xml, (name, transition, timeout, notifies)| {
+            xml.leaf("LifecycleHookName", name);
             xml.leaf("AutoScalingGroupName", &group.name);
-            xml.leaf("LifecycleTransition", "autoscaling:EC2_INSTANCE_TERMINATING");
-            xml.maybe("NotificationTargetARN", hook.notifies.as_ref());
-            xml.leaf("HeartbeatTimeout", seconds_at_least_one(hook.timeout));
+            xml.leaf("LifecycleTransition", format!("autoscaling:EC2_INSTANCE_{transition}"));
+            xml.maybe("NotificationTargetARN", notifies);
+            xml.leaf("HeartbeatTimeout", seconds_at_least_one(timeout));
             xml.leaf("DefaultResult", "ABANDON");
         });
     }))

@@ -25,7 +25,7 @@ pub(crate) use self::{
     groups::{Check, Group, Plan, no_group},
     instances::{Instance, is_instance_id, malformed, unknown_instances},
     objects::Objects,
-    scaling::ScalingGroup,
+    scaling::{HookAnswer, ScalingGroup},
     targets::{Failure, Health, Member, Said, Stay, Target, TargetState},
 };
 use crate::wire::Settings;
@@ -72,12 +72,13 @@ impl Cloud {
         let is_due = targets.any(|target| {
             target.is_gone(now) || target.leaving.is_none() && has_ended(&self.instances, target, now)
         });
-        is_due || self.is_scaling_in(now)
+        is_due || self.is_scaling_in(now) || self.abandoned(now).next().is_some()
     }
 
     /// Terminates instances that their groups have waited for, removes what has drained to its end, and lets the targets
     /// of terminated instances drain. Returns those that are gone.
     pub(crate) fn advance(&mut self, now: Now) -> Vec<Member> {
+        self.terminate_abandoned(now);
         self.finish_scaling_in(now);
         let instances = &self.instances;
         let mut gone = Vec::new();

@@ -1,16 +1,36 @@
-//! Auto Scaling groups: how they take instances away. They launch none.
+//! Auto Scaling groups and their lifecycle hooks. A group launches no instance: a test does that, and then adds it.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cloud, Now};
 use crate::{
     refusal::Refusal,
-    wire::{Act, NewInstance, SCALING_TAG, ScalingOptions},
+    wire::{Act, LifecycleState, NewInstance, SCALING_TAG, ScalingOptions},
 };
 
 #[derive(Debug, Clone)]
 pub(crate) struct ScalingGroup {
     pub(crate) name: String,
     pub(crate) options: ScalingOptions,
+    launching: Vec<LaunchAction>,
     leaving: Vec<Leaving>,
+}
+
+/// A new instance's wait for one launch hook.
+#[derive(Debug, Clone)]
+struct LaunchAction {
+    instance: String,
+    hook: String,
+    /// When the instance is abandoned.
+    until: Now,
+}
+
+/// What a caller reports about a lifecycle action.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum HookAnswer {
+    Heartbeat,
+    Continue,
+    Abandon,
 }
 
 /// An instance that is being taken away.
@@ -29,13 +49,29 @@ impl Leaving {
     }
 }
 
+impl ScalingGroup {
+    /// Returns whether the instance was waiting for a launch hook of this name.
+    fn answer_launch_hook(&mut self, hook: &str, instance: &str, answer: HookAnswer, now: Now) -> bool {
+        let is_active = |it: &LaunchAction| it.instance == instance && it.hook == hook && it.until > now;
+        let Some(index) = self.launching.iter().position(is_active) else { return false };
+        let Some(hook) = self.options.launch_hooks.iter().find(|it| it.name == hook) else { return false };
+        match answer {
+            HookAnswer::Heartbeat => self.launching[index].until = now + hook.timeout,
+            HookAnswer::Abandon => self.launching[index].until = now,
+            HookAnswer::Continue => drop(self.launching.remove(index)),
+        }
+        true
+    }
+}
+
 impl Cloud {
     /// Makes an Auto Scaling group, or changes it. Who is being taken away already is not affected.
     pub(crate) fn put_scaling_group(&mut self, name: &str, options: ScalingOptions) {
         match self.scaling.iter_mut().find(|group| group.name == name) {
             Some(group) => group.options = options,
             None => {
-                self.scaling.push(ScalingGroup { name: name.to_owned(), options, leaving: Vec::new() });
+                let name = name.to_owned();
+                self.scaling.push(ScalingGroup { name, options, launching: Vec::new(), leaving: Vec::new() });
             }
         }
     }
@@ -53,11 +89,49 @@ impl Cloud {
         self.instances.iter().filter(|instance| is_member(&instance.made)).count()
     }
 
+    /// The states of a group's instances, by id.
+    pub(crate) fn lifecycle_states(
+        &self,
+        name: &str,
+        now: Now,
+    ) -> Result<BTreeMap<String, LifecycleState>, Refusal> {
+        let group = self.scaling_group(name)?;
+        let members = self.listed(now).filter(|it| it.made.tags.get(SCALING_TAG) == Some(&group.name));
+        let states = members.map(|instance| {
+            let state = if instance.is_ending(now) {
+                LifecycleState::Terminated
+            } else if group.leaving.iter().any(|leaving| leaving.instance == instance.id) {
+                LifecycleState::Terminating
+            } else if group.launching.iter().any(|action| action.instance == instance.id) {
+                LifecycleState::Pending
+            } else {
+                LifecycleState::InService
+            };
+            (instance.id.clone(), state)
+        });
+        Ok(states.collect())
+    }
+
+    fn scaling_group_of(&mut self, id: &str, now: Now) -> Result<&mut ScalingGroup, Refusal> {
+        let name = self.instance(id, now)?.made.tags.get(SCALING_TAG).cloned().unwrap_or_default();
+        self.scaling.iter_mut().find(|group| group.name == name).ok_or_else(|| no_group(&name))
+    }
+
+    /// Makes an instance wait for its group's launch hooks. As on AWS, its metadata already has the target state `InService`.
+    pub(crate) fn scale_out(&mut self, id: &str, now: Now) -> Result<(), Refusal> {
+        let group = self.scaling_group_of(id, now)?;
+        group.launching.extend(group.options.launch_hooks.iter().map(|hook| LaunchAction {
+            instance: id.to_owned(),
+            hook: hook.name.clone(),
+            until: now + hook.timeout,
+        }));
+        self.set_lifecycle(id, Some("InService".to_owned()), now)
+    }
+
     /// An instance's group takes it away: its metadata says so, and it is terminated once it waits for no hook any more.
     pub(crate) fn scale_in(&mut self, id: &str, now: Now) -> Result<(), Refusal> {
-        let name = self.instance(id, now)?.made.tags.get(SCALING_TAG).cloned().unwrap_or_default();
-        let group = self.scaling.iter_mut().find(|group| group.name == name);
-        let group = group.ok_or_else(|| no_group(&name))?;
+        let group = self.scaling_group_of(id, now)?;
+        group.launching.retain(|action| action.instance != id);
         let waits_from = now + group.options.before_hooks;
         let hooks = group.options.hooks.iter().map(|hook| (hook.name.clone(), waits_from + hook.timeout));
         group.leaving.push(Leaving { instance: id.to_owned(), waits_from, hooks: hooks.collect() });
@@ -79,17 +153,20 @@ impl Cloud {
         Ok(())
     }
 
-    /// An instance that waits for a hook does so for the hook's whole time again; or no more, if that is completed.
+    /// Extends or ends an instance's wait for a hook.
     pub(crate) fn answer_hook(
         &mut self,
         group: &str,
         hook: &str,
         instance: &str,
-        completed: bool,
+        answer: HookAnswer,
         now: Now,
     ) -> Result<(), Refusal> {
         let group =
             self.scaling.iter_mut().find(|known| known.name == group).ok_or_else(|| no_group(group))?;
+        if group.answer_launch_hook(hook, instance, answer, now) {
+            return Ok(());
+        }
         let timeout = group.options.hooks.iter().find(|known| known.name == hook).map(|known| known.timeout);
         let leaving = group.leaving.iter_mut();
         let leaving = leaving.filter(|leaving| leaving.instance == instance && leaving.waits_from <= now);
@@ -99,8 +176,26 @@ impl Cloud {
             let text = format!("No active Lifecycle Action found with instance ID {instance}");
             return Err(Refusal::validation(text));
         };
-        *until = if completed { now } else { now + timeout };
+        *until = if answer == HookAnswer::Heartbeat { now + timeout } else { now };
         Ok(())
+    }
+
+    /// The instances whose launch hook has timed out or was answered with `ABANDON`.
+    pub(super) fn abandoned(&self, now: Now) -> impl Iterator<Item = &String> {
+        let actions = self.scaling.iter().flat_map(|group| &group.launching);
+        actions.filter(move |action| action.until <= now).map(|action| &action.instance)
+    }
+
+    /// Starts the termination of abandoned instances, which runs the termination hooks.
+    pub(super) fn terminate_abandoned(&mut self, now: Now) {
+        let abandoned: BTreeSet<String> = self.abandoned(now).cloned().collect();
+        for group in &mut self.scaling {
+            group.launching.retain(|action| !abandoned.contains(&action.instance));
+        }
+        for instance in abandoned {
+            // A test may have removed the instance or its tag.
+            let _ = self.scale_in(&instance, now);
+        }
     }
 
     /// Whether an instance waits for nothing any more.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::wire::{
-    Act, GroupOptions, NewBalancer, NewInstance, SCALING_TAG, ScalingOptions, TerminationHook,
+    Act, GroupOptions, LaunchHook, LifecycleState, NewBalancer, NewInstance, SCALING_TAG, ScalingOptions,
+    TerminationHook,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -152,14 +153,67 @@ fn a_group_waits_for_its_hook_while_heartbeats_come_and_then_terminates_the_inst
     cloud.put_scaling_group("web", options);
     cloud.scale_in(&id, SECOND).unwrap();
     assert_eq!(cloud.instance(&id, SECOND).unwrap().made.lifecycle.as_deref(), Some("Terminated"));
-    let answer = |cloud: &mut Cloud, completed, now| {
-        cloud.answer_hook("web", "drain", &id, completed, now).map_err(|refusal| refusal.code)
+    let answer = |cloud: &mut Cloud, answer, now| {
+        cloud.answer_hook("web", "drain", &id, answer, now).map_err(|refusal| refusal.code)
     };
-    assert_eq!(answer(&mut cloud, true, 2 * SECOND), Err("ValidationError"), "it does not wait yet");
-    assert_eq!(answer(&mut cloud, false, 12 * SECOND), Ok(()));
+    assert_eq!(
+        answer(&mut cloud, HookAnswer::Continue, 2 * SECOND),
+        Err("ValidationError"),
+        "it does not wait yet"
+    );
+    assert_eq!(answer(&mut cloud, HookAnswer::Heartbeat, 12 * SECOND), Ok(()));
     assert!(!cloud.is_due(21 * SECOND) && cloud.is_due(22 * SECOND));
-    assert_eq!(answer(&mut cloud, true, 13 * SECOND), Ok(()));
-    assert_eq!(answer(&mut cloud, true, 13 * SECOND), Err("ValidationError"), "it waits no more");
+    assert_eq!(answer(&mut cloud, HookAnswer::Continue, 13 * SECOND), Ok(()));
+    assert_eq!(
+        answer(&mut cloud, HookAnswer::Continue, 13 * SECOND),
+        Err("ValidationError"),
+        "it waits no more"
+    );
     cloud.advance(13 * SECOND);
     assert_eq!(state(&cloud, &id, 13 * SECOND), "shutting-down");
+}
+
+/// An instance that waits for the hook `launch` from second 1 to second 11.
+fn launching() -> (Cloud, String) {
+    let (mut cloud, _, id) = cloud();
+    cloud.instance_mut(&id, SECOND).unwrap().made.tags.insert(SCALING_TAG.to_owned(), "web".to_owned());
+    let options = ScalingOptions {
+        launch_hooks: vec![LaunchHook { name: "launch".to_owned(), timeout: 10 * SECOND }],
+        hooks: vec![TerminationHook { name: "drain".to_owned(), timeout: 5 * SECOND, notifies: None }],
+        ..ScalingOptions::default()
+    };
+    cloud.put_scaling_group("web", options);
+    cloud.scale_out(&id, SECOND).unwrap();
+    (cloud, id)
+}
+
+fn lifecycle_state(cloud: &mut Cloud, id: &str, now: Now) -> LifecycleState {
+    if cloud.is_due(now) {
+        cloud.advance(now);
+    }
+    cloud.lifecycle_states("web", now).unwrap()[id]
+}
+
+#[test]
+fn launch_hook_answers_decide_the_state() {
+    for (answer, at_once, after_timeout) in [
+        (HookAnswer::Continue, LifecycleState::InService, LifecycleState::InService),
+        (HookAnswer::Heartbeat, LifecycleState::Pending, LifecycleState::Pending),
+        (HookAnswer::Abandon, LifecycleState::Terminating, LifecycleState::Terminated),
+    ] {
+        let (mut cloud, id) = launching();
+        cloud.answer_hook("web", "launch", &id, answer, 2 * SECOND).unwrap();
+        assert_eq!(lifecycle_state(&mut cloud, &id, 2 * SECOND), at_once, "{answer:?}");
+        assert_eq!(lifecycle_state(&mut cloud, &id, 11 * SECOND), after_timeout, "{answer:?}");
+    }
+}
+
+#[test]
+fn launch_hook_timeout_terminates_the_instance() {
+    let (mut cloud, id) = launching();
+    assert!(cloud.answer_hook("web", "drain", &id, HookAnswer::Continue, 2 * SECOND).is_err());
+    assert_eq!(lifecycle_state(&mut cloud, &id, 10 * SECOND), LifecycleState::Pending);
+    assert!(cloud.answer_hook("web", "launch", &id, HookAnswer::Continue, 11 * SECOND).is_err());
+    assert_eq!(lifecycle_state(&mut cloud, &id, 11 * SECOND), LifecycleState::Terminating);
+    assert_eq!(lifecycle_state(&mut cloud, &id, 16 * SECOND), LifecycleState::Terminated);
 }

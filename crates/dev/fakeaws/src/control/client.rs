@@ -10,8 +10,8 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::wire::{
     AccessKey, Act, BalancerView, CallCount, Counters, Credentials, Fault, GroupOptions, GroupView,
-    InstanceView, ListenerView, Listening, NewBalancer, NewInstance, NewKey, NewListener, Rate, Refused,
-    Sample, ScalingOptions, TargetName, TargetView,
+    InstanceView, LifecycleState, ListenerView, Listening, NewBalancer, NewInstance, NewKey, NewListener,
+    Rate, Refused, Sample, ScalingOptions, TargetName, TargetView,
 };
 
 /// Longest wait for a call, from its start to the end of its answer.
@@ -105,6 +105,22 @@ impl Control {
     /// When the call fails.
     pub async fn put_scaling_group(&self, name: &str, options: &ScalingOptions) -> Result<(), Failed> {
         self.call(Method::PUT, &format!("/scaling/{name}"), options).await
+    }
+
+    /// The states of an Auto Scaling group's instances, by id.
+    ///
+    /// # Errors
+    /// When the call fails, or there is no such group.
+    pub async fn lifecycle_states(&self, group: &str) -> Result<BTreeMap<String, LifecycleState>, Failed> {
+        self.call(Method::GET, &format!("/scaling/{group}"), &()).await
+    }
+
+    /// Makes an instance wait for the launch hooks of its Auto Scaling group. It is terminated if one times out.
+    ///
+    /// # Errors
+    /// When the call fails, or the instance has no such group.
+    pub async fn scale_out(&self, instance: &str) -> Result<(), Failed> {
+        self.call(Method::POST, &format!("/instances/{instance}/scale-out"), &()).await
     }
 
     /// Has an instance's Auto Scaling group take it away. It is terminated once it waits for no hook of the group any more.

@@ -6,9 +6,11 @@
 //! POST   /instances/ID/{terminate|stop|start|forget}
 //! PUT    /instances/ID/tags                        all of its tags anew
 //! PUT    /instances/ID/lifecycle                   what its Auto Scaling group wants of it: "InService", "Terminated", ...; null: it has no group
+//! POST   /instances/ID/scale-out                   it waits for its Auto Scaling group's launch hooks, and is terminated if one times out
 //! POST   /instances/ID/scale-in                    its Auto Scaling group takes it away: it waits for the group's hooks, and is terminated
 //! PUT    /instances/ID/interruption                what EC2 does with a spot instance in two minutes, as announced: "terminate", "stop", ...; null: nothing
 //! PUT    /scaling/NAME         ScalingOptions: makes an Auto Scaling group of the instances with its tag, or changes it
+//! GET    /scaling/NAME         the LifecycleState of each of its instances, by id
 //! POST   /instances/ID/metadata  {address}         a metadata service of its own -> {address}
 //! PUT    /groups/NAME          GroupOptions -> GroupView: makes the group, or changes it
 //! GET    /groups/NAME/targets | counters | samples
@@ -118,6 +120,9 @@ async fn instances(shared: &Arc<Shared>, method: &Method, path: &[&str], body: &
         (&Method::PUT, [id, "interruption"]) => {
             let action = parse(body)?;
             json(&shared.change(|cloud, now| cloud.interrupt(id, action, now)).map_err(refused)?)
+        }
+        (&Method::POST, [id, "scale-out"]) => {
+            json(&shared.change(|cloud, now| cloud.scale_out(id, now)).map_err(refused)?)
         }
         (&Method::POST, [id, "scale-in"]) => {
             json(&shared.change(|cloud, now| cloud.scale_in(id, now)).map_err(refused)?)
@@ -249,6 +254,9 @@ fn others(shared: &Shared, method: &Method, path: &[&str], body: &Bytes) -> Outc
             shared.lock().faults.add(fault, now);
         }
         (&Method::DELETE, ["faults"]) => shared.lock().faults.clear(),
+        (&Method::GET, ["scaling", name]) => {
+            return json(&shared.lock().cloud().lifecycle_states(name, now).map_err(refused)?);
+        }
         (&Method::PUT, ["scaling", name]) => {
             let options = parse(body)?;
             let put = |cloud: &mut Cloud, _| {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub use self::{
     faults::{CallCount, Credentials, Fault, FaultKind, Rate},
     keys::{AccessKey, NewKey},
-    scaling::{SCALING_TAG, ScalingOptions, TerminationHook},
+    scaling::{LaunchHook, LifecycleState, SCALING_TAG, ScalingOptions, TerminationHook},
 };
 
 /// What holds for the whole account, and how long its clocks take.

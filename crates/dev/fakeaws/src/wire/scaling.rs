@@ -15,6 +15,8 @@ pub const SCALING_TAG: &str = "aws:autoscaling:groupName";
 pub struct ScalingOptions {
     /// What an instance waits for before it is terminated.
     pub hooks: Vec<TerminationHook>,
+    /// What a new instance waits for before it is in service.
+    pub launch_hooks: Vec<LaunchHook>,
     /// How long it takes until an instance waits, as where the group drains targets that it has registered itself.
     #[serde(rename = "before_hooks_ms", with = "millis")]
     pub before_hooks: Duration,
@@ -33,4 +35,28 @@ pub struct TerminationHook {
     pub timeout: Duration,
     /// The ARN of who is notified.
     pub notifies: Option<String>,
+}
+
+/// A lifecycle hook of the transition `autoscaling:EC2_INSTANCE_LAUNCHING`, with the default result `ABANDON`.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct LaunchHook {
+    /// Its name.
+    pub name: String,
+    /// How long an instance waits after its launch or the last heartbeat.
+    #[serde(rename = "timeout_ms", with = "millis")]
+    pub timeout: Duration,
+}
+
+/// The state of an instance in its Auto Scaling group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum LifecycleState {
+    /// It waits for a launch hook.
+    Pending,
+    /// It counts as healthy.
+    InService,
+    /// It waits for a termination hook.
+    Terminating,
+    /// It is shutting down or has been terminated.
+    Terminated,
 }
