@@ -3,6 +3,7 @@
 
 mod builder;
 mod settings;
+mod smoke_test;
 mod switch;
 mod system;
 mod warnings;

@@ -160,8 +160,10 @@ push() { cli push "$1" ${nix_key:+"--nix-key=$nix_key"} --wait --until held --re
 
 push_failed() {
     cat "$work/pushed" >> "$work/log"
+    local result="exited with $2, not $3"
+    if is_late; then result="has not finished"; fi
     diagnose
-    fail "\`deployinator push $1\` exited with $2, not $3" "follow the advice above; \`deployinator status\` shows a rollout that still runs"
+    fail "\`deployinator push $1\` $result" "follow the advice above; \`deployinator status\` shows a rollout that still runs"
 }
 
 check_fleet() {
