@@ -75,6 +75,29 @@ async fn a_service_that_cannot_run_twice_falls_back_and_is_remembered() -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
+async fn a_second_copy_that_fails_in_its_soak_falls_back() -> Result<()> {
+    let stage = site(2, &Recipe::good("r1")).await?;
+    stage.set_policy("after_canary = 'together'\nsoak = '8s'").await?;
+    // The second copy passes its probe, and is killed when the test sees it soak.
+    let kill = stage.dir().join("kill");
+    let watchdog = format!(
+        "[ $DEPLOYINATOR_SIDE = a ] || (until [ -e '{}' ]; do sleep 0.05; done; kill -9 $$) &",
+        kill.display()
+    );
+    let recipe = starting_with("r2", &watchdog);
+    let is_soaking = |status: &_| {
+        let change = tests::host(status, "h1").and_then(|host| host.change.as_ref());
+        change.is_some_and(|change| change.phase() == api::v1::HostPhase::Soaking)
+    };
+    let fail_in_soak = async {
+        stage.wait_at(0, "the canary soaks", is_soaking).await?;
+        Ok(fs::write(&kill, "")?)
+    };
+    tokio::try_join!(push(&stage, &recipe, (0, FALLBACK)), fail_in_soak).map(drop)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
 async fn a_second_copy_without_its_inner_port_is_not_healthy() -> Result<()> {
     let backend = format!("'{}' --port 9000 &", Programs::find()?.service.display());
     for (hosts, expected) in [(1, (3, "halted")), (2, (0, FALLBACK))] {
@@ -121,6 +144,7 @@ async fn a_rollback_names_a_dead_host_and_its_return_is_noticed() -> Result<()> 
         (75, "hosts exclude h3"),
     )
     .await?;
+    ends_with(&stage, &[], 0, "rollback --urgent", (0, "h3 is unreachable, and the rollback waits")).await?;
     done(&stage, &[0], "hosts exclude h3 --reason off --yes").await?;
     done(&stage, &[0], "watch").await?;
     push(&stage, &Recipe::good("r3"), (0, "excluded hosts keep their release")).await?;

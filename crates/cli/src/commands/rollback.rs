@@ -4,6 +4,8 @@
 
 mod legacy;
 
+use std::collections::BTreeSet;
+
 use api::{
     Exit,
     v1::{
@@ -149,6 +151,9 @@ async fn follow(
     // Scripts rely on these rollbacks having quarantined the release when the command ends.
     let awaits_quarantine = legacy::quarantines_afterwards(snapshot, plans);
     wait.wait |= awaits_quarantine;
+    if wait.until().is_none() {
+        snapshot.warn_of_unreachable_hosts(&services);
+    }
     let ended = report_and_follow(context, &services, started, &wait, if_down).await;
     if awaits_quarantine && snapshot.is_legacy() {
         return legacy::finish_quarantine(context, request, plans, ended).await;
@@ -189,6 +194,18 @@ impl Snapshot {
                     ));
                 }
             }
+        }
+    }
+
+    /// Without `--wait`, nothing else would say that the rollback is blocked.
+    fn warn_of_unreachable_hosts(&self, services: &[ServiceName]) {
+        let hosts =
+            services.iter().filter_map(|name| self.status.service(name.as_str())).flat_map(|it| &it.hosts);
+        let unreachable = hosts.filter(|it| it.silent_ms.is_some() && it.excluded.is_none());
+        for host in unreachable.map(|it| &it.host).collect::<BTreeSet<_>>() {
+            render::warn(&format!(
+                "{host} is unreachable, and the rollback waits for it. To go on without it: `deployinator hosts exclude {host} --reason WHY`"
+            ));
         }
     }
 

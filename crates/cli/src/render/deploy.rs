@@ -77,7 +77,7 @@ impl Printer {
                 continue;
             };
             if self.deploy.delayed_hosts.insert(host.clone()) {
-                self.progress(&text);
+                self.notice(&text);
             }
         }
     }
@@ -135,7 +135,7 @@ impl Printer {
         }
         if let Some(HostStatus { host, .. }) = excluded.iter().find(|host| host.current.is_some()) {
             warn(&format!(
-                "excluded hosts keep their release of {name}, and serve it when they are up: {}. To update one: `deployinator hosts include {host} --service {name}`",
+                "excluded hosts keep their release of {name}, and serve it when they are up: {}. To update one: `deployinator hosts include {host} --service {name}`. `status --check` notices an old release only if it is quarantined",
                 names(&excluded)
             ));
         }

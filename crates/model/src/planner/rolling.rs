@@ -185,6 +185,7 @@ impl<'a> ServicePlanner<'a> {
         let mut hosts: Vec<_> = hosts.iter().map(|host| (host, is_together(host))).collect();
         // These go first, because their grants would revoke the others.
         hosts.sort_by_key(|(_, together)| !together);
+        let mut free_overlaps = self.free_overlaps(rollout);
         for (host, together) in hosts {
             // The new host's change has its own hold.
             let waits = only_serving == Some(host) && self.awaits_new_host(rollout, host);
@@ -194,7 +195,8 @@ impl<'a> ServicePlanner<'a> {
                 continue;
             };
             if together {
-                if self.may_take_host(Some(rollout), host, here) {
+                if free_overlaps > 0 && self.may_take_host(Some(rollout), host, here) {
+                    free_overlaps -= 1;
                     self.budget.occupy(host, here);
                     self.steps.push(Step::Grant { rollout: rollout.id, host: (*host).clone() });
                 }
@@ -207,6 +209,19 @@ impl<'a> ServicePlanner<'a> {
             }
         }
         blocked
+    }
+
+    /// The number of further hosts that may change together. A rollback has a single wave, so that no host delays the
+    /// others; the policy's wave size still limits how many run two copies.
+    fn free_overlaps(&self, rollout: &Rollout) -> usize {
+        let limit = rollout.wave_size(&self.service.policy).filter(|_| !rollout.has_canary());
+        let Some(limit) = limit else { return usize::MAX };
+        let is_overlapping = |(host, here): &(&HostId, &HostService)| {
+            here.change.as_ref().is_some_and(|it| it.pace.together)
+                && !here.is_stuck()
+                && !self.is_silent(host)
+        };
+        (limit as usize).saturating_sub(self.members().filter(is_overlapping).count())
     }
 
     /// Leaves stuck hosts to `next` if this plan lets it supersede the active rollout. That would revoke their new grants,

@@ -81,7 +81,8 @@ impl ServiceContext<'_> {
         let (to, purpose) = (change.to.clone(), change.purpose);
         self.mark_port_unproven(host, failure.phase)?;
         self.shorten_revert(host, failure)?;
-        let is_retried = failure.cause == Cause::Release && self.retries_rollback(host, failure);
+        let is_retried = failure.cause == Cause::Release
+            && (self.retries_rollback(host, failure) || self.retries_first_overlap(host));
         let failure = &Failure {
             cause: if is_retried { Cause::Surroundings } else { failure.cause },
             ..failure.clone()

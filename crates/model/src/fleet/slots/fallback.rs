@@ -103,6 +103,14 @@ impl ServiceContext<'_> {
             && self.fall_back(id, host, OverlapTest::Failed)
     }
 
+    /// Gives a release a second attempt if it has failed in the service's first overlap, even during the soak: a part that
+    /// cannot run twice may fail after the probe has passed. Later overlaps do not, so a crash reaches visitors only once.
+    pub(super) fn retries_first_overlap(&mut self, host: &HostId) -> bool {
+        let change = self.host(host).ok().and_then(|here| here.change.as_ref());
+        let rollout = change.filter(|it| it.first_overlap).and_then(|it| it.purpose.rollout());
+        rollout.is_some_and(|id| self.fall_back(id, host, OverlapTest::Failed))
+    }
+
     /// Records what a successful change has shown about running twice.
     pub(super) fn record_overlap_test(&mut self, host: &HostId, change: &Change) {
         let Some(id) = change.purpose.rollout() else { return };
