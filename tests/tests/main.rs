@@ -36,6 +36,7 @@ mod membership;
 mod metrics;
 mod migrations;
 mod mixed_raft;
+mod new_hosts;
 mod notifications;
 mod operators;
 mod order;

@@ -140,7 +140,7 @@ impl StateDir {
 
     /// The Unix socket through which root calls this agent.
     pub(crate) fn socket(&self) -> PathBuf {
-        self.path.join("agent.sock")
+        socket_in(&self.path)
     }
 
     /// The directory with this host's key and the known keys of others.
@@ -235,6 +235,11 @@ fn create_dir(path: &Path, mode: u32) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && path.is_dir() => Ok(()),
         Err(error) => Err(error),
     }
+}
+
+/// The agent's Unix socket in this state directory.
+pub(crate) fn socket_in(state_dir: &Path) -> PathBuf {
+    state_dir.join("agent.sock")
 }
 
 #[cfg(test)]

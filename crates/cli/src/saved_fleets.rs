@@ -1,10 +1,9 @@
 //! Saved fleets in the user's configuration directory: one file each in `fleets/`, and the default's name in `fleet`.
-//!
-//! Out of scope: agent discovery. Only the addresses that the user gave are stored, because each agent knows the others.
 
 use std::{
     env, fs,
     io::{self, ErrorKind},
+    net::SocketAddr,
     path::{Path, PathBuf},
 };
 
@@ -21,6 +20,32 @@ pub(crate) struct SavedFleet {
     /// The user's credentials, in the format of `--tls`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) tls: Option<String>,
+    /// Agents that a fleet with a dynamic inventory has named in its last status.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) discovered: Vec<String>,
+}
+
+/// Enough to outlast the replacement of several hosts, and few enough to try quickly when all are gone.
+const MAX_DISCOVERED: usize = 8;
+
+impl SavedFleet {
+    pub(crate) fn new(agents: Vec<String>, tls: Option<String>) -> Self {
+        Self { agents, tls, discovered: Vec::new() }
+    }
+
+    /// The agents to try, in order. The user's own come last, because they are older.
+    pub(crate) fn candidates(&self) -> impl Iterator<Item = &String> {
+        self.discovered.iter().chain(self.agents.iter().filter(|agent| !self.discovered.contains(agent)))
+    }
+
+    /// This fleet with its `current` hosts, if that changes it. A fleet that is reached by other addresses than its hosts' own,
+    /// as through a tunnel, stays as it is: from here, theirs may belong to other machines.
+    pub(crate) fn following(&self, current: &[SocketAddr]) -> Option<Self> {
+        let current: Vec<String> = current.iter().map(ToString::to_string).collect();
+        let is_direct = self.candidates().any(|agent| current.contains(agent));
+        let discovered: Vec<String> = current.into_iter().take(MAX_DISCOVERED).collect();
+        (is_direct && discovered != self.discovered).then(|| Self { discovered, ..self.clone() })
+    }
 }
 
 /// Errors that are treated as a missing file.
@@ -189,6 +214,21 @@ fn failed(verb: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_fleet_follows_its_hosts_unless_it_is_reached_indirectly() {
+        let hosts = |numbers: &[u8]| -> Vec<SocketAddr> {
+            numbers.iter().map(|&number| ([10, 0, 0, number], 7100).into()).collect()
+        };
+        let saved = SavedFleet::new(vec!["10.0.0.1:7100".into()], None);
+        let first = saved.following(&hosts(&[1, 2])).unwrap();
+        assert_eq!(first.following(&hosts(&[1, 2])), None);
+        assert_eq!(first.following(&[]), None);
+        let second = first.following(&hosts(&[2, 3])).unwrap();
+        assert_eq!(Vec::from_iter(second.candidates()), ["10.0.0.2:7100", "10.0.0.3:7100", "10.0.0.1:7100"]);
+        let tunnel = SavedFleet::new(vec!["127.0.0.1:7100".into()], None);
+        assert_eq!(tunnel.following(&hosts(&[1, 2])), None);
+    }
 
     #[test]
     fn a_user_without_a_folder_has_no_fleet_in_use() {

@@ -31,7 +31,7 @@ use crate::{
 const FILE: &str = "deployinator.toml";
 const TASKS: [&str; 2] = ["migrate", "contract"];
 /// Keys that grant rights, or that describe a host's surroundings.
-const HOST_KEYS: [&str; 20] = [
+const HOST_KEYS: [&str; 21] = [
     "user",
     "group",
     "signatures",
@@ -44,6 +44,7 @@ const HOST_KEYS: [&str; 20] = [
     "balancer",
     "beside",
     "beside_fallback",
+    "first_policy",
     "address",
     "channel",
     "metadata",

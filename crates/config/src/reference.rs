@@ -213,6 +213,12 @@ fn services() -> Vec<Key> {
             "If the service cannot run twice, and has other hosts, [stop the old release first](reference/blue-green.md#fall-back-to-stopping-first) instead of halting.",
         ),
         key(
+            "service.NAME.first_policy",
+            "absolute path",
+            "none",
+            "A [policy file](reference/policy.md#a-first-policy) that applies only if the service has no policy and no release yet.",
+        ),
+        key(
             "service.NAME.instances",
             "1 to 64",
             code(DEFAULTS.instances),

@@ -195,6 +195,8 @@ pub struct Service {
     pub beside: Option<u16>,
     /// Stop the old release first if the service cannot run twice.
     pub beside_fallback: bool,
+    /// A policy file for a service that has no policy and no release.
+    pub first_policy: Option<PathBuf>,
     /// Number of processes on this host, on consecutive ports. At least 1.
     pub instances: u16,
     /// Number of instances to update at a time. `None` means all.

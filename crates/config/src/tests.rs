@@ -44,6 +44,7 @@ fn the_example_means_what_it_says() {
         host_keys: ["balancer", "environment", "port", "probe", "user"].map(String::from).into(),
         beside: None,
         beside_fallback: false,
+        first_policy: None,
         sources: Vec::new(),
         readable_by: Vec::new(),
         signatures: None,

@@ -12,10 +12,26 @@ use crate::images::Image;
 /// The NixOS equivalent of `/usr/bin`.
 pub(crate) const NIXOS_BIN: &str = "/run/current-system/sw/bin";
 
-/// The default `PATH`.
-fn default_path(nixos_bin: &Path) -> String {
-    let usual = "/usr/local/bin:/usr/bin:/bin";
-    if nixos_bin.is_dir() { format!("{usual}:{}", nixos_bin.display()) } else { usual.to_owned() }
+const USUAL_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
+/// Where programs find on NixOS what other systems have in `/usr`. These are links into the running system, because a store
+/// path could be collected while a service uses it.
+const NIXOS_VARIABLES: [(&str, &str); 2] =
+    [("LOCALE_ARCHIVE", "/run/current-system/sw/lib/locale/locale-archive"), ("TZDIR", "/etc/zoneinfo")];
+
+/// The folder in which a release runs: its mirror, if it has writable folders.
+pub(crate) const ROOT_VARIABLE: &str = "DEPLOYINATOR_ROOT";
+
+/// The variables that describe the host's own files. Any other source overrides them, and they never enter an image.
+fn host_defaults(nixos_bin: &Path) -> BTreeMap<String, String> {
+    if !nixos_bin.is_dir() {
+        return BTreeMap::from([("PATH".to_owned(), USUAL_PATH.to_owned())]);
+    }
+    let path = ("PATH".to_owned(), format!("{USUAL_PATH}:{}", nixos_bin.display()));
+    NIXOS_VARIABLES.iter().map(|&(name, value)| (name.into(), value.into())).chain([path]).collect()
+}
+
+fn is_host_default(name: &str) -> bool {
+    name == "PATH" || NIXOS_VARIABLES.iter().any(|(default, _)| *default == name)
 }
 
 /// The variables that a service, its migration and its command probe get with every release.
@@ -24,7 +40,7 @@ pub(crate) fn of(
     service: &ServiceName,
     configured: &config::Service,
 ) -> BTreeMap<String, String> {
-    let mut environment = BTreeMap::from([("PATH".to_owned(), default_path(Path::new(NIXOS_BIN)))]);
+    let mut environment = host_defaults(Path::new(NIXOS_BIN));
     environment.extend(configured.environment.clone());
     environment.extend(configured.port().map(|port| ("PORT".into(), port.to_string())));
     environment.insert("DEPLOYINATOR_SERVICE".into(), service.to_string());
@@ -120,8 +136,10 @@ impl ReleaseVariables {
         common: &BTreeMap<String, String>,
         image: &Image,
     ) -> BTreeMap<String, String> {
-        let own =
-            common.clone().into_iter().filter(|(name, _)| name != "PATH" || self.configured.contains(name));
+        let own = common
+            .clone()
+            .into_iter()
+            .filter(|(name, _)| !is_host_default(name) || self.configured.contains(name));
         image.variables().into_iter().chain(own).collect()
     }
 
@@ -144,7 +162,11 @@ mod tests {
 
     #[test]
     fn a_script_finds_its_programs_on_nixos_too() {
-        assert_eq!(default_path(Path::new("/no/such/folder")), "/usr/local/bin:/usr/bin:/bin");
-        assert_eq!(default_path(Path::new("/proc")), "/usr/local/bin:/usr/bin:/bin:/proc");
+        let elsewhere = host_defaults(Path::new("/no/such/folder"));
+        assert_eq!(Vec::from_iter(elsewhere.values()), ["/usr/local/bin:/usr/bin:/bin"]);
+        let on_nixos = host_defaults(Path::new("/proc"));
+        assert_eq!(on_nixos["PATH"], "/usr/local/bin:/usr/bin:/bin:/proc");
+        assert_eq!(Vec::from_iter(on_nixos.keys()), ["LOCALE_ARCHIVE", "PATH", "TZDIR"]);
+        assert!(on_nixos.keys().all(|name| is_host_default(name)), "one of them would enter an image");
     }
 }

@@ -122,3 +122,25 @@ async fn only_an_explicit_termination_frees_the_slot_of_a_lost_host() -> Result<
     assert_eq!(ended.outcome(), v1::Outcome::Completed, "{ended:#?}");
     Ok(())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_saved_fleet_follows_its_hosts_and_the_first_secret_warns_of_future_ones() -> Result<()> {
+    let mut stage = stage(3).await?;
+    install(&program(&stage), &all_except(&stage, None)).await?;
+    stage.fleet.start_all()?;
+    stage.fleet.formed().await?;
+    stage.serve(&Recipe::good("release-1")).await?;
+
+    let secrets = stage.dir().join("secrets.env");
+    fs::write(&secrets, "TOKEN=made-up-value\n")?;
+    let import = format!("secrets import {} --stage --service web", secrets.display());
+    assert!(done(&stage, &[0], &import).await?.contains("secrets grant --future-hosts --service web"));
+    assert!(!done(&stage, &[0], &import).await?.contains("--future-hosts"), "it is no longer the first");
+
+    done(&stage, &[], &format!("fleets add prod --agent {}", stage.fleet.agents[0].address)).await?;
+    done(&stage, &[], "--fleet prod status").await?;
+    stage.fleet.lose(0)?;
+    within("the other hosts answer", async || done(&stage, &[], "--fleet prod status").await.ok())
+        .await
+        .map(drop)
+}

@@ -1,4 +1,4 @@
-//! Selects the agent's lifecycle hook, and checks the Auto Scaling group's configuration.
+//! Selects the agent's lifecycle hooks, and checks the Auto Scaling group's configuration.
 
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use crate::error::CallError;
 pub const TAG: &str = "aws:autoscaling:groupName";
 /// The lifecycle transition of termination hooks.
 const TERMINATING: &str = "autoscaling:EC2_INSTANCE_TERMINATING";
+const LAUNCHING: &str = "autoscaling:EC2_INSTANCE_LAUNCHING";
 /// The agent handles the hook whose name contains this string.
 const OURS: &str = "deployinator";
 
@@ -35,6 +36,12 @@ impl Hook {
 #[must_use]
 pub fn agent_hook(hooks: &[Hook]) -> Option<&Hook> {
     hooks.iter().find(|hook| hook.transition == TERMINATING && hook.name.contains(OURS))
+}
+
+/// Finds the agent's launch hook by name.
+#[must_use]
+pub fn launch_hook(hooks: &[Hook]) -> Option<&Hook> {
+    hooks.iter().find(|hook| hook.transition == LAUNCHING && hook.name.contains(OURS))
 }
 
 /// Whether the error means that no lifecycle action is active. Either the action has completed or timed out, or it has
@@ -97,6 +104,11 @@ mod tests {
         let hooks = [launch.clone(), hook("logs"), hook("my-deployinator")];
         assert_eq!(agent_hook(&hooks).map(|hook| hook.name.as_str()), Some("my-deployinator"));
         assert_eq!(hook_warning("web", &hooks), None);
+        assert_eq!(launch_hook(&hooks), Some(&launch));
+        assert_eq!(
+            launch_hook(&[Hook { name: "other".into(), ..launch.clone() }, hook("deployinator")]),
+            None
+        );
         for hooks in [vec![], vec![launch], vec![hook("logs")]] {
             assert_eq!(agent_hook(&hooks), None, "{hooks:?}");
             let words = hook_warning("web", &hooks).expect("something is wrong");

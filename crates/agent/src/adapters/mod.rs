@@ -109,6 +109,15 @@ impl Adapters {
         self.aws.as_ref().map(Aws::balancer_groups)
     }
 
+    /// Checks that the groups could send requests to the target. Changes nothing.
+    pub(crate) async fn check_target_groups(
+        &self,
+        groups: &[config::TargetGroup],
+        target: &ports::Target,
+    ) -> Result<(), ports::Fault> {
+        self.aws().check_target_groups(groups, target).await
+    }
+
     /// The cloud's identity proofs, if `transport.tls` is `"aws"`.
     pub(crate) fn identity(
         &self,

@@ -44,6 +44,14 @@ impl Aws {
         match *self {}
     }
 
+    pub(super) async fn check_target_groups(
+        &self,
+        _: &[TargetGroup],
+        _: &ports::Target,
+    ) -> Result<(), Fault> {
+        match *self {}
+    }
+
     pub(super) fn balancer_groups(&self) -> Arc<dyn BalancerGroups> {
         match *self {}
     }

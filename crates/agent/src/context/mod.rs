@@ -50,6 +50,8 @@ pub(crate) struct Context {
     pub(crate) suspensions: Suspensions,
     /// The system machine's status; `None` without `[system]`.
     pub(crate) system_status: watch::Sender<Option<Sighting>>,
+    /// The notice for `status` while this host is being terminated, and has the last copy of some data.
+    pub(crate) termination_notice: watch::Sender<Option<String>>,
     pub(crate) witnesses: Witnesses,
     /// Secret values to mask in all output.
     pub(crate) masks: ServiceMasks,

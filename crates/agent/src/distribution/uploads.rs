@@ -125,6 +125,9 @@ impl Distribution {
             None if service.is_system() => {
                 unsupported("the hosts' system.kind is for another kind of release")
             }
+            None if matches!(self.context.settings.store, config::Store::Nix(_)) => {
+                unsupported("the hosts have store.kind = \"nix\", and run only Nix store paths")
+            }
             None => unsupported("the hosts' store.kind is for another kind of release"),
             Some(Missing::Files(None)) => plan,
             Some(Missing::Files(Some(base))) => {

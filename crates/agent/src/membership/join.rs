@@ -19,6 +19,7 @@ use tracing::info;
 use crate::{
     cluster::{
         assignments,
+        first_policy::FirstPolicies,
         link::{Link, LinkDeps},
     },
     context::Context,
@@ -31,7 +32,7 @@ use crate::{
         status_reports,
     },
     node_id, notifications,
-    services::{RunningServices, ServiceError, Services, host_termination},
+    services::{RunningServices, ServiceError, Services, host_termination, launch_hook},
     trust::keys,
 };
 
@@ -113,10 +114,24 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
     }));
     tasks.spawn(notifications::warn_below_level(context.clone(), assigned.clone()));
     // The fleet rejects a second host with the same name, so this host must not act or report until it is enrolled.
+    tasks.spawn(runner.run("launch hook".into(), |_| {
+        after_enrolment(
+            enrolled.clone(),
+            launch_hook::run(context.clone(), distribution.clone(), assigned.clone()),
+        )
+    }));
+    tasks.spawn(runner.repeat(FirstPolicies { context: context.clone(), link: link.clone() }));
     tasks.spawn(runner.run("termination".into(), |task| {
         after_enrolment(
             enrolled.clone(),
-            host_termination::run(task, context.clone(), link.clone(), assigned, running.clone()),
+            host_termination::run(
+                task,
+                context.clone(),
+                link.clone(),
+                distribution.clone(),
+                assigned,
+                running.clone(),
+            ),
         )
     }));
     tasks.spawn(runner.run("assignments".into(), |_| {

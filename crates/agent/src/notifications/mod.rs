@@ -11,10 +11,10 @@ mod queueing;
 
 use std::{sync::Arc, time::Duration};
 
-use config::{Notify, Settings};
+use config::{Notify, NotifyEvent, Settings};
 use futures_util::future::{join, join_all};
 use host::clock;
-use model::fleet::{Act, Assignment, LEVEL_3, OutboxChange, Reply};
+use model::fleet::{Act, Assignment, LEVEL_3, Message, OutboxChange, Reply};
 use tokio::{sync::watch, time::sleep};
 use tracing::warn;
 
@@ -28,6 +28,8 @@ use crate::{
 pub(crate) const TASK_PREFIX: &str = "notify.";
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
+const DIRECT_ATTEMPTS: u32 = 3;
+const DIRECT_RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// Runs on the leader until it is dropped.
 pub(crate) async fn run(context: &Context, link: &Link) {
@@ -83,6 +85,25 @@ pub(crate) fn warnings(settings: &Settings) -> impl Iterator<Item = String> {
     settings.notify.iter().filter_map(|(name, target)| {
         Some(format!("notify.{name}: {}", Endpoint::read(target, settings.transport.insecure).err()?))
     })
+}
+
+/// Asks for a person directly from this host, without the outbox: the host is about to go, and the cluster may go with it.
+pub(crate) async fn send_from_host(settings: &Settings, message: Message) {
+    let message = Message { kind: NotifyEvent::NeedsPerson.word().into(), ..message };
+    let envelope =
+        Envelope { id: format!("host_{}", uuid::Uuid::new_v4().simple()), at: clock::wall(), message };
+    let send = async |(name, target): (&String, &Notify)| {
+        for _ in 0..DIRECT_ATTEMPTS {
+            let Err(failure) = endpoint::send(settings, target, &envelope).await else { return };
+            warn!(receiver = name, %failure, "cannot send a notification");
+            sleep(DIRECT_RETRY_PAUSE).await;
+        }
+    };
+    let mut sends = Vec::new();
+    for target in settings.notify.iter().filter(|(_, it)| it.events.contains(&NotifyEvent::NeedsPerson)) {
+        sends.push(send(target));
+    }
+    join_all(sends).await;
 }
 
 /// Sends a test message from this host to one target or all, and prints each result. Returns whether all accepted it.

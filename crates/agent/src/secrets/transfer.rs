@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const MAX_SOURCES: usize = 8;
 
 /// The service's hosts and their grants, from this member's replica or from the leader.
-async fn hosts(link: &Link, service: &ServiceName) -> Result<Vec<v1::SecretHost>, Status> {
+pub(crate) async fn hosts(link: &Link, service: &ServiceName) -> Result<Vec<v1::SecretHost>, Status> {
     if link.is_member() {
         let fleet = link.node().state().borrow().clone();
         return Ok(api::service_secrets(&fleet, service).unwrap_or_default().hosts);

@@ -1,6 +1,6 @@
 //! Chooses the release whose port and instances a host machine is set up for.
 
-use std::{collections::BTreeSet, path::Path};
+use std::path::Path;
 
 use config::Definition;
 use host::{checks, data::Data, driver::DefinedChecks};
@@ -55,10 +55,7 @@ pub(super) fn override_notice(
     own: &config::Service,
 ) -> Option<String> {
     let (release, _) = running.world.definitions.front()?;
-    let keys = own.overrides(&Definition::of(&release, name, &BTreeSet::new()).ok()?);
-    (!keys.is_empty()).then(|| {
-        format!("overrides the release's settings of {name}: {}. To use the release's, remove them from service.{name} on the host", keys.join(", "))
-    })
+    host::checks::definition::override_warning(own, name, &release)
 }
 
 /// Names a persistent folder that an earlier service has too, but cannot share with this one.

@@ -2,6 +2,7 @@
 
 mod definitions;
 pub(crate) mod host_termination;
+pub(crate) mod launch_hook;
 pub(crate) mod logs;
 mod runner;
 
@@ -149,7 +150,8 @@ pub(crate) fn declarations(
 
 /// Describes how this host differs from its configuration files. `status` prints each notice after the host's name.
 pub(crate) fn notices(context: &Context, roster: &RunningServices) -> Vec<String> {
-    let mut notices = context.configuration.notices();
+    let mut notices = Vec::from_iter(context.termination_notice.borrow().clone());
+    notices.extend(context.configuration.notices());
     let (disk, _) = context.configuration.on_disk();
     let loaded = context.configuration.settings();
     for (name, running) in roster {

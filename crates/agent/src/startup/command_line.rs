@@ -60,6 +60,9 @@ enum Command {
         /// Print the agent's identity as JSON. A host asks a new system's agent for it.
         #[arg(long, hide = true)]
         describe: bool,
+        /// Test this host's identity, inventory, peers, cluster, channels and target groups instead. Exits with 69 if one fails.
+        #[arg(long, conflicts_with = "describe")]
+        connect: bool,
     },
     /// Send a test notification from this host. The agent need not be running.
     NotifyTest {
@@ -152,7 +155,12 @@ pub fn main(version: &'static str) -> ExitCode {
             supervisor::init::run(&host::own_program::this(), &arguments)
                 .map_or_else(|error| fail(&error), ExitCode::from)
         }
-        Command::Check { config, describe } => {
+        Command::Check { config, connect: true, .. } => {
+            with_settings(&config, adapters::CHECK_TIMEOUT, |settings, _| {
+                check_connectivity(&config, settings)
+            })
+        }
+        Command::Check { config, describe, connect: false } => {
             with_settings(&config, adapters::CHECK_TIMEOUT, |settings, metadata_runtime| {
                 check(&settings, describe, metadata_runtime)
             })
@@ -223,6 +231,17 @@ fn check(settings: &Settings, describe: bool, metadata_runtime: Option<Runtime>)
         }
     }
     ExitCode::SUCCESS
+}
+
+fn check_connectivity(path: &Path, settings: Settings) -> ExitCode {
+    if let Err(refusal) = features::check_settings(&settings) {
+        return refuse(&refusal.0);
+    }
+    match single_threaded_runtime().map(|it| it.block_on(preflight::connectivity::check(path, settings))) {
+        Ok(true) => ExitCode::SUCCESS,
+        Ok(false) => ExitCode::from(api::Exit::Unavailable.code()),
+        Err(error) => fail(&error),
+    }
 }
 
 fn notify_test(settings: &Settings, name: Option<&str>) -> ExitCode {

@@ -269,6 +269,7 @@ async fn context(
         stream_limits: StreamLimits::default(),
         suspensions: Default::default(),
         system_status: Default::default(),
+        termination_notice: Default::default(),
         witnesses: Default::default(),
         masks: ServiceMasks::default(),
         open_files,

@@ -57,6 +57,7 @@ pub(crate) fn status(
             .collect(),
         fleet_level: fleet.level,
         platform: host::images::platform(),
+        dynamic_inventory: !matches!(context.settings.inventory, config::Inventory::Static { .. }),
         freeze: fleet.freeze.clone().map(Into::into),
     })
 }

@@ -41,6 +41,8 @@ pub(super) struct Agents {
     host: Option<HostId>,
     keepalive_timeout: Duration,
     pub(super) timeouts: Timeouts,
+    /// See [`Client::current_hosts`](super::Client::current_hosts).
+    pub(super) current_hosts: Mutex<Vec<SocketAddr>>,
 }
 
 impl Agents {
@@ -54,6 +56,7 @@ impl Agents {
             host: None,
             keepalive_timeout: KEEPALIVE_TIMEOUT,
             timeouts,
+            current_hosts: Mutex::default(),
         }
     }
 

@@ -1,6 +1,10 @@
 //! Read-only queries. A stale response is returned only if no agent has a current one.
 
-use std::sync::{Mutex, PoisonError};
+use std::{
+    collections::BTreeSet,
+    net::SocketAddr,
+    sync::{Mutex, PoisonError},
+};
 
 use model::ServiceName;
 use tonic::{Response, Status};
@@ -20,7 +24,21 @@ impl Client {
     pub async fn status(&self, service: Option<&ServiceName>) -> Result<v1::StatusResponse, ClientError> {
         let request = v1::StatusRequest { service: service.map(ToString::to_string) };
         let attempted = service.map_or_else(|| "status".to_owned(), |service| format!("status of {service}"));
-        self.read(attempted, async |mut stub: Stub<Signing>| stub.status(request.clone()).await).await
+        let call = async |mut stub: Stub<Signing>| stub.status(request.clone()).await;
+        let status = self.read(attempted, call).await?;
+        if status.dynamic_inventory && !status.stale {
+            let hosts = status.with_system().flat_map(|it| &it.hosts).filter(|it| it.silent_ms.is_none());
+            let addresses: BTreeSet<SocketAddr> = hosts.filter_map(|it| it.address.parse().ok()).collect();
+            *self.agents.current_hosts.lock().unwrap_or_else(PoisonError::into_inner) =
+                Vec::from_iter(addresses);
+        }
+        Ok(status)
+    }
+
+    /// The agents of the reachable hosts in the last [status](Self::status). Empty unless the fleet has a dynamic inventory.
+    #[must_use]
+    pub fn current_hosts(&self) -> Vec<SocketAddr> {
+        self.agents.current_hosts.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns a service's latest rollouts, newest first. A `limit` of 0 returns all retained rollouts.

@@ -1,6 +1,9 @@
 //! Parses agent addresses from `--agent` and the environment.
 
-use api::Address;
+use std::{fmt, str::FromStr};
+
+use api::{Address, DEFAULT_PORT, InvalidAddress};
+use model::ClusterId;
 
 /// Environment variable with the default agents.
 const AGENTS_VARIABLE: &str = "DEPLOYINATOR_AGENTS";
@@ -9,17 +12,71 @@ pub(crate) const DEFAULT_SOCKET: &str = "/var/lib/deployinator/agent.sock";
 /// The default agent for other users.
 pub(crate) const DEFAULT_AGENT: &str = "127.0.0.1:7100";
 
+/// One value of `--agent`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Agents {
+    At(Address),
+    Tagged(Tagged),
+}
+
+/// The EC2 instances of a cluster: `ec2:CLUSTER[:PORT]`, or `ec2-public:…` for their public addresses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Tagged {
+    pub(crate) cluster: ClusterId,
+    pub(crate) is_public: bool,
+    pub(crate) port: u16,
+}
+
+impl Tagged {
+    fn parse(text: &str) -> Option<Self> {
+        let (scheme, rest) = text.split_once(':')?;
+        let is_public = match scheme {
+            "ec2" => false,
+            "ec2-public" => true,
+            _ => return None,
+        };
+        let (cluster, port) = match rest.split_once(':') {
+            Some((cluster, port)) => (cluster, port.parse().ok()?),
+            None => (rest, DEFAULT_PORT),
+        };
+        Some(Self { cluster: cluster.parse().ok()?, is_public, port })
+    }
+}
+
+impl FromStr for Agents {
+    type Err = InvalidAddress;
+
+    /// An address comes first, because a host may be named `ec2`.
+    fn from_str(text: &str) -> Result<Self, InvalidAddress> {
+        text.parse().map(Self::At).or_else(|error| Tagged::parse(text).map(Self::Tagged).ok_or(error))
+    }
+}
+
+impl fmt::Display for Agents {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::At(address) => address.fmt(f),
+            Self::Tagged(Tagged { cluster, is_public, port }) => {
+                write!(f, "{}:{cluster}", if *is_public { "ec2-public" } else { "ec2" })?;
+                if *port == DEFAULT_PORT { Ok(()) } else { write!(f, ":{port}") }
+            }
+        }
+    }
+}
+
 /// Parses a list of agents, skipping empty entries.
-pub(crate) fn parse_agents<'a>(
+pub(crate) fn parse_agents<'a, T: FromStr<Err = InvalidAddress>>(
     from: &str,
     agents: impl IntoIterator<Item = &'a str>,
-) -> Result<Vec<Address>, String> {
+) -> Result<Vec<T>, String> {
     let agents = agents.into_iter().map(str::trim).filter(|agent| !agent.is_empty());
     agents.map(|agent| agent.parse().map_err(|error| format!("read {from}: {error}"))).collect()
 }
 
 /// Parses the values of `--agent`.
-pub(crate) fn agents_from_option(typed: &[String]) -> Result<Vec<Address>, String> {
+pub(crate) fn agents_from_option<T: FromStr<Err = InvalidAddress>>(
+    typed: &[String],
+) -> Result<Vec<T>, String> {
     let agents = parse_agents("--agent", typed.iter().map(String::as_str))?;
     // An unset shell variable must not silently select the default fleet.
     if agents.is_empty() && !typed.is_empty() {
@@ -30,7 +87,7 @@ pub(crate) fn agents_from_option(typed: &[String]) -> Result<Vec<Address>, Strin
 }
 
 /// Parses the value of `DEPLOYINATOR_AGENTS`.
-pub(crate) fn agents_from_env(environment: Option<String>) -> Result<Vec<Address>, String> {
+pub(crate) fn agents_from_env(environment: Option<String>) -> Result<Vec<Agents>, String> {
     parse_agents(AGENTS_VARIABLE, environment.unwrap_or_default().split([',', ' ', '\n']))
 }
 
@@ -44,8 +101,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_tag_is_told_from_a_host_named_ec2() {
+        for text in ["ec2:shop", "ec2-public:shop", "ec2:shop:9"] {
+            let parsed: Agents = text.parse().unwrap();
+            assert!(matches!(parsed, Agents::Tagged(_)), "{text}");
+            assert_eq!(parsed.to_string(), text);
+        }
+        assert!(matches!("ec2:9".parse(), Ok(Agents::At(_))));
+        for text in ["ec2:", "ec2:shop:port", "ec3:shop"] {
+            assert!(text.parse::<Agents>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
     fn an_empty_list_of_agents_is_none_and_a_comma_too_many_does_no_harm() {
-        let to_strings = |agents: Vec<Address>| agents.iter().map(ToString::to_string).collect::<Vec<_>>();
+        let to_strings = |agents: Vec<Agents>| agents.iter().map(ToString::to_string).collect::<Vec<_>>();
         let listed = |listed: Option<&str>| agents_from_env(listed.map(str::to_owned)).map(to_strings);
         for none in [None, Some(""), Some(" "), Some(",")] {
             assert_eq!(listed(none).unwrap(), Vec::<String>::new(), "{none:?}");
@@ -54,7 +124,7 @@ mod tests {
         assert!(listed(Some("h1,h2:port")).unwrap_err().starts_with("read DEPLOYINATOR_AGENTS: address"));
         let typed = |typed: &[&str]| {
             let typed: Vec<String> = typed.iter().map(|agent| (*agent).to_owned()).collect();
-            agents_from_option(&typed).map(|agents| agents.len())
+            agents_from_option::<Agents>(&typed).map(|agents| agents.len())
         };
         assert_eq!((typed(&[]), typed(&["h3", ""])), (Ok(0), Ok(1)));
         assert_eq!(

@@ -107,8 +107,8 @@ pub(crate) struct Arguments {
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Global options")]
 pub(crate) struct GlobalOptions {
-    /// Agent to connect to, as ADDRESS or ADDRESS:PORT. Any agent works; several are tried in order. Default:
-    /// DEPLOYINATOR_AGENTS, then the default fleet, then this host's agent.
+    /// Agent to connect to, as ADDRESS or ADDRESS:PORT. Any agent works; several are tried in order. `ec2:CLUSTER` finds
+    /// them by their tag, and `ec2-public:CLUSTER` uses their public addresses. Default: DEPLOYINATOR_AGENTS, then the default fleet, then this host's agent.
     // Not clap's `env`, which would show the option as required in every usage line.
     #[arg(long = "agent", global = true, display_order = 900, value_name = "ADDRESS", value_delimiter = ',')]
     pub(crate) agents: Vec<String>,

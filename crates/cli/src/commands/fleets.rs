@@ -27,7 +27,8 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
             takeover::run(fleets, &name.fleet, &copy, dry_run, common)?
         }
         args::Fleets::Add(AddFleet { name: FleetName { fleet }, from: None, .. }) => {
-            let agents = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
+            let agents: Vec<args::Agents> =
+                args::agents_from_option(&common.agents).map_err(invalid_agents)?;
             if agents.is_empty() {
                 let next =
                     format!("name any of its agents: `deployinator fleets add {fleet} --agent ADDRESS`");
@@ -45,8 +46,7 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
                 login(source, token(common)?, &[])?;
             }
             let tls = tls.map(|source| source.to_string());
-            fleets
-                .add(&fleet, &SavedFleet { agents: agents.iter().map(ToString::to_string).collect(), tls })?;
+            fleets.add(&fleet, &SavedFleet::new(agents.iter().map(ToString::to_string).collect(), tls))?;
             let done = Done::plain("fleets add").line(format!("added fleet {fleet}"));
             let done = match before {
                 Some(before) => {

@@ -93,7 +93,12 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
     let client = if is_exact { client } else { client.for_printing() };
     let mut context =
         Context { client, printer: Printer::new(common.output, common.color), json, options: common.clone() };
-    let context = &mut context;
+    let result = dispatch(&mut context, command, &common).await;
+    connection::remember_hosts(&context.client, &common);
+    result
+}
+
+async fn dispatch(context: &mut Context, command: Command, common: &GlobalOptions) -> Result<u8, Failure> {
     match command {
         Command::Setup(args) => setup::run(context, &args).await,
         Command::Init(args) => init::run(&mut context.printer, &args),
@@ -107,7 +112,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Start(args) => start::run(context, args).await,
         Command::Watch(args) => watch::run(context, args).await,
         Command::Status(args) => status::run(context, args).await,
-        Command::Ui(args) => ui::run(context, &args, &common).await,
+        Command::Ui(args) => ui::run(context, &args, common).await,
         Command::History(args) => history::run(context, args).await,
         Command::Events(args) => events::run(context, args).await,
         Command::Logs(args) => logs::run(context, args).await,
@@ -129,7 +134,7 @@ pub(crate) async fn run(arguments: Arguments) -> Result<u8, Failure> {
         Command::Quarantine(args) => quarantine::run(context, args).await,
         Command::Policy(args) => policy::run(context, args).await,
         Command::Cluster(args) => cluster::run(context, args).await,
-        Command::Fleets(args) => fleets::run(&mut context.printer, args, &common),
+        Command::Fleets(args) => fleets::run(&mut context.printer, args, common),
         Command::People(args) => people::run(context, args).await,
         Command::Ca(args) => ca::run(context, args).await,
         Command::Ban(args) => ban::run(context, args).await,

@@ -140,6 +140,7 @@ async fn set(
         )
     })?;
     change.request.set = values.iter().map(|it| it.name.clone()).collect();
+    grants::offer_future_hosts(context, &change.services, change.request.by.clone()).await?;
     for service in &change.services {
         let listed = grants::grant_first_hosts(context, service, change.request.by.clone()).await?;
         if listed.outdated && verb == "secrets set" {

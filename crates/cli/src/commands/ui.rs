@@ -16,11 +16,10 @@ use tokio::{
 
 use super::{Context, shared::connection};
 use crate::{
-    args::{self, GlobalOptions, Ui},
+    args::{GlobalOptions, Ui},
     credentials::TlsSource,
     failure::Failure,
     render::warn,
-    saved_fleets::Fleets,
 };
 
 pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions) -> Result<u8, Failure> {
@@ -55,11 +54,7 @@ pub(super) async fn run(context: &mut Context, args: &Ui, common: &GlobalOptions
 
 /// The options that select this fleet in another terminal, whose directory, variables and default fleet may differ.
 fn fleet_options(common: &GlobalOptions) -> Result<Vec<String>, Failure> {
-    let is_listed = !args::agents_from_env(args::agents_env_var()).unwrap_or_default().is_empty();
-    let fleet = match (&common.fleet, Fleets::for_current_user()) {
-        (None, Some(fleets)) if common.agents.is_empty() && !is_listed => fleets.default_name()?,
-        (named, _) => named.clone(),
-    };
+    let fleet = connection::saved_fleet_in_use(common)?;
     let known = connection::select_agents(common)?;
     let agents = (fleet.is_none() || !common.agents.is_empty()).then(|| known.agents.join(","));
     let tls = match common.fleet.is_some() && known.tls.is_some() {

@@ -97,6 +97,7 @@ working_directory = "/w"
     limits = { open_files = 1024, core_bytes = 0, processes = 10, memory_bytes = 1048576, cpu_weight = 1 }
     readable_by = ["proxy"]
     beside_fallback = true
+    first_policy = "/etc/deployinator/policies/web.toml"
     log_limit_bytes = 65536
     PROBE
     BALANCER

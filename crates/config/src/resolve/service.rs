@@ -148,6 +148,7 @@ fn service(
         address: SocketAddr::new(ip?, port?),
         beside: fragment.beside.optional()?,
         beside_fallback: fragment.beside_fallback.or(false)?,
+        first_policy: fragment.first_policy.optional()?,
         instances: instances?,
         instances_at_once: fragment.instances_at_once.optional()?,
         after: after?.into_iter().collect(),

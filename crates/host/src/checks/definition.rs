@@ -107,6 +107,18 @@ pub fn limits_warning(host: &Service, name: &ServiceName, release: &Release) -> 
     })
 }
 
+/// Names the keys of the release's definition that the host sets to other values. The text follows the host's name.
+#[must_use]
+pub fn override_warning(host: &Service, name: &ServiceName, release: &Release) -> Option<String> {
+    let keys = host.overrides(&Definition::of(release, name, &Default::default()).ok()?);
+    (!keys.is_empty()).then(|| {
+        format!(
+            "overrides the release's settings of {name}: {}. To use the release's, remove them from service.{name} on the host",
+            keys.join(", ")
+        )
+    })
+}
+
 /// The host's settings, with the port and instances of the release.
 #[must_use]
 pub fn placed(host: &Service, name: &ServiceName, release: Option<&Release>) -> Service {

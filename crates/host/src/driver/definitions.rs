@@ -172,6 +172,9 @@ impl World {
             } else {
                 let root = self.root_of(release);
                 argv[0] = checks::defined_program(&root, &argv[0]).display().to_string();
+                context
+                    .environment
+                    .insert(crate::environment::ROOT_VARIABLE.into(), root.display().to_string());
                 context.programs.working_directory.get_or_insert(root);
             }
             let staged = self.site.directories.releases.join(release.id.as_str());

@@ -23,7 +23,7 @@ use supervisor::{
 };
 
 use super::world::World;
-use crate::{checks, writable::Folders};
+use crate::{checks, environment::ROOT_VARIABLE, writable::Folders};
 
 /// The program that a launch starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,6 +137,7 @@ impl World {
         tasks: &Tasks,
     ) -> Result<Process, Fault> {
         let mut login = self.login().await?;
+        let is_backup = root.is_none();
         let root = match root {
             Some(root) if release.definition.is_some() => {
                 self.prepare_folders(release, root, &definition, &mut login).await?
@@ -144,8 +145,11 @@ impl World {
             root => root.unwrap_or_else(|| "/".into()),
         };
         let (program, arguments) = self.command(purpose, &root, &definition, tasks)?;
+        let mut variables = self.environment.clone();
+        if !is_backup {
+            variables.insert(ROOT_VARIABLE.into(), root.display().to_string());
+        }
         let working_directory = self.programs.working_directory.clone().unwrap_or(root);
-        let variables = self.environment.clone();
         Ok(Process { definition, program, arguments, working_directory, variables, login, container: None })
     }
 

@@ -97,6 +97,12 @@ impl Service {
         self.completed.last()
     }
 
+    /// Whether the service has neither a policy of its own nor a release.
+    #[must_use]
+    pub fn takes_first_policy(&self) -> bool {
+        self.policy == Policy::default() && self.rollouts.is_empty()
+    }
+
     /// The releases that every host should have staged.
     #[must_use]
     pub fn wanted(&self) -> Vec<&Release> {

@@ -1,6 +1,6 @@
 //! Finds ignored settings that resemble ours. They cannot be refused, because the file may be meant for another tool.
 
-use std::{fs, path::Path};
+use std::{fs, io::Read as _, path::Path};
 
 use config::Application;
 use toml::{Table, Value};
@@ -12,6 +12,10 @@ const TABLES: [(&str, &[&str]); 2] =
     [("schema", &[]), ("environment", &["env", "envs", "vars", "variables"])];
 const SCHEMA_KEYS: [&str; 2] = ["generation", "tolerates"];
 const MAX_TYPOS: usize = 2;
+/// A release that mentions this variable is assumed to find its folders with it.
+const ROOT_VARIABLE: &str = "DEPLOYINATOR_ROOT";
+/// Even a compiled wrapper is smaller.
+const MAX_WRAPPER_BYTES: u64 = 256 << 10;
 
 /// Describes each ignored file, table or key of the release in `root` that was probably meant to have an effect.
 /// `cluster` is the name of the cluster that gets the release, if known. An invalid manifest has no such mistakes.
@@ -20,7 +24,8 @@ pub fn likely_mistakes(root: &Path, nix_store: Option<&Path>, cluster: Option<&s
     let found = match read_file(root, FILE, nix_store) {
         Ok(Some(bytes)) => {
             let found = document(&bytes).map(|(document, _)| in_document(&document, cluster));
-            found.unwrap_or_default().into_iter().chain(unexpanded_ports(&bytes)).collect()
+            let wrapped = nix_store.map(|_| wrapped_programs(root, &bytes));
+            [found.unwrap_or_default(), unexpanded_ports(&bytes), wrapped.unwrap_or_default()].concat()
         }
         Ok(None) => misnamed_files(root),
         Err(_) => Vec::new(),
@@ -90,6 +95,35 @@ fn unexpanded_ports(bytes: &[u8]) -> Vec<String> {
             && words.iter().any(|word| word.replace('{', "").contains("$PORT"))
         {
             found.push(format!("{FILE}: no shell expands $PORT in service.{name}.command; use [\"sh\", \"-c\", \"exec PROGRAM $PORT\"]"));
+        }
+    }
+    found
+}
+
+/// Finds programs that name the store path `root`, as those of `wrapProgram` do. They miss the folders in the release's mirror.
+fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
+    let manifest = crate::parse(bytes).unwrap_or_default();
+    let Ok(Some(application)) = manifest.application() else { return Vec::new() };
+    if String::from_utf8_lossy(bytes).contains(ROOT_VARIABLE) {
+        return Vec::new();
+    }
+    let mut found = Vec::new();
+    for (service, definition) in application.record.services.iter().zip(&application.services) {
+        let program = definition.command.iter().flatten().next().map_or("bin/serve", String::as_str);
+        let mut start = Vec::new();
+        // `push` reports a missing program elsewhere.
+        let _ = fs::File::open(root.join(program))
+            .and_then(|it| it.take(MAX_WRAPPER_BYTES).read_to_end(&mut start));
+        let text = String::from_utf8_lossy(&start);
+        if definition.has_folders()
+            && text.contains(&*root.to_string_lossy())
+            && !text.contains(ROOT_VARIABLE)
+        {
+            found.push(format!(
+                "{program} names its own store path, so {} may write into the Nix store instead of its writable and persistent \
+                 folders. Let it find them below ${ROOT_VARIABLE}; if it does, name that variable in a comment in {FILE}",
+                service.name
+            ));
         }
     }
     found

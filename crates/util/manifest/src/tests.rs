@@ -135,3 +135,23 @@ fn a_misnamed_file_is_named() {
         assert!(matches!(&found[..], [one] if one.starts_with(name)), "{found:?}");
     }
 }
+
+#[test]
+fn a_wrapper_that_names_its_store_path_is_a_mistake_if_the_service_has_folders() {
+    let store = tempfile::tempdir().unwrap();
+    let root = store.path().join("shop");
+    fs::create_dir_all(root.join("bin")).unwrap();
+    let wrapper = format!("#!/bin/sh\nexec {}/bin/.shop-wrapped\n", root.display());
+    for (program, keys, is_mistake) in [
+        (wrapper.as_str(), "persistent = ['uploads']", true),
+        (&wrapper, "", false),
+        (&wrapper, "writable = ['tmp'] # below DEPLOYINATOR_ROOT", false),
+        ("#!/bin/sh\nexec ./shop\n", "persistent = ['uploads']", false),
+    ] {
+        fs::write(root.join("bin/shop"), program).unwrap();
+        fs::write(root.join(FILE), format!("version = 1\n[service.web]\ncommand = ['bin/shop']\n{keys}"))
+            .unwrap();
+        let found = likely_mistakes(&root, Some(store.path()), None);
+        assert_eq!(found.iter().any(|it| it.contains("own store path")), is_mistake, "{keys}: {found:?}");
+    }
+}

@@ -18,7 +18,7 @@ use crate::{
     permissions::Action,
     scaling::{
         Hook, TAG, agent_hook, bootstrap_size_warning, health_check_warning, hook_warning,
-        is_no_active_action,
+        is_no_active_action, launch_hook,
     },
 };
 
@@ -70,6 +70,18 @@ impl Session {
         }))
     }
 
+    /// Whether the instance's metadata shows that it is in an Auto Scaling group. This needs no API call.
+    ///
+    /// # Errors
+    /// The metadata service does not answer.
+    pub async fn has_lifecycle_state(&self) -> Result<bool, Fault> {
+        let Some(metadata) = &self.instance else { return Ok(false) };
+        let state = metadata.lifecycle().await;
+        state.map(|state| state.is_some()).map_err(|error| {
+            Fault::new(FaultKind::Transient, "read the lifecycle state of this instance", error)
+        })
+    }
+
     async fn group_of(&self, instance: &str) -> Result<Option<String>, Fault> {
         let request = aws_sdk_ec2::Client::new(&self.config).describe_instances().instance_ids(instance);
         let response = self.api.call(Action::DescribeInstances, request.send()).await;
@@ -83,9 +95,10 @@ impl Session {
     /// Configuration warnings for the local instance's Auto Scaling group. `expected` is `cluster.bootstrap_expect`.
     /// Empty if the host is not in a group, or if the metadata service is unavailable.
     pub async fn scaling_warnings(&self, expected: usize) -> Vec<String> {
-        let Some(metadata) = &self.instance else { return Vec::new() };
-        // The request fails outside EC2, and an instance without a group has no lifecycle state.
-        let Ok(Some(_)) = metadata.lifecycle().await else { return Vec::new() };
+        // The request fails outside EC2.
+        if !self.has_lifecycle_state().await.unwrap_or(false) {
+            return Vec::new();
+        }
         match self.scaling_group().await {
             Ok(Some(group)) => group.warnings(expected).await,
             Ok(None) => Vec::new(),
@@ -101,6 +114,29 @@ impl ScalingGroup {
     /// The request failed.
     pub async fn hook(&self) -> Result<Option<Hook>, Fault> {
         Ok(agent_hook(&self.hooks().await?).cloned())
+    }
+
+    /// The agent's launch hook, if the group has one.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub async fn launch_hook(&self) -> Result<Option<Hook>, Fault> {
+        Ok(launch_hook(&self.hooks().await?).cloned())
+    }
+
+    /// The number of instances that the group is meant to have.
+    ///
+    /// # Errors
+    /// The request failed.
+    pub async fn desired_capacity(&self) -> Result<Option<usize>, Fault> {
+        Ok(self.description().await?.get("DesiredCapacity").and_then(|size| size.parse().ok()))
+    }
+
+    async fn description(&self) -> Result<BTreeMap<String, String>, Fault> {
+        let parameters =
+            [("AutoScalingGroupNames.member.1", self.name.as_str()), ("IncludeInstances", "false")];
+        let groups = self.describe(Action::DescribeAutoScalingGroups, "AutoScalingGroups", &parameters);
+        Ok(groups.await?.into_iter().next().unwrap_or_default())
     }
 
     async fn hooks(&self) -> Result<Vec<Hook>, Fault> {
@@ -156,7 +192,7 @@ impl ScalingGroup {
         let attempted = match action {
             Action::DescribeLifecycleHooks => "list the lifecycle hooks",
             Action::RecordLifecycleActionHeartbeat => "extend the termination hook",
-            Action::CompleteLifecycleAction => "complete the termination hook",
+            Action::CompleteLifecycleAction => "complete the lifecycle hook",
             _ => "describe the health checks",
         };
         error.into_fault(action, format!("{attempted} of Auto Scaling group {}", self.name))
@@ -166,10 +202,7 @@ impl ScalingGroup {
         let mut warnings = Vec::new();
         let mut failed = |fault: Fault| warnings.push(Chain(&fault).to_string());
         let hooks = self.hooks().await.map_err(&mut failed);
-        let parameters =
-            [("AutoScalingGroupNames.member.1", self.name.as_str()), ("IncludeInstances", "false")];
-        let groups = self.describe(Action::DescribeAutoScalingGroups, "AutoScalingGroups", &parameters);
-        let groups = groups.await.map_err(&mut failed).unwrap_or_default();
+        let group = self.description().await.map_err(&mut failed).unwrap_or_default();
         // No lifecycle action is active now, so this heartbeat only tests the permission.
         if let Some(hook) = hooks.as_deref().ok().and_then(agent_hook)
             && let Err(fault) = self.heartbeat(hook).await
@@ -177,9 +210,9 @@ impl ScalingGroup {
             failed(fault);
         }
         warnings.extend(hooks.ok().and_then(|hooks| hook_warning(&self.name, &hooks)));
-        let health = groups.first().and_then(|group| group.get("HealthCheckType"));
+        let health = group.get("HealthCheckType");
         warnings.extend(health.and_then(|health| health_check_warning(&self.name, health)));
-        let size = groups.first().and_then(|group| group.get("DesiredCapacity")?.parse().ok());
+        let size = group.get("DesiredCapacity").and_then(|size| size.parse().ok());
         warnings.extend(size.and_then(|size| bootstrap_size_warning(&self.name, size, expected)));
         warnings
     }

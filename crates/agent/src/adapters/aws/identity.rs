@@ -63,6 +63,15 @@ impl CloudIdentity for AwsIdentity {
             .map_err(|error| error.to_string())
     }
 
+    async fn check(&self) -> Result<String, String> {
+        let own = self.ask_sts().await.map_err(|why| {
+            format!(
+                "sts:GetCallerIdentity: {why}; the instance needs a role, a route to STS, and the right time"
+            )
+        })?;
+        Ok(format!("STS knows this host as {} in account {}", own.principal, own.account))
+    }
+
     async fn verify(&self, proof: &str, binding: Binding, at: IpAddr) -> Result<Owner, String> {
         let proof: Proof =
             serde_json::from_str(proof).map_err(|error| format!("its proof is malformed: {error}"))?;
@@ -111,15 +120,16 @@ impl AwsIdentity {
         {
             return Ok(known.clone());
         }
-        let binding = self.proof_binding(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
-        let found = async {
-            let proof = self.sign(&binding).await?;
-            self.sts.verify(&proof, &binding).await.map_err(|error| Chain(&error).to_string())
-        };
-        let found =
-            found.await.map_err(|why| format!("this host cannot determine its own AWS identity: {why}"))?;
+        let found = self.ask_sts().await;
+        let found = found.map_err(|why| format!("this host cannot determine its own AWS identity: {why}"))?;
         *own = Some((Instant::now(), found.clone()));
         Ok(found)
+    }
+
+    async fn ask_sts(&self) -> Result<Caller, String> {
+        let binding = self.proof_binding(Binding { nonce: rand::random(), key: KeyId(rand::random()) });
+        let proof = self.sign(&binding).await?;
+        self.sts.verify(&proof, &binding).await.map_err(|error| Chain(&error).to_string())
     }
 
     /// The agent address that EC2 lists for `host`. An instance that is not listed yet is refused, and will retry.

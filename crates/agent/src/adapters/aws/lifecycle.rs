@@ -1,10 +1,10 @@
-//! Spot interruptions, and the termination hook of an Auto Scaling group.
+//! Spot interruptions, and the lifecycle hooks of an Auto Scaling group.
 
 use std::time::Duration;
 
 use aws::{ScalingGroup, scaling::Hook};
 use model::termination::Notice;
-use ports::{Fault, FaultKind, Lifecycle, lifecycle::TerminationHook};
+use ports::{Fault, FaultKind, Lifecycle, lifecycle};
 
 use super::Aws;
 
@@ -15,7 +15,21 @@ impl Lifecycle for Aws {
         self.session.notice().await.map_err(|error| Fault::new(FaultKind::Transient, attempted, error))
     }
 
-    async fn hook(&self) -> Result<Option<Box<dyn TerminationHook>>, Fault> {
+    async fn launch_hook(&self) -> Result<Option<Box<dyn lifecycle::Hook>>, Fault> {
+        if !self.session.has_lifecycle_state().await? {
+            return Ok(None);
+        }
+        let Some(group) = self.session.scaling_group().await? else { return Ok(None) };
+        let Some(hook) = group.launch_hook().await? else { return Ok(None) };
+        Ok(Some(Box::new(GroupHook { group, hook })))
+    }
+
+    async fn is_scaled_to_zero(&self) -> Result<bool, Fault> {
+        let Some(group) = self.session.scaling_group().await? else { return Ok(false) };
+        Ok(group.desired_capacity().await? == Some(0))
+    }
+
+    async fn termination_hook(&self) -> Result<Option<Box<dyn lifecycle::Hook>>, Fault> {
         let Some(group) = self.session.scaling_group().await? else { return Ok(None) };
         let Some(hook) = group.hook().await? else { return Ok(None) };
         Ok(Some(Box::new(GroupHook { group, hook })))
@@ -28,7 +42,7 @@ struct GroupHook {
 }
 
 #[ports::async_trait]
-impl TerminationHook for GroupHook {
+impl lifecycle::Hook for GroupHook {
     fn name(&self) -> &str {
         &self.hook.name
     }

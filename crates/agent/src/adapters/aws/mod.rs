@@ -85,6 +85,14 @@ impl Aws {
         Arc::new(Targets::new(self, groups, port, dir, leader))
     }
 
+    pub(super) async fn check_target_groups(
+        &self,
+        groups: &[TargetGroup],
+        target: &ports::Target,
+    ) -> Result<(), Fault> {
+        self.target_groups(groups, target.address.port(), &SavedState::default()).check(target).await
+    }
+
     pub(super) fn balancer_groups(&self) -> Arc<dyn BalancerGroups> {
         Arc::new(self.clone())
     }

@@ -173,6 +173,9 @@ fn check_unsigned(proposer: &HostId, is_voter: bool, act: &Act) -> Option<Checke
                     .as_deref()
                     .is_some_and(|caller| [Caller::agent(proposer), Caller::on(proposer)].contains(caller))
         }
+        Act::Ask { request: Request::SetFirstPolicy { .. }, by, .. } => {
+            is_voter && by.caller.as_deref() == Some(&Caller::agent(proposer))
+        }
         Act::LiftBan { by, .. } => is_voter && by.caller.as_deref() == Some(&Caller::on(proposer)),
         _ => false,
     };

@@ -51,7 +51,7 @@ pub(crate) async fn push(
     if is_direct {
         dispatcher.check_definition(&push, &release).await?;
         data_warnings = dispatcher.data_warnings(&push, &release).await;
-        warnings = [data_warnings.clone(), dispatcher.limits_warnings(&push, &release)].concat();
+        warnings = [data_warnings.clone(), dispatcher.host_warnings(&push, &release)].concat();
     }
     let is_system = push.service.is_system();
     let finding =

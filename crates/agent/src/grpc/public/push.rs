@@ -1,6 +1,7 @@
 //! Starts rollouts.
 
 use api::{Push, v1};
+use host::checks::definition;
 use model::{Release, RolloutId, fleet::Act};
 use tonic::Status;
 
@@ -43,7 +44,7 @@ impl Dispatcher {
             }
         }
         let warnings =
-            [self.data_warnings(&push, &release).await, self.limits_warnings(&push, &release)].concat();
+            [self.data_warnings(&push, &release).await, self.host_warnings(&push, &release)].concat();
         let services: Vec<String> = push.services().map(ToString::to_string).collect();
         let act = push.into_act(release.clone());
         let mut response = self.start_rollout(incoming.with(act), Some(release.clone())).await?;
@@ -55,10 +56,15 @@ impl Dispatcher {
         Ok(response)
     }
 
-    pub(super) fn limits_warnings(&self, push: &Push, release: &Release) -> Vec<String> {
-        let settings = self.context().configuration.settings();
-        let warning =
-            |name| host::checks::definition::limits_warning(settings.services.get(name)?, name, release);
-        push.services().filter_map(warning).map(|text| format!("{} {text}", settings.agent.host)).collect()
+    /// Says where this host's settings change the meaning of the release's.
+    pub(super) fn host_warnings(&self, push: &Push, release: &Release) -> Vec<String> {
+        let (on_disk, _) = self.context().configuration.on_disk();
+        let settings = &on_disk.settings;
+        let mut warnings = Vec::new();
+        for (name, own) in push.services().filter_map(|name| settings.services.get_key_value(name)) {
+            warnings.extend(definition::override_warning(own, name, release));
+            warnings.extend(definition::limits_warning(own, name, release));
+        }
+        warnings.iter().map(|text| format!("{} {text}", settings.agent.host)).collect()
     }
 }

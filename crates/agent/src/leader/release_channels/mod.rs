@@ -22,7 +22,7 @@ use tracing::warn;
 
 use self::poller::ChannelPoller;
 use crate::{
-    cluster::{leadership::Leadership, link::Link},
+    cluster::{first_policy, leadership::Leadership, link::Link},
     context::Context,
     distribution::Distribution,
     status::channels::{channels, followed},
@@ -100,7 +100,14 @@ pub(super) async fn run(
                     poll,
                 );
                 let name = format!("{TASK_PREFIX}{service}");
-                (url, poll, tasks.spawn(context.tasks.run(name, |task| poller.run(task))))
+                let (own_context, link, service) = (context.clone(), link.clone(), service.clone());
+                let follow = async move |task| {
+                    // The channel's first release would keep the first policy from applying.
+                    let _ =
+                        timeout(ENROLMENT_TIMEOUT, first_policy::settle(&own_context, &link, &service)).await;
+                    poller.run(task).await;
+                };
+                (url, poll, tasks.spawn(context.tasks.run(name, follow)))
             });
         }
         sleep(MIN_SCAN_INTERVAL).await;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use model::termination::Initiator;
-use ports::{Fault, Lifecycle, fault::Chain, lifecycle::TerminationHook};
+use ports::{Fault, Lifecycle, fault::Chain, lifecycle::Hook};
 use tokio::{
     sync::watch,
     time::{Instant, sleep},
@@ -20,7 +20,7 @@ const MAX_DELAY: Duration = Duration::from_secs(90 * 60);
 pub(super) enum HookState {
     /// The group is not terminating the host.
     Idle,
-    /// The group is terminating the host, which is still draining.
+    /// The group is terminating the host, which is still draining, or has data that no other host has.
     Draining,
     /// The group is terminating the host, which has drained.
     Drained,
@@ -59,7 +59,7 @@ async fn until_idle(mut state: watch::Receiver<HookState>) {
 async fn handle_termination(cloud: &dyn Lifecycle, state: watch::Receiver<HookState>) {
     let mut last_warning = LastWarning::default();
     loop {
-        match cloud.hook().await {
+        match cloud.termination_hook().await {
             Ok(Some(hook)) => return delay_termination(&*hook, state, last_warning).await,
             Ok(None) => {
                 warn!(
@@ -75,7 +75,7 @@ async fn handle_termination(cloud: &dyn Lifecycle, state: watch::Receiver<HookSt
 
 /// Sends heartbeats until the host has drained, then completes the hook.
 async fn delay_termination(
-    hook: &dyn TerminationHook,
+    hook: &dyn Hook,
     mut state: watch::Receiver<HookState>,
     mut last_warning: LastWarning,
 ) {

@@ -7,6 +7,7 @@
 //! By design, this module never stops a service before it has drained, and keeps no record of its requests.
 
 mod hook;
+mod last_copies;
 
 use std::{
     sync::Arc,
@@ -18,7 +19,7 @@ use model::{
     ServiceName,
     fleet::{Act, Assignment, PhaseKind, Reply},
     host::{Retirement, Sighting},
-    termination::{self, Notice, Remaining},
+    termination::{self, Initiator, Notice, Remaining},
 };
 use ports::{Balancer, Fault, FaultKind, Lifecycle, Target, fault::Chain};
 use tokio::{
@@ -27,8 +28,10 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use self::hook::HookState;
-use crate::{cluster::link::Link, context::Context, services::RunningServices, tasks::Task};
+use self::{hook::HookState, last_copies::LastCopies};
+use crate::{
+    cluster::link::Link, context::Context, distribution::Distribution, services::RunningServices, tasks::Task,
+};
 
 /// Time between polls for a termination notice.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -54,13 +57,32 @@ pub(crate) async fn run(
     task: Task,
     context: Arc<Context>,
     link: Link,
+    distribution: Arc<Distribution>,
     assigned: watch::Receiver<Arc<Assignment>>,
     running: watch::Receiver<RunningServices>,
 ) {
     let Some(cloud) = context.adapters.lifecycle(&context.settings) else { return };
     let (state_sender, state_receiver) = watch::channel(HookState::Idle);
-    let watcher = NoticeWatcher { cloud: cloud.clone(), link, assigned, running };
-    tokio::join!(watcher.watch(&task, state_sender), hook::run(&*cloud, state_receiver));
+    let copies = LastCopies {
+        context,
+        link: link.clone(),
+        distribution,
+        cloud: cloud.clone(),
+        assigned: assigned.clone(),
+    };
+    let watcher = NoticeWatcher {
+        cloud: cloud.clone(),
+        link,
+        assigned,
+        running,
+        terminating: watch::Sender::new(None),
+        may_go: watch::Sender::new(false),
+    };
+    tokio::join!(
+        watcher.watch(&task, state_sender),
+        hook::run(&*cloud, state_receiver),
+        copies.run(watcher.terminating.subscribe(), &watcher.may_go),
+    );
 }
 
 struct NoticeWatcher {
@@ -68,6 +90,9 @@ struct NoticeWatcher {
     link: Link,
     assigned: watch::Receiver<Arc<Assignment>>,
     running: watch::Receiver<RunningServices>,
+    terminating: watch::Sender<Option<Initiator>>,
+    /// No last copy of a secret or upload delays the termination.
+    may_go: watch::Sender<bool>,
 }
 
 impl NoticeWatcher {
@@ -109,11 +134,13 @@ impl NoticeWatcher {
                 if draining.is_some() || POLLS_TO_CANCEL <= empty_polls {
                     self.propose_requests(draining.as_ref().map(|(notice, _)| notice)).await;
                 }
+                self.terminating.send_replace(active.as_ref().map(|notice| notice.taker));
                 let mut hook_state = HookState::Idle;
                 if let Some((_, since)) = &draining {
                     let left = self.drain_all(since.elapsed() < FLEET_DRAIN_TIMEOUT).await;
                     self_deregistered |= left.contains(&Remaining::Deregister);
-                    let is_drained = left.iter().all(|left| *left == Remaining::Nothing);
+                    let is_drained =
+                        left.iter().all(|left| *left == Remaining::Nothing) && *self.may_go.borrow();
                     hook_state =
                         active.map_or(HookState::Idle, |notice| HookState::of(notice.taker, is_drained));
                 }

@@ -2,6 +2,7 @@
 //!
 //! A warning does not stop the agent: an unmet requirement prevents a service from starting, or the setting is skipped.
 
+pub(crate) mod connectivity;
 pub(crate) mod inventory;
 mod likely_mistakes;
 mod unsafe_defaults;
@@ -36,6 +37,7 @@ pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, CgroupE
         .chain(adapters::balancer_program_warnings(settings))
         .chain(adapters::alarm_warnings(&settings.alarms))
         .chain(crate::notifications::warnings(settings))
+        .chain(crate::cluster::first_policy::warnings(settings))
         .chain(likely_mistakes::warnings(settings))
         .chain(unsafe_defaults::warnings(settings, rustix::process::geteuid().is_root()))
         .chain(notices.map(|notice| format!("this host {notice}")))

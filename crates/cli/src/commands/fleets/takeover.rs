@@ -40,7 +40,7 @@ pub(super) fn run(
     let mut record: Record =
         serde_json::from_str(&read(RECORD_FILE)?).map_err(failed("read", &copy.join(RECORD_FILE)))?;
     let (ca, folder) = (read("ca/ca.crt")?, fleets.setup_folder(name));
-    let extra_agents = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
+    let extra_agents = args::agents_from_option::<api::Address>(&common.agents).map_err(invalid_agents)?;
     let has_joined = fleets.replaceable(name, &ca, "give that name in place of FLEET")?.is_some();
     if fs::read_to_string(folder.join("ca/ca.crt")).is_ok_and(|own| !ca.contains(own.trim())) {
         let text = format!("{} has the CA of another fleet", folder.display());

@@ -125,7 +125,7 @@ fn accept(fleets: &Fleets, file: &Path, name: Option<&str>) -> Result<Done, Fail
     agents.extend(
         invitation.agents.iter().filter(|agent| !agents.contains(agent)).cloned().collect::<Vec<_>>(),
     );
-    fleets.add(name, &SavedFleet { agents, tls: Some(folder.display().to_string()) })?;
+    fleets.add(name, &SavedFleet::new(agents, Some(folder.display().to_string())))?;
     if key_file.ends_with(PENDING_KEY) {
         fs::remove_file(&key_file).map_err(failed("remove", &key_file))?;
     }

@@ -9,7 +9,7 @@ use crate::{
     commands::{
         Context, operator,
         shared::{
-            connection,
+            confirm, connection,
             provision::local::{self, LocalState},
             secrets::to_rotate,
         },
@@ -49,6 +49,49 @@ pub(super) async fn grant_first_hosts(
         .printer
         .notice(&format!("these hosts may now have the secrets of {service}: {}", hosts.join(", ")));
     describe(context, service).await
+}
+
+/// Before a service's first secret in a fleet whose hosts get replaced, asks whether future hosts may have its secrets. In a
+/// script it warns instead.
+pub(super) async fn offer_future_hosts(
+    context: &mut Context,
+    services: &[ServiceName],
+    by: Option<v1::Operator>,
+) -> Result<(), Failure> {
+    let mut first = Vec::new();
+    for service in services {
+        let listed = describe(context, service).await?;
+        if listed.secrets.is_empty() && !listed.future_hosts {
+            first.push(service.as_str());
+        }
+    }
+    if first.is_empty() || !context.client.status(None).await?.dynamic_inventory {
+        return Ok(());
+    }
+    let names = list(&first);
+    let command =
+        format!("deployinator secrets grant --future-hosts --service {}", first.join(" --service "));
+    render::warn(&format!(
+        "hosts that join later, as in Auto Scaling, get no secrets of {names} and cannot serve. Once all hosts are replaced, the \
+         values are lost. If you trust every host of the fleet, now and later: `{command}`"
+    ));
+    if !confirm::has_terminal()
+        || confirm::is_ci()
+        || !confirm::ask("type yes to do that now, or no to go on without")
+    {
+        return Ok(());
+    }
+    for service in first {
+        let request = v1::GrantSecretsRequest {
+            service: service.to_owned(),
+            by: by.clone(),
+            future_hosts: true,
+            ..Default::default()
+        };
+        context.client.operate(Operation::GrantSecrets(request)).await?;
+    }
+    context.printer.notice(&format!("all future hosts may have the secrets of {names}"));
+    Ok(())
 }
 
 pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bool) -> Result<u8, Failure> {

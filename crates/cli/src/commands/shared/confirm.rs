@@ -65,16 +65,21 @@ pub(crate) fn is_ci() -> bool {
 
 /// Prompts, and fails unless the user types "yes".
 pub(crate) fn prompt(action: &str) -> Result<(), Failure> {
+    if ask("type yes to continue") {
+        return Ok(());
+    }
+    Err(Failure::new(Exit::Rejected, format!("{action}: not confirmed; nothing was changed"), None))
+}
+
+/// Returns whether the user types "yes".
+pub(crate) fn ask(question: &str) -> bool {
     let mut err = std::io::stderr().lock();
-    let _ = write!(err, "type yes to continue: ");
+    let _ = write!(err, "{question}: ");
     let _ = err.flush();
     let mut answer = String::new();
     let read = match std::io::stdin().is_terminal() {
         true => std::io::stdin().lock().read_line(&mut answer),
         false => File::open(TERMINAL).and_then(|terminal| BufReader::new(terminal).read_line(&mut answer)),
     };
-    if read.is_ok() && answer.trim().eq_ignore_ascii_case("yes") {
-        return Ok(());
-    }
-    Err(Failure::new(Exit::Rejected, format!("{action}: not confirmed; nothing was changed"), None))
+    read.is_ok() && answer.trim().eq_ignore_ascii_case("yes")
 }

@@ -2,10 +2,11 @@
 
 use std::{env, os::unix::net::UnixStream};
 
-use api::{Address, Client, Exit};
+use api::{Client, Exit};
 
+use super::discovery;
 use crate::{
-    args::{self, GlobalOptions},
+    args::{self, Agents, GlobalOptions},
     credentials::{TlsSource, login, unverified_agents_error},
     failure::Failure,
     identity::Token,
@@ -25,10 +26,27 @@ pub(crate) async fn client_of(fleet: &str, common: &GlobalOptions) -> Result<Cli
     connect(saved, &GlobalOptions { fleet: Some(fleet.to_owned()), tls, ..common.clone() }).await
 }
 
-async fn connect(SavedFleet { agents, tls }: SavedFleet, common: &GlobalOptions) -> Result<Client, Failure> {
-    let agents =
-        args::parse_agents("the agents", agents.iter().map(String::as_str)).map_err(invalid_agents)?;
-    let of_fleet = tls.as_deref().map(TlsSource::read);
+/// Saves the hosts that the command has seen, if it has used a saved fleet. A failure only loses that update.
+pub(crate) fn remember_hosts(client: &Client, common: &GlobalOptions) -> Option<()> {
+    let current = Some(client.current_hosts()).filter(|hosts| !hosts.is_empty())?;
+    let name = saved_fleet_in_use(common).ok()?.filter(|_| common.agents.is_empty())?;
+    let fleets = Fleets::for_current_user()?;
+    fleets.add(&name, &fleets.get(&name).ok()?.following(&current)?).ok()
+}
+
+/// The name of the saved fleet that these options select, if any.
+pub(crate) fn saved_fleet_in_use(common: &GlobalOptions) -> Result<Option<String>, Failure> {
+    let is_listed = !args::agents_from_env(args::agents_env_var()).unwrap_or_default().is_empty();
+    match (&common.fleet, Fleets::for_current_user()) {
+        (None, Some(fleets)) if common.agents.is_empty() && !is_listed => fleets.default_name(),
+        (named, _) => Ok(named.clone()),
+    }
+}
+
+async fn connect(fleet: SavedFleet, common: &GlobalOptions) -> Result<Client, Failure> {
+    let agents = args::parse_agents("the agents", fleet.candidates().map(String::as_str));
+    let agents = discovery::resolve(agents.map_err(invalid_agents)?).await?;
+    let of_fleet = fleet.tls.as_deref().map(TlsSource::read);
     // `--tls` and `--fleet` take precedence over the environment.
     let typed = common.tls.as_deref().map(TlsSource::read);
     let typed = typed.or_else(|| of_fleet.clone().filter(|_| common.fleet.is_some()));
@@ -76,10 +94,7 @@ pub(crate) fn tls_source(common: &GlobalOptions) -> Option<TlsSource> {
 
 /// Selects the agents. Precedence: `--agent`, `--fleet`, the environment, the default fleet, the local agent.
 pub(crate) fn select_agents(common: &GlobalOptions) -> Result<SavedFleet, Failure> {
-    let only = |agents: Vec<Address>| SavedFleet {
-        agents: agents.iter().map(ToString::to_string).collect(),
-        tls: None,
-    };
+    let only = |agents: Vec<Agents>| SavedFleet::new(agents.iter().map(ToString::to_string).collect(), None);
     let typed = args::agents_from_option(&common.agents).map_err(invalid_agents)?;
     if let Some(fleet) = &common.fleet {
         let agents: String = common.agents.iter().flat_map(|agent| [" --agent ", agent]).collect();
@@ -106,7 +121,7 @@ pub(crate) fn select_agents(common: &GlobalOptions) -> Result<SavedFleet, Failur
     // Prefer the Unix socket, which needs no certificate.
     let own = [args::DEFAULT_SOCKET, args::DEFAULT_AGENT];
     let own = if UnixStream::connect(own[0]).is_ok() { own[0] } else { own[1] };
-    Ok(SavedFleet { agents: vec![own.to_owned()], tls: None })
+    Ok(SavedFleet::new(vec![own.to_owned()], None))
 }
 
 fn credential_options(common: &GlobalOptions) -> String {

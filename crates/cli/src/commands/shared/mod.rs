@@ -3,6 +3,7 @@
 pub(super) mod application;
 pub(super) mod confirm;
 pub(super) mod connection;
+mod discovery;
 pub(super) mod fleet_level;
 pub(super) mod folder;
 pub(super) mod follow;

@@ -116,7 +116,7 @@ words! {
     Request::Pause => "pause",
     Request::Resume => "resume",
     Request::Abort { .. } => "abort",
-    Request::SetPolicy { .. } => "policy",
+    Request::SetPolicy { .. } | Request::SetFirstPolicy { .. } => "policy",
     Request::ResolveMigration { .. } => "resolve migration",
     Request::ReleaseQuarantine { .. } => "release quarantine",
     Request::BreakSlot { .. } => "break slot",

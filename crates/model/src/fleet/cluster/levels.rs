@@ -25,7 +25,7 @@ pub const LEVEL_4: u32 = 4;
 
 /// The level of release 0.5.0. Its rules: a push whose migration waits for other releases yields to a newer push, a
 /// push waits for a change of secrets, a rollback can apply staged secrets or be urgent, `after_canary`,
-/// `beside_fallback`, and the changes that name this constant.
+/// `beside_fallback`, first policies, and the changes that name this constant.
 pub const LEVEL_5: u32 = 5;
 
 /// The fleet level is higher than this build supports.
@@ -86,6 +86,7 @@ impl Act {
                 request: Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. },
                 ..
             } if !crate::is_default(&policy.after_canary) => Some(("policies with after_canary", LEVEL_5)),
+            Self::Ask { request: Request::SetFirstPolicy { .. }, .. } => Some(("first policies", LEVEL_5)),
             Self::Ask { request: Request::Revert(_), .. } => Some(("calls of Revert", LEVEL_4)),
             Self::Ask { request: Request::ChangeSecrets(_) | Request::GrantSecrets(_), .. }
             | Self::Report { report: Report::Secrets(_), .. } => Some(("secrets", LEVEL_4)),

@@ -45,6 +45,10 @@ pub enum Request {
     SetPolicy {
         policy: Policy,
     },
+    /// Set a policy from a host's configuration, unless the service has a policy or has had a rollout.
+    SetFirstPolicy {
+        policy: Policy,
+    },
     /// Record the outcome of a migration whose result is unknown, or allow a retry.
     ResolveMigration {
         release: ReleaseId,
@@ -206,6 +210,10 @@ impl ServiceContext<'_> {
             Request::Resume => self.resume_all(by),
             Request::Abort { leave } => self.abort(*leave, by),
             Request::SetPolicy { policy } => self.set_policy(policy, by),
+            Request::SetFirstPolicy { policy } if self.service.takes_first_policy() => {
+                self.set_policy(policy, by)
+            }
+            Request::SetFirstPolicy { .. } => Ok(Reply::Done),
             Request::ResolveMigration { release, verdict } => {
                 self.atomically(|context| context.resolve(release, *verdict, by))
             }

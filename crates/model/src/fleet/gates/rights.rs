@@ -125,7 +125,7 @@ impl ServiceContext<'_> {
                 rights.check_operator("pause the rollback of a release that has not passed its gates")
             }
             // The API already requires the operator role for this call.
-            Request::SetPolicy { policy } => {
+            Request::SetPolicy { policy } | Request::SetFirstPolicy { policy } => {
                 self.service.check_policy_change(policy, Rights { is_operator: true, ..rights })
             }
             Request::Push { release, policy, options, .. } => {

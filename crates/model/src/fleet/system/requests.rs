@@ -14,7 +14,9 @@ impl ServiceContext<'_> {
     pub(in crate::fleet) fn check_request_kind(&self, request: &Request) -> Result<(), Refusal> {
         let is_system = self.name.is_system();
         let problem = match request {
-            Request::SetPolicy { policy } | Request::Push { policy: Some(policy), .. }
+            Request::SetPolicy { policy }
+            | Request::SetFirstPolicy { policy }
+            | Request::Push { policy: Some(policy), .. }
                 if (is_system && policy.has_database_keys())
                     || policy.schema_of == Some(ServiceName::system()) =>
             {

@@ -125,6 +125,9 @@ pub(super) fn every_act() -> Vec<Act> {
         ask(Request::SetPolicy {
             policy: Policy { after_canary: AfterCanary::Together, ..Policy::default() },
         }),
+        ask(Request::SetFirstPolicy {
+            policy: Policy { after_canary: AfterCanary::Together, ..Policy::default() },
+        }),
     ]);
     acts
 }

@@ -159,7 +159,11 @@ pub(super) async fn deliver_required(
     match run_all(services.iter().map(upload).collect(), &local).await? {
         Delivery::NotUploaded { why, .. } => {
             let text = format!("push {}: {what} needs an upload, but {why}", local.id);
-            Err(Failure::new(Exit::Rejected, text, Some("allow uploads, or push the release's own source")))
+            Err(Failure::new(
+                Exit::Rejected,
+                text,
+                Some("push a kind of release that these hosts accept, or change their configuration"),
+            ))
         }
         delivery => Ok(delivery),
     }

@@ -127,7 +127,7 @@ impl LocalState {
             return self.fleets.get(self.fleet.as_str());
         }
         let agents = self.record.hosts.iter().map(|host| host.agent.clone()).collect();
-        Ok(SavedFleet { agents, tls: Some(self.admin_folder().display().to_string()) })
+        Ok(SavedFleet::new(agents, Some(self.admin_folder().display().to_string())))
     }
 
     /// Records the hosts, and applies only the difference to the saved fleet. `extra_agents` are tried first.
@@ -137,7 +137,7 @@ impl LocalState {
         extra_agents: &[String],
     ) -> Result<(), Failure> {
         let has = |hosts: &[RecordedHost], agent: &String| hosts.iter().any(|host| host.agent == *agent);
-        let SavedFleet { agents: mut kept, tls } = self.saved_fleet()?;
+        let SavedFleet { agents: mut kept, tls, .. } = self.saved_fleet()?;
         kept.retain(|agent| has(&hosts, agent) || !has(&self.record.hosts, agent));
         let added = hosts
             .iter()
@@ -150,7 +150,7 @@ impl LocalState {
             }
         }
         self.record.pending_grants.retain(|(name, _)| hosts.iter().any(|host| host.name == *name));
-        self.fleets.add(self.fleet.as_str(), &SavedFleet { agents, tls })?;
+        self.fleets.add(self.fleet.as_str(), &SavedFleet::new(agents, tls))?;
         self.fleets.offer_as_default(self.fleet.as_str())?;
         self.record.hosts = hosts;
         self.save()
@@ -301,6 +301,7 @@ mod tests {
         let mut local = LocalState::open(Fleets::at(home.path()), None, false).unwrap();
         local.save_hosts(hosts(&["h1", "h2", "h3"]), &[]).unwrap();
         let known = |agents: [&str; 3]| SavedFleet {
+            discovered: Vec::new(),
             agents: agents.map(str::to_owned).into(),
             tls: Some("/mine".into()),
         };
@@ -313,7 +314,7 @@ mod tests {
     fn another_fleet_keeps_its_entry_and_stays_the_default() {
         let home = tempfile::tempdir().unwrap();
         let fleets = || Fleets::at(home.path());
-        fleets().add("old", &SavedFleet { agents: vec!["h9".into()], tls: None }).unwrap();
+        fleets().add("old", &SavedFleet::new(vec!["h9".into()], None)).unwrap();
         fleets().set_default("old").unwrap();
         assert_eq!(LocalState::open(fleets(), None, false).err().unwrap().exit, Exit::Rejected);
         let mut local = LocalState::open(fleets(), Some("new"), false).unwrap();

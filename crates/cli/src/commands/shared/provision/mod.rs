@@ -70,7 +70,8 @@ impl<'a> Session<'a> {
     }
 
     async fn new(context: &'a mut Context, args: &SshArgs, local: LocalState) -> Result<Self, Failure> {
-        let agents = args::agents_from_option(&context.options.agents).map_err(connection::invalid_agents)?;
+        let agents = args::agents_from_option::<api::Address>(&context.options.agents)
+            .map_err(connection::invalid_agents)?;
         if !local.is_default()? {
             set_fleet_options(format!("--fleet {}", local.fleet));
         }

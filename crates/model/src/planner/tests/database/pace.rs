@@ -103,6 +103,17 @@ fn hosts_change_together_after_the_canary_and_in_rollbacks() {
 }
 
 #[test]
+fn the_wave_size_limits_a_rollback() {
+    let mut rig = Rig::fast(OWN);
+    let limited = |policy: &mut crate::Policy| {
+        policy.after_canary = AfterCanary::Together;
+        policy.wave = 2.try_into().ok();
+    };
+    rig.ask(WEB, set_policy(limited));
+    assert_eq!(rig.turns(rollback(false)), "h1:0 h2:0, h4:0, h3:5, h5:5");
+}
+
+#[test]
 fn target_groups_keep_the_soak_of_the_policy() {
     let mut rig = Rig::fast("arn");
     assert_eq!(rig.turns(push_with(slow("c"), &[WORKER], false)), "h1:15, h2:5 h4:5, h3:15, h5:5");
@@ -146,11 +157,28 @@ fn a_grant_without_budget_cannot_drain() {
 }
 
 #[test]
+fn a_first_policy_replaces_neither_a_policy_nor_the_default_of_a_deployed_service() {
+    let first = |seconds| Request::SetFirstPolicy {
+        policy: crate::Policy { soak: Duration::from_secs(seconds), ..Default::default() },
+    };
+    let mut rig = Rig::fast(OWN);
+    rig.ask(WEB, Request::SetPolicy { policy: Default::default() });
+    rig.ask(WEB, first(1));
+    assert_eq!(rig.play.fleet.services[&name(WEB)].policy, Default::default());
+    rig.enrol(6, "new", false);
+    rig.ask("new", first(1));
+    rig.ask("new", first(2));
+    assert_eq!(rig.play.fleet.services[&name("new")].policy.soak, Duration::from_secs(1));
+}
+
+#[test]
 fn the_new_requests_need_level_5() {
     let mut rig = Rig::new();
     rig.play.fleet.level = LEVEL_4;
     let with_secrets = Request::Revert(Revert { with_staged_secrets: true, ..Revert::default() });
-    for request in [rollback(true), with_secrets, set_policy(|it| it.after_canary = AfterCanary::Together)] {
+    let together = set_policy(|it| it.after_canary = AfterCanary::Together);
+    let first_policy = Request::SetFirstPolicy { policy: Default::default() };
+    for request in [rollback(true), with_secrets, together, first_policy] {
         assert!(rig.refusal(WEB, request).to_string().contains("fleet level 5"));
     }
 }

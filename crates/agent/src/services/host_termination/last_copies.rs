@@ -1,0 +1,198 @@
+//! Holds a termination while this host has the last copy of a secret or an upload.
+//!
+//! Nothing is sent from here: other hosts fetch what they lack, and may have, by themselves.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use api::v1::{CheckRequest, SecretHost};
+use model::{
+    ReleaseId, ServiceName,
+    fleet::{Assignment, Message},
+    termination::Initiator,
+};
+use ports::Lifecycle;
+use tokio::{sync::watch, time::sleep};
+use tracing::warn;
+
+use crate::{
+    cluster::link::Link,
+    context::Context,
+    distribution::{Distribution, tracker::Peer},
+    notifications, secrets,
+};
+
+/// Long enough for a replacement to boot, and for an operator to grant it the secrets.
+const MAX_HOLD: Duration = Duration::from_secs(15 * 60);
+/// No replacement will come, and `terraform destroy` waits only ten minutes for the group.
+const MAX_HOLD_AT_ZERO: Duration = Duration::from_secs(2 * 60);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Data that would be lost with this host.
+#[derive(Debug, PartialEq, Eq)]
+enum LastCopy {
+    Secrets(ServiceName),
+    Upload(ServiceName, ReleaseId),
+}
+
+impl LastCopy {
+    fn name(&self) -> String {
+        match self {
+            Self::Secrets(service) => format!("the secrets of {service}"),
+            Self::Upload(service, release) => format!("release {release} of {service}"),
+        }
+    }
+
+    fn remedy(&self) -> String {
+        match self {
+            Self::Secrets(service) => {
+                format!(
+                    "grant another host the secrets: `deployinator secrets grant HOST --service {service}`"
+                )
+            }
+            Self::Upload(service, _) => format!("start another host of {service}"),
+        }
+    }
+
+    fn service(&self) -> &ServiceName {
+        let (Self::Secrets(service) | Self::Upload(service, _)) = self;
+        service
+    }
+}
+
+#[derive(Clone)]
+pub(super) struct LastCopies {
+    pub(super) context: Arc<Context>,
+    pub(super) link: Link,
+    pub(super) distribution: Arc<Distribution>,
+    pub(super) cloud: Arc<dyn Lifecycle>,
+    pub(super) assigned: watch::Receiver<Arc<Assignment>>,
+}
+
+impl LastCopies {
+    /// Checks for as long as `terminating` names an initiator, and sets `may_go` unless the termination must wait.
+    pub(super) async fn run(
+        &self,
+        mut terminating: watch::Receiver<Option<Initiator>>,
+        may_go: &watch::Sender<bool>,
+    ) {
+        while terminating.wait_for(Option::is_some).await.is_ok() {
+            let can_hold = *terminating.borrow() == Some(Initiator::Group);
+            tokio::select! {
+                () = self.hold(can_hold, may_go) => (),
+                _ = async { terminating.wait_for(Option::is_none).await.is_ok() } => (),
+            }
+            may_go.send_replace(false);
+            self.context.termination_notice.send_replace(None);
+        }
+    }
+
+    /// Never returns, because another host with a copy may be terminated meanwhile.
+    async fn hold(&self, can_hold: bool, may_go: &watch::Sender<bool>) {
+        let started = Instant::now();
+        let mut limit = None;
+        loop {
+            let copies = self.find().await;
+            self.context.termination_notice.send_replace(notice(&copies));
+            if !copies.is_empty() && limit.is_none() {
+                let hold = if can_hold { self.max_hold().await } else { Duration::ZERO };
+                limit = Some(hold);
+                self.report(&copies, hold).await;
+            }
+            may_go.send_replace(copies.is_empty() || limit.is_some_and(|limit| started.elapsed() >= limit));
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn max_hold(&self) -> Duration {
+        if self.cloud.is_scaled_to_zero().await.unwrap_or(false) { MAX_HOLD_AT_ZERO } else { MAX_HOLD }
+    }
+
+    async fn report(&self, copies: &[LastCopy], hold: Duration) {
+        let host = self.link.host();
+        let names = names(copies);
+        warn!(copies = names, ?hold, "this host is being terminated, and has the last copy");
+        let delay = match hold.as_secs() / 60 {
+            0 => "the termination cannot be delayed".to_owned(),
+            minutes => format!("it delays its termination for up to {minutes} minutes"),
+        };
+        let mut services: Vec<ServiceName> = copies.iter().map(|it| it.service().clone()).collect();
+        services.dedup();
+        let message = Message {
+            title: format!("{host} is being terminated, and has the last copy of {names}"),
+            services,
+            details: vec![delay],
+            next: remedies(copies),
+            ..Message::default()
+        };
+        notifications::send_from_host(&self.context.configuration.settings(), message).await;
+    }
+
+    async fn find(&self) -> Vec<LastCopy> {
+        let assignment = self.assigned.borrow().clone();
+        let mut copies = Vec::new();
+        for (service, here) in &assignment.services {
+            let has_secrets = assignment.secrets.get(service).is_some_and(|it| {
+                !it.values().is_empty() && !(it.held.versions.is_empty() && it.held.staged.is_empty())
+            });
+            let spares = assignment.spares.iter().filter(|(name, _)| name == service).map(|(_, it)| it);
+            let releases = here.current.iter().chain(&here.stage).chain(spares);
+            let mut uploads: Vec<&ReleaseId> =
+                releases.filter(|it| it.is_uploaded()).map(|it| &it.id).collect();
+            uploads.sort();
+            uploads.dedup();
+            if !has_secrets && uploads.is_empty() {
+                continue;
+            }
+            // If the list cannot be read, no other copy is proven.
+            let mut others = secrets::transfer::hosts(&self.link, service).await.unwrap_or_default();
+            // A host that is being terminated excludes itself.
+            others.retain(|it| it.host != self.link.host().as_str() && !it.silent && !it.excluded);
+            if has_secrets && !others.iter().any(|it| it.granted && it.complete) {
+                copies.push(LastCopy::Secrets(service.clone()));
+            }
+            for release in uploads {
+                if self.is_only_here(service, release, &others).await {
+                    copies.push(LastCopy::Upload(service.clone(), release.clone()));
+                }
+            }
+        }
+        copies
+    }
+
+    async fn is_only_here(&self, service: &ServiceName, release: &ReleaseId, others: &[SecretHost]) -> bool {
+        let request =
+            CheckRequest { service: service.to_string(), release: release.to_string(), ..Default::default() };
+        if !self.distribution.check(&request).await.is_ok_and(|own| own.present) {
+            return false;
+        }
+        let peer =
+            |it: &SecretHost| Some(Peer { host: it.host.parse().ok()?, address: it.address.parse().ok()? });
+        let peers: Vec<Peer> = others.iter().filter_map(peer).collect();
+        !self.distribution.survey(&peers, &request, SURVEY_TIMEOUT).await.iter().any(|it| it.present)
+    }
+}
+
+fn names(copies: &[LastCopy]) -> String {
+    copies.iter().map(LastCopy::name).collect::<Vec<_>>().join(", ")
+}
+
+fn remedies(copies: &[LastCopy]) -> Vec<String> {
+    let mut remedies: Vec<String> = copies.iter().map(LastCopy::remedy).collect();
+    remedies.dedup();
+    remedies
+}
+
+/// The sentence that `status` prints after the host's name.
+fn notice(copies: &[LastCopy]) -> Option<String> {
+    (!copies.is_empty()).then(|| {
+        format!(
+            "is being terminated, and has the last copy of {}; {}",
+            names(copies),
+            remedies(copies).join("; ")
+        )
+    })
+}

@@ -1,0 +1,85 @@
+//! Completes the Auto Scaling launch hook once this host serves, so that the group removes no older host before that.
+//!
+//! It sends no heartbeats: the group abandons an instance that does not serve within the hook's timeout.
+
+use std::{sync::Arc, time::Duration};
+
+use model::{
+    Backoff, ServiceName,
+    fleet::{Assignment, Availability, ServiceAssignment},
+};
+use ports::{Fault, Lifecycle, fault::Chain};
+use tokio::{sync::watch, time::sleep};
+use tracing::{info, warn};
+
+use crate::{
+    context::Context,
+    distribution::{Distribution, LEADER_TIMEOUT},
+};
+
+const BACKOFF: Backoff = Backoff { first: Duration::from_secs(1), max: Duration::from_secs(60) };
+/// About ten minutes. An agent without the permissions of Auto Scaling must not call it forever.
+const MAX_FAILURES: u32 = 15;
+/// About half a minute. The group may not wait yet; after a restart of the agent, it never will.
+const MAX_EARLY_ATTEMPTS: u32 = 5;
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(
+    context: Arc<Context>,
+    distribution: Arc<Distribution>,
+    assigned: watch::Receiver<Arc<Assignment>>,
+) {
+    let Some(cloud) = context.adapters.lifecycle(&context.settings) else { return };
+    let host = Host { context, distribution, assigned };
+    for failures in 0..MAX_FAILURES {
+        let Err(fault) = host.complete_when_ready(&*cloud).await else { return };
+        if failures == 0 {
+            warn!(error = %Chain(&fault), "if the Auto Scaling group has a launch hook, it may abandon this host");
+        }
+        sleep(BACKOFF.pause(failures)).await;
+    }
+}
+
+struct Host {
+    context: Arc<Context>,
+    distribution: Arc<Distribution>,
+    assigned: watch::Receiver<Arc<Assignment>>,
+}
+
+impl Host {
+    async fn complete_when_ready(&self, cloud: &dyn Lifecycle) -> Result<(), Fault> {
+        let Some(hook) = cloud.launch_hook().await? else { return Ok(()) };
+        for attempt in 0..MAX_EARLY_ATTEMPTS {
+            while !self.is_ready().await {
+                sleep(POLL_INTERVAL).await;
+            }
+            if hook.complete().await? {
+                info!(hook = hook.name(), "this host is ready: its Auto Scaling group now counts it");
+                break;
+            }
+            sleep(BACKOFF.pause(attempt)).await;
+        }
+        Ok(())
+    }
+
+    async fn is_ready(&self) -> bool {
+        let assignment = self.assigned.borrow().clone();
+        for service in self.context.configuration.settings().services.keys() {
+            let Some(here) = assignment.services.get(service) else { return false };
+            if !is_settled(here) && !self.lacks_release(service).await {
+                return false;
+            }
+        }
+        assignment.enrolled
+    }
+
+    async fn lacks_release(&self, service: &ServiceName) -> bool {
+        let described = self.distribution.describe(service, LEADER_TIMEOUT).await;
+        described.is_ok_and(|service| service.last_completed.is_none())
+    }
+}
+
+/// Whether the service serves here, or an operator has stopped it or drained the host.
+fn is_settled(here: &ServiceAssignment) -> bool {
+    here.parked || (here.availability == Availability::In && here.current.is_some())
+}

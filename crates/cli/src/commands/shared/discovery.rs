@@ -1,0 +1,75 @@
+//! Finds a fleet's agents by their EC2 tag.
+
+use std::net::SocketAddr;
+
+use api::{Address, Exit};
+
+use crate::{
+    args::{Agents, Tagged},
+    failure::Failure,
+};
+
+/// The tag that Terraform gives each host. Its value is the cluster's name.
+const TAG: &str = "deployinator:cluster";
+/// Any agent works, so a large fleet's others are not worth trying.
+const MAX_AGENTS: usize = 8;
+
+/// Replaces each tag with the addresses of its instances.
+pub(super) async fn resolve(agents: Vec<Agents>) -> Result<Vec<Address>, Failure> {
+    let mut addresses = Vec::new();
+    for agent in agents {
+        match agent {
+            Agents::At(address) => addresses.push(address),
+            Agents::Tagged(tagged) => addresses.extend(find(&tagged).await?),
+        }
+    }
+    Ok(addresses)
+}
+
+async fn find(tagged: &Tagged) -> Result<Vec<Address>, Failure> {
+    let (region, found) = instances(tagged).await?;
+    if found.is_empty() {
+        let kind = if tagged.is_public { "public" } else { "private" };
+        let text = format!(
+            "no running instance in {region} has the tag {TAG}={} and a {kind} address",
+            tagged.cluster
+        );
+        let next = "check the cluster's name, AWS_REGION and AWS_PROFILE";
+        return Err(Failure::new(Exit::Unavailable, text, Some(next)));
+    }
+    Ok(found.iter().take(MAX_AGENTS).filter_map(|address| address.to_string().parse().ok()).collect())
+}
+
+/// The region, and the agents of the tagged instances. The oldest come first, because the newest may be booting.
+#[cfg(feature = "aws")]
+async fn instances(tagged: &Tagged) -> Result<(String, Vec<SocketAddr>), Failure> {
+    use aws::AddressKind::{PrivateIpv4, PublicIpv4};
+    use ports::{Inventory as _, fault::Chain};
+
+    let session = aws::Session::open(None).await;
+    let Some(region) = session.region() else {
+        let text = format!("find the instances of {}: the AWS region is unknown", tagged.cluster);
+        return Err(Failure::new(Exit::Usage, text, Some("set AWS_REGION")));
+    };
+    // This error says how to sign in.
+    let credentials = session.own_credentials().await;
+    credentials.map_err(|fault| Failure::new(Exit::Unavailable, Chain(&fault).to_string(), None))?;
+    let inventory = session.inventory(aws::Fleet {
+        tags: [(TAG.to_owned(), vec![tagged.cluster.to_string()])].into(),
+        address: if tagged.is_public { PublicIpv4 } else { PrivateIpv4 },
+        port: tagged.port,
+        poll: std::time::Duration::from_secs(60),
+    });
+    let mut listed = inventory.list().await.map_err(|fault| {
+        let next = "your AWS identity needs ec2:DescribeInstances; or name an agent's address with --agent";
+        Failure::new(Exit::Unavailable, Chain(&fault).to_string(), Some(next))
+    })?;
+    listed.sort_by_key(|instance| instance.launched);
+    Ok((region.to_owned(), ports::inventory::present(&listed).collect()))
+}
+
+#[cfg(not(feature = "aws"))]
+async fn instances(tagged: &Tagged) -> Result<(String, Vec<SocketAddr>), Failure> {
+    let text = format!("find the instances of {}: this build has no AWS support", tagged.cluster);
+    Err(Failure::new(Exit::Usage, text, Some("install it with `--features aws`")))
+}
