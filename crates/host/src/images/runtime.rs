@@ -31,9 +31,9 @@ fn how_to_install() -> &'static str {
     if Path::new("/etc/NIXOS").exists() {
         "add pkgs.runc to environment.systemPackages"
     } else if Path::new("/usr/bin/dnf").exists() {
-        "run `dnf install runc` on the host, or `deployinator setup --install`"
+        "run `dnf install runc` on the host, or `deployinator setup --install`; in Terraform, add it to `packages`"
     } else if Path::new("/usr/bin/apt-get").exists() {
-        "run `apt-get install runc` on the host, or `deployinator setup --install`"
+        "run `apt-get install runc` on the host, or `deployinator setup --install`; in Terraform, add it to `packages`"
     } else {
         "install your distribution's package runc"
     }

@@ -136,7 +136,8 @@ impl LastCopies {
         let mut copies = Vec::new();
         for (service, here) in &assignment.services {
             let has_secrets = assignment.secrets.get(service).is_some_and(|it| {
-                !it.values().is_empty() && !(it.held.versions.is_empty() && it.held.staged.is_empty())
+                let holds_any = !it.held.versions.is_empty() || !it.held.staged.is_empty();
+                holds_any && !it.values().is_empty()
             });
             let spares = assignment.spares.iter().filter(|(name, _)| name == service).map(|(_, it)| it);
             let releases = here.current.iter().chain(&here.stage).chain(spares);
