@@ -17,12 +17,21 @@ use super::link::Link;
 use crate::{context::Context, tasks::Periodic};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+/// Each refused proposal adds a log entry, and the cause may last for days.
+const REFUSED_PAUSE: Duration = Duration::from_secs(30);
 
 /// The task that proposes this host's first policies.
 pub(crate) struct FirstPolicies {
-    pub(crate) context: Arc<Context>,
-    pub(crate) link: Link,
+    context: Arc<Context>,
+    link: Link,
+    has_failed: bool,
+}
+
+impl FirstPolicies {
+    pub(crate) fn new(context: Arc<Context>, link: Link) -> Self {
+        Self { context, link, has_failed: false }
+    }
 }
 
 impl Periodic for FirstPolicies {
@@ -31,17 +40,21 @@ impl Periodic for FirstPolicies {
     const NEEDS_OPERATOR: bool = true;
 
     async fn run_once(&mut self) -> Result<(), String> {
+        if self.has_failed {
+            sleep(REFUSED_PAUSE).await;
+        }
         let mut result = Ok(());
         for service in self.context.configuration.settings().services.keys() {
             result = result.and(propose(&self.context, &self.link, service).await.map(drop));
         }
+        self.has_failed = result.is_err();
         result
     }
 }
 
-/// Returns once the service needs no first policy from this host, or cannot get it.
+/// Returns once the service needs no first policy from this host. The caller limits the time.
 pub(crate) async fn settle(context: &Context, link: &Link, service: &ServiceName) {
-    while propose(context, link, service).await == Ok(Progress::Waiting) {
+    while propose(context, link, service).await != Ok(Progress::Done) {
         sleep(RETRY_PAUSE).await;
     }
 }

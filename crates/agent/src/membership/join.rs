@@ -120,7 +120,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
             launch_hook::run(context.clone(), distribution.clone(), assigned.clone()),
         )
     }));
-    tasks.spawn(runner.repeat(FirstPolicies { context: context.clone(), link: link.clone() }));
+    tasks.spawn(runner.repeat(FirstPolicies::new(context.clone(), link.clone())));
     tasks.spawn(runner.run("termination".into(), |task| {
         after_enrolment(
             enrolled.clone(),

@@ -135,7 +135,7 @@ impl Printer {
         }
         if let Some(HostStatus { host, .. }) = excluded.iter().find(|host| host.current.is_some()) {
             warn(&format!(
-                "excluded hosts keep their release of {name}, and serve it when they are up: {}. To update one: `deployinator hosts include {host} --service {name}`. `status --check` notices an old release only if it is quarantined",
+                "excluded hosts keep their release of {name}, and serve it when they are up: {}. To update one: `deployinator hosts include {host} --service {name}`. `deployinator status --check` notices an old release only if it is quarantined",
                 names(&excluded)
             ));
         }

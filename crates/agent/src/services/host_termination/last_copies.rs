@@ -98,6 +98,8 @@ impl LastCopies {
             let copies = self.find().await;
             self.context.termination_notice.send_replace(notice(&copies));
             if !copies.is_empty() && limit.is_none() {
+                // The drain may end while the following calls take their time.
+                may_go.send_replace(false);
                 let hold = if can_hold { self.max_hold().await } else { Duration::ZERO };
                 limit = Some(hold);
                 self.report(&copies, hold).await;

@@ -12,6 +12,8 @@ use crate::{adapters::Adapters, configuration::Configuration, state_dir};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Stands in until a release sets the service's port. No check of a target group depends on it.
+const ANY_PORT: u16 = 8080;
 
 /// What a step has found, or its cause of failure and the fix.
 type Finding = Result<String, String>;
@@ -118,7 +120,8 @@ async fn check_cluster(settings: &Settings) -> Finding {
         return Err(format!("no majority: {}", status.stale_reason));
     }
     let host = settings.agent.host.as_str();
-    if !status.with_system().flat_map(|service| &service.hosts).any(|it| it.host == host) {
+    let has_services = !settings.services.is_empty() || settings.system.is_some();
+    if has_services && !status.with_system().flat_map(|service| &service.hosts).any(|it| it.host == host) {
         return Err(format!(
             "{} has not admitted {host} yet; see journalctl -t deployinatord",
             status.cluster
@@ -147,9 +150,12 @@ async fn check_target_groups(
     name: &ServiceName,
     service: &config::Service,
 ) -> Finding {
-    let service = host::checks::definition::as_serving(settings, name, service);
-    let (Some(config::Balancer::Aws { groups }), Some(_)) = (&service.balancer, service.port()) else {
-        return Ok(format!("{name}: not tested, because no release has set its port yet"));
+    let mut service = host::checks::definition::as_serving(settings, name, service);
+    if service.port().is_none() {
+        service = service.placed(&config::Definition { port: Some(ANY_PORT), ..Default::default() });
+    }
+    let Some(config::Balancer::Aws { groups }) = &service.balancer else {
+        return Ok(format!("{name} has none"));
     };
     let target = Target { host: settings.agent.host.clone(), address: service.address };
     let checked = adapters.check_target_groups(groups, &target).await;

@@ -7,6 +7,7 @@ use api::{Address, Exit};
 use crate::{
     args::{Agents, Tagged},
     failure::Failure,
+    render,
 };
 
 /// The tag that Terraform gives each host. Its value is the cluster's name.
@@ -14,14 +15,23 @@ const TAG: &str = "deployinator:cluster";
 /// Any agent works, so a large fleet's others are not worth trying.
 const MAX_AGENTS: usize = 8;
 
-/// Replaces each tag with the addresses of its instances.
+/// Replaces each tag with the addresses of its instances. While EC2 is down, the other addresses still work.
 pub(super) async fn resolve(agents: Vec<Agents>) -> Result<Vec<Address>, Failure> {
     let mut addresses = Vec::new();
+    let mut failure = None;
     for agent in agents {
         match agent {
             Agents::At(address) => addresses.push(address),
-            Agents::Tagged(tagged) => addresses.extend(find(&tagged).await?),
+            Agents::Tagged(tagged) => match find(&tagged).await {
+                Ok(found) => addresses.extend(found),
+                Err(error) => failure = Some(error),
+            },
         }
+    }
+    match failure {
+        Some(failure) if addresses.is_empty() => return Err(failure),
+        Some(failure) => render::warn(&failure.text),
+        None => (),
     }
     Ok(addresses)
 }
