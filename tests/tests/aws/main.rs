@@ -3,7 +3,10 @@
 mod alarms;
 mod at_rest;
 mod buckets;
+mod connectivity;
+mod discovery;
 mod keys;
+mod lifecycle_hooks;
 mod profiles;
 mod proxies;
 mod registrations;
