@@ -1,7 +1,7 @@
 //! Where releases are built, signed and published, as a CI job would: a Nix store of its own, and a cache that it copies to.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -93,7 +93,11 @@ impl Builder {
     /// # Errors
     /// It cannot be read.
     pub(crate) fn secret_key(&self) -> Result<Vec<u8>> {
-        fs::read(self.dir.join("secret.key")).context("read the secret key")
+        fs::read(self.secret_key_file()).context("read the secret key")
+    }
+
+    pub(crate) fn secret_key_file(&self) -> PathBuf {
+        self.dir.join("secret.key")
     }
 
     /// How often migrations were run.
@@ -101,13 +105,18 @@ impl Builder {
         releases::runs(&self.dir.join("migrations"))
     }
 
-    /// Runs a line of shell where `/nix` is the builder's.
-    fn run(&self, line: &str) -> Result<String> {
+    /// A shell command for which `/nix` is the builder's. It inherits only `PATH`.
+    pub(crate) fn command(&self, line: &str) -> Command {
         let script = format!("set -e; mkdir -p /nix; mount --bind {}/nix /nix; {line}", self.dir.display());
         let mut command = Command::new("unshare");
         command.args(["--mount", "--propagation", "private", "sh", "-c", &script]).stdin(Stdio::null());
+        command.env_clear().envs(env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("HOME", &self.dir).env("NIX_CONFIG", NIX_CONFIG);
-        let said = command.output().context("run the builder")?;
+        command
+    }
+
+    fn run(&self, line: &str) -> Result<String> {
+        let said = self.command(line).output().context("run the builder")?;
         if !said.status.success() {
             bail!("{line}: {}: {}", said.status, String::from_utf8_lossy(&said.stderr).trim());
         }

@@ -26,7 +26,7 @@ use crate::{
     cache::Cache,
     layout::{Around, Layout},
     machine::{Machine, Make},
-    net::{Net, US},
+    net::{self, Net, US},
 };
 
 /// Longest wait for anything, on a machine that does much else.
@@ -145,12 +145,14 @@ impl Lab {
             make.environment.push(("DEPLOYINATOR_NLB_DRAIN_SECS".to_owned(), drain));
         }
         let userdata = make.first_boot.as_ref().map(|first| first.userdata.clone());
+        let has_public_address = make.has_public_address;
         let machine = Machine::new(&self.net, number, self.dir.path(), make)?;
         let zone = ["a", "b", "c"][usize::from(number) % 3];
         let instance = NewInstance {
             id: Some(instance(number)),
             tags: BTreeMap::from([(TAG.0.to_owned(), TAG.1.to_owned())]),
             private_ipv4: Some(machine.address),
+            public_ipv4: has_public_address.then(|| net::add_public_address(number)).transpose()?,
             zone: Some(format!("{}{zone}", Settings::default().region)),
             role: Some("host".to_owned()),
             // In a container cloud-init does not see that it is on EC2, and asks for no token.

@@ -39,6 +39,8 @@ pub(crate) struct Make {
     pub(crate) first_boot: Option<FirstBoot>,
     /// With a real systemd: none of our programs is installed.
     pub(crate) bare: bool,
+    /// Whether its instance also has a public address.
+    pub(crate) has_public_address: bool,
 }
 
 /// A host. Dropping it is pulling its plug.

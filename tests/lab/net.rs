@@ -89,6 +89,13 @@ pub(crate) fn address(number: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, 1, number)
 }
 
+/// Gives a plugged-in host a second address, which stands in for its public one.
+pub(crate) fn add_public_address(number: u8) -> Result<Ipv4Addr> {
+    let address = Ipv4Addr::new(10, 77, 2, number);
+    run(&["ip", "-n", &namespace(number), "addr", "add", &format!("{address}/16"), "dev", "eth0"])?;
+    Ok(address)
+}
+
 /// Nothing that is sent from here reaches any other network: there is no interface but the loopback.
 fn alone() -> Result<()> {
     let known = fs::read_to_string("/proc/net/dev").context("read /proc/net/dev")?;

@@ -83,6 +83,8 @@ impl FirstBoot {
             By::AmazonInit => {
                 fs::write(units.join("amazon-init.service"), AMAZON).context("write a unit")?;
                 enable("amazon-init.service", "multi-user.target", Path::new("/etc/systemd/system"))?;
+                // For `metadata = false`, the agent adds a firewall rule in the host's network namespace.
+                words.push("--capability=CAP_NET_ADMIN".to_owned());
             }
         }
         Ok(words)

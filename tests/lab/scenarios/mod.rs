@@ -12,6 +12,7 @@ mod images;
 mod lifecycle;
 mod lost_hosts;
 mod network_balancer;
+mod nixos_example;
 mod partitions;
 mod powerless_hosts;
 mod real_systemd;

@@ -203,13 +203,19 @@ async fn by_cloud_init(lab: &mut Lab) -> Result<()> {
 
 /// What stands in for a finished NixOS system with our module.
 fn system(lab: &Lab) -> Result<String> {
-    let (programs, module) = (unpacked(lab, "0.1.0")?, lab.dir().join("system.nix"));
     let text = format!(
         r#"{{
           imports = [ {NIXOS}/module.nix ];
           services.deployinator = {{ enable = true; requiredFiles = [ "20-fleet.toml" ]; settings.service.{WEB} = {{ }}; }};
         }}"#
     );
+    publish_system(lab, &text)
+}
+
+/// Builds a stand-in for a NixOS system from the text of a module, and copies it to the cache.
+pub(super) fn publish_system(lab: &Lab, text: &str) -> Result<String> {
+    let programs = unpacked(lab, "0.1.0")?;
+    let module = lab.dir().join("system.nix");
     fs::write(&module, text).context("write a module")?;
     let path = lab.builder.nix_build(&format!(
         "{NIXOS}/tests/system.nix --argstr programs {} --arg module {}",

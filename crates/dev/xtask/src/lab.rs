@@ -30,6 +30,8 @@ use crate::{
 
 /// Scenarios whose hosts boot from what Terraform has made.
 const USERDATA: &str = "userdata::";
+/// The scenario that needs Terraform's provider and Elixir.
+const NIXOS_EXAMPLE: &str = "nixos_example::";
 /// Scenarios that need the programs of the last release.
 const LIFECYCLE: &str = "lifecycle::";
 /// Scenarios that need Caddy.
@@ -78,6 +80,10 @@ impl Area {
 
 fn needs_caddy(scenario: &Test) -> bool {
     WITH_CADDY.iter().any(|part| scenario.name.contains(part))
+}
+
+fn needs_terraform(scenario: &Test) -> bool {
+    scenario.name.contains(USERDATA) || scenario.name.contains(NIXOS_EXAMPLE)
 }
 
 /// Which scenarios are run.
@@ -166,7 +172,7 @@ fn runner(run: &Run) -> Runner {
 
 fn play(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<StepResult> {
     // These take longest, and would run alone at the end.
-    scenarios.sort_by_key(|scenario| !(scenario.name.contains(USERDATA) || needs_caddy(scenario)));
+    scenarios.sort_by_key(|scenario| !(needs_terraform(scenario) || needs_caddy(scenario)));
     if scenarios.iter().any(|scenario| scenario.name.contains(LIFECYCLE)) {
         released::build(shell, released::LAST)?;
     }
@@ -181,8 +187,14 @@ fn play(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<S
         runner.environment.push(("LAB_PACKAGES", packages.into()));
         runner.environment.push(("LAB_PATH_WITH_CADDY", proxies::path_with_caddy(shell)?));
     }
-    if scenarios.iter().any(|scenario| scenario.name.contains(USERDATA)) {
+    if scenarios.iter().any(needs_terraform) {
         runner.environment.push(("PATH", terraform::path(shell)?));
+    }
+    if scenarios.iter().any(|scenario| scenario.name.contains(NIXOS_EXAMPLE)) {
+        setup::ensure("nix")?;
+        // `terraform::path` has written this file, which names the folder with the provider.
+        let settings = Metadata::of_workspace(shell)?.target_directory.join("terraform/terraform.tfrc");
+        runner.environment.push(("TF_CLI_CONFIG_FILE", settings.into()));
     }
     let _cgroups = Cgroups;
     runner.run(shell, scenarios)

@@ -1,0 +1,184 @@
+//! Follows the guide "NixOS on AWS" with `terraform/examples/nixos`, and then replaces every host under load.
+//!
+//! The example's own: its Terraform configuration, userdata, NixOS configuration, application, smoke test, and the workflow's last two steps.
+//!
+//! Stand-ins: fakeaws for AWS, a mock for Terraform's provider, and an HTTP cache for the S3 bucket. `nixos/tests` stands in for NixOS, and
+//! `tests/elixir/shop.nix` for the application's flake. The scenario plays GitHub's runner, and launches the Auto Scaling group's instances.
+
+mod commands;
+mod group;
+mod terraform;
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use demo::load::{Load, LoadOptions};
+use fakeaws::{GroupOptions, Settings};
+use serde_json::Value;
+
+use self::{
+    commands::{Engineer, Workflow},
+    group::Group,
+    terraform::Applied,
+};
+use super::{play_from_nothing, userdata};
+use crate::{
+    fleet::{Lab, WEB},
+    layout::Layout,
+};
+
+const ROOT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
+const EXAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../terraform/examples/nixos");
+/// The bucket and key of the object that names the hosts' system.
+const SYSTEM_CHANNEL: (&str, &str) = ("releases", "system");
+/// How long the load balancer takes to admit a new target.
+const ADMISSION: Duration = Duration::from_secs(10);
+
+#[tokio::test(flavor = "multi_thread")]
+async fn s47_the_example_deploys_and_survives_the_replacement_of_every_host() -> Result<()> {
+    let cloud = Settings { registration: ADMISSION, ..Settings::default() };
+    play_from_nothing(Layout { hosts: 0, cloud, ..Layout::default() }, follow_the_guide).await
+}
+
+async fn follow_the_guide(lab: &mut Lab) -> Result<()> {
+    let applied = Applied::apply(lab).await?;
+    let target_group = applied.target_group()?;
+    lab.cloud.put_group(WEB, &target_group).await?;
+    lab.cloud
+        .allow(Some(&applied.host_permissions()?.iter().map(String::as_str).collect::<Vec<_>>()))
+        .await?;
+    publish_system(lab).await?;
+    let first = build(lab, "1.0.0", false)?;
+    let update = build(lab, "1.0.1", false)?;
+    let good = build(lab, "1.1.0", false)?;
+    let bad = build(lab, "1.1.1", true)?;
+    let last = build(lab, "1.2.0", false)?;
+
+    // The launch hook completes without a release.
+    let group = Group::create(lab, &applied).await?;
+    group.reach_size(lab).await?;
+    for host in 0..lab.hosts.len() {
+        userdata::says(lab, host, "deployinator: this host has joined its cluster").await?;
+    }
+    commands::install(lab)?;
+    let engineer = Engineer::sign_in(lab).await?;
+    let workflow = Workflow::new(lab).await?;
+    for line in [
+        "deployinator fleets add shop --agent ec2-public:shop --tls aws",
+        "deployinator --fleet shop secrets grant --future-hosts --service web --service worker",
+        "echo made-up | deployinator --fleet shop secrets set SECRET_KEY_BASE --service web --service worker",
+    ] {
+        engineer.run(lab, line).await?;
+    }
+    workflow.deploy(lab, &first).await?;
+    expect_version(lab, &engineer, &group, "1.0.0").await?;
+
+    lab.cloud.reset(WEB).await?;
+    let load = start_load(lab);
+    let took = workflow.deploy(lab, &update).await?;
+    print_time("first update", &group, &target_group, took);
+    expect_version(lab, &engineer, &group, "1.0.1").await?;
+
+    // The smoke test uploads its releases, so they are in no cache.
+    let smoke_test = engineer.start_smoke_test(lab, &applied, &good, &bad)?;
+    let report = group.maintain_during(lab, smoke_test).await?;
+    report.lines().for_each(|line| println!("figures: smoke test: {line}"));
+    group.reach_size(lab).await?;
+    let took = workflow.deploy(lab, &last).await?;
+    print_time("later update", &group, &target_group, took);
+
+    let began = Instant::now();
+    group.refresh(lab).await?;
+    println!("figures: NixOS example: {:.1} s to replace every host", began.elapsed().as_secs_f64());
+    expect_version(lab, &engineer, &group, "1.2.0").await?;
+
+    // No remaining host has ever run this release, and all hosts that received its upload are gone.
+    engineer.run(lab, "deployinator --fleet shop rollback --service web --service worker --wait").await?;
+    expect_version(lab, &engineer, &group, "1.1.0").await?;
+
+    let totals = load.stop().await;
+    println!("figures: NixOS example: {} requests, {} failed", totals.requests, totals.failed);
+    ensure!(totals.requests > 0 && totals.failed == 0, "{totals:?}");
+    let counters = lab.cloud.counters(WEB).await?;
+    ensure!(counters.failed() == 0, "the load balancer saw failures: {counters:?}");
+    Ok(())
+}
+
+/// Builds the example's `configuration.nix`, and publishes it as the workflow `system` does.
+async fn publish_system(lab: &Lab) -> Result<()> {
+    let modules = lab.dir().join("nixos-modules");
+    fs::create_dir_all(modules.join("virtualisation"))?;
+    fs::write(modules.join("virtualisation/amazon-image.nix"), "{ }")?;
+    // The stand-in's switch creates no accounts, so a unit does.
+    let module = format!(
+        r#"{{ pkgs, ... }}: {{
+          imports = [ (import {EXAMPLE}/system/configuration.nix {{ inherit pkgs; modulesPath = "{}"; }}) ];
+          systemd.services.accounts = {{
+            wantedBy = [ "multi-user.target" ];
+            before = [ "deployinatord.service" ];
+            serviceConfig = {{ Type = "oneshot"; ExecStart = "/bin/systemd-sysusers nixos.conf"; }};
+          }};
+        }}"#,
+        modules.display()
+    );
+    let path = userdata::publish_system(lab, &module)?;
+    let (bucket, key) = SYSTEM_CHANNEL;
+    lab.cloud.put_object(bucket, key, format!(r#"{{"path":"{path}"}}"#).into_bytes()).await?;
+    Ok(())
+}
+
+/// Builds the application, and returns its unsigned store path.
+fn build(lab: &Lab, version: &str, is_broken: bool) -> Result<String> {
+    let expression = format!("{ROOT}/tests/elixir/shop.nix");
+    lab.builder.nix_build(&format!("{expression} --argstr version {version} --arg broken {is_broken}"))
+}
+
+/// GET and POST requests. The application has no slow routes.
+fn start_load(lab: &Lab) -> Load {
+    Load::start(LoadOptions {
+        short_workers: 4,
+        long_workers: 0,
+        upload_workers: 0,
+        think: Duration::from_millis(50),
+        ..LoadOptions::new(lab.fronts[WEB])
+    })
+}
+
+/// Checks that the saved fleet shows both services on this version on the group's instances, and that every target has the secret.
+async fn expect_version(lab: &Lab, engineer: &Engineer, group: &Group, version: &str) -> Result<()> {
+    let instances = group.in_service(lab).await?;
+    let status = engineer.run(lab, "deployinator --fleet shop status --output json").await?;
+    let status: Value = serde_json::from_str(&status).context("parse the status")?;
+    for name in [WEB, "worker"] {
+        let service = super::service(&status, name)?;
+        let hosts = service["hosts"].as_array().context("hosts")?;
+        let serving: BTreeSet<String> = hosts
+            .iter()
+            .filter(|host| host["availability"] == "in" && host["current"] == service["completed"])
+            .filter_map(|host| host["host"].as_str().map(str::to_owned))
+            .collect();
+        let has_version = service["completed"].as_str().is_some_and(|id| id.ends_with(version));
+        ensure!(has_version && serving == instances, "expected {version} on {instances:?}: {service:#}");
+    }
+    let expected = format!("shop {version} secret=present\n");
+    // The load balancer takes turns, but other requests are in between.
+    for _ in 0..instances.len() * 10 {
+        let (_, body) = tests::http(lab.fronts[WEB], "GET /").await?;
+        ensure!(body == expected, "expected {expected:?}, got {body:?}");
+    }
+    Ok(())
+}
+
+fn print_time(name: &str, group: &Group, target_group: &GroupOptions, took: Duration) {
+    println!(
+        "figures: NixOS example, {name}: {:.1} s from the published store path to done, with {} hosts, a drain of {} s and {} s of admission",
+        took.as_secs_f64(),
+        group.size,
+        target_group.deregistration_delay.as_secs(),
+        ADMISSION.as_secs()
+    );
+}

@@ -1,0 +1,153 @@
+//! The commands of the CI job and of an engineer. Both use the builder's Nix store, but each has its own AWS identity and home.
+
+use std::{
+    env, fs,
+    os::unix::fs::{PermissionsExt as _, symlink},
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use demo::programs::Programs;
+use fakeaws::{AccessKey, NewKey, Settings};
+use tokio::{process::Command, task::JoinHandle, time::timeout};
+
+use super::{EXAMPLE, ROOT, terraform::Applied};
+use crate::fleet::{ENGINEER, Lab};
+
+/// Longer than the workflow's and the smoke test's own limits, whose messages say more.
+const TIMEOUT: Duration = Duration::from_secs(660);
+const SMOKE_TEST_DEADLINE_SECS: u64 = 600;
+
+/// Installs the programs that the builder and an engineer have on their `PATH`.
+pub(super) fn install(lab: &Lab) -> Result<()> {
+    let bin = lab.dir().join("bin");
+    fs::create_dir(&bin)?;
+    symlink(Programs::find()?.cli, bin.join("deployinator"))?;
+    let publish = format!(
+        "CACHE={} CHANNEL= SIGNING_KEY={} exec bash -euo pipefail {ROOT}/nixos/publish.sh",
+        lab.cache.url,
+        lab.builder.secret_key_file().display()
+    );
+    // Debian's version ignores AWS_ENDPOINT_URL.
+    let aws = format!("exec /usr/bin/aws --endpoint-url {}", lab.api());
+    for (name, line) in [("deployinator-publish", publish), ("aws", aws)] {
+        fs::write(bin.join(name), format!("#!/bin/sh\n{line} \"$@\"\n"))?;
+        fs::set_permissions(bin.join(name), fs::Permissions::from_mode(0o755))?;
+    }
+    Ok(())
+}
+
+/// The admin of the example's fleet.
+pub(super) struct Engineer(Account);
+
+impl Engineer {
+    pub(super) async fn sign_in(lab: &Lab) -> Result<Self> {
+        Account::create(lab, &NewKey::user(ENGINEER)).await.map(Self)
+    }
+
+    /// Runs a shell command that must succeed, and returns its standard output.
+    pub(super) async fn run(&self, lab: &Lab, line: &str) -> Result<String> {
+        succeed(self.0.command(lab, line), line).await
+    }
+
+    pub(super) fn start_smoke_test(
+        &self,
+        lab: &Lab,
+        applied: &Applied,
+        good: &str,
+        bad: &str,
+    ) -> Result<JoinHandle<Result<String>>> {
+        let outputs = lab.dir().join("outputs.json");
+        fs::write(&outputs, applied.outputs().to_string())?;
+        let line = format!(
+            "{EXAMPLE}/smoke-test.sh --yes --deadline {SMOKE_TEST_DEADLINE_SECS} --outputs {} --nix-key {} --good {good} --bad {bad}",
+            outputs.display(),
+            lab.builder.secret_key_file().display()
+        );
+        Ok(tokio::spawn(succeed(self.0.command(lab, &line), "the smoke test")))
+    }
+}
+
+/// Runs the steps of `workflows/deploy.yml` that follow the build, with the builder's role.
+pub(super) struct Workflow {
+    account: Account,
+    workflow: String,
+    action: String,
+}
+
+impl Workflow {
+    pub(super) async fn new(lab: &Lab) -> Result<Self> {
+        Ok(Self {
+            account: Account::create(lab, &NewKey::session("builder", "i-0b000000000000000")).await?,
+            workflow: fs::read_to_string(format!("{EXAMPLE}/workflows/deploy.yml"))?,
+            action: fs::read_to_string(format!("{ROOT}/action.yml"))?,
+        })
+    }
+
+    /// Deploys a store path, and returns the time from its publication to the end of the job.
+    pub(super) async fn deploy(&self, lab: &Lab, path: &str) -> Result<Duration> {
+        let job = tempfile::tempdir_in(lab.dir())?;
+        symlink(path, job.path().join("result"))?;
+        let publish =
+            value(self.step("Sign and copy to the cache")?, "run").context("the step has no `run`")?;
+        let mut command = self.account.command(lab, publish);
+        command.current_dir(&job);
+        succeed(command, publish).await?;
+
+        let published = Instant::now();
+        let script = value(&self.action, "run").context("the action has no `run`")?;
+        let mut command = self.account.command(lab, script);
+        command.current_dir(&job).env("GITHUB_ACTION_PATH", ROOT).env("RUNNER_TEMP", job.path());
+        command.env("GITHUB_OUTPUT", job.path().join("output"));
+        command.env("GITHUB_STEP_SUMMARY", job.path().join("summary"));
+        let step = self.step("Push and wait")?;
+        for (variable, input) in self.action.lines().filter_map(|line| line.split_once(": ${{ inputs.")) {
+            command.env(variable.trim(), value(step, input.trim_end_matches(" }}")).unwrap_or_default());
+        }
+        let log = succeed(command, "the step \"Push and wait\"").await?;
+        println!("{log}");
+        Ok(published.elapsed())
+    }
+
+    fn step(&self, name: &str) -> Result<&str> {
+        let step = self.workflow.split("- name: ").find(|step| step.lines().next() == Some(name));
+        step.with_context(|| format!("the workflow has no step {name:?}"))
+    }
+}
+
+/// The first single-line value of this key in a YAML text.
+fn value<'a>(yaml: &'a str, key: &str) -> Option<&'a str> {
+    yaml.lines().find_map(|line| line.trim().strip_prefix(key)?.strip_prefix(": "))
+}
+
+struct Account {
+    name: String,
+    key: AccessKey,
+}
+
+impl Account {
+    async fn create(lab: &Lab, new: &NewKey) -> Result<Self> {
+        fs::create_dir_all(lab.dir().join("home").join(&new.name))?;
+        Ok(Self { name: new.name.clone(), key: lab.cloud.make_key(new).await? })
+    }
+
+    fn command(&self, lab: &Lab, line: &str) -> Command {
+        let home = lab.dir().join("home").join(&self.name);
+        let path = format!("{}/bin:{}", lab.dir().display(), env::var("PATH").unwrap_or_default());
+        let mut command = Command::from(lab.builder.command(line));
+        command.current_dir(&home).env("HOME", &home).env("PATH", path).kill_on_drop(true);
+        command.env("AWS_ENDPOINT_URL", lab.api()).env("AWS_REGION", Settings::default().region);
+        command.env("AWS_EC2_METADATA_DISABLED", "true");
+        command.env("AWS_ACCESS_KEY_ID", &self.key.id).env("AWS_SECRET_ACCESS_KEY", &self.key.secret);
+        command.envs(self.key.token.iter().map(|token| ("AWS_SESSION_TOKEN", token)));
+        command
+    }
+}
+
+async fn succeed(mut command: Command, name: &str) -> Result<String> {
+    let output = timeout(TIMEOUT, command.output()).await.with_context(|| format!("wait for {name}"))??;
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success(), "{name}: {}\n{stdout}{stderr}", output.status);
+    Ok(stdout)
+}
