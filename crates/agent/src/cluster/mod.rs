@@ -2,7 +2,6 @@
 
 pub(crate) mod assignments;
 pub(crate) mod connections;
-pub(crate) mod first_policy;
 #[cfg(test)]
 pub(crate) mod fixtures;
 pub(crate) mod leadership;

@@ -19,7 +19,6 @@ use tracing::info;
 use crate::{
     cluster::{
         assignments,
-        first_policy::FirstPolicies,
         link::{Link, LinkDeps},
     },
     context::Context,
@@ -32,7 +31,9 @@ use crate::{
         status_reports,
     },
     node_id, notifications,
-    services::{RunningServices, ServiceError, Services, host_termination, launch_hook},
+    services::{
+        RunningServices, ServiceError, Services, first_policy::FirstPolicies, host_termination, launch_hook,
+    },
     trust::keys,
 };
 
@@ -131,6 +132,7 @@ async fn start_membership(context: Arc<Context>, cluster: ClusterId) -> Result<M
                 distribution.clone(),
                 assigned,
                 running.clone(),
+                |settings, message| Box::pin(notifications::send_from_host(settings, message)),
             ),
         )
     }));

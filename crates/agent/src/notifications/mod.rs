@@ -88,13 +88,13 @@ pub(crate) fn warnings(settings: &Settings) -> impl Iterator<Item = String> {
 }
 
 /// Asks for a person directly from this host, without the outbox: the host is about to go, and the cluster may go with it.
-pub(crate) async fn send_from_host(settings: &Settings, message: Message) {
+pub(crate) async fn send_from_host(settings: Arc<Settings>, message: Message) {
     let message = Message { kind: NotifyEvent::NeedsPerson.word().into(), ..message };
     let envelope =
         Envelope { id: format!("host_{}", uuid::Uuid::new_v4().simple()), at: clock::wall(), message };
     let send = async |(name, target): (&String, &Notify)| {
         for _ in 0..DIRECT_ATTEMPTS {
-            let Err(failure) = endpoint::send(settings, target, &envelope).await else { return };
+            let Err(failure) = endpoint::send(&settings, target, &envelope).await else { return };
             warn!(receiver = name, %failure, "cannot send a notification");
             sleep(DIRECT_RETRY_PAUSE).await;
         }

@@ -1,6 +1,7 @@
 //! This host's services. Each has a runner, which reloads of the configuration start and stop.
 
 mod definitions;
+pub(crate) mod first_policy;
 pub(crate) mod host_termination;
 pub(crate) mod launch_hook;
 pub(crate) mod logs;

@@ -22,9 +22,10 @@ use tracing::warn;
 
 use self::poller::ChannelPoller;
 use crate::{
-    cluster::{first_policy, leadership::Leadership, link::Link},
+    cluster::{leadership::Leadership, link::Link},
     context::Context,
     distribution::Distribution,
+    services::first_policy,
     status::channels::{channels, followed},
 };
 

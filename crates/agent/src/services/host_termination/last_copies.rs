@@ -8,6 +8,8 @@ use std::{
 };
 
 use api::v1::{CheckRequest, SecretHost};
+use config::Settings;
+use futures_util::future::BoxFuture;
 use model::{
     ReleaseId, ServiceName,
     fleet::{Assignment, Message},
@@ -21,7 +23,7 @@ use crate::{
     cluster::link::Link,
     context::Context,
     distribution::{Distribution, tracker::Peer},
-    notifications, secrets,
+    secrets,
 };
 
 /// Long enough for a replacement to boot, and for an operator to grant it the secrets.
@@ -30,6 +32,9 @@ const MAX_HOLD: Duration = Duration::from_secs(15 * 60);
 const MAX_HOLD_AT_ZERO: Duration = Duration::from_secs(2 * 60);
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Sends a notification from this host.
+pub(crate) type Notify = fn(Arc<Settings>, Message) -> BoxFuture<'static, ()>;
 
 /// Data that would be lost with this host.
 #[derive(Debug, PartialEq, Eq)]
@@ -69,6 +74,7 @@ pub(super) struct LastCopies {
     pub(super) link: Link,
     pub(super) distribution: Arc<Distribution>,
     pub(super) cloud: Arc<dyn Lifecycle>,
+    pub(super) notify: Notify,
     pub(super) assigned: watch::Receiver<Arc<Assignment>>,
 }
 
@@ -130,7 +136,7 @@ impl LastCopies {
             next: remedies(copies),
             ..Message::default()
         };
-        notifications::send_from_host(&self.context.configuration.settings(), message).await;
+        (self.notify)(self.context.configuration.settings(), message).await;
     }
 
     async fn find(&self) -> Vec<LastCopy> {

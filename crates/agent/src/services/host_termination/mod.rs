@@ -28,7 +28,10 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use self::{hook::HookState, last_copies::LastCopies};
+use self::{
+    hook::HookState,
+    last_copies::{LastCopies, Notify},
+};
 use crate::{
     cluster::link::Link, context::Context, distribution::Distribution, services::RunningServices, tasks::Task,
 };
@@ -60,6 +63,7 @@ pub(crate) async fn run(
     distribution: Arc<Distribution>,
     assigned: watch::Receiver<Arc<Assignment>>,
     running: watch::Receiver<RunningServices>,
+    notify: Notify,
 ) {
     let Some(cloud) = context.adapters.lifecycle(&context.settings) else { return };
     let (state_sender, state_receiver) = watch::channel(HookState::Idle);
@@ -68,6 +72,7 @@ pub(crate) async fn run(
         link: link.clone(),
         distribution,
         cloud: cloud.clone(),
+        notify,
         assigned: assigned.clone(),
     };
     let watcher = NoticeWatcher {

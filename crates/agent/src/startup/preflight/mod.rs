@@ -37,7 +37,7 @@ pub(crate) fn warnings(settings: &Settings, cgroups: &Result<Delegation, CgroupE
         .chain(adapters::balancer_program_warnings(settings))
         .chain(adapters::alarm_warnings(&settings.alarms))
         .chain(crate::notifications::warnings(settings))
-        .chain(crate::cluster::first_policy::warnings(settings))
+        .chain(crate::services::first_policy::warnings(settings))
         .chain(likely_mistakes::warnings(settings))
         .chain(unsafe_defaults::warnings(settings, rustix::process::geteuid().is_root()))
         .chain(notices.map(|notice| format!("this host {notice}")))

@@ -13,8 +13,7 @@ use model::{
 use ports::fault::Chain;
 use tokio::time::sleep;
 
-use super::link::Link;
-use crate::{context::Context, tasks::Periodic};
+use crate::{cluster::link::Link, context::Context, tasks::Periodic};
 
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
