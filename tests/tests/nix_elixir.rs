@@ -108,7 +108,9 @@ async fn the_example_deploys_and_rolls_back_without_a_failed_request() -> Result
     let options = LoadOptions { long_workers: 0, upload_workers: 0, think: THINK, ..LoadOptions::new(front) };
     let load = Load::start_for_test(options);
     let pushed = done(&stage, &[0], &format!("push {good} --wait")).await?;
-    assert!(!pushed.contains("warning"), "{pushed}");
+    // The test's host has a port of its own.
+    let is_expected = |line: &str| line.contains("h1 overrides the release's settings of web: port.");
+    assert!(pushed.lines().filter(|line| line.contains("warning")).all(is_expected), "{pushed}");
     let serving = balancer.targets(SERVICE).into_iter().filter(|it| it.state == TargetState::InService);
     assert_eq!(serving.filter(|it| it.address.port() >= BESIDE_PORT).count(), 2);
     assert_eq!(done(&stage, &[0], "run --service web -- cat tmp/migrated").await?.trim(), "1.0.1");

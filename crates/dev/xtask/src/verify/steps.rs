@@ -254,8 +254,8 @@ pub(super) const STEPS: &[Step] = &[
         about: "fleets of separate hosts with Nix and fakeaws",
         when: When::Slow {
             share: 8,
-            minutes: 30,
-            paths: &["adapters/aws/", "crates/dev/fakeaws/", "userdata", "tests/lab/"],
+            minutes: 35,
+            paths: &["adapters/aws/", "crates/dev/fakeaws/", "userdata", "tests/lab/", "examples/nixos/"],
         },
         run: |shell, run| lab::check(shell, run, Area::Aws),
     },
