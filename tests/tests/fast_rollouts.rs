@@ -77,7 +77,9 @@ async fn a_service_that_cannot_run_twice_falls_back_and_is_remembered() -> Resul
 #[ignore = "slow"]
 async fn a_second_copy_that_fails_in_its_soak_falls_back() -> Result<()> {
     let stage = site(2, &Recipe::good("r1")).await?;
-    stage.set_policy("after_canary = 'together'\nsoak = '8s'").await?;
+    let policy = stage.dir().join("long-soak.toml");
+    fs::write(&policy, "after_canary = 'together'\nsoak = '8s'")?;
+    done(&stage, &[0], &format!("policy set {} web", policy.display())).await?;
     // The second copy passes its probe, and is killed when the test sees it soak.
     let kill = stage.dir().join("kill");
     let watchdog = format!(

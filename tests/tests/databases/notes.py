@@ -4,7 +4,10 @@ The health check does not use the table, so it cannot detect a wrong schema.
 """
 
 import os
+import select
+import signal
 import sys
+import threading
 from http.server import BaseHTTPRequestHandler
 from socketserver import ThreadingTCPServer
 
@@ -29,8 +32,10 @@ def add_note() -> tuple[int, str]:
 
 class Handler(BaseHTTPRequestHandler):
     protocol_version = "HTTP/1.1"
-    # One write per response, so that SIGTERM cannot cut one in half.
+    # One write per response, so that a kill cannot cut one in half.
     wbufsize = -1
+    # A connection without a request must not delay the exit.
+    timeout = 2
 
     def do_GET(self) -> None:
         status, text = (200, "ok") if self.path == "/healthz" else add_note()
@@ -38,6 +43,8 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response_only(status)
         self.send_header("content-length", str(len(body)))
         self.send_header("x-demo-release", RELEASE)
+        # A proxy would send a POST on an idle connection just as it closes, and cannot repeat it.
+        self.send_header("connection", "close")
         self.end_headers()
         self.wfile.write(body)
 
@@ -49,8 +56,14 @@ class Handler(BaseHTTPRequestHandler):
 class Server(ThreadingTCPServer):
     allow_reuse_address = True
     request_queue_size = 64
+    timeout = 0.05
 
 
 print("serving", RELEASE, flush=True)
 address = os.environ["DEMO_BIND"], int(os.environ["PORT"])
-Server(address, Handler).serve_forever()
+stopping = threading.Event()
+signal.signal(signal.SIGTERM, lambda *_: stopping.set())
+# Closing the server waits for its open requests.
+with Server(address, Handler) as server:
+    while not stopping.is_set() or select.select([server], [], [], 0)[0]:
+        server.handle_request()

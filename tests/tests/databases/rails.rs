@@ -71,6 +71,7 @@ async fn a_renamed_worker_a_moved_probe_and_a_wrong_password_fail_no_request() -
     let bind = format!("ip = {{ {} }}[ENV['DEPLOYINATOR_HOST']]\nport ENV['PORT'], ip\n", hosts.join(", "));
     site.write("config/puma.rb", &bind)?;
     site.run(r#"sed -i '/root /a post "/upload", to: "notes#latest"' config/routes.rb"#, 0).await?;
+    site.run("sed -i '/^class /a skip_forgery_protection' app/controllers/notes_controller.rb", 0).await?;
     site.follow(PAGE, "Deploy", 0).await?;
     wait_for_note(&site, "worker").await?;
     let log = site.stage.fleet.agents[0].state.join("current/web/log/production.log");
