@@ -43,7 +43,7 @@ class Handler(BaseHTTPRequestHandler):
         self.send_response_only(status)
         self.send_header("content-length", str(len(body)))
         self.send_header("x-demo-release", RELEASE)
-        # A proxy would send a POST on an idle connection just as it closes, and cannot repeat it.
+        # A proxy cannot repeat a POST that meets a closing idle connection.
         self.send_header("connection", "close")
         self.end_headers()
         self.wfile.write(body)
