@@ -1,4 +1,4 @@
-//! What a host's own configuration gives a new fleet, and how its user checks it.
+//! `check --connect`, first policies, override warnings and `DEPLOYINATOR_ROOT`.
 
 use std::{fs, process::Stdio};
 

@@ -1,6 +1,6 @@
 //! Holds a termination while this host has the last copy of a secret or an upload.
 //!
-//! Nothing is sent from here: other hosts fetch what they lack, and may have, by themselves.
+//! No data is sent from here: other hosts fetch it themselves, and secrets only with a grant.
 
 use std::{
     sync::Arc,

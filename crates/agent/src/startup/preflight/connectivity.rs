@@ -15,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Stands in until a release sets the service's port. No check of a target group depends on it.
 const ANY_PORT: u16 = 8080;
 
-/// What a step has found, or its cause of failure and the fix.
+/// A step's result: a summary, or the cause of its failure and the fix.
 type Finding = Result<String, String>;
 
 /// Prints one line for each step. Returns whether all have passed.

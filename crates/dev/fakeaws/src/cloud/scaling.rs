@@ -25,7 +25,7 @@ struct LaunchAction {
     until: Now,
 }
 
-/// What a caller reports about a lifecycle action.
+/// A response to a lifecycle action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum HookAnswer {
     Heartbeat,

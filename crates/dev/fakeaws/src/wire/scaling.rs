@@ -15,7 +15,7 @@ pub const SCALING_TAG: &str = "aws:autoscaling:groupName";
 pub struct ScalingOptions {
     /// What an instance waits for before it is terminated.
     pub hooks: Vec<TerminationHook>,
-    /// What a new instance waits for before it is in service.
+    /// The hooks that delay a new instance before it is in service.
     pub launch_hooks: Vec<LaunchHook>,
     /// How long it takes until an instance waits, as where the group drains targets that it has registered itself.
     #[serde(rename = "before_hooks_ms", with = "millis")]
