@@ -28,7 +28,7 @@ pub(crate) const ROOT_CERTIFICATE: &str = "root.crt";
 
 const POST: &[&str] = &["--data", "a=1"];
 const THINK: Duration = Duration::from_millis(50);
-/// Indexes the packages, and makes them a host's only source. This machine's Caddy and runc are removed from the host.
+/// Indexes the packages, and makes them a host's only source.
 const REPOSITORY: &str = r#"
 for file in *.deb; do
     dpkg-deb --field "$file"
@@ -36,7 +36,6 @@ for file in *.deb; do
 done > Packages
 rm -rf /etc/apt/sources.list.d/* /var/lib/apt/lists/* /usr/sbin/policy-rc.d
 echo "deb [trusted=yes] file:$PWD ./" > /etc/apt/sources.list
-dpkg --purge --force-depends caddy runc 2> /dev/null
 "#;
 /// Answers with its release's name, after a second for `/slow`, and not at all for `/cut`.
 /// SIGTERM cuts its requests, so only a drain protects them.

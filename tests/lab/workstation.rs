@@ -24,7 +24,9 @@ const SNAPSHOT: &str = "find /usr/local/bin /etc/deployinator /etc/systemd/syste
                         cat /etc/passwd; systemctl show -p MainPID deployinatord";
 
 /// Runs in the host's disk folder. `lab-ann` has passwordless sudo, and `lab-bob` has none.
+/// A host's root is a copy of this machine's, which may have Caddy and runc.
 const PREPARE_HOST: &str = r#"
+dpkg --purge --force-depends caddy runc 2> /dev/null
 useradd --password '*' --home-dir / lab-ann
 useradd --password '*' --home-dir / lab-bob
 usermod --password '*' root

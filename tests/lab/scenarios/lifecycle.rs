@@ -282,7 +282,9 @@ async fn s42_uninstall_spares_a_replacement_and_works_without_a_majority() -> Re
         user.shell(1 - old, "systemctl stop deployinatord")?;
         user.hosts[1 - old].switch_off();
         contains(&user.over_ssh("hosts uninstall --all --yes --delete-data", 1).await?, &["not uninstalled: h"])?;
-        ensure!(leftovers(user, 2)?.is_empty() && user.home.join(FOLDER).join("ca/ca.key").exists());
+        let left = leftovers(user, 2)?;
+        ensure!(left.is_empty(), "{left}");
+        ensure!(user.home.join(FOLDER).join("ca/ca.key").exists());
         user.hosts[2].switch_off();
         contains(&user.over_ssh("hosts uninstall --all --yes", 1).await?, &["no host was uninstalled"])?;
         Ok(())
