@@ -161,7 +161,7 @@ pub(crate) fn schema_line(release: &api::v1::Release) -> Option<String> {
     let Some(schema) = release.schema.filter(|schema| 0 < schema.generation) else {
         return release
             .migrates
-            .then(|| "none declared, so any release may start after bin/migrate".to_owned());
+            .then(|| "none declared, so any release may start after the migration".to_owned());
     };
     let contract = if schema.contracts { ", with bin/contract" } else { "" };
     Some(format!("schema version {}, tolerates {}{contract}", schema.generation, schema.tolerates))

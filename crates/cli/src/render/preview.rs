@@ -137,12 +137,12 @@ fn migration(ahead: &MigrationAhead) -> String {
     let hosts = some_of(&ahead.hosts, HOSTS_SHOWN);
     match (ahead.word(), ahead.per()) {
         (MigrationAheadWord::NotNeeded, _) => String::new(),
-        (MigrationAheadWord::Done, _) => "bin/migrate has already run".to_owned(),
-        (MigrationAheadWord::NotReached, _) => "bin/migrate would not be reached".to_owned(),
+        (MigrationAheadWord::Done, _) => "it has already run".to_owned(),
+        (MigrationAheadWord::NotReached, _) => "it would not be reached".to_owned(),
         (MigrationAheadWord::Runs, MigratePer::Host) => {
-            format!("bin/migrate would run on each host in turn: {hosts}")
+            format!("it would run on each host in turn: {hosts}")
         }
-        (MigrationAheadWord::Runs, _) => format!("bin/migrate would run once, on {hosts}"),
+        (MigrationAheadWord::Runs, _) => format!("it would run once, on {hosts}"),
         (MigrationAheadWord::Unspecified, _) => word::<MigrationAheadWord>(ahead.word),
     }
 }
@@ -270,7 +270,7 @@ mod tests {
             "r2 to web: would start immediately\n\
              \x20 out of service  h1 (silent)\n\
              \x20 will fetch      h1, h2\n\
-             \x20 migration       bin/migrate would run once, on h1\n\
+             \x20 migration       it would run once, on h1\n\
              \x20 wave 1 (canary) h1 (already out)         1 of 1 out\n\
              \x20                 then soak for 90 s before the next wave\n\
              \x20 wave 2          h2                       1 of 1 out\n\

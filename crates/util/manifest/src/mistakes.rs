@@ -12,7 +12,7 @@ const TABLES: [(&str, &[&str]); 2] =
     [("schema", &[]), ("environment", &["env", "envs", "vars", "variables"])];
 const SCHEMA_KEYS: [&str; 2] = ["generation", "tolerates"];
 const MAX_TYPOS: usize = 2;
-/// A release that mentions this variable is assumed to find its folders with it.
+/// A release that mentions this variable together with a folder is assumed to find that folder with it.
 const ROOT_VARIABLE: &str = "DEPLOYINATOR_ROOT";
 /// Even a compiled wrapper is smaller.
 const MAX_WRAPPER_BYTES: u64 = 256 << 10;
@@ -104,9 +104,8 @@ fn unexpanded_ports(bytes: &[u8]) -> Vec<String> {
 fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
     let manifest = crate::parse(bytes).unwrap_or_default();
     let Ok(Some(application)) = manifest.application() else { return Vec::new() };
-    if String::from_utf8_lossy(bytes).contains(ROOT_VARIABLE) {
-        return Vec::new();
-    }
+    let file = String::from_utf8_lossy(bytes);
+    let mentions: String = file.lines().filter(|line| line.contains(ROOT_VARIABLE)).collect();
     let mut found = Vec::new();
     for (service, definition) in application.record.services.iter().zip(&application.services) {
         let program = definition.command.iter().flatten().next().map_or("bin/serve", String::as_str);
@@ -115,13 +114,14 @@ fn wrapped_programs(root: &Path, bytes: &[u8]) -> Vec<String> {
         let _ = fs::File::open(root.join(program))
             .and_then(|it| it.take(MAX_WRAPPER_BYTES).read_to_end(&mut start));
         let text = String::from_utf8_lossy(&start);
-        if definition.has_folders()
+        let mut folders = definition.writable.iter().chain(&definition.persistent);
+        if folders.any(|folder| !mentions.contains(&*folder.to_string_lossy()))
             && text.contains(&*root.to_string_lossy())
             && !text.contains(ROOT_VARIABLE)
         {
             found.push(format!(
                 "{program} names its own store path, so {} may write into the Nix store instead of its writable and persistent \
-                 folders. Let it find them below ${ROOT_VARIABLE}; if it does, name that variable in a comment in {FILE}",
+                 folders. Let it find them below ${ROOT_VARIABLE}; if it does, name that variable and the folders in one comment line in {FILE}",
                 service.name
             ));
         }

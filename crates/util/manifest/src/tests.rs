@@ -146,6 +146,7 @@ fn a_wrapper_that_names_its_store_path_is_a_mistake_if_the_service_has_folders()
         (wrapper.as_str(), "persistent = ['uploads']", true),
         (&wrapper, "", false),
         (&wrapper, "writable = ['tmp'] # below DEPLOYINATOR_ROOT", false),
+        (&wrapper, "writable = ['tmp'] # below DEPLOYINATOR_ROOT\npersistent = ['uploads']", true),
         ("#!/bin/sh\nexec ./shop\n", "persistent = ['uploads']", false),
     ] {
         fs::write(root.join("bin/shop"), program).unwrap();

@@ -68,7 +68,6 @@ impl LastCopy {
     }
 }
 
-#[derive(Clone)]
 pub(super) struct LastCopies {
     pub(super) context: Arc<Context>,
     pub(super) link: Link,

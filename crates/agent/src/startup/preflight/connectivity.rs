@@ -8,7 +8,7 @@ use model::ServiceName;
 use ports::{Inventory, ListedState, Target, channel::Poll, fault::Chain};
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::{adapters::Adapters, configuration::Configuration, state_dir};
+use crate::{adapters::Adapters, configuration::Configuration, services::first_policy, state_dir};
 
 const STEP_TIMEOUT: Duration = Duration::from_secs(30);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,6 +34,9 @@ pub(crate) async fn check(path: &Path, settings: Settings) -> bool {
     let is_listed = step("inventory", check_inventory(&settings, &inventory)).await;
     passed &= is_listed && step("peers", check_peers(&settings, &inventory)).await;
     passed &= step("cluster", check_cluster(&settings)).await;
+    for problem in first_policy::warnings(&settings) {
+        passed &= step("first policy", async { Err(problem) }).await;
+    }
     for (name, service) in &settings.services {
         if let Some(channel) = &service.channel {
             passed &= step("channel", check_channel(&adapters, &configuration, name, &channel.url)).await;
@@ -117,7 +120,10 @@ async fn check_cluster(settings: &Settings) -> Finding {
     let address = socket.display().to_string().parse().map_err(|error| format!("{error}"))?;
     let status = api::Client::new(vec![address]).status(None).await.map_err(|error| error.to_string())?;
     if status.stale {
-        return Err(format!("no majority: {}", status.stale_reason));
+        return Err(format!(
+            "no majority: {}. If the peers answer, compare this host's cluster.name, {}, and its role or CA with theirs",
+            status.stale_reason, settings.cluster.name
+        ));
     }
     let host = settings.agent.host.as_str();
     let has_services = !settings.services.is_empty() || settings.system.is_some();

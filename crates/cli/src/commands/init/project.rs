@@ -19,6 +19,12 @@ const ELIXIR_COMMENT: &str = "\
 
 type Words = Vec<String>;
 
+/// Whether a flake offers a development shell, and no package to deploy.
+fn has_only_shells(flake: &str) -> bool {
+    let packages = ["packages.", "packages = {", "packages = for", "packages = each", "defaultPackage"];
+    flake.contains("devShell") && !packages.iter().any(|word| flake.contains(word))
+}
+
 /// The form in which a project is pushed.
 #[derive(Debug, Default)]
 enum Artifact {
@@ -61,7 +67,7 @@ impl Project {
         if let Some(dockerfile) = Dockerfile::find(root) {
             project.add_dockerfile(&dockerfile);
         }
-        if root.join("flake.nix").is_file() {
+        if read(root, "flake.nix").is_some_and(|flake| !has_only_shells(&flake)) {
             project.add_flake();
         }
         if project.services.is_empty() {

@@ -147,10 +147,11 @@ fn an_elixir_image_runs_without_distribution() {
 #[test]
 fn the_next_step_pushes_what_the_project_builds() {
     let flake = ("flake.nix", "");
-    let projects: [(&[_], &str, &str); 5] = [
+    let projects: [(&[_], &str, &str); 6] = [
         (&[], "this folder", "check the file, then preview a push: `deployinator push . --dry-run`"),
         (&[MIX], "Elixir", "push _build/prod/rel/shop "),
         (&[flake], "a Nix flake", "nix build`, then preview a push: `deployinator push ./result "),
+        (&[MIX, ("flake.nix", "devShells.default = mkShell { };")], "Elixir", "push "),
         (&[MIX, flake], "a Nix flake with Elixir", "push ./result "),
         (&[("Dockerfile", "FROM a"), flake], "a Dockerfile", "push docker-daemon:app "),
     ];

@@ -44,7 +44,12 @@ async fn find(tagged: &Tagged) -> Result<Vec<Address>, Failure> {
             "no running instance in {region} has the tag {TAG}={} and a {kind} address",
             tagged.cluster
         );
-        let next = "check the cluster's name, AWS_REGION and AWS_PROFILE";
+        let next = match tagged.is_public {
+            true => {
+                "check the cluster's name, AWS_REGION and AWS_PROFILE; for private addresses, use `ec2:CLUSTER`"
+            }
+            false => "check the cluster's name, AWS_REGION and AWS_PROFILE",
+        };
         return Err(Failure::new(Exit::Unavailable, text, Some(next)));
     }
     Ok(found.iter().take(MAX_AGENTS).filter_map(|address| address.to_string().parse().ok()).collect())
@@ -71,7 +76,12 @@ async fn instances(tagged: &Tagged) -> Result<(String, Vec<SocketAddr>), Failure
         poll: std::time::Duration::from_secs(60),
     });
     let mut listed = inventory.list().await.map_err(|fault| {
-        let next = "your AWS identity needs ec2:DescribeInstances; or name an agent's address with --agent";
+        let next = match fault.kind {
+            ports::fault::FaultKind::Permanent => {
+                "check AWS_REGION, and that your AWS identity has ec2:DescribeInstances; or name an agent's address with --agent"
+            }
+            _ => "try again, or name an agent's address with --agent",
+        };
         Failure::new(Exit::Unavailable, Chain(&fault).to_string(), Some(next))
     })?;
     listed.sort_by_key(|instance| instance.launched);
