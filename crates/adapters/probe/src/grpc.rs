@@ -9,7 +9,10 @@ use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-use crate::errors::{format_timeout, reason};
+use crate::{
+    errors::{format_timeout, reason},
+    network::no_connection,
+};
 
 /// Checks the health of `service`, or of the whole server if it is `None`.
 pub(crate) async fn check(
@@ -19,13 +22,12 @@ pub(crate) async fn check(
 ) -> Result<(), ProbeFailure> {
     let deadline = time::Instant::now() + timeout;
     let endpoint = Endpoint::from_shared(format!("http://{address}"));
-    let endpoint = endpoint.map_err(|error| ProbeFailure::Failed(format!("connect: {error}")))?;
+    let endpoint =
+        endpoint.map_err(|error| ProbeFailure::Failed(format!("connect to {address}: {error}")))?;
     let connected = time::timeout_at(deadline, endpoint.connect()).await;
-    let no_connection =
-        || ProbeFailure::Failed(format!("connect: no connection within {}", format_timeout(timeout)));
     let channel = connected
-        .map_err(|_| no_connection())?
-        .map_err(|error| ProbeFailure::Failed(format!("connect: {}", cause(&error))))?;
+        .map_err(|_| no_connection(timeout, address))?
+        .map_err(|error| ProbeFailure::Failed(format!("connect to {address}: {}", cause(&error))))?;
 
     let request = HealthCheckRequest { service: service.unwrap_or_default().to_owned() };
     let mut client = HealthClient::new(channel);

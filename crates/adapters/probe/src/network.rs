@@ -25,7 +25,7 @@ const BODY_TIMEOUT: Duration = Duration::from_millis(100);
 /// The connection was not accepted in time.
 pub async fn tcp(timeout: Duration, address: SocketAddr) -> Result<(), ProbeFailure> {
     let connected = time::timeout(timeout, connect(address)).await;
-    connected.unwrap_or_else(|_| Err(no_connection(timeout))).map(close)
+    connected.unwrap_or_else(|_| Err(no_connection(timeout, address))).map(close)
 }
 
 /// Probes with a GET request.
@@ -55,7 +55,7 @@ async fn fetch_status(
 ) -> Result<u16, ProbeFailure> {
     let deadline = time::Instant::now() + timeout;
     let connected = time::timeout_at(deadline, connect(address)).await;
-    let stream = connected.unwrap_or_else(|_| Err(no_connection(timeout)))?;
+    let stream = connected.unwrap_or_else(|_| Err(no_connection(timeout, address)))?;
     let answered = send(stream, request, deadline).await;
     answered
         .unwrap_or_else(|| Err(ProbeFailure::Failed(format!("no answer within {}", format_timeout(timeout)))))
@@ -63,7 +63,7 @@ async fn fetch_status(
 
 async fn connect(address: SocketAddr) -> Result<TcpStream, ProbeFailure> {
     TcpStream::connect(address).await.map_err(|error| {
-        let words = format!("connect: {}", reason(&error));
+        let words = format!("connect to {address}: {}", reason(&error));
         if is_resource_exhaustion(&error) { ProbeFailure::NotRun(words) } else { ProbeFailure::Failed(words) }
     })
 }
@@ -188,8 +188,8 @@ fn request(
     Ok(request)
 }
 
-fn no_connection(timeout: Duration) -> ProbeFailure {
-    ProbeFailure::Failed(format!("connect: no connection within {}", format_timeout(timeout)))
+pub(crate) fn no_connection(timeout: Duration, address: SocketAddr) -> ProbeFailure {
+    ProbeFailure::Failed(format!("connect to {address}: no connection within {}", format_timeout(timeout)))
 }
 
 fn describe(error: &hyper::Error) -> String {

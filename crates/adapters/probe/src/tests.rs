@@ -191,9 +191,10 @@ async fn a_connection_is_all_that_tcp_wants() {
 
 #[tokio::test]
 async fn where_nobody_listens_the_connection_is_refused() {
-    let refused = Err("connect: connection refused".to_owned());
-    assert_eq!(probe(&ProbeSpec::Tcp { timeout: TEST_TIMEOUT }, unused_address().await).await, refused);
-    assert_eq!(probe(&http("/", TEST_TIMEOUT), unused_address().await).await, refused);
+    let address = unused_address().await;
+    let refused = Err(format!("connect to {address}: connection refused"));
+    assert_eq!(probe(&ProbeSpec::Tcp { timeout: TEST_TIMEOUT }, address).await, refused);
+    assert_eq!(probe(&http("/", TEST_TIMEOUT), address).await, refused);
 }
 
 #[tokio::test]
@@ -209,7 +210,7 @@ async fn a_connection_that_does_not_come_about_is_given_up() {
         queued.push(stream);
         assert!(queued.len() < 100, "the queue never fills");
     }
-    let words = Err("connect: no connection within 100 ms".to_owned());
+    let words = Err(format!("connect to {address}: no connection within 100 ms"));
     assert_eq!(probe(&ProbeSpec::Tcp { timeout }, address).await, words);
     assert_eq!(probe(&http("/", timeout), address).await, words);
 }

@@ -80,8 +80,9 @@ type NoService = tonic_health::pb::health_server::HealthServer<tonic_health::ser
 
 #[tokio::test]
 async fn where_something_else_or_nobody_listens_it_fails() {
-    let refused = Err("connect: connection refused".to_owned());
-    assert_eq!(probe(&grpc(None, TEST_TIMEOUT), unused_address().await).await, refused);
+    let address = unused_address().await;
+    let refused = Err(format!("connect to {address}: connection refused"));
+    assert_eq!(probe(&grpc(None, TEST_TIMEOUT), address).await, refused);
     let service = service(Some("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")).await;
     let failure = probe(&grpc(None, TEST_TIMEOUT), service.address).await.expect_err("HTTP/1.1 is no gRPC");
     assert!(failure.starts_with("gRPC health: "), "{failure}");
