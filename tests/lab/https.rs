@@ -76,7 +76,11 @@ impl Internet {
             env::var("LAB_PACKAGES").context("LAB_PACKAGES is not set: run this by `cargo lab`")?;
         net::run(&["cp", "-r", &packages, &repository.display().to_string()])?;
         for host in 0..user.hosts.len() {
-            user.shell(host, &format!("cd '{}'{REPOSITORY}", repository.display()))?;
+            // A Debian 13 host has its own packages.
+            user.shell(
+                host,
+                &format!("cd /packages 2> /dev/null || cd '{}'{REPOSITORY}", repository.display()),
+            )?;
         }
 
         let (certificate, key) = (path("pebble.crt"), path("pebble.key"));

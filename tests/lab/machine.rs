@@ -39,6 +39,8 @@ pub(crate) struct Make {
     pub(crate) first_boot: Option<FirstBoot>,
     /// With a real systemd: none of our programs is installed.
     pub(crate) bare: bool,
+    /// With a real systemd: its root file system, instead of this machine's.
+    pub(crate) root: Option<PathBuf>,
     /// Whether its instance also has a public address.
     pub(crate) has_public_address: bool,
 }

@@ -96,6 +96,14 @@ pub(crate) fn add_public_address(number: u8) -> Result<Ipv4Addr> {
     Ok(address)
 }
 
+/// Gives a plugged-in host and this process IPv6 addresses. Returns the host's.
+pub(crate) fn add_ipv6_address(number: u8) -> Result<String> {
+    let address = format!("fd77::1:{number}");
+    run(&["ip", "addr", "replace", "fd77::1/64", "dev", SWITCH, "nodad"])?;
+    run(&["ip", "-n", &namespace(number), "addr", "add", &format!("{address}/64"), "dev", "eth0", "nodad"])?;
+    Ok(address)
+}
+
 /// Nothing that is sent from here reaches any other network: there is no interface but the loopback.
 fn alone() -> Result<()> {
     let known = fs::read_to_string("/proc/net/dev").context("read /proc/net/dev")?;

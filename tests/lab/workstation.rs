@@ -1,7 +1,7 @@
 //! A user's machine with an SSH key, and hosts that have only systemd and sshd.
 
 use std::{
-    fs,
+    env, fs,
     io::Write as _,
     path::{Path, PathBuf},
     process::Stdio,
@@ -81,8 +81,27 @@ impl Workstation {
 
     /// Boots the next host, and returns its index. Its sshd is started through the command `wrapper`.
     pub(crate) async fn boot(&mut self, wrapper: &str) -> Result<usize> {
+        self.boot_from(None, wrapper).await
+    }
+
+    /// Boots the next host as a provider makes it: minimal Debian 13, with ufw, and with SSH by IPv6.
+    pub(crate) async fn boot_cloud_host(&mut self) -> Result<()> {
+        let root = env::var("LAB_DEBIAN_13").context("LAB_DEBIAN_13 is not set: run this by `cargo lab`")?;
+        let index = self.boot_from(Some(root.into()), "env").await?;
+        let host = &self.hosts[index];
+        let ipv6 = net::add_ipv6_address(host.number)?;
+        self.shell(index, "grep -q 'VERSION_ID=.13' /etc/os-release; ufw allow 22/tcp; ufw --force enable")?;
+        self.trust(index)?;
+        let config = fs::read_to_string(self.home.join("ssh_config"))?;
+        let ipv4 = host.address;
+        let config =
+            config.replace(&format!("HostName {ipv4}\n"), &format!("HostName {ipv6}\nHostKeyAlias {ipv4}\n"));
+        Ok(fs::write(self.home.join("ssh_config"), config)?)
+    }
+
+    async fn boot_from(&mut self, root: Option<PathBuf>, wrapper: &str) -> Result<usize> {
         let index = self.hosts.len();
-        let make = Make { systemd: Some(self.programs.clone()), bare: true, ..Make::default() };
+        let make = Make { systemd: Some(self.programs.clone()), bare: true, root, ..Make::default() };
         let mut host = Machine::new(&self.net, u8::try_from(index + 1)?, self.dir.path(), make)?;
         generate_key(&host.disk.join("host_key"))?;
         host.switch_on()?;

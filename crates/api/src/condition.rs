@@ -2,7 +2,10 @@
 
 use std::fmt;
 
-use crate::v1::{Availability, HostPhase, HostStatus, RolloutWord, ServiceStatus};
+use crate::{
+    Call,
+    v1::{Availability, HostPhase, HostStatus, RolloutWord, ServiceStatus},
+};
 
 /// A service's overall health.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,7 +26,7 @@ pub struct Capacity {
     pub condition: Condition,
     /// Hosts in service.
     pub serving: usize,
-    /// Hosts that should be in service: they have a release or failed to start one, and are neither drained nor excluded.
+    /// Hosts that should be in service: they have a release, failed to start one or wait for a grant, and are neither drained nor excluded.
     pub expected: usize,
     /// Instances that still serve on the expected hosts that are out of service.
     pub remaining_instances: u32,
@@ -85,7 +88,8 @@ impl ServiceStatus {
         let should_serve = |host: &&HostStatus| {
             let has_release = host.current.is_some()
                 || (self.completed.is_some() && (host.counted || host.last_failure.is_some()));
-            (has_release || none_serves) && host.parked.is_none() && host.excluded.is_none()
+            let is_due = has_release || none_serves || self.awaits_grant_for(host);
+            is_due && host.parked.is_none() && host.excluded.is_none()
         };
         let hosts: Vec<&HostStatus> = self.hosts.iter().filter(should_serve).collect();
         let serving = hosts.iter().filter(|host| host.serves()).count();
@@ -102,6 +106,12 @@ impl ServiceStatus {
             _ => Condition::Degraded,
         };
         Capacity { condition, serving, expected: hosts.len(), remaining_instances }
+    }
+
+    /// Whether the host cannot start the service until an operator grants it the secrets.
+    fn awaits_grant_for(&self, host: &HostStatus) -> bool {
+        let mut remedies = self.holds.iter().flat_map(|hold| &hold.remedies);
+        remedies.any(|it| it.call == Call::GrantSecrets.rules().name && it.host.as_ref() == Some(&host.host))
     }
 
     /// The excluded hosts that serve a quarantined release. No rollout takes them off it.
@@ -178,6 +188,18 @@ mod tests {
             "new" => HostStatus { current: None, ..out },
             _ => out,
         }
+    }
+
+    #[test]
+    fn a_host_that_waits_for_a_grant_raises_an_alarm() {
+        let grant = v1::Remedy { call: "GrantSecrets".into(), host: Some("h2".into()), ..Default::default() };
+        let service = ServiceStatus {
+            hosts: vec![host("in"), HostStatus { host: "h2".into(), ..host("new") }],
+            completed: Some(v1::Release::default()),
+            holds: vec![v1::Hold { remedies: vec![grant], ..Default::default() }],
+            ..Default::default()
+        };
+        assert_eq!(service.capacity().to_string(), "DEGRADED, 1 of 2 in service");
     }
 
     #[test]

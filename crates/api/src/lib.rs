@@ -15,6 +15,7 @@ mod cursor;
 mod database;
 mod enum_names;
 pub mod exit;
+mod failure;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
 pub mod format;
@@ -42,6 +43,7 @@ pub use convert::{
 pub use cursor::InvalidCursor;
 pub use enum_names::{code, word};
 pub use exit::Exit;
+pub use failure::Failure;
 pub use logs::{LogKey, LogPositions};
 pub use operation::Operation;
 pub use responses::{MaybeStale, Stale};

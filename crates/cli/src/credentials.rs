@@ -11,12 +11,12 @@ use std::{
 use api::Exit;
 use model::key::KeyId;
 use ports::fault::Chain;
+use provision::saved_fleets::Fleets;
 use tls::{Book, Credentials, Kind, Name, OwnKey, Sources};
 
 use crate::{
     failure::Failure,
     identity::{Account, GitHub, Token, UserNotary},
-    saved_fleets::Fleets,
 };
 
 /// Cached agent keys, and the keys of other profiles and jobs, are deleted at this age.

@@ -3,7 +3,7 @@
 //! Guarantees: the exit code reflects the outcome ([`api::Exit`]), and each error states the attempted action, the cause
 //! and the next step.
 //!
-//! Out of scope: private APIs. The CLI uses only the public gRPC API, and can connect to any agent.
+//! Out of scope: private APIs. The CLI uses only the public gRPC API, and can connect to any agent. SSH is in the `provision` crate.
 
 mod args;
 mod commands;
@@ -12,7 +12,6 @@ mod failure;
 mod hold_guide;
 mod identity;
 mod render;
-mod saved_fleets;
 
 use std::process::ExitCode;
 
@@ -44,7 +43,7 @@ pub fn main(version: &'static str) -> ExitCode {
     };
     let json = arguments.is_json();
     let code = runtime.block_on(commands::run(arguments)).unwrap_or_else(|failure| {
-        failure.print(json);
+        failure::print(&failure, json);
         failure.exit.code()
     });
     ExitCode::from(code)

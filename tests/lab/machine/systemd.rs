@@ -31,8 +31,8 @@ const UP: [&str; 2] = ["running", "degraded"];
 const UNDER_WAY: [&str; 3] = ["starting", "running", "degraded"];
 /// Systemd divides the cgroup that it is started in, of each version that there is. What `systemd-nspawn` notes in `/run` ends with it.
 const BOOT: &str = r#"set -e
-root=$1 cgroup=$2
-shift 2
+base=$1 root=$2 cgroup=$3
+shift 3
 for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
     [ -e $tree/cgroup.procs ] || continue
     mkdir $tree/$cgroup
@@ -40,7 +40,7 @@ for tree in /sys/fs/cgroup /sys/fs/cgroup/systemd /sys/fs/cgroup/unified; do
 done
 mkdir -p /run/systemd
 mount -t tmpfs tmpfs /run/systemd
-mount --bind / "$root"
+mount --bind "$base" "$root"
 exec systemd-nspawn "$@"
 "#;
 
@@ -76,6 +76,11 @@ impl Machine {
         let mut outside = Command::new("unshare");
         cloud::without_own_account(&mut outside);
         outside.args(["--mount", "--propagation", "private", "bash", "-c", BOOT, "boot"]);
+        if self.make.root.is_some() {
+            // Since version 256, systemd refuses the first version of cgroups.
+            outside.env("SYSTEMD_NSPAWN_UNIFIED_HIERARCHY", "1");
+        }
+        outside.arg(self.make.root.as_deref().unwrap_or(Path::new("/")));
         outside.arg(&root).arg(cgroup()?).args(self.container(&root, programs)?);
         outside.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         let mut outside = outside.spawn().context("switch a host on")?;
@@ -122,7 +127,9 @@ impl Machine {
         ];
         let own = own.map(|(folder, place)| format!("--bind={}:{place}", self.disk.join(folder).display()));
         words.extend(own);
-        words.extend(foreign::hidden()?);
+        if self.make.root.is_none() {
+            words.extend(foreign::hidden()?);
+        }
         // Releases name the demo's service and the lab's files by their paths. Without what is mounted below: this host's root is.
         words.push(format!("--bind={lab}:{lab}:norbind", lab = lab.display()));
         words.push(format!("--bind-ro={}", built.display()));

@@ -79,7 +79,7 @@ async fn revocation_outlasts_setup(user: &Workstation) -> Result<()> {
     std::fs::write(&file, "KEY=value")?;
     user.cli(&format!("secrets import {} --service web", file.display()), 0).await?;
     user.cli("secrets revoke h1 --service web", 0).await?;
-    user.setup("h1 --service web", 0).await?;
+    contains(&user.setup("h1 --service web", 1).await?, &["not ready", "h1 has no grant"])?;
     contains(&user.cli("secrets list --service web", 0).await?, &["not granted: h1"])
 }
 

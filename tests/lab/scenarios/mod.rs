@@ -4,6 +4,7 @@ mod api_faults;
 mod archives;
 mod bad_releases;
 mod beside;
+mod cloud_hosts;
 mod control;
 mod first_boot;
 mod good_releases;

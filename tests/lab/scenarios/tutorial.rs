@@ -1,9 +1,10 @@
-//! Runs docs/tutorial.md, and compares the output that it shows with the real one.
+//! Runs docs/tutorial.md on hosts as a provider makes them, and compares the output that it shows with the real one.
 
 use anyhow::{Result, ensure};
 
 use crate::{
-    https::{Internet, leftovers},
+    https::{DOMAIN, Internet, leftovers},
+    system::contains,
     workstation::{Workstation, play},
 };
 
@@ -11,13 +12,23 @@ const PAGE: &str = include_str!("../../../docs/tutorial.md");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn s45_the_tutorial_works_and_shows_real_output() -> Result<()> {
-    play(3, async |user: &mut Workstation| {
+    play(0, async |user: &mut Workstation| {
+        for _ in 0..3 {
+            user.boot_cloud_host().await?;
+        }
         let _internet = Internet::start(user, 0).await?;
+        closed_ports_are_refused(user).await?;
         let (mut output, mut compared, mut invented) = (Vec::new(), 0, Vec::new());
         for block in PAGE.split("```").skip(1).step_by(2) {
             if let Some(commands) = block.strip_prefix("sh\n") {
                 let code = i32::from(commands.contains("# exits with 1"));
-                output = user.follow(commands, code).await?.lines().map(without_variables).collect();
+                // The aliases log in as a user with sudo.
+                output = user
+                    .follow(&commands.replace("root@", ""), code)
+                    .await?
+                    .lines()
+                    .map(without_variables)
+                    .collect();
             } else if let Some(shown) = block.strip_prefix("text\n") {
                 for line in shown.lines().filter(|line| !["", "…"].contains(line)) {
                     // A line that ends with an ellipsis is shortened.
@@ -33,9 +44,23 @@ async fn s45_the_tutorial_works_and_shows_real_output() -> Result<()> {
         ensure!(20 < compared, "only {compared} lines of output were found");
         let left = leftovers(user, 0)?;
         ensure!(left.is_empty(), "{left}");
-        Ok(())
+        contains(
+            &user.shell(1, "ufw show added")?,
+            &["allow 22/tcp", "from 10.77.1.1 to any port 8079,8080,8180"],
+        )
     })
     .await
+}
+
+async fn closed_ports_are_refused(user: &Workstation) -> Result<()> {
+    let bare = user.snapshot()?;
+    let output =
+        user.setup(&format!("h1 h2 h3 --service web --port 8080 --domain {DOMAIN} --install"), 5).await?;
+    ensure!(user.snapshot()? == bare, "a host was changed");
+    contains(
+        &output,
+        &["ufw allow 80,443,7100/tcp", "from 10.77.1.1 to any port 8079,8080,8180", "--open-ports"],
+    )
 }
 
 /// Drops words with a digit, such as times, ids and host names, and the units of durations and sizes.

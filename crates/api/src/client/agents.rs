@@ -62,9 +62,10 @@ impl Agents {
 
     /// Returns a list with only the agent at `address`, or else the preferred one.
     pub(super) fn pinned(&self, address: Option<Address>) -> Self {
+        let host = self.host.clone().filter(|_| address.is_none());
         let address = address.or_else(|| self.in_order().next().map(|agent| self.address(agent).clone()));
         let agents = Self::new(address.into_iter().collect(), self.timeouts, self.tls.clone());
-        Self { keepalive_timeout: PINNED_KEEPALIVE_TIMEOUT, ..agents }
+        Self { host, keepalive_timeout: PINNED_KEEPALIVE_TIMEOUT, ..agents }
     }
 
     /// Returns a list with only the preferred agent, whose connection survives a suspension of this process. A ping that is

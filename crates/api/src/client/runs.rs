@@ -1,10 +1,13 @@
 //! Calls for one-off commands. Each applies to the called agent's own host, so use a [pinned](Client::pinned) client.
 
 use std::{
+    net::SocketAddr,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
+use futures_util::stream::FuturesUnordered;
+use model::HostId;
 use tokio::sync::mpsc;
 use tokio_stream::{StreamExt as _, wrappers::ReceiverStream};
 use tonic::{Status, Streaming};
@@ -64,11 +67,34 @@ impl Texts for RunOutput {
     }
 }
 
+/// Spares the other agents a connection where a host's own address works.
+const OWN_ADDRESS_HEAD_START: Duration = Duration::from_millis(250);
+
 impl Client {
     /// A client that calls only the agent at `address`, or else the one that answered last.
     #[must_use]
     pub fn pinned(&self, address: Option<Address>) -> Self {
         Self { agents: Arc::new(self.agents.pinned(address)), neutralizes: self.neutralizes }
+    }
+
+    /// A client that calls only `host`: at its `own` address, or at a known one, as behind NAT or a tunnel.
+    pub async fn pinned_to_host(&self, host: &HostId, own: SocketAddr) -> Self {
+        let attempts =
+            self.agents.routes_to(host, own).into_iter().enumerate().map(async |(index, route)| {
+                if index > 0 {
+                    tokio::time::sleep(OWN_ADDRESS_HEAD_START).await;
+                }
+                let client = Self { agents: Arc::new(route), neutralizes: self.neutralizes };
+                client.who_am_i().await.ok().map(|_| client)
+            });
+        let mut attempts: FuturesUnordered<_> = attempts.collect();
+        while let Some(attempt) = attempts.next().await {
+            if let Some(client) = attempt {
+                return client.pinned(None);
+            }
+        }
+        // The caller's own call then reports why this address fails.
+        self.pinned(own.to_string().parse().ok())
     }
 
     /// Whether this client calls a Unix socket, and has no credentials for any other agent.

@@ -50,8 +50,8 @@ pub(crate) struct Configure {
 
 #[derive(Debug, Args)]
 pub(crate) struct Upgrade {
-    /// Folder with the Linux builds of deployinatord, deployinatord-keeper and deployinator. Default: the folder of
-    /// this program.
+    /// Folder with the Linux builds of deployinatord, deployinatord-keeper and deployinator; or the folder or https URL
+    /// of a release's tarballs and SHA256SUMS. Default: the folder of this program.
     #[arg(long, value_name = "FOLDER")]
     pub(crate) programs: Option<PathBuf>,
     /// Allow programs that are older than those on the hosts.

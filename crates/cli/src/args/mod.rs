@@ -36,7 +36,6 @@ mod run;
 mod runs;
 mod schema;
 mod secrets;
-mod setup;
 mod shared;
 mod sign;
 mod start;
@@ -48,6 +47,8 @@ mod ui;
 mod watch;
 
 use clap::{Args, Parser, Subcommand, ValueEnum};
+
+pub(crate) use provision::options::{Destination, Setup, SshArgs};
 
 pub(crate) use self::{
     abort::*,
@@ -82,7 +83,6 @@ pub(crate) use self::{
     runs::*,
     schema::*,
     secrets::*,
-    setup::*,
     shared::*,
     sign::*,
     start::*,

@@ -1,6 +1,6 @@
 //! Arguments that several commands share.
 
-use std::{path::PathBuf, time::Duration};
+use std::time::Duration;
 
 use clap::{Arg, ArgGroup, Args, ValueEnum};
 use model::{HostId, ServiceName};
@@ -154,17 +154,6 @@ pub(crate) struct WaitFor {
     /// stays in effect. Default: no limit, or one minute without a majority.
     #[arg(long, value_parser = humantime::parse_duration, requires = "wait")]
     pub(crate) timeout: Option<Duration>,
-}
-
-/// Options of the commands that reach hosts by SSH.
-#[derive(Debug, Clone, Default, Args)]
-pub(crate) struct SshArgs {
-    /// SSH configuration file to use instead of ~/.ssh/config.
-    #[arg(long, value_name = "FILE")]
-    pub(crate) ssh_config: Option<PathBuf>,
-    /// Check the hosts and show the plan, without changing anything.
-    #[arg(long)]
-    pub(crate) dry_run: bool,
 }
 
 /// All hosts of a fleet, or some of them.

@@ -10,15 +10,13 @@ use std::{
 
 use api::Exit;
 use ports::fault::Chain;
+use provision::{
+    certificates::{stored, stored_key},
+    local::{self, RECORD_FILE},
+};
 use tls::{Authority, AuthorityError, Kind};
 
-use super::{
-    Context,
-    shared::provision::{
-        certificates::{stored, stored_key},
-        local::{self, RECORD_FILE},
-    },
-};
+use super::{Context, shared::session};
 use crate::{
     args::{self, GlobalOptions},
     failure::Failure,
@@ -55,7 +53,8 @@ pub(super) async fn run(context: &mut Context, args: args::Ca) -> Result<u8, Fai
 
 /// The folder of the CA, and the one for the certificates.
 fn folders(kind: Kind, args: &args::Issue, options: &GlobalOptions) -> (PathBuf, PathBuf) {
-    let of_setup = local::folder_of(options).filter(|_| args.ca.is_none() && !Path::new(DEFAULT_CA).exists());
+    let of_setup =
+        session::folder_of(options).filter(|_| args.ca.is_none() && !Path::new(DEFAULT_CA).exists());
     let (ca, into) = match of_setup {
         Some(folder) => (folder.join(DEFAULT_CA), folder.join(local::certificates_folder(kind))),
         None => (DEFAULT_CA.into(), ".".into()),

@@ -3,6 +3,7 @@
 mod takeover;
 
 use api::Exit;
+use provision::saved_fleets::SavedFleet;
 
 use super::shared::connection::{invalid_agents, saved_fleets, tls_source, token};
 use crate::{
@@ -10,7 +11,6 @@ use crate::{
     credentials::{TlsSource, login},
     failure::Failure,
     render::{Done, Printer},
-    saved_fleets::SavedFleet,
 };
 
 pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOptions) -> Result<u8, Failure> {
@@ -40,7 +40,11 @@ pub(super) fn run(printer: &mut Printer, args: args::Fleets, common: &GlobalOpti
             }
             let before = fleets.get(&fleet).ok();
             let tls = tls_source(common).or_else(|| before.as_ref()?.tls.as_deref().map(TlsSource::read));
-            let tls = tls.map(|source| source.for_fleet(&fleet)).transpose()?;
+            let tagged = agents.iter().find_map(|agent| match agent {
+                args::Agents::Tagged(tagged) => Some(tagged.cluster.to_string()),
+                args::Agents::At(_) => None,
+            });
+            let tls = tls.map(|source| source.for_fleet(tagged.as_ref().unwrap_or(&fleet))).transpose()?;
             if let Some(source) = &tls {
                 // Validate the credentials before saving them.
                 login(source, token(common)?, &[])?;

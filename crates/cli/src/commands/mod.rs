@@ -58,7 +58,7 @@ pub(crate) use self::system::pack::Args as SystemPack;
 use crate::{
     args::{Arguments, Command, Gate, GlobalOptions, Hosts, OperatorArgs, OverrideArgs, Policy, System},
     failure::Failure,
-    render::Printer,
+    render::{Done, Printer},
 };
 
 /// State shared by all commands.
@@ -146,6 +146,12 @@ async fn dispatch(context: &mut Context, command: Command, common: &GlobalOption
 }
 
 impl Context {
+    /// Prints the result of a command that has succeeded.
+    fn finish(&mut self, done: &Done) -> Result<u8, Failure> {
+        self.printer.done(done);
+        Ok(Exit::Done.code())
+    }
+
     /// Fetches a service's status, ignoring errors. Use it only for supplementary output.
     async fn try_status(&self, service: &ServiceName) -> Option<ServiceStatus> {
         let status = self.client.status(Some(service)).await.ok()?;

@@ -6,21 +6,21 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::{Exit, Operation, v1};
 use model::{HostId, fleet::Ban};
+use provision::{
+    Session,
+    certificates::{self, stored, stored_key},
+    collect_all,
+    edits::{self, Edit},
+    facts::Host,
+    files::{self, FLEET_FILE},
+    incomplete, unchanged,
+};
 use tls::{Expiry, Kind};
 use toml::{Table, Value};
 
 use super::{
     Context, operator,
-    shared::confirm,
-    shared::provision::{
-        self, Session,
-        certificates::{self, stored, stored_key},
-        collect_all,
-        edits::{self, Edit},
-        facts::Host,
-        files::{self, FLEET_FILE},
-        incomplete, unchanged,
-    },
+    shared::{confirm, session},
 };
 use crate::{
     args::{AddPerson, People, RemovePerson, SshArgs},
@@ -45,8 +45,8 @@ fn file_of(name: &HostId) -> String {
 
 async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
     let AddPerson { name, key, ssh, .. } = args;
-    let mut session = Session::existing(context, ssh, OTHERWISE).await?;
-    let edits = plan_addition(&mut session, args).await.map_err(unchanged)?;
+    let session = session::existing(context, ssh, OTHERWISE).await?;
+    let edits = plan_addition(&session, args).await.map_err(unchanged)?;
     let folder = session.local.certificates(Kind::Person).join(name.as_str());
     let replaced = stored_key(&folder).filter(|old| key.is_some_and(|new| new != *old));
     let before: BTreeSet<String> =
@@ -72,9 +72,9 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
                 .into_iter()
                 .chain(key.map(|_| format!("issue a certificate for {name}"))),
         );
-        return session.finish(&provision::dry_run(done));
+        return context.finish(&session::dry_run(done));
     }
-    edits::apply(&mut session, &edits).await?;
+    edits::apply(&session, &edits).await?;
     let mut done = Done::plain("people add")
         .line(format!("{name} has the role {after} in fleet {}", session.local.fleet))
         .line(format!(
@@ -100,10 +100,10 @@ async fn add(context: &mut Context, args: &AddPerson) -> Result<u8, Failure> {
             file.display()
         ));
     }
-    session.finish(&done)
+    context.finish(&done)
 }
 
-async fn plan_addition(session: &mut Session<'_>, args: &AddPerson) -> Result<Vec<Edit>, Failure> {
+async fn plan_addition(session: &Session, args: &AddPerson) -> Result<Vec<Edit>, Failure> {
     let AddPerson { name, role, services, key, .. } = args;
     let refuse = |text: String, next: &str| Err(Failure::new(Exit::Rejected, text, Some(next)));
     let folder = session.local.certificates(Kind::Person).join(name.as_str());
@@ -121,7 +121,7 @@ async fn plan_addition(session: &mut Session<'_>, args: &AddPerson) -> Result<Ve
             );
         }
     }
-    let bans = session.context.client.bans().await.unwrap_or_default();
+    let bans = session.client.bans().await.unwrap_or_default();
     if find_ban(&bans.bans, name.as_str()).is_some() {
         let next = format!(
             "choose another name; or lift the ban, which also admits their earlier keys again: `deployinator ban lift --person {name}`"
@@ -219,8 +219,8 @@ fn other_files(Edit { after, .. }: &Edit, name: &HostId) -> String {
 }
 
 async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePerson) -> Result<u8, Failure> {
-    let mut session =
-        Session::existing(context, &ssh, "otherwise ban them: `deployinator ban add --person NAME`").await?;
+    let session =
+        session::existing(context, &ssh, "otherwise ban them: `deployinator ban add --person NAME`").await?;
     if session.local.own_name().as_deref() == Some(name.as_str()) {
         let next = "make a colleague an admin, and let them take over and remove you";
         return Err(Failure::new(
@@ -230,7 +230,7 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
         ));
     }
     session.require_cluster()?;
-    let bans = session.context.client.bans().await?;
+    let bans = session.client.bans().await?;
     let is_banned = find_ban(&bans.bans, name.as_str()).is_some();
     let has_certificate = stored(&session.local.certificates(Kind::Person).join(name.as_str())).is_some();
     // Only the hosts can tell any other name from a typing error.
@@ -247,7 +247,7 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
             subject: Some(Ban::Person(name.to_string()).into()),
             by: Some(operator(by).into()),
         };
-        session.context.client.operate(Operation::AddBan(request)).await?;
+        session.client.operate(Operation::AddBan(request)).await?;
         session.progress(&format!("{name} is banned"));
     }
     let after_ban = |failure: Failure| match ssh.dry_run {
@@ -258,13 +258,13 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
         }),
     };
     let hosts = inspected.unwrap_or_else(|| session.select(&[]));
-    let edits = hosts.and_then(|hosts| plan_removal(&mut session, hosts, &name)).map_err(after_ban)?;
+    let edits = hosts.and_then(|hosts| plan_removal(&session, hosts, &name)).map_err(after_ban)?;
     let mut done = if ssh.dry_run {
         let done =
             Done::plain("people remove --dry-run").line(format!("plan for fleet {}", session.local.fleet));
         edits::differences(&edits).into_iter().fold(done.line(format!("ban {name}")), Done::line)
     } else {
-        edits::apply(&mut session, &edits).await?;
+        edits::apply(&session, &edits).await?;
         session.local.forget(Kind::Person, &name)?;
         Done::plain("people remove")
             .line(format!("{name} is banned, and removed from fleet {}", session.local.fleet))
@@ -274,14 +274,14 @@ async fn remove(context: &mut Context, RemovePerson { name, by, ssh }: RemovePer
     done.details.extend(
         left.iter().map(|files| format!("your file {files} still names {name}; the ban applies anyway")),
     );
-    let bans = session.context.client.bans().await.unwrap_or_default().bans;
+    let bans = session.client.bans().await.unwrap_or_default().bans;
     let pending = find_ban(&bans, name.as_str()).into_iter().flat_map(|ban| &ban.pending);
     done.details.extend(pending.map(|request| format!("pending: {request}")));
     let next = "revoke their SSH access, and change the secrets that they know. If they have a copy of the fleet's folder, replace the CA";
-    session.finish(&if ssh.dry_run { provision::dry_run(done) } else { done.next(next) })
+    context.finish(&if ssh.dry_run { session::dry_run(done) } else { done.next(next) })
 }
 
-fn plan_removal(session: &mut Session<'_>, hosts: Vec<Host>, name: &HostId) -> Result<Vec<Edit>, Failure> {
+fn plan_removal(session: &Session, hosts: Vec<Host>, name: &HostId) -> Result<Vec<Edit>, Failure> {
     let own_name = session.local.own_name();
     let edits = collect_all(hosts.into_iter().map(|host| {
         let mut after = host.facts.files.clone();
@@ -296,7 +296,7 @@ fn plan_removal(session: &mut Session<'_>, hosts: Vec<Host>, name: &HostId) -> R
 }
 
 async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {
-    let mut session = Session::existing(context, ssh, OTHERWISE).await?;
+    let session = session::existing(context, ssh, OTHERWISE).await?;
     let hosts = session.select(&[])?;
     let mut entries: BTreeMap<(String, String), Vec<HostId>> = BTreeMap::new();
     for host in &hosts {
@@ -315,7 +315,7 @@ async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {
             entries.entry((name, format!("{}{scope}", person.role))).or_default().push(host.name());
         }
     }
-    let bans = session.context.client.bans().await.unwrap_or_default().bans;
+    let bans = session.client.bans().await.unwrap_or_default().bans;
     let mut done = Done::plain("people list").line(format!("people of fleet {}", session.local.fleet));
     for ((name, role), on) in entries {
         let expiry = stored(&session.local.certificates(Kind::Person).join(&name))
@@ -330,5 +330,5 @@ async fn list(context: &mut Context, ssh: &SshArgs) -> Result<u8, Failure> {
             [role].into_iter().chain(notes.into_iter().flatten()).collect::<Vec<_>>().join("; ")
         ));
     }
-    session.finish(&done)
+    context.finish(&done)
 }

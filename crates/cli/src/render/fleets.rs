@@ -1,9 +1,10 @@
 //! The output of `fleets list`.
 
+use provision::saved_fleets::SavedFleet;
 use serde_json::{Value, json};
 
 use super::{paint::Paint, table::Table};
-use crate::{failure::Failure, saved_fleets::SavedFleet};
+use crate::failure::Failure;
 
 type Named = (Result<SavedFleet, Failure>, String);
 

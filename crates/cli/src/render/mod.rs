@@ -47,6 +47,7 @@ use api::{
     v1::{ClusterShowResponse, HistoryResponse, PreviewPushResponse, PushResponse, StatusResponse},
 };
 use model::{HostId, RolloutId, ServiceName, output};
+use provision::saved_fleets::SavedFleet;
 use serde_json::{Value, json};
 
 pub(crate) use self::{
@@ -69,7 +70,6 @@ use self::{fleet_options::with_fleet_options, live::Live, paint::Paint};
 use crate::{
     args::{Color, Output},
     failure::Failure,
-    saved_fleets::SavedFleet,
 };
 
 /// Redacts, sanitizes and wraps a line for stderr.

@@ -4,6 +4,7 @@
 //! starts ends with it, and nothing that it sends leaves it.
 
 mod cgroups;
+mod debian;
 
 use std::{
     num::NonZeroUsize,
@@ -35,7 +36,9 @@ const NIXOS_EXAMPLE: &str = "nixos_example::";
 /// Scenarios that need the programs of the last release.
 const LIFECYCLE: &str = "lifecycle::";
 /// Scenarios that need Caddy.
-const WITH_CADDY: [&str; 4] = ["https::", LIFECYCLE, "tutorial::", "images::"];
+const WITH_CADDY: [&str; 5] = ["https::", LIFECYCLE, TUTORIAL, "images::", "cloud_hosts::"];
+/// The scenario whose hosts run Debian 13.
+const TUTORIAL: &str = "tutorial::";
 /// Longest time of a scenario; four times that with `--full`.
 const LIMIT: Duration = Duration::from_secs(20 * 60);
 /// So many scenarios at the same time: most of their time passes in waiting, and two cores bear three.
@@ -186,6 +189,10 @@ fn play(shell: &Shell, mut runner: Runner, mut scenarios: Vec<Test>) -> Result<S
         }
         runner.environment.push(("LAB_PACKAGES", packages.into()));
         runner.environment.push(("LAB_PATH_WITH_CADDY", proxies::path_with_caddy(shell)?));
+    }
+    if scenarios.iter().any(|scenario| scenario.name.contains(TUTORIAL)) {
+        let root = debian::root(shell, &Metadata::of_workspace(shell)?.target_directory)?;
+        runner.environment.push(("LAB_DEBIAN_13", root.into()));
     }
     if scenarios.iter().any(needs_terraform) {
         runner.environment.push(("PATH", terraform::path(shell)?));

@@ -79,6 +79,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "version",
         ],
     ),
+    ("provision", &["api", "atomicfile", "config", "httpclient", "model", "ports", "tls", "tomldepth"]),
     (
         "cli",
         &[
@@ -93,8 +94,8 @@ const ARROWS: &[(&str, &[&str])] = &[
             "ociimage",
             "oidc",
             "ports",
+            "provision",
             "tls",
-            "tomldepth",
             "ttymodes",
             "ui",
             "version",

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 use super::suggested_commands::{files, root};
 
 /// Crates whose strings appear on a terminal or in a log.
-const USER_FACING_CRATES: [&str; 16] = [
+const USER_FACING_CRATES: [&str; 17] = [
     "agent",
     "api",
     "adapters/aws",
@@ -19,6 +19,7 @@ const USER_FACING_CRATES: [&str; 16] = [
     "adapters/nixstore",
     "ports",
     "adapters/probe",
+    "provision",
     "raft",
     "supervisor",
     "util/httpclient",
@@ -108,7 +109,7 @@ fn no_text_has_a_word_that_only_its_authors_know() {
 #[test]
 fn the_command_line_names_no_page_of_the_repository() {
     let mut sources = Vec::new();
-    for name in ["api", "cli", "config", "model"] {
+    for name in ["api", "cli", "config", "model", "provision"] {
         files(&root().join("crates").join(name).join("src"), "rs", &mut sources);
     }
     sources.retain(|path| {

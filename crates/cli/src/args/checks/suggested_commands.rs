@@ -29,7 +29,7 @@ pub(super) fn files(dir: &Path, extension: &str, found: &mut Vec<PathBuf>) {
 
 fn sources() -> Vec<PathBuf> {
     let mut found = Vec::new();
-    for name in ["agent", "api", "cli", "host", "model", "ui"] {
+    for name in ["agent", "api", "cli", "host", "model", "provision", "ui"] {
         files(&root().join("crates").join(name).join("src"), "rs", &mut found);
     }
     found.retain(|path| !path.parent().is_some_and(|folder| folder.ends_with("args/checks")));

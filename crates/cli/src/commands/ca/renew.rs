@@ -4,24 +4,21 @@ use std::time::Duration;
 
 use api::Exit;
 use model::key::KeyId;
+use provision::{
+    Request, Session,
+    certificates::{self, NewKey},
+    cluster,
+    facts::Host,
+    incomplete, join,
+    local::CERTIFICATE_DAYS,
+    unchanged,
+};
 use tls::Kind;
 use tokio::time::timeout;
 
 use crate::{
     args::Renew,
-    commands::{
-        Context,
-        shared::provision::{
-            self, Session,
-            certificates::{self, NewKey},
-            cluster,
-            facts::Host,
-            incomplete, join,
-            local::CERTIFICATE_DAYS,
-            ssh::Requests,
-            unchanged,
-        },
-    },
+    commands::{Context, shared::session},
     failure::Failure,
     render::Done,
 };
@@ -33,7 +30,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failure> {
     let otherwise =
         "otherwise renew each certificate with `deployinator ca host HOST` or `deployinator ca person NAME`";
-    let mut session = Session::existing(context, &args.ssh, otherwise).await?;
+    let session = session::existing(context, &args.ssh, otherwise).await?;
     let authority = session.local.authority().map_err(unchanged)?;
     let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;
     // A user whose own certificate has expired could not even remove a dead host.
@@ -47,7 +44,7 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
         done.details.extend(
             people.iter().map(|(name, _)| format!("{name}: issue a new certificate for the same key")),
         );
-        return session.finish(&provision::dry_run(done));
+        return context.finish(&session::dry_run(done));
     }
     let mut done = Done::plain("ca renew")
         .line(format!("renewed the certificates of {names}, for {CERTIFICATE_DAYS} days"));
@@ -72,7 +69,7 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
     }
     session.progress("waiting until the agents have loaded their certificates");
     for (host, key) in hosts.iter().zip(keys) {
-        done.details.extend(confirm(&mut session, host, key).await?);
+        done.details.extend(confirm(&session, host, key).await?);
     }
     if let Some(expiry) = authority
         .expiry()
@@ -83,10 +80,10 @@ pub(super) async fn run(context: &mut Context, args: &Renew) -> Result<u8, Failu
             expiry.date()
         ));
     }
-    session.finish(&done.next(format!("back up {}", session.local.folder.display())))
+    context.finish(&done.next(format!("back up {}", session.local.folder.display())))
 }
 
-fn renew(session: &Session<'_>, host: &Host) -> Result<KeyId, Failure> {
+fn renew(session: &Session, host: &Host) -> Result<KeyId, Failure> {
     let files = &host.facts.files;
     let folder = files
         .value(&["transport", "tls"])
@@ -97,17 +94,15 @@ fn renew(session: &Session<'_>, host: &Host) -> Result<KeyId, Failure> {
             "renew the other hosts with `--host NAME`",
         ));
     };
-    let key = NewKey::create(session, host, (&folder, address.ip()), Requests::default())?;
-    let mut requests = Requests::default();
-    key.install(&mut requests);
-    requests.push("check", "");
-    session.ssh.run(&host.ssh, "install the certificate", &requests)?;
+    let key = NewKey::create(session, host, &folder, address.ip())?;
+    let requests: Vec<_> = key.install().into_iter().chain([Request::Check]).collect();
+    session.run(&host.ssh, "install the certificate", &requests)?;
     key.record(&session.local, &host.name())?;
     Ok(key.public.id())
 }
 
 /// Waits until the agent presents the new key. Returns a note if that cannot be seen from this machine.
-async fn confirm(session: &mut Session<'_>, host: &Host, key: KeyId) -> Result<Option<String>, Failure> {
+async fn confirm(session: &Session, host: &Host, key: KeyId) -> Result<Option<String>, Failure> {
     let name = host.name();
     if !host.facts.is_running {
         return Ok(Some(format!(

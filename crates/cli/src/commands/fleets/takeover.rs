@@ -8,20 +8,18 @@ use std::{
 };
 
 use api::Exit;
+use provision::{
+    join,
+    local::{LocalState, RECORD_FILE, Record, certificates_folder, failed, lock},
+    saved_fleets::Fleets,
+};
 use tls::Kind;
 
 use crate::{
     args::{self, GlobalOptions},
-    commands::shared::{
-        connection::invalid_agents,
-        provision::{
-            self, join,
-            local::{LocalState, RECORD_FILE, Record, certificates_folder, failed, lock},
-        },
-    },
+    commands::shared::{connection::invalid_agents, session},
     failure::Failure,
     render::{Done, set_fleet_options},
-    saved_fleets::Fleets,
 };
 
 pub(super) fn run(
@@ -58,7 +56,7 @@ pub(super) fn run(
         let hosts = join(record.hosts.iter().map(|host| &host.name));
         let plan =
             format!("copy {} to {}, and save fleet {name} with {hosts}", copy.display(), folder.display());
-        return Ok(provision::dry_run(Done::plain("fleets add --dry-run").line(plan)));
+        return Ok(session::dry_run(Done::plain("fleets add --dry-run").line(plan)));
     }
     if fs::canonicalize(copy).ok() != fs::canonicalize(&folder).ok() {
         let _lock = lock(&folder)?;
@@ -70,6 +68,7 @@ pub(super) fn run(
     }
     // A saved fleet from an invitation may lack hosts that were added since.
     local.record.hosts.clear();
+    local.record.ssh_config = record.ssh_config;
     let logins = join(record.hosts.iter().map(|host| &host.ssh));
     local.save_hosts(record.hosts, &extra_agents.iter().map(ToString::to_string).collect::<Vec<_>>())?;
     let identity = match has_joined {
@@ -88,10 +87,11 @@ pub(super) fn run(
         .next("check your access to all hosts: `deployinator setup --dry-run`"))
 }
 
-/// Replaces the folder's content by the copy's. This machine's SSH logins and its people's keys stay.
+/// Replaces the folder's content by the copy's. This machine's SSH settings and its people's keys stay.
 fn update_folder(copy: &Path, folder: &Path, record: &mut Record) -> io::Result<()> {
     let own =
         fs::read(folder.join(RECORD_FILE)).ok().and_then(|text| serde_json::from_slice::<Record>(&text).ok());
+    record.ssh_config = own.as_ref().and_then(|own| own.ssh_config.clone());
     for own in own.into_iter().flat_map(|own| own.hosts) {
         if let Some(host) =
             record.hosts.iter_mut().find(|host| host.name == own.name && host.agent == own.agent)

@@ -3,21 +3,19 @@
 use std::collections::BTreeSet;
 
 use api::{Exit, v1::StatusResponse};
+use provision::{
+    Session, collect_all,
+    edits::{self, Edit},
+    facts::Host,
+    files::{self, ConfigFiles},
+    join, unchanged,
+};
 
 use crate::{
     args::Configure,
     commands::{
-        Context, setup,
-        shared::{
-            input,
-            provision::{
-                self, Session, collect_all,
-                edits::{self, Edit},
-                facts::Host,
-                files::{self, ConfigFiles},
-                join, unchanged,
-            },
-        },
+        Context, operator_name,
+        shared::{input, session},
     },
     failure::Failure,
     render::{Done, warn},
@@ -44,20 +42,20 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
     let name = file_name(args)?;
     let text = (!args.remove).then(|| read(args)).transpose()?;
     let otherwise = "otherwise change the file with the tool that installed the hosts";
-    let mut session = Session::existing(context, &args.ssh, otherwise).await?;
-    let edits = plan(&mut session, args, (&name, text.as_deref())).await.map_err(unchanged)?;
+    let mut session = session::existing(context, &args.ssh, otherwise).await?;
+    let edits = plan(&session, args, (&name, text.as_deref())).await.map_err(unchanged)?;
     let mut done =
         Done::plain(if args.ssh.dry_run { "hosts configure --dry-run" } else { "hosts configure" });
     let differences = edits::differences(&edits);
     if args.ssh.dry_run {
         done.details = [vec![format!("every host accepts this change of {name}")], differences].concat();
-        return session.finish(&provision::dry_run(done));
+        return context.finish(&session::dry_run(done));
     }
     differences.iter().for_each(|line| session.progress(line));
-    edits::apply(&mut session, &edits).await?;
+    edits::apply(&session, &edits).await?;
     let changed = changed_service_keys(&edits);
     let closed_ports = match affects_site(&edits, &name, &changed, args) {
-        true => setup::update(&mut session).await?,
+        true => provision::setup::update(&mut session, &operator_name(None)).await?,
         false => Vec::new(),
     };
     let (hosts, state) =
@@ -69,7 +67,7 @@ pub(super) async fn run(context: &mut Context, args: &Configure) -> Result<u8, F
     for service in pending.map(|(service, _)| service).collect::<BTreeSet<_>>() {
         done = done.line(format!("{service} gets its new settings at its next push, or {when}: `deployinator restart {service} --wait`"));
     }
-    session.finish(&done.next("see pending settings and warnings: `deployinator status`"))
+    context.finish(&done.next("see pending settings and warnings: `deployinator status`"))
 }
 
 fn file_name(args: &Configure) -> Result<String, Failure> {
@@ -109,7 +107,7 @@ fn read(args: &Configure) -> Result<String, Failure> {
 }
 
 async fn plan(
-    session: &mut Session<'_>,
+    session: &Session,
     args: &Configure,
     (name, text): (&str, Option<&str>),
 ) -> Result<Vec<Edit>, Failure> {
@@ -135,7 +133,7 @@ async fn plan(
             "{name} is a file of setup, and this replaces all of it. To change single keys, choose another name"
         ));
     }
-    let (own_name, status) = (session.local.own_name(), session.context.client.status(None).await.ok());
+    let (own_name, status) = (session.local.own_name(), session.client.status(None).await.ok());
     let edits = collect_all(hosts.into_iter().map(|host| {
         let mut after = host.facts.files.clone();
         after.0.remove(name);

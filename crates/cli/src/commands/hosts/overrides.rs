@@ -11,7 +11,7 @@ use crate::{
     args::{HostExclude, Remove},
     commands::{
         Context,
-        shared::{confirm::Override, provision, secrets},
+        shared::{confirm::Override, secrets, session},
     },
     failure::Failure,
     render::Done,
@@ -78,7 +78,7 @@ pub(super) async fn remove(context: &mut Context, args: Remove) -> Result<u8, Fa
     );
     let mut done = Done::for_services("hosts remove", Vec::new(), revision).line(text).next(next);
     done = backups.into_iter().chain(secrets).fold(done, Done::line);
-    if provision::local::folder_of(&context.options).is_some() {
+    if session::folder_of(&context.options).is_some() {
         done = done.line("take it out of the other hosts' lists, and of Caddy's: `deployinator setup`");
     }
     if on_system.is_some() {

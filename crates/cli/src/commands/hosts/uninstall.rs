@@ -9,6 +9,7 @@ use api::{
     v1::{ClusterShowResponse, RemoveHostRequest, ServiceRequest},
 };
 use model::{HostId, ServiceName, fleet::Operator};
+use provision::{Request, Session, cluster, files::DEFAULT_STATE_DIR, incomplete, join, unchanged};
 use tls::Kind;
 
 use self::plan::{Plan, Target};
@@ -16,12 +17,9 @@ use super::{declared, drain, pending};
 use crate::{
     args::{Uninstall, WaitFor},
     commands::{
-        Context, operator_name, setup,
+        Context, operator_name,
         shared::{
-            confirm,
-            provision::{
-                self, Session, cluster, files::DEFAULT_STATE_DIR, incomplete, join, ssh::Requests, unchanged,
-            },
+            confirm, session,
             wait::{self, Goal},
         },
     },
@@ -34,9 +32,10 @@ const VOTERS_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, Failure> {
     let otherwise = "otherwise stop the services, and remove the package from each host";
-    let mut session = Session::existing(context, &args.ssh, otherwise).await?;
+    let mut session = session::existing(context, &args.ssh, otherwise).await?;
+    context.client = session.client.clone();
     let Plan { targets, is_whole_fleet, unreached, effects } =
-        plan::plan(&mut session, args).await.map_err(unchanged)?;
+        plan::plan(&session, args).await.map_err(unchanged)?;
     let (fleet, names) = (session.local.fleet.clone(), join(targets.iter().map(|it| &it.name)));
     let action = if is_whole_fleet {
         format!("uninstall all of fleet {fleet}: {names}")
@@ -46,7 +45,7 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
     if args.ssh.dry_run {
         let done =
             effects.into_iter().fold(Done::plain("hosts uninstall --dry-run").line(action), Done::line);
-        return session.finish(&provision::dry_run(done));
+        return context.finish(&session::dry_run(done));
     }
     if !args.yes {
         let text = [action.clone()].into_iter().chain(effects).collect::<Vec<_>>().join("\n  ");
@@ -57,7 +56,7 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
         confirm::prompt(&action)?;
     }
     if is_whole_fleet && session.members.is_ok() {
-        stop_services(&mut session, args).await?;
+        stop_services(context, &session, args).await?;
     }
     let summary = if targets.is_empty() {
         "no host was uninstalled".to_owned()
@@ -67,9 +66,9 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
     let mut done = Done::plain("hosts uninstall").line(summary);
     for target in &targets {
         if !is_whole_fleet && target.is_current && session.is_member(&target.name) {
-            leave_cluster(&mut session, target, args).await?;
+            leave_cluster(context, &mut session, target, args).await?;
         }
-        done.details.extend(delete(&mut session, target, args).map_err(incomplete)?);
+        done.details.extend(delete(&session, target, args).map_err(incomplete)?);
     }
     if !unreached.is_empty() {
         let text = format!("{}\n  not uninstalled: {}", done.details.join("\n  "), join(&unreached));
@@ -83,9 +82,9 @@ pub(super) async fn run(context: &mut Context, args: &Uninstall) -> Result<u8, F
         session.local.delete().map_err(incomplete)?;
         done = done.line(format!("fleet {fleet} and its CA are deleted from this machine"));
     } else {
-        setup::update(&mut session).await?;
+        provision::setup::update(&mut session, &operator_name(None)).await?;
     }
-    session.finish(&done)
+    context.finish(&done)
 }
 
 fn operator() -> Operator {
@@ -93,16 +92,16 @@ fn operator() -> Operator {
 }
 
 /// Stops all services in the usual way. What is left after a failure gets SIGTERM with the agent.
-async fn stop_services(session: &mut Session<'_>, args: &Uninstall) -> Result<(), Failure> {
-    let status = session.context.client.status(None).await?;
+async fn stop_services(context: &mut Context, session: &Session, args: &Uninstall) -> Result<(), Failure> {
+    let status = session.client.status(None).await?;
     for service in status.services.iter().filter_map(|it| it.service.parse::<ServiceName>().ok()) {
         session.progress(&format!("stopping {service}"));
         let request = ServiceRequest { service: service.to_string(), by: Some(operator().into()) };
-        if session.context.client.operate(Operation::Stop(request)).await.is_err() {
+        if session.client.operate(Operation::Stop(request)).await.is_err() {
             continue;
         }
         let wait = WaitFor { wait: true, timeout: Some(args.timeout) };
-        match wait::wait_for_service(session.context, service, &wait, Goal::Out).await {
+        match wait::wait_for_service(context, service, &wait, Goal::Out).await {
             Err(failure) if failure.exit == Exit::Interrupted => return Err(failure),
             Err(failure) => warn(&failure.text),
             Ok(_) => (),
@@ -112,11 +111,12 @@ async fn stop_services(session: &mut Session<'_>, args: &Uninstall) -> Result<()
 }
 
 async fn leave_cluster(
-    session: &mut Session<'_>,
+    context: &mut Context,
+    session: &mut Session,
     Target { name, host, .. }: &Target,
     args: &Uninstall,
 ) -> Result<(), Failure> {
-    let status = session.context.client.status(None).await?;
+    let status = session.client.status(None).await?;
     let services = declared(&status, name, None, false).map(|(services, _)| services).unwrap_or_default();
     let is_drained = pending(&status, name, &services, Goal::Out).is_ok_and(|waiting| waiting.is_empty());
     if !is_drained {
@@ -127,9 +127,9 @@ async fn leave_cluster(
             return Err(host.refusal("its agent is stopped, so it cannot drain", &next));
         }
         session.progress(&format!("{name}: draining"));
-        drain(session.context, &services, &operator(), name).await?;
+        drain(context, &services, &operator(), name).await?;
         let is_pending = |status: &_| pending(status, name, &services, Goal::Out);
-        wait::until(session.context, name.as_str(), Some(args.timeout), is_pending).await?;
+        wait::until(context, name.as_str(), Some(args.timeout), is_pending).await?;
     }
     let next = "bring back the unreachable hosts of `deployinator cluster show`. Only a drain moves a vote, so first give a \
                 host without services one: `deployinator setup HOST --service NAME`";
@@ -140,7 +140,7 @@ async fn leave_cluster(
     .await?;
     // An agent that still runs would join again as a new host.
     session.progress(&format!("{name}: stopping the agent, and removing the host from the cluster"));
-    session.ssh.run(&host.ssh, "stop the agent", &Requests::single("stop-agent", "")).map_err(incomplete)?;
+    session.run(&host.ssh, "stop the agent", &[Request::StopAgent]).map_err(incomplete)?;
     let goal = ("the host is not removed", "run the same command again to resume");
     let members = cluster::poll(session, goal, VOTERS_TIMEOUT, async |client| {
         if cluster::members(client).await?.iter().any(|(member, _)| member == name) {
@@ -172,13 +172,12 @@ fn keeps_majority(cluster: &ClusterShowResponse, leaving: &HostId) -> Result<(),
 }
 
 /// Deletes our processes and files. Returns a line for each thing that stays.
-fn delete(session: &mut Session<'_>, target: &Target, args: &Uninstall) -> Result<Vec<String>, Failure> {
+fn delete(session: &Session, target: &Target, args: &Uninstall) -> Result<Vec<String>, Failure> {
     let Target { name, host, is_current } = target;
     session.progress(&format!("{name}: uninstalling"));
-    let mut requests = Requests::default();
-    host.facts.caddy.remove_sites(&mut requests);
-    requests.push("uninstall", if args.delete_data { "data" } else { "" });
-    let report = session.ssh.run(&host.ssh, "uninstall", &requests)?;
+    let mut requests = host.facts.caddy.remove_sites();
+    requests.push(Request::Uninstall { deletes_data: args.delete_data });
+    let report = session.run(&host.ssh, "uninstall", &requests)?;
     if *is_current {
         session.local.forget(Kind::Host, name)?;
     }

@@ -2,21 +2,17 @@
 
 use std::time::Duration;
 
-use sha2::{Digest as _, Sha256};
+use provision::{
+    Report, Request, Session, cluster, collect_all,
+    facts::{Host, version_number},
+    incomplete, join,
+    programs::{self, Programs},
+    unchanged,
+};
 
 use crate::{
     args::Upgrade,
-    commands::{
-        Context,
-        shared::provision::{
-            self, Session, cluster, collect_all,
-            facts::{Host, version_number},
-            incomplete, join,
-            programs::{self, Program},
-            ssh::{Report, Requests},
-            unchanged,
-        },
-    },
+    commands::{Context, shared::session},
     failure::Failure,
     render::Done,
 };
@@ -28,24 +24,27 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Failure> {
     let otherwise = "otherwise upgrade each host as the guide's page on upgrades describes";
-    let mut session = Session::existing(context, &args.ssh, otherwise).await?;
-    let programs = programs::load(args.programs.as_deref())?;
-    let (mut outdated, notes) = plan(&mut session, args, &programs).map_err(unchanged)?;
+    let session = session::existing(context, &args.ssh, otherwise).await?;
+    let hosts = session.select(&args.filter.hosts).map_err(unchanged)?;
+    let programs = Programs::load(&session, args.programs.as_deref(), &Vec::from_iter(&hosts))
+        .await
+        .map_err(unchanged)?;
+    let (mut outdated, notes) = plan(&session, hosts, &programs).map_err(unchanged)?;
     if args.ssh.dry_run {
         let mut done =
             Done::plain("hosts upgrade --dry-run").line(format!("plan for fleet {}", session.local.fleet));
-        let leader = cluster::show(&session.context.client).await.ok().and_then(|it| it.leader);
+        let leader = cluster::show(&session.client).await.ok().and_then(|it| it.leader);
         outdated.sort_by_key(|host| Some(host.name().to_string()) == leader);
         let steps = outdated.iter().map(|host| {
             let restart = if host.facts.is_running { ", and restart the agent" } else { "" };
             format!("{}: install the programs in place of {}{restart}", host.name(), installed_version(host))
         });
         done.details.extend(steps.chain(notes));
-        return session.finish(&provision::dry_run(done));
+        return context.finish(&session::dry_run(done));
     }
     let staged: Vec<&Host> = outdated.iter().collect();
-    let level = cluster::show(&session.context.client).await.map_or(0, |cluster| cluster.fleet_level);
-    let reports = programs::stage(&mut session, &staged, &programs, level).map_err(unchanged)?;
+    let level = cluster::show(&session.client).await.map_or(0, |cluster| cluster.fleet_level);
+    let reports = programs::stage(&session, &staged, &programs, level).map_err(unchanged)?;
     if let Err(failure) =
         collect_all(staged.iter().zip(&reports).map(|(host, report)| check_direction(host, report, args)))
     {
@@ -54,7 +53,7 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
     }
     let mut lines = Vec::new();
     while !outdated.is_empty() {
-        match upgrade_next(&mut session, &mut outdated).await {
+        match upgrade_next(&session, &mut outdated).await {
             Ok(line) => lines.push(line),
             Err(failure) => {
                 programs::discard(&session, &outdated.iter().collect::<Vec<_>>());
@@ -78,23 +77,17 @@ pub(super) async fn run(context: &mut Context, args: &Upgrade) -> Result<u8, Fai
         done = done.next("see the fleet level: `deployinator cluster show`. Supervisors are upgraded at each service's next rollout");
     }
     done.details.extend(lines.into_iter().chain(notes));
-    session.finish(&done)
+    context.finish(&done)
 }
 
 /// Returns the hosts to upgrade, and a line for each other host.
 fn plan(
-    session: &mut Session<'_>,
-    args: &Upgrade,
-    programs: &[Program],
+    session: &Session,
+    hosts: Vec<Host>,
+    programs: &Programs,
 ) -> Result<(Vec<Host>, Vec<String>), Failure> {
-    let checksum = |program: &Program| {
-        let digits: Vec<String> =
-            Sha256::digest(&program.content).iter().map(|byte| format!("{byte:02x}")).collect();
-        format!("{} {}", program.name, digits.concat())
-    };
-    let checksums: Vec<String> = programs.iter().map(checksum).collect();
     let (mut outdated, mut notes) = (Vec::new(), Vec::new());
-    for host in session.select(&args.filter.hosts)? {
+    for host in hosts {
         let (name, facts) = (host.name(), &host.facts);
         if facts.version.is_some() && facts.program.as_deref() != Some(OWN_AGENT) {
             notes.push(format!(
@@ -103,14 +96,12 @@ fn plan(
             ));
             continue;
         }
-        let report =
-            session.ssh.run(&host.ssh, "inspect the programs", &Requests::single("inspect-programs", ""))?;
-        let is_installed = checksums.iter().all(|wanted| report.all("checksum").any(|found| found == wanted));
+        let report = session.run(&host.ssh, "inspect the programs", &[Request::InspectPrograms])?;
+        let is_installed = programs.for_host(&host)?.is_installed(&report);
         if is_installed && (!facts.is_running || report.get("runs-installed").is_some()) {
             notes.push(format!("{name} already has these programs: {}", installed_version(&host)));
             continue;
         }
-        programs::check_processor(&host, programs)?;
         if facts.is_running {
             session.require_cluster()?;
             if report.get("keeps-services").is_none() {
@@ -138,7 +129,7 @@ fn check_direction(host: &Host, staged: &Report, args: &Upgrade) -> Result<(), F
 }
 
 /// Upgrades one of the hosts, and takes it off the list. The leader goes last, so that there is only one election.
-async fn upgrade_next(session: &mut Session<'_>, outdated: &mut Vec<Host>) -> Result<String, Failure> {
+async fn upgrade_next(session: &Session, outdated: &mut Vec<Host>) -> Result<String, Failure> {
     let mut leader = None;
     if session.members.is_ok() {
         let goal = ("the cluster does not answer", "find the cause: `deployinator cluster show`");
@@ -149,8 +140,8 @@ async fn upgrade_next(session: &mut Session<'_>, outdated: &mut Vec<Host>) -> Re
     let name = host.name();
     let role = if Some(name.to_string()) == leader { " (the leader)" } else { "" };
     session.progress(&format!("{name}{role}: upgrading; services keep running"));
-    let socket = if host.facts.is_running { host.socket() } else { String::new() };
-    let report = session.ssh.run(&host.ssh, "upgrade", &Requests::single("upgrade", &socket))?;
+    let socket = host.facts.is_running.then(|| host.socket());
+    let report = session.run(&host.ssh, "upgrade", &[Request::Upgrade { socket }])?;
     Ok(match report.get("version") {
         Some(version) => format!("{name} runs {version}"),
         None => format!("{name} has the new programs, but its agent is not running"),

@@ -9,23 +9,21 @@ use std::{
 
 use api::Exit;
 use atomicfile::{PRIVATE, PUBLIC};
+use provision::{
+    certificates::Invitation,
+    local::{failed, user_name},
+    saved_fleets::{Fleets, SavedFleet},
+};
 use tls::{Credentials, PublicKey};
 
 use crate::{
     args::Join,
     commands::{
         Context,
-        shared::{
-            confirm, connection, input,
-            provision::{
-                certificates::Invitation,
-                local::{failed, user_name},
-            },
-        },
+        shared::{confirm, connection, input},
     },
     failure::Failure,
     render::{Done, set_fleet_options, warn},
-    saved_fleets::{Fleets, SavedFleet},
 };
 
 /// The key that waits for an invitation. It then moves to the fleet's credentials, so that the next one is a new key.

@@ -2,17 +2,14 @@
 
 use api::{Exit, Operation, v1};
 use model::{HostId, Revision, ServiceName, secrets::list};
+use provision::local::LocalState;
 
 use super::{describe, services};
 use crate::{
     args::SecretsGrant,
     commands::{
         Context, operator,
-        shared::{
-            confirm, connection,
-            provision::local::{self, LocalState},
-            secrets::to_rotate,
-        },
+        shared::{confirm, connection, secrets::to_rotate, session},
     },
     failure::Failure,
     render::{self, Done},
@@ -75,10 +72,11 @@ pub(super) async fn offer_future_hosts(
         "hosts that join later, as in Auto Scaling, get no secrets of {names} and cannot serve. Once all hosts are replaced, the \
          values are lost. If you trust every host of the fleet, now and later: `{command}`"
     ));
-    if !confirm::has_terminal()
-        || confirm::is_ci()
-        || !confirm::ask("type yes to do that now, or no to go on without")
-    {
+    if !confirm::has_terminal() || confirm::is_ci() {
+        return Ok(());
+    }
+    if !confirm::ask("type yes to do that now, or no to go on without") {
+        render::warn("the answer was not yes, so future hosts get no secrets");
         return Ok(());
     }
     for service in first {
@@ -131,7 +129,7 @@ pub(super) async fn change(context: &mut Context, args: SecretsGrant, revoke: bo
     }
     if revoke {
         // An interrupted `setup` must not make these grants later.
-        if local::folder_of(&context.options).is_some()
+        if session::folder_of(&context.options).is_some()
             && let Ok(mut setup) =
                 LocalState::open(connection::saved_fleets()?, context.options.fleet.as_deref(), false)
         {

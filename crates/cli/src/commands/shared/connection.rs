@@ -3,6 +3,7 @@
 use std::{env, os::unix::net::UnixStream};
 
 use api::{Client, Exit};
+use provision::saved_fleets::{Fleets, SavedFleet};
 
 use super::discovery;
 use crate::{
@@ -11,7 +12,6 @@ use crate::{
     failure::Failure,
     identity::Token,
     render::{set_fleet_options, warn},
-    saved_fleets::{Fleets, SavedFleet},
 };
 
 /// Builds the API client from the global options, the environment and the saved fleets.

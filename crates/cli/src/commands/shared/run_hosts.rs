@@ -1,6 +1,6 @@
 //! Connects directly to a host for `run` and `runs`, because agents do not forward these calls.
 
-use api::{Client, ClientError, Exit, InvalidAddress, v1::HostStatus};
+use api::{Client, ClientError, Exit, v1::HostStatus};
 use model::{Role, ServiceName};
 
 use crate::{commands::into_service, failure::Failure};
@@ -81,11 +81,11 @@ impl Hosts {
                 Some("`deployinator hosts list` shows the hosts"),
             ));
         };
-        let invalid = |error: InvalidAddress| {
-            Failure::new(Exit::Unavailable, error.to_string(), Some(CONNECT_DIRECTLY))
+        let Some((name, address)) = host.parse().ok().zip(found.address.parse().ok()) else {
+            let text = format!("{host} has the invalid address {:?}", found.address);
+            return Err(Failure::new(Exit::Unavailable, text, Some(CONNECT_DIRECTLY)));
         };
-        let address = found.address.parse().map_err(invalid)?;
-        Ok(self.client.pinned(Some(address)))
+        Ok(self.client.pinned_to_host(&name, address).await)
     }
 }
 

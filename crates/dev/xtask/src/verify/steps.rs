@@ -212,6 +212,7 @@ pub(super) const STEPS: &[Step] = &[
                 "src/images/",
                 "src/container",
                 "commands/setup",
+                "shared/session",
                 "commands/hosts",
                 "commands/people",
                 "packaging/systemd/",

@@ -1,13 +1,13 @@
 //! Finds the machines to uninstall, and refuses those that the rest of the fleet needs.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use api::Exit;
 use model::HostId;
+use provision::{Request, Session, collect_all, facts::Host, if_gone, join, resolve};
 
 use crate::{
     args::{Destination, Uninstall},
-    commands::shared::provision::{Session, collect_all, facts::Host, if_gone, join, resolve, ssh::Requests},
     failure::Failure,
     render::warn,
 };
@@ -30,7 +30,7 @@ pub(super) struct Plan {
     pub(super) effects: Vec<String>,
 }
 
-pub(super) async fn plan(session: &mut Session<'_>, args: &Uninstall) -> Result<Plan, Failure> {
+pub(super) async fn plan(session: &Session, args: &Uninstall) -> Result<Plan, Failure> {
     let (targets, unreached) = targets(session, args)?;
     let is_target = |name: &HostId| {
         unreached.contains(name) || targets.iter().any(|it| it.is_current && it.name == *name)
@@ -79,7 +79,7 @@ pub(super) async fn plan(session: &mut Session<'_>, args: &Uninstall) -> Result<
 }
 
 /// Inspects the machines. Also returns the hosts that `--all` skips.
-fn targets(session: &mut Session<'_>, args: &Uninstall) -> Result<(Vec<Target>, Vec<HostId>), Failure> {
+fn targets(session: &Session, args: &Uninstall) -> Result<(Vec<Target>, Vec<HostId>), Failure> {
     let find = |ssh: &Destination| {
         let known = session
             .local
@@ -113,7 +113,7 @@ fn targets(session: &mut Session<'_>, args: &Uninstall) -> Result<(Vec<Target>, 
 
 /// `recorded` is the name under which the fleet's folder has this SSH destination.
 fn target(
-    session: &Session<'_>,
+    session: &Session,
     host: Host,
     recorded: Option<HostId>,
     ca: Option<&str>,
@@ -155,11 +155,7 @@ fn is_elsewhere(service: &str, others: &[Host]) -> bool {
     others.iter().any(|other| other.facts.files.services().contains(service))
 }
 
-fn effects_of(
-    session: &Session<'_>,
-    Target { name, host, is_current }: &Target,
-    others: &[Host],
-) -> Vec<String> {
+fn effects_of(session: &Session, Target { name, host, is_current }: &Target, others: &[Host]) -> Vec<String> {
     if !(*is_current && session.is_member(name)) {
         return vec![format!(
             "{} has already left the cluster, so its services stop without a drain",
@@ -172,7 +168,7 @@ fn effects_of(
 }
 
 /// Refuses a front host until visitors reach another one, which has the certificates.
-async fn check_sites(session: &Session<'_>, host: &Host, others: &[Host]) -> Result<(), Failure> {
+async fn check_sites(session: &Session, host: &Host, others: &[Host]) -> Result<(), Failure> {
     for site in host.facts.caddy.sites().filter(|site| is_elsewhere(site.service.as_str(), others)) {
         let service = &site.service;
         let next = format!(
@@ -180,11 +176,11 @@ async fn check_sites(session: &Session<'_>, host: &Host, others: &[Host]) -> Res
             join(&site.domains).replace(' ', "")
         );
         for domain in &site.domains {
-            let request = Requests::single("await-certificate", &format!("{} 0 {domain}", host.facts.time));
+            let request =
+                [Request::AwaitCertificate { since: host.facts.time, timeout: Duration::ZERO, domain }];
             let mut fronts = others.iter().filter(|other| other.facts.caddy.site(service).is_some());
             let has_certificate = |front: &Host| {
                 session
-                    .ssh
                     .run(&front.ssh, "read the certificate", &request)
                     .is_ok_and(|it| it.get("issuer").is_some())
             };

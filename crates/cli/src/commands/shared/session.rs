@@ -1,0 +1,109 @@
+//! Opens a session of the `provision` crate, and connects it to the terminal.
+
+use std::{cell::RefCell, path::PathBuf};
+
+use api::{Client, Exit};
+use model::StageProgress;
+use provision::{
+    Frontend, Meter, Session,
+    local::{self, LocalState},
+    saved_fleets::Fleets,
+};
+
+use super::{confirm, connection};
+use crate::{
+    args::{self, GlobalOptions, SshArgs},
+    commands::Context,
+    credentials::{TlsSource, login},
+    failure::Failure,
+    render::{Done, Printer, ProgressMeter, set_fleet_options, warn},
+};
+
+/// Opens a fleet, which may be new.
+pub(crate) async fn open(context: &Context, args: &SshArgs) -> Result<Session, Failure> {
+    let options = &context.options;
+    check_options(options)?;
+    start(
+        options,
+        args,
+        LocalState::open(connection::saved_fleets()?, options.fleet.as_deref(), args.dry_run)?,
+    )
+    .await
+}
+
+/// Opens a fleet that `setup` has created. `otherwise` is the advice for any other fleet.
+pub(crate) async fn existing(context: &Context, args: &SshArgs, otherwise: &str) -> Result<Session, Failure> {
+    let options = &context.options;
+    let local = LocalState::open_existing(
+        connection::saved_fleets()?,
+        options.fleet.as_deref(),
+        args.dry_run,
+        otherwise,
+    )?;
+    check_options(options)?;
+    let session = start(options, args, local).await?;
+    session.progress(&format!("checking the hosts of fleet {}", session.local.fleet));
+    Ok(session)
+}
+
+async fn start(options: &GlobalOptions, args: &SshArgs, local: LocalState) -> Result<Session, Failure> {
+    let agents =
+        args::agents_from_option::<api::Address>(&options.agents).map_err(connection::invalid_agents)?;
+    if !local.is_default()? {
+        set_fleet_options(format!("--fleet {}", local.fleet));
+    }
+    let terminal = Terminal(RefCell::new(Printer::new(options.output, options.color)));
+    Session::open(Box::new(terminal), local, args, agents.iter().map(ToString::to_string).collect()).await
+}
+
+fn check_options(options: &GlobalOptions) -> Result<(), Failure> {
+    if options.tls.is_none() && options.oidc.is_none() {
+        return Ok(());
+    }
+    let text = "this command uses the certificates of the saved fleet";
+    Err(Failure::new(Exit::Usage, text, Some("omit --tls and --oidc")))
+}
+
+/// The folder of the selected fleet, if `setup` has created that fleet.
+pub(crate) fn folder_of(options: &GlobalOptions) -> Option<PathBuf> {
+    // These select agents that may belong to any fleet.
+    let is_other = options.fleet.is_none()
+        && (!options.agents.is_empty() || args::agents_env_var().is_some_and(|it| !it.is_empty()));
+    local::folder_of(&Fleets::for_current_user()?, options.fleet.as_deref()).filter(|_| !is_other)
+}
+
+/// Ends the output of a dry run.
+pub(crate) fn dry_run(done: Done) -> Done {
+    done.line("nothing was changed (dry run)").next("run the same command without --dry-run")
+}
+
+struct Terminal(RefCell<Printer>);
+
+#[ports::async_trait(?Send)]
+impl Frontend for Terminal {
+    fn progress(&self, text: &str) {
+        self.0.borrow_mut().progress(text);
+    }
+
+    fn warn(&self, text: &str) {
+        warn(text);
+    }
+
+    fn meter(&self, verb: &'static str) -> Meter {
+        let mut meter = ProgressMeter::begin();
+        Box::new(move |bytes_done, bytes| {
+            meter.show(verb, StageProgress { bytes_done, bytes, ..StageProgress::default() })
+        })
+    }
+
+    fn confirm(&self, action: &str) -> Result<(), Failure> {
+        if confirm::may_ask() { confirm::prompt(action) } else { Ok(()) }
+    }
+
+    async fn client(&self, agents: &[String], tls: &str) -> Result<Client, Failure> {
+        let agents = args::parse_agents("the saved fleet", agents.iter().map(String::as_str));
+        let agents = agents.map_err(|error| Failure::new(Exit::Usage, error, None))?;
+        let credentials = login(&TlsSource::read(tls), None, &[])?.prepare().await?;
+        Ok(Client::over_tls(agents, credentials).for_printing())
+    }
+}

@@ -1,0 +1,184 @@
+//! The state of Caddy on a host, and the sites that `setup --domain` keeps there.
+//!
+//! A site's settings are in the first line of its file. So every copy of the fleet's folder sees the same sites.
+
+use std::collections::BTreeMap;
+
+use model::ServiceName;
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Report, Request,
+    facts::{decode, version_number},
+    options::Domain,
+    request::Action,
+};
+
+pub const CADDYFILE: &str = "/etc/caddy/Caddyfile";
+pub const SITES_DIR: &str = "/etc/caddy/deployinator";
+const IMPORT_LINE: &str = "import /etc/caddy/deployinator/*.caddy";
+const SITE_PREFIX: &str = "# deployinator-site ";
+
+/// The configuration of a Caddy that `setup` installs. While it is unchanged, removing the last site uninstalls Caddy.
+pub const OWN_CADDYFILE: &str = r#"# Written by "deployinator setup --install". You can add your own sites and options.
+{
+	# By default, every local account could change the configuration through localhost:2019.
+	admin unix//run/caddy/admin.sock
+	# Otherwise it logs each check of an idle port.
+	log default {
+		exclude http.handlers.reverse_proxy.health_checker.active
+	}
+}
+
+import /etc/caddy/deployinator/*.caddy
+"#;
+
+/// SELinux allows Caddy a socket below `/run`, but not in its home, where 0.4.0 has put it.
+const SOCKET: &str = "/run/caddy/admin.sock";
+const SOCKET_OF_0_4: &str = "/var/lib/caddy/admin.sock";
+
+pub(crate) const DROP_IN: &str = "/etc/systemd/system/caddy.service.d/deployinator.conf";
+pub(crate) const OWN_DROP_IN: &str = "[Service]\nRuntimeDirectory=caddy\nRuntimeDirectoryMode=0700\n";
+
+#[derive(Debug, Clone, Default)]
+pub struct Caddy {
+    /// The output of `caddy version`, if it is installed.
+    pub version: Option<String>,
+    pub is_running: bool,
+    /// Its unit's `ExecStart`. Empty without a unit.
+    pub command: String,
+    pub caddyfile: Option<String>,
+    /// The files in [`SITES_DIR`], by name.
+    pub files: BTreeMap<String, String>,
+    /// An interrupted run has changed these files, and has not reloaded Caddy.
+    pub is_reload_due: bool,
+    /// The programs that listen on port 80 or 443.
+    pub web_servers: Vec<String>,
+    pub has_openssl: bool,
+}
+
+/// The settings of one service's site.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Site {
+    pub service: ServiceName,
+    pub domains: Vec<Domain>,
+    pub acme_directory: Option<String>,
+    pub has_acme_root: bool,
+    /// All ports that Caddy sends requests to. After a change, processes use the former ones until their next start.
+    pub ports: Vec<u16>,
+}
+
+impl Site {
+    pub fn page_file(&self) -> String {
+        format!("{}.html", self.service)
+    }
+
+    pub fn root_file(&self) -> String {
+        format!("{}-acme.crt", self.service)
+    }
+
+    pub fn site_file(&self) -> String {
+        format!("{}.caddy", self.service)
+    }
+
+    /// The site's own file is last, because an interrupted removal finds the others through it.
+    fn files(&self) -> [String; 3] {
+        [self.page_file(), self.root_file(), self.site_file()]
+    }
+
+    pub fn first_line(&self) -> String {
+        format!("{SITE_PREFIX}{}", serde_json::to_string(self).expect("it has only strings and numbers"))
+    }
+
+    pub fn urls(&self) -> String {
+        self.domains.iter().map(|domain| format!("https://{domain}")).collect::<Vec<_>>().join(", ")
+    }
+}
+
+impl Caddy {
+    pub(crate) fn parse(report: &Report) -> Self {
+        let text = |key| report.get(key).unwrap_or_default();
+        let file = |entry: &str| {
+            let (hex, name) = entry.split_once(' ')?;
+            Some((name.to_owned(), decode(hex).unwrap_or_default()))
+        };
+        Self {
+            version: report.get("caddy").map(str::to_owned),
+            is_running: report.get("caddy-running").is_some(),
+            command: text("caddy-command").to_owned(),
+            caddyfile: report.get("caddyfile").map(|hex| decode(hex).unwrap_or_default()),
+            files: report.all("caddy-file").filter_map(file).collect(),
+            is_reload_due: report.all("pending").any(|action| action == "caddy"),
+            web_servers: text("web-servers").split_whitespace().map(str::to_owned).collect(),
+            has_openssl: report.get("openssl").is_some(),
+        }
+    }
+
+    pub fn sites(&self) -> impl Iterator<Item = Site> {
+        self.files
+            .values()
+            .filter_map(|text| serde_json::from_str(text.lines().next()?.strip_prefix(SITE_PREFIX)?).ok())
+    }
+
+    pub fn site(&self, service: &ServiceName) -> Option<Site> {
+        self.sites().find(|site| site.service == *service)
+    }
+
+    /// Whether its health checks can name their target, and have thresholds. A missing Caddy may be installed in an older version.
+    pub fn is_recent(&self) -> bool {
+        Some([2, 9, 0]) <= self.version.as_deref().and_then(version_number)
+    }
+
+    pub fn imports_sites(&self) -> bool {
+        self.caddyfile.iter().flat_map(|text| text.lines()).any(|line| line == IMPORT_LINE)
+    }
+
+    /// The value of the global option `admin`.
+    pub fn admin_endpoint(&self) -> Option<&str> {
+        let mut lines = self.caddyfile.iter().flat_map(|text| text.lines());
+        lines.find_map(|line| line.trim().strip_prefix("admin ")?.split_whitespace().next())
+    }
+
+    /// The files in [`SITES_DIR`] that belong to none of our sites.
+    pub fn other_files(&self) -> BTreeMap<String, String> {
+        let ours: Vec<String> = self.sites().flat_map(|site| site.files()).collect();
+        self.files.clone().into_iter().filter(|(name, _)| !ours.contains(name)).collect()
+    }
+
+    /// Whether `setup` has installed it, and it serves nothing else.
+    pub fn is_ours(&self) -> bool {
+        let is_own = |text: &String| text.replace(SOCKET_OF_0_4, SOCKET) == OWN_CADDYFILE;
+        self.caddyfile.as_ref().is_some_and(is_own) && self.other_files().is_empty()
+    }
+
+    /// The requests that remove all of our sites.
+    pub fn remove_sites(&self) -> Vec<Request<'static>> {
+        if !self.imports_sites() && self.sites().next().is_none() && !self.is_reload_due {
+            return Vec::new();
+        }
+        let mut requests = vec![Request::Schedule(Action::ReloadCaddy)];
+        if self.is_ours() {
+            requests.push(Request::UninstallCaddy);
+        } else {
+            let files = self.sites().flat_map(|site| site.files());
+            requests.extend(files.map(|name| Request::Remove(format!("{SITES_DIR}/{name}"))));
+            if self.other_files().is_empty() {
+                requests.push(Request::RemoveImport);
+            }
+            requests.push(Request::ReloadCaddy { starts: false });
+        }
+        requests.push(Request::CaddyReloaded);
+        requests
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_caddy_that_0_4_installed_is_still_ours() {
+        let caddyfile = Some(OWN_CADDYFILE.replace("/run/caddy/", "/var/lib/caddy/"));
+        assert!(Caddy { caddyfile, ..Caddy::default() }.is_ours());
+    }
+}

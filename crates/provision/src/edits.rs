@@ -1,0 +1,273 @@
+//! Changes the files of hosts: checks a draft on every host, applies it to one at a time, and restores a host that fails.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use api::{Exit, Failure};
+use atomicfile::PRIVATE;
+use config::Settings;
+use model::{HostId, Role};
+
+use crate::{
+    Report, Request, Session, cluster, collect_all,
+    facts::Host,
+    files::{CONFIG_DIR, ConfigFiles},
+    incomplete, join,
+    request::Action,
+};
+
+/// How long the changed hosts may take to report to the leader.
+const READY_TIMEOUT: Duration = Duration::from_secs(120);
+/// With another value for one of these, the host would leave its fleet.
+const FIXED_KEYS: [&str; 6] =
+    ["agent.host", "agent.listen", "agent.advertise", "agent.state_dir", "cluster.name", "transport.tls"];
+
+/// The new configuration of one host.
+pub struct Edit {
+    pub host: Host,
+    pub after: ConfigFiles,
+    pub settings: Settings,
+    /// A reload is not enough for a running agent.
+    pub(crate) needs_restart: bool,
+}
+
+impl Edit {
+    /// `own_name` is the user's name in the fleet, which must stay an admin.
+    pub fn new(host: Host, after: ConfigFiles, own_name: Option<&str>) -> Result<Self, Failure> {
+        let before = &host.facts.files;
+        let settings = after.settings().map_err(|problems| {
+            Failure::new(
+                Exit::Rejected,
+                format!("invalid configuration: {problems}"),
+                Some("correct the file"),
+            )
+        })?;
+        if let Some(key) = before.changed_keys(&after).iter().find(|key| FIXED_KEYS.contains(&key.as_str())) {
+            let cause = format!("{key} cannot be changed, because the host would leave its fleet");
+            return Err(host.refusal(&cause, "leave that key as it is"));
+        }
+        // The agent would only log this.
+        let port = |settings: &Settings| settings.metrics.map(|metrics| metrics.listen.port());
+        if let Some(taken) = port(&settings).filter(|port| host.facts.ports_in_use.contains(port))
+            && before.settings().is_ok_and(|before| port(&before) != Some(taken))
+        {
+            return Err(
+                host.refusal(&format!("port {taken} of metrics.listen is in use"), "choose another port")
+            );
+        }
+        let is_admin = |settings: &Settings, name: &str| {
+            settings.people.get(name).is_some_and(|it| it.role == Role::Admin && it.services.is_empty())
+        };
+        if let Some(name) = own_name.filter(|name| !is_admin(&settings, name))
+            && before.settings().is_ok_and(|before| is_admin(&before, name))
+        {
+            let text = format!("you, {name}, would no longer be an admin of the fleet");
+            return Err(Failure::new(Exit::Rejected, text, Some("ask another admin to make this change")));
+        }
+        let needs_restart = before.needs_restart(&after);
+        Ok(Self { host, after, settings, needs_restart })
+    }
+
+    pub fn is_change(&self) -> bool {
+        self.host.facts.files.0 != self.after.0 || self.host.facts.is_refresh_due
+    }
+
+    /// The keys that change, with their old and new values.
+    fn difference(&self) -> Vec<String> {
+        let before = &self.host.facts.files;
+        let (old, new) = (before.keys(), self.after.keys());
+        let mut lines = Vec::new();
+        for key in before.changed_keys(&self.after) {
+            // The output may end up in the log of a CI job.
+            let is_secret = key.contains(".environment.") || key.contains(".headers.");
+            for (sign, value) in [('-', old.get(&key)), ('+', new.get(&key))] {
+                lines.extend(
+                    value.map(|value| {
+                        format!("{sign} {key} = {}", if is_secret { "(hidden)" } else { value })
+                    }),
+                );
+            }
+        }
+        if lines.is_empty() {
+            lines.push(if self.is_change() { "no setting changes" } else { "already up to date" }.to_owned());
+        }
+        lines
+    }
+
+    /// The requests that change the files from `from` to `to`, and make a running agent load them.
+    fn requests<'a>(&self, session: &Session, from: &ConfigFiles, to: &'a ConfigFiles) -> Vec<Request<'a>> {
+        let mut requests = Request::replace_files(CONFIG_DIR, PRIVATE, &from.0, &to.0);
+        if self.host.facts.is_running {
+            let action = if self.needs_restart { Action::RestartAgent } else { Action::ReloadAgent };
+            requests.insert(0, Request::Schedule(action));
+            requests.extend([Request::Check, Request::Refresh { socket: session.rejoin_socket(&self.host) }]);
+        }
+        requests
+    }
+
+    /// Writes the files, which must have passed [`check`]. After a failure, the host gets its old ones back.
+    pub(crate) fn write(&self, session: &Session) -> Result<(), Failure> {
+        let before = &self.host.facts.files;
+        let change = self.requests(session, before, &self.after);
+        let undo = self.requests(session, &self.after, before);
+        let report = apply_or_restore(session, &self.host, "configuration", &change, &undo)?;
+        if report.get("not-restarted").is_some() {
+            session.warn(&format!(
+                "{}: its agent needs a restart, which would kill its services: set KillMode=process",
+                self.host.name()
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// Runs `change`, and `undo` if that fails. `subject` names the files in messages.
+pub(crate) fn apply_or_restore(
+    session: &Session,
+    host: &Host,
+    subject: &str,
+    change: &[Request<'_>],
+    undo: &[Request<'_>],
+) -> Result<Report, Failure> {
+    session.run(&host.ssh, &format!("apply the {subject}"), change).map_err(|error| {
+        session.progress(&format!("{}: restoring its {subject}", host.name()));
+        let outcome = match session.run(&host.ssh, &format!("restore the {subject}"), undo) {
+            Ok(_) => format!("{} has its old {subject} again", host.name()),
+            Err(error) => Failure::from(error).text,
+        };
+        let failure = Failure::from(error);
+        Failure { text: format!("{}\n  {outcome}", failure.text), ..failure }
+    })
+}
+
+/// The differences of all hosts, as lines. Hosts with the same difference share a heading.
+pub fn differences(edits: &[Edit]) -> Vec<String> {
+    let mut groups: Vec<(Vec<String>, Vec<HostId>)> = Vec::new();
+    for edit in edits {
+        let difference = edit.difference();
+        match groups.iter_mut().find(|(known, _)| *known == difference) {
+            Some((_, hosts)) => hosts.push(edit.host.name()),
+            None => groups.push((difference, vec![edit.host.name()])),
+        }
+    }
+    let lines = |(lines, hosts): (Vec<String>, _)| {
+        [format!("{}:", join(hosts))].into_iter().chain(lines.into_iter().map(|line| format!("  {line}")))
+    };
+    groups.into_iter().flat_map(lines).collect()
+}
+
+/// Lets each host's own agent check a temporary copy of the new files, and prints the warnings that are new.
+pub fn check(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
+    let checked =
+        collect_all(edits.iter().filter(|edit| edit.is_change()).map(|Edit { host, after, .. }| {
+            session.progress(&format!("{}: checking the new configuration", host.name()));
+            let mut requests = vec![Request::BeginDraft];
+            requests
+                .extend(after.0.iter().map(|(name, text)| Request::Draft { name, content: text.as_bytes() }));
+            requests.push(Request::CheckDraft);
+            let report = session.run(&host.ssh, "check the configuration", &requests).map_err(|error| {
+                error
+                    .or_next("correct the file; if the agent is too old for it: `deployinator hosts upgrade`")
+            })?;
+            let old: BTreeSet<&str> = report.all("old-warning").collect();
+            for warning in report.all("warning").filter(|warning| !old.contains(warning)) {
+                session.warn(&format!("{}: {warning}", host.name()));
+            }
+            Ok(())
+        }));
+    checked.map(drop)
+}
+
+/// Applies the edits in order. A host that rejects its edit gets its old files back, and later hosts are left alone.
+pub async fn apply(session: &Session, edits: &[Edit]) -> Result<(), Failure> {
+    let changes: Vec<&Edit> = edits.iter().filter(|edit| edit.is_change()).collect();
+    for (index, edit) in changes.iter().enumerate() {
+        let host = &edit.host;
+        let action = match host.facts.is_running {
+            true if edit.needs_restart => "restarting the agent; services keep running",
+            true => "reloading the agent",
+            false => "its agent is not running, and will read the files when it starts",
+        };
+        session.progress(&format!("{}: {action}", host.name()));
+        let Err(failure) = edit.write(session) else { continue };
+        let mut lines = vec![failure.text.clone()];
+        if 0 < index {
+            lines.push(format!(
+                "these keep the new one: {}",
+                join(changes[..index].iter().map(|it| it.host.name()))
+            ));
+        }
+        return Err(incomplete(Failure { text: lines.join("\n  "), ..failure }));
+    }
+    let running: Vec<_> =
+        changes.iter().filter(|it| it.host.facts.is_running).map(|it| &it.settings).collect();
+    if session.members.is_ok() && !running.is_empty() {
+        cluster::wait(session, &running, READY_TIMEOUT).await?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{facts::Facts, files};
+
+    fn edit(name: &str, text: &str) -> Result<Edit, Failure> {
+        let (host, address) = (name.parse().unwrap(), "10.0.0.1:7100".parse().unwrap());
+        let before = [
+            (files::HOST_FILE, files::host(&host, address, None)),
+            (files::FLEET_FILE, files::fleet(&"prod".parse().unwrap(), &"ann".parse().unwrap())),
+            (files::INVENTORY_FILE, files::inventory(&[(host, address)], 1)),
+            ("40.toml", "service.web = { port = 8080, run = true }".to_owned()),
+        ];
+        let files = ConfigFiles(before.map(|(name, text)| (name.to_owned(), text)).into());
+        let mut after = files.clone();
+        after.0.insert("mine.toml".to_owned(), text.to_owned());
+        let host = Host {
+            ssh: name.parse().unwrap(),
+            requested_address: None,
+            facts: Facts { files, ports_in_use: vec![9100], ..Facts::default() },
+        };
+        Edit::new(host, after, Some("ann"))
+    }
+
+    #[test]
+    fn the_difference_has_the_changed_keys_without_the_values_of_variables() {
+        let text = "service.web = { run = false, port = 8080, environment.TOKEN = 'hunter2' }";
+        let edits = [edit("h1", text), edit("h2", "# nothing"), edit("h3", text)].map(Result::unwrap);
+        let expected = [
+            "h1, h3:",
+            "  + service.web.environment.TOKEN = (hidden)",
+            "  - service.web.run = true",
+            "  + service.web.run = false",
+            "h2:",
+            "  no setting changes",
+        ];
+        assert_eq!(differences(&edits), expected);
+    }
+
+    #[test]
+    fn the_agent_restarts_only_for_keys_that_a_reload_does_not_apply() {
+        assert!(!edit("h1", "people.bob.role = 'viewer'").unwrap().needs_restart);
+        assert!(edit("h1", "metrics.listen = '127.0.0.1:7401'").unwrap().needs_restart);
+        assert!(edit("h1", "alarms.cloudwatch = true").unwrap().needs_restart);
+    }
+
+    #[test]
+    fn a_metrics_port_that_is_in_use_is_refused() {
+        let failure = edit("h1", "metrics.listen = '127.0.0.1:9100'").err().unwrap();
+        assert!(failure.text.contains("port 9100 of metrics.listen is in use"), "{failure:?}");
+    }
+
+    #[test]
+    fn an_edit_cannot_cut_off_the_host_or_the_user() {
+        for (text, cause) in [
+            ("agent.state_dir = '/srv'", "agent.state_dir cannot be changed"),
+            ("people.ann.role = 'viewer'", "no longer be an admin"),
+            ("people.ann.services = ['web']", "no longer be an admin"),
+            ("metrcs.listen = 1", "mine.toml"),
+        ] {
+            let failure = edit("h1", text).err().unwrap();
+            assert!(failure.text.contains(cause), "{failure:?}");
+        }
+    }
+}

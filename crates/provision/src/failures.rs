@@ -1,0 +1,50 @@
+//! Adds to a failure what the user must know to go on.
+
+use api::{Exit, Failure};
+use model::HostId;
+
+/// The advice for a host that SSH cannot reach.
+pub fn if_gone(name: &HostId) -> String {
+    format!(
+        "if `deployinator hosts list` shows it as unreachable, and it is gone: `deployinator hosts remove {name} --reason WHY`"
+    )
+}
+
+/// A failure before the first change to a host.
+pub fn unchanged(failure: impl Into<Failure>) -> Failure {
+    let failure = failure.into();
+    Failure { text: format!("{}\n  no host was changed", failure.text), ..failure }
+}
+
+/// A failure after the first change to a host.
+pub fn incomplete(failure: impl Into<Failure>) -> Failure {
+    let failure = failure.into();
+    let next = format!(
+        "{}; then run the same command again to resume",
+        failure.next.as_deref().unwrap_or("fix the cause")
+    );
+    Failure::new(Exit::Failed, failure.text, Some(&next))
+}
+
+/// Like `collect`, but reports every failure, so that the user can fix all hosts at once.
+pub fn collect_all<T>(results: impl Iterator<Item = Result<T, Failure>>) -> Result<Vec<T>, Failure> {
+    let (mut values, mut causes, mut remedies, mut exit) = (Vec::new(), Vec::new(), Vec::new(), None);
+    for result in results {
+        match result {
+            Ok(value) => values.push(value),
+            Err(failure) => {
+                exit.get_or_insert(failure.exit);
+                causes.push(failure.text);
+                remedies.extend(failure.next);
+            }
+        }
+    }
+    let Some(exit) = exit else { return Ok(values) };
+    causes.dedup();
+    remedies.dedup();
+    Err(Failure {
+        exit,
+        text: causes.join("\n  "),
+        next: (!remedies.is_empty()).then(|| remedies.join("\n        ")),
+    })
+}

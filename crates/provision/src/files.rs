@@ -1,0 +1,364 @@
+//! The configuration files and units that `setup` writes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::{IpAddr, SocketAddr},
+};
+
+use config::Settings;
+use model::{HostId, ServiceName};
+use toml::{Table, Value};
+
+pub const CONFIG_DIR: &str = "/etc/deployinator";
+pub(crate) const TLS_DIR: &str = "/etc/deployinator/tls";
+pub const HOST_FILE: &str = "10-host.toml";
+pub const FLEET_FILE: &str = "20-fleet.toml";
+pub const INVENTORY_FILE: &str = "30-inventory.toml";
+
+pub const DEFAULT_STATE_DIR: &str = "/var/lib/deployinator";
+
+const EDIT_ADVICE: &str = "# After an edit, run: deployinatord check && systemctl reload deployinatord";
+
+pub const UNIT_DIR: &str = "/etc/systemd/system";
+pub const UNITS: [(&str, &str); 2] = [
+    (
+        "deployinator-services.service",
+        include_str!("../../../packaging/systemd/deployinator-services.service"),
+    ),
+    ("deployinatord.service", include_str!("../../../packaging/systemd/deployinatord.service")),
+];
+
+/// A host's configuration files, by name.
+#[derive(Debug, Clone, Default)]
+pub struct ConfigFiles(pub BTreeMap<String, String>);
+
+impl ConfigFiles {
+    /// The value of a key in the last file that sets it. Works on an incomplete configuration too.
+    pub fn value(&self, path: &[&str]) -> Option<Value> {
+        self.0.values().rev().find_map(|text| {
+            let root = Value::Table(parse(text)?);
+            path.iter().try_fold(&root, |value, key| value.get(key)).cloned()
+        })
+    }
+
+    pub fn host(&self) -> Option<HostId> {
+        self.value(&["agent", "host"])?.as_str()?.parse().ok()
+    }
+
+    pub fn address(&self) -> Option<SocketAddr> {
+        self.value(&["agent", "advertise"])
+            .or_else(|| self.value(&["agent", "listen"]))?
+            .as_str()?
+            .parse()
+            .ok()
+    }
+
+    pub fn state_dir(&self) -> String {
+        let configured = self.value(&["agent", "state_dir"]);
+        configured.as_ref().and_then(Value::as_str).unwrap_or(DEFAULT_STATE_DIR).to_owned()
+    }
+
+    /// The files that a new host gets copies of.
+    pub fn shared(&self) -> Self {
+        let mut shared = self.clone();
+        shared.0.retain(|name, _| !is_generated(name));
+        shared
+    }
+
+    /// One of the files alone. Empty if there is none of that name.
+    pub fn only(&self, name: &str) -> Self {
+        Self(
+            self.0.get_key_value(name).map(|(name, text)| (name.clone(), text.clone())).into_iter().collect(),
+        )
+    }
+
+    /// Every key that is set, by its dotted name, with its value as TOML.
+    pub fn keys(&self) -> BTreeMap<String, String> {
+        config::keys(&self.sources())
+    }
+
+    /// The absolute paths among the values, which may name files that the host needs.
+    pub(crate) fn paths(&self) -> BTreeSet<String> {
+        // The values of variables belong to the application.
+        let keys = self
+            .keys()
+            .into_iter()
+            .filter(|(key, _)| !key.contains(".environment.") && !key.ends_with(".path"));
+        let values =
+            keys.filter_map(|(_, value)| value.parse::<Value>().ok()).flat_map(|value| match value {
+                Value::Array(items) => items,
+                single => vec![single],
+            });
+        values
+            .filter_map(|value| value.as_str().filter(|it| it.starts_with('/')).map(str::to_owned))
+            .collect()
+    }
+
+    /// The keys that `after` adds, removes or changes.
+    pub fn changed_keys(&self, after: &Self) -> BTreeSet<String> {
+        let (old, new) = (self.keys(), after.keys());
+        old.keys().chain(new.keys()).filter(|key| old.get(*key) != new.get(*key)).cloned().collect()
+    }
+
+    /// Whether an agent with these files needs more than a reload to apply `after`.
+    pub fn needs_restart(&self, after: &Self) -> bool {
+        let uses_aws = |files: &Self| {
+            files.settings().is_ok_and(|settings| config::keys_needing_aws(&settings).next().is_some())
+        };
+        // An agent sets up the second side of a service only when it starts.
+        self.changed_keys(after).iter().any(|key| !config::is_reloadable(key) || key.ends_with(".beside"))
+            || (uses_aws(after) && !uses_aws(self))
+    }
+
+    fn sources(&self) -> Vec<(String, String)> {
+        self.0.clone().into_iter().collect()
+    }
+
+    pub fn services(&self) -> BTreeSet<String> {
+        self.0
+            .values()
+            .filter_map(|text| services_in(&parse(text)?).cloned())
+            .flat_map(|it| it.into_iter().map(|(name, _)| name))
+            .collect()
+    }
+
+    /// These files without the tables of other services. A file that loses a part also loses its comments.
+    pub fn with_only(self, services: &[ServiceName]) -> Self {
+        let is_kept = |name: &str| services.iter().any(|service| service.as_str() == name);
+        let filter = |(name, text): (String, String)| {
+            let Some(mut table) = parse(&text)
+                .filter(|it| services_in(it).is_some_and(|all| !all.keys().all(|it| is_kept(it))))
+            else {
+                return Some((name, text));
+            };
+            if let Some(Value::Table(mut kept)) = table.remove("service") {
+                kept.retain(|name, _| is_kept(name));
+                table.extend((!kept.is_empty()).then(|| ("service".to_owned(), kept.into())));
+            }
+            (!table.is_empty()).then(|| (name, table.to_string()))
+        };
+        Self(self.0.into_iter().filter_map(filter).collect())
+    }
+
+    /// The settings of one service, as one file. If they have a file of their own, its comments are kept.
+    pub fn service_text(&self, name: &ServiceName) -> String {
+        let part = |text| {
+            let table = parse(text)?;
+            let own = services_in(&table)?.get(name.as_str())?.clone();
+            Some((text, table, own))
+        };
+        let parts: Vec<(&str, Table, Value)> =
+            self.0.values().filter_map(|text: &String| part(text)).collect();
+        if let [(text, table, own)] = &parts[..]
+            && *table == service_table(name, own.clone())
+        {
+            return (*text).to_owned();
+        }
+        let merged = parts.into_iter().map(|(.., own)| own).reduce(merge).unwrap_or(Table::new().into());
+        format!("{EDIT_ADVICE}\n{}", service_table(name, merged))
+    }
+
+    pub fn settings(&self) -> Result<Settings, String> {
+        config::parse(CONFIG_DIR, &self.sources())
+            .map_err(|problems| problems.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))
+    }
+}
+
+/// Whether `setup` writes this file for each host, and keeps it up to date.
+pub fn is_generated(name: &str) -> bool {
+    let https = config::https_file("*");
+    let (start, end) = https.split_once('*').unwrap_or_default();
+    [HOST_FILE, INVENTORY_FILE].contains(&name) || (name.starts_with(start) && name.ends_with(end))
+}
+
+fn parse(text: &str) -> Option<Table> {
+    tomldepth::check(text).ok()?;
+    text.parse().ok()
+}
+
+fn services_in(file: &Table) -> Option<&Table> {
+    file.get("service")?.as_table()
+}
+
+fn service_table(name: &ServiceName, settings: Value) -> Table {
+    Table::from_iter([("service".to_owned(), Table::from_iter([(name.to_string(), settings)]).into())])
+}
+
+/// Merges as the agent does: tables key by key, while other values are replaced.
+fn merge(earlier: Value, later: Value) -> Value {
+    match (earlier, later) {
+        (Value::Table(mut merged), Value::Table(later)) => {
+            for (key, value) in later {
+                let value =
+                    merged.remove(&key).into_iter().fold(value, |later, earlier| merge(earlier, later));
+                merged.insert(key, value);
+            }
+            merged.into()
+        }
+        (_, later) => later,
+    }
+}
+
+/// A file with only the given values for a service.
+pub fn options(name: &ServiceName, user: Option<&str>, port: Option<u16>, probe: Option<&str>) -> String {
+    let http =
+        |path: &str| Table::from_iter([("kind".into(), "http".into()), ("path".into(), path.into())]).into();
+    let values = [
+        ("user", user.map(Value::from)),
+        ("port", port.map(|port| i64::from(port).into())),
+        ("probe", probe.map(http)),
+    ];
+    let table: Table = values.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?))).collect();
+    service_table(name, table.into()).to_string()
+}
+
+/// With `wildcard`, the agent also listens on the host's other addresses.
+pub fn host(name: &HostId, address: SocketAddr, wildcard: Option<IpAddr>) -> String {
+    let addresses = match wildcard {
+        Some(ip) => {
+            format!("listen = \"{}\"\nadvertise = \"{address}\"", SocketAddr::new(ip, address.port()))
+        }
+        None => format!("listen = \"{address}\""),
+    };
+    format!(
+        r#"# Settings of this host only. This file is not copied to new hosts.
+[agent]
+host = "{name}"
+{addresses}
+"#
+    )
+}
+
+pub fn fleet(name: &HostId, admin: &HostId) -> String {
+    format!(
+        r#"# Keep this file the same on all hosts.
+[cluster]
+name = "{name}"
+
+[transport]
+tls = "{TLS_DIR}"
+
+[access]
+unlisted = "none"
+
+[people]
+{admin}
+[store]
+kind = "directory"
+"#,
+        admin = first_admin_line(admin)
+    )
+}
+
+/// The line of the fleet's file that names its first admin.
+pub fn first_admin_line(admin: &HostId) -> String {
+    format!("\"{admin}\".role = \"admin\"\n")
+}
+
+/// A service's name as a TOML key.
+pub fn service_key(name: &ServiceName) -> String {
+    if name.as_str().contains('.') { format!("\"{name}\"") } else { name.to_string() }
+}
+
+pub fn service_file(name: &ServiceName) -> String {
+    format!("40-service-{name}.toml")
+}
+
+/// The health check in a service's file. It overrides the release's.
+#[derive(Clone, Copy)]
+pub enum Probe<'a> {
+    Http(&'a str),
+    Tcp,
+}
+
+pub fn service(name: &ServiceName, user: &str, port: Option<u16>, probe: Option<Probe<'_>>) -> String {
+    let key = service_key(name);
+    let mut text = format!(
+        r#"{EDIT_ADVICE}
+[service.{key}]
+user = {}
+# Allowed sources of releases. Add a URL, or a directory on the hosts, to push from there.
+sources = ["upload"]
+"#,
+        Value::from(user)
+    );
+    let Some(port) = port else { return text };
+    let probe = match probe {
+        Some(Probe::Http(path)) => format!("probe = {{ kind = \"http\", path = {} }}\n", Value::from(path)),
+        Some(Probe::Tcp) => "probe = { kind = \"tcp\" }\n".to_owned(),
+        None => String::new(),
+    };
+    let check_port = if port == 8079 { 8078 } else { 8079 };
+    text.push_str(&format!(
+        r#"port = {port}
+{probe}
+# To drop no request during a rollout, use "deployinator setup --domain", or enable one of these on every host.
+#
+# Behind a load balancer: set "from" to its addresses, and point its health check at port {check_port}.
+# "deployinatord check" then prints the configuration for HAProxy and Caddy.
+# balancer = {{ kind = "check", port = {check_port}, interval = "2s", fall = 2, rise = 2, from = ["10.0.0.0/24"] }}
+#
+# Without one: clients wait during a restart. Needs an HTTP probe, and bin/serve must support socket activation.
+# socket = "held"
+"#
+    ));
+    text
+}
+
+pub fn inventory(hosts: &[(HostId, SocketAddr)], bootstrap_expect: usize) -> String {
+    let line = |(host, address): &(HostId, SocketAddr)| {
+        format!("    {{ host = \"{host}\", address = \"{address}\" }},\n")
+    };
+    let hosts: String = hosts.iter().map(line).collect();
+    let body = format!(
+        r#"# "deployinator setup" updates this file, unless you have edited it.
+[cluster]
+bootstrap_expect = {bootstrap_expect}
+
+[inventory]
+kind = "static"
+hosts = [
+{hosts}]
+"#
+    );
+    format!("{}\n{body}", checksum_line(&body))
+}
+
+/// Whether the text is exactly as [`inventory`] wrote it.
+pub fn is_unedited(text: &str) -> bool {
+    text.split_once('\n').is_some_and(|(first, body)| first == checksum_line(body))
+}
+
+/// FNV-1a: unlike the standard library's hash, it is the same in every build.
+fn checksum_line(body: &str) -> String {
+    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    format!("# checksum: {:016x}", body.bytes().fold(0xcbf2_9ce4_8422_2325, step))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_checksum_is_stable() {
+        assert!(is_unedited("# checksum: 85944171f73967e8\nfoobar"));
+        assert!(!is_unedited("# checksum: 85944171f73967e8\nfoobar\n"));
+    }
+
+    #[test]
+    fn paths_are_found_except_in_probes_and_variables() {
+        let text = "[service.web]\nenvironment_files = ['/etc/web.env']\nenvironment.HOME = '/srv'\nprobe.path = '/up'\n\
+                    [notify.team]\nurl_file = '/etc/url'";
+        let paths = ConfigFiles([("a.toml".to_owned(), text.to_owned())].into()).paths();
+        assert_eq!(Vec::from_iter(paths), ["/etc/url", "/etc/web.env"]);
+    }
+
+    #[test]
+    fn a_probe_path_cannot_add_keys() {
+        let path = "/a'\" }\nuser = \"root\"\n#\\";
+        let text = service(&"my.web".parse().unwrap(), "web", Some(8080), Some(Probe::Http(path)));
+        let files = ConfigFiles([("a.toml".to_owned(), text)].into());
+        assert_eq!(files.value(&["service", "my.web", "probe", "path"]), Some(path.into()));
+        assert_eq!(files.value(&["service", "my.web", "user"]), Some("web".into()));
+    }
+}

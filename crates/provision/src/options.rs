@@ -1,0 +1,242 @@
+//! The options of `setup`, and of the other commands that use SSH.
+
+use std::{fmt, net::IpAddr, path::PathBuf, str::FromStr, time::Duration};
+
+use clap::Args;
+use model::{HostId, ServiceName};
+use serde::{Deserialize, Serialize};
+
+/// Options of the commands that reach hosts by SSH.
+#[derive(Debug, Clone, Default, Args)]
+pub struct SshArgs {
+    /// SSH configuration file to use instead of ~/.ssh/config. The fleet remembers it; `default` forgets it.
+    #[arg(long, value_name = "FILE")]
+    pub ssh_config: Option<PathBuf>,
+    /// Check the hosts and show the plan, without changing anything.
+    #[arg(long)]
+    pub dry_run: bool,
+}
+
+#[derive(Debug, Default, Args)]
+#[command(after_help = AFTER_HELP)]
+pub struct Setup {
+    /// Hosts, as you pass them to ssh: USER@HOST, an alias, or ssh://USER@HOST:PORT. The user must be root or have
+    /// passwordless sudo. Required for a new fleet.
+    #[arg(value_name = "HOST")]
+    pub hosts: Vec<Destination>,
+    /// Service to add to these hosts, with the settings that other hosts have for it. Can be repeated. Required for a
+    /// new fleet.
+    #[arg(long, value_name = "SERVICE")]
+    pub service: Vec<ServiceName>,
+    /// Give new hosts only the services named with --service. By default they also get those of the oldest host.
+    #[arg(long, requires = "service")]
+    pub only: bool,
+    /// Port that the service listens on. Omit it for a worker, or if deployinator.toml sets it. For a service with a
+    /// domain, it changes the port.
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
+    pub port: Option<u16>,
+    /// Path of the service's HTTP health check, which overrides that of deployinator.toml. Default with --port: a TCP
+    /// check, which overrides it too; but none with --domain.
+    #[arg(long, value_name = "PATH", requires = "port", requires = "service")]
+    pub probe: Option<String>,
+    /// Account that runs the service; it is created if missing. Default: the service's name.
+    #[arg(long, value_name = "ACCOUNT", requires = "service")]
+    pub user: Option<String>,
+    /// Give the services of --service the settings that new ones get: fast checks and blue-green updates for a site, and
+    /// the policy after_canary = "together".
+    #[arg(long, requires = "service", conflicts_with = "no_domain")]
+    pub fast: bool,
+    /// IP addresses at which the hosts reach each other, one for each HOST, in order. Default: that of the interface at
+    /// which SSH arrives, IPv4 if possible.
+    #[arg(long = "address", value_name = "IP", value_delimiter = ',')]
+    pub addresses: Vec<IpAddr>,
+    /// Port for new agents to listen on.
+    #[arg(long, value_name = "PORT", default_value_t = api::DEFAULT_PORT, value_parser = clap::value_parser!(u16).range(1..))]
+    pub agent_port: u16,
+    /// Add the rules that the fleet needs to ufw, on hosts where it is active. No rule is removed.
+    #[arg(long)]
+    pub open_ports: bool,
+    /// Folder with the Linux builds of deployinatord, deployinatord-keeper and deployinator; or the folder or https URL
+    /// of a release's tarballs and SHA256SUMS. Default: the folder of this program.
+    #[arg(long, value_name = "FOLDER")]
+    pub programs: Option<PathBuf>,
+    /// How long to wait for all hosts to join the cluster, and for a certificate.
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = humantime::parse_duration)]
+    pub timeout: Duration,
+    #[command(flatten)]
+    pub ssh: SshArgs,
+    #[command(flatten)]
+    pub https: Https,
+}
+
+#[derive(Debug, Default, Args)]
+#[command(next_help_heading = "HTTPS")]
+pub struct Https {
+    /// Serve the service at https://DOMAIN, through Caddy on one of the hosts. Can be repeated. Replaces the service's
+    /// earlier domains.
+    #[arg(long = "domain", value_name = "DOMAIN", value_delimiter = ',')]
+    pub domains: Vec<Domain>,
+    /// Host that runs Caddy. Default: the one that does already, or the one that the domain points to, or the first.
+    #[arg(long, value_name = "NAME", requires = "domains")]
+    pub front: Option<HostId>,
+    /// Install missing packages from the hosts' distribution: Caddy for --domain, and runc for container images.
+    #[arg(long)]
+    pub install: bool,
+    /// HTML file that visitors get, with status 503, while no host serves.
+    #[arg(long, value_name = "FILE")]
+    pub maintenance_page: Option<PathBuf>,
+    /// Directory URL of the CA that issues the domain's certificate. It is kept for later runs; `default` returns to
+    /// Caddy's own, which is Let's Encrypt.
+    #[arg(long, value_name = "URL", requires = "domains", value_parser = acme_directory)]
+    pub acme_directory: Option<String>,
+    /// PEM file with the root certificate that verifies the server of --acme-directory.
+    #[arg(long, value_name = "FILE", requires = "acme_directory")]
+    pub acme_root: Option<PathBuf>,
+    /// Remove the service's domains from Caddy, and its balancer from the hosts.
+    #[arg(long, conflicts_with_all = ["domains", "maintenance_page"])]
+    pub no_domain: bool,
+}
+
+/// The value of `--acme-directory` that selects Caddy's own CAs.
+pub const DEFAULT_ACME: &str = "default";
+
+const AFTER_HELP: &str = "\
+The hosts join the fleet named by --fleet, or the default fleet, or a new fleet named prod.
+Run it again to add hosts or to resume. Files that you have edited are kept.";
+
+/// A DNS name that is safe to write into a Caddyfile, and to pass to a script.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Domain(String);
+
+impl FromStr for Domain {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let name = text.trim().trim_end_matches('.').to_ascii_lowercase();
+        let is_label = |label: &str| {
+            (1..=63).contains(&label.len())
+                && !label.starts_with('-')
+                && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-')
+        };
+        if name.contains('*') {
+            Err(
+                "a wildcard needs ACME's DNS challenge, which the distributions' Caddy lacks; list each domain",
+            )
+        } else if !name.is_ascii() {
+            Err("write an international name in its xn-- form")
+        } else if name.parse::<IpAddr>().is_ok() || !name.contains('.') || !name.split('.').all(is_label) {
+            Err("must be a DNS name such as shop.example.com, without https:// or a port")
+        } else {
+            Ok(Self(name))
+        }
+    }
+}
+
+impl TryFrom<String> for Domain {
+    type Error = &'static str;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        text.parse()
+    }
+}
+
+impl fmt::Display for Domain {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+fn acme_directory(url: &str) -> Result<String, &'static str> {
+    let is_plain = url.chars().all(|c| c.is_ascii_graphic() && !"\"`{}\\#".contains(c));
+    if url == DEFAULT_ACME || (url.starts_with("https://") && is_plain) {
+        Ok(url.to_owned())
+    } else {
+        Err("must be an https:// URL")
+    }
+}
+
+/// An SSH destination that is safe to pass to `ssh`, which may expand it in a `ProxyCommand`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Destination {
+    text: String,
+    /// The name that a new host gets in the fleet.
+    pub name: HostId,
+}
+
+impl FromStr for Destination {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let uri = text.strip_prefix("ssh://");
+        let login = uri.unwrap_or(text);
+        let host = login.rsplit('@').next().unwrap_or(login);
+        let is_allowed = |c: char| c.is_ascii_alphanumeric() || "-_.@:[]".contains(c);
+        if !login.chars().all(is_allowed) || login.starts_with(['-', '@']) || host.starts_with('-') {
+            return Err("must be HOST, USER@HOST or ssh://USER@HOST:PORT".into());
+        }
+        if uri.is_none() && host.matches(':').count() == 1 {
+            return Err(format!("to name a port, write ssh://{text}"));
+        }
+        let name = host.replace(['[', ']'], "").replace(':', "-").to_ascii_lowercase();
+        let name = name.parse().map_err(|error| format!("{error}; use an alias from ~/.ssh/config"))?;
+        Ok(Self { text: text.to_owned(), name })
+    }
+}
+
+impl TryFrom<String> for Destination {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<Destination> for String {
+    fn from(destination: Destination) -> Self {
+        destination.text
+    }
+}
+
+impl fmt::Display for Destination {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_host_is_named_after_its_destination() {
+        for (text, name) in [
+            ("h1", "h1"),
+            ("ann@corp@Web1.example.com", "web1.example.com"),
+            ("root@10.0.0.1", "10.0.0.1"),
+            ("root@fd00::1", "fd00--1"),
+            ("ssh://root@gateway:2201", "gateway-2201"),
+        ] {
+            assert_eq!(text.parse::<Destination>().unwrap().name.as_str(), name);
+        }
+    }
+
+    #[test]
+    fn a_domain_is_a_plain_dns_name() {
+        assert_eq!("Shop.Example.com.".parse::<Domain>().unwrap().to_string(), "shop.example.com");
+        for text in
+            ["shop", "https://a.b", "a.b:443", "*.a.b", "10.0.0.1", "a..b", "a.b {", "-a.b", "bücher.de"]
+        {
+            assert!(text.parse::<Domain>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn options_and_shell_syntax_are_not_destinations() {
+        for text in ["", "root@", "@h1", "-v", "root@-v", "ssh://-v@h1", "h1;id", "$(id)@h1", "a b", "h1:22"]
+        {
+            assert!(text.parse::<Destination>().is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,189 @@
+//! The requests that `scripts/host.sh` carries out on a host.
+
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
+
+use crate::{files::HOST_FILE, options::Domain};
+
+/// One step on a host. The steps of a connection run in order, until one fails.
+///
+/// A `socket` is that of the agent. With one, a restart waits until the agent is back in its cluster.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Request<'a> {
+    Inspect,
+    /// Reports the path if it is a regular file.
+    FindFile(&'a str),
+    /// Replaces a file atomically.
+    Write {
+        path: String,
+        mode: u32,
+        content: &'a [u8],
+    },
+    Remove(String),
+    /// Marks an action as due, so that the next run makes up for an interruption.
+    Schedule(Action),
+    /// Lets the agent check its configuration.
+    Check,
+    BeginDraft,
+    Draft {
+        name: &'a str,
+        content: &'a [u8],
+    },
+    CheckDraft,
+    NewKey {
+        folder: &'a str,
+    },
+    InstallKey {
+        folder: &'a str,
+    },
+    /// Reloads or restarts the agent, if that is due.
+    Refresh {
+        socket: Option<String>,
+    },
+    /// Enables and starts the agent.
+    Activate,
+    InspectPrograms,
+    /// Copies a program to the temporary folder.
+    Stage {
+        name: &'a str,
+        content: &'a [u8],
+    },
+    TryPrograms,
+    /// Lets the staged agent check the configuration.
+    CheckStaged,
+    InstallPrograms,
+    DiscardPrograms,
+    Upgrade {
+        socket: Option<String>,
+    },
+    AddAccount(&'a str),
+    StopAgent,
+    Uninstall {
+        deletes_data: bool,
+    },
+    /// Reports the packages that no source of the host has.
+    FindPackages(&'a [&'a str]),
+    RefreshPackages,
+    InstallPackages(&'a [&'a str]),
+    ImportSites,
+    RemoveImport,
+    ReloadCaddy {
+        starts: bool,
+    },
+    CaddyReloaded,
+    UninstallCaddy,
+    /// `since` is the host's time from which Caddy's log counts.
+    AwaitCertificate {
+        since: u64,
+        timeout: Duration,
+        domain: &'a Domain,
+    },
+    AwaitService(&'a Domain),
+    /// Waits until a check responder answers.
+    Reach(SocketAddr),
+    /// Reports the addresses that refuse a connection, and those that cannot be reached.
+    Connect(&'a [SocketAddr]),
+    Listen(&'a [SocketAddr]),
+    StopListening(&'a [SocketAddr]),
+    /// The arguments of `ufw allow`.
+    AllowInUfw(String),
+}
+
+/// What must follow a change of files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Action {
+    ReloadAgent,
+    RestartAgent,
+    ReloadCaddy,
+}
+
+impl<'a> Request<'a> {
+    /// The requests that change the files of `folder` from `from` to `to`. Both map a file's name to its text.
+    pub(crate) fn replace_files(
+        folder: &str,
+        mode: u32,
+        from: &BTreeMap<String, String>,
+        to: &'a BTreeMap<String, String>,
+    ) -> Vec<Self> {
+        let mut written: Vec<_> = to.iter().filter(|(name, text)| from.get(*name) != Some(text)).collect();
+        // A host counts as new until it has this file.
+        written.sort_by_key(|(name, _)| *name == HOST_FILE);
+        let path = |name: &String| format!("{folder}/{name}");
+        let writes = written.into_iter().map(|(name, text)| Self::Write {
+            path: path(name),
+            mode,
+            content: text.as_bytes(),
+        });
+        let removed = from.keys().filter(|name| !to.contains_key(*name));
+        writes.chain(removed.map(|name| Self::Remove(path(name)))).collect()
+    }
+
+    /// The text that the script reads, and the bytes that follow it.
+    pub(crate) fn encode(&self) -> (String, &'a [u8]) {
+        let (mode, content) = match self {
+            Self::Write { mode, content, .. } => (*mode, *content),
+            Self::Draft { content, .. } => (atomicfile::PRIVATE, *content),
+            Self::Stage { content, .. } => (0o755, *content),
+            _ => return (self.line(), &[]),
+        };
+        (format!("{}{mode:o} {}\n", self.line(), content.len()), content)
+    }
+
+    fn line(&self) -> String {
+        let flag = |is_set: bool, word| if is_set { word } else { "" };
+        let words = |addresses: &[SocketAddr]| addresses.iter().map(word).collect::<Vec<_>>().join(" ");
+        match self {
+            Self::Inspect => line("inspect", ""),
+            Self::FindFile(path) => line("find-file", path),
+            Self::Write { path, .. } => line("write", path),
+            Self::Remove(path) => line("remove", path),
+            Self::Schedule(Action::ReloadAgent) => line("schedule", "reload"),
+            Self::Schedule(Action::RestartAgent) => line("schedule", "restart"),
+            Self::Schedule(Action::ReloadCaddy) => line("schedule", "caddy"),
+            Self::Check => line("check", ""),
+            Self::BeginDraft => line("begin-draft", ""),
+            Self::Draft { name, .. } => line("draft", name),
+            Self::CheckDraft => line("check-draft", ""),
+            Self::NewKey { folder } => line("new-key", folder),
+            Self::InstallKey { folder } => line("install-key", folder),
+            Self::Refresh { socket } => line("refresh", socket.as_deref().unwrap_or_default()),
+            Self::Activate => line("activate", ""),
+            Self::InspectPrograms => line("inspect-programs", ""),
+            Self::Stage { name, .. } => line("stage", name),
+            Self::TryPrograms => line("try-programs", ""),
+            Self::CheckStaged => line("check-staged", ""),
+            Self::InstallPrograms => line("install-programs", ""),
+            Self::DiscardPrograms => line("discard-programs", ""),
+            Self::Upgrade { socket } => line("upgrade", socket.as_deref().unwrap_or_default()),
+            Self::AddAccount(name) => line("add-account", name),
+            Self::StopAgent => line("stop-agent", ""),
+            Self::Uninstall { deletes_data } => line("uninstall", flag(*deletes_data, "data")),
+            Self::FindPackages(names) => line("find-packages", &names.join(" ")),
+            Self::RefreshPackages => line("refresh-packages", ""),
+            Self::InstallPackages(names) => line("install-packages", &names.join(" ")),
+            Self::ImportSites => line("import-sites", ""),
+            Self::RemoveImport => line("remove-import", ""),
+            Self::ReloadCaddy { starts } => line("reload-caddy", flag(*starts, "start")),
+            Self::CaddyReloaded => line("caddy-reloaded", ""),
+            Self::UninstallCaddy => line("uninstall-caddy", ""),
+            Self::AwaitCertificate { since, timeout, domain } => {
+                line("await-certificate", &format!("{since} {} {domain}", timeout.as_secs()))
+            }
+            Self::AwaitService(domain) => line("await-service", &domain.to_string()),
+            Self::Reach(address) => line("reach", &format!("{} {}", address.ip(), address.port())),
+            Self::Connect(addresses) => line("connect", &words(addresses)),
+            Self::Listen(addresses) => line("listen", &words(addresses)),
+            Self::StopListening(addresses) => line("stop-listening", &words(addresses)),
+            Self::AllowInUfw(rule) => line("allow-in-ufw", rule),
+        }
+    }
+}
+
+fn line(name: &str, argument: &str) -> String {
+    // A line break would start another request.
+    format!("{name} {}\n", argument.replace('\n', " "))
+}
+
+/// An address as the script reads and reports it: without brackets, which the shell would take for a pattern.
+pub(crate) fn word(address: &SocketAddr) -> String {
+    format!("{}/{}", address.ip(), address.port())
+}

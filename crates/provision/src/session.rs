@@ -1,0 +1,221 @@
+//! One command's access to a fleet: its folder, its hosts and its cluster.
+
+use std::{
+    cell::Cell,
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    path::{Path, PathBuf},
+};
+
+use api::{Client, Exit, Failure};
+use model::HostId;
+
+use crate::{
+    HostError, Report, Request, cluster, collect_all,
+    facts::{Facts, Host},
+    if_gone, join,
+    local::{LocalState, RecordedHost, failed},
+    options::{Destination, SshArgs},
+    resolve,
+    ssh::Ssh,
+};
+
+/// Shows the progress of one transfer. It gets the bytes so far, and the total.
+pub type Meter = Box<dyn FnMut(u64, u64) + Send>;
+
+/// The program that the user has called.
+#[ports::async_trait(?Send)]
+pub trait Frontend {
+    fn progress(&self, text: &str);
+    fn warn(&self, text: &str);
+    /// `verb` is a word such as "copied".
+    fn meter(&self, verb: &'static str) -> Meter;
+    /// Asks if there is a user to ask, and fails unless they agree.
+    fn confirm(&self, action: &str) -> Result<(), Failure>;
+    /// Builds a client from values in the formats of `--agent` and `--tls`.
+    async fn client(&self, agents: &[String], tls: &str) -> Result<Client, Failure>;
+}
+
+/// One command's access to a fleet. It holds the lock of the fleet's folder, except in a dry run.
+pub struct Session {
+    /// It reaches this fleet, once that has hosts.
+    pub client: Client,
+    pub local: LocalState,
+    /// The hosts of the cluster, or the reason why it does not answer.
+    pub members: Result<Vec<(HostId, SocketAddr)>, String>,
+    pub(crate) frontend: Box<dyn Frontend>,
+    pub(crate) ssh: Ssh,
+    /// From `--agent`.
+    pub(crate) extra_agents: Vec<String>,
+    has_new_ssh_config: Cell<bool>,
+}
+
+impl Session {
+    pub async fn open(
+        frontend: Box<dyn Frontend>,
+        mut local: LocalState,
+        args: &SshArgs,
+        extra_agents: Vec<String>,
+    ) -> Result<Self, Failure> {
+        let remembered = local.record.ssh_config.clone();
+        if let Some(file) = &args.ssh_config {
+            local.record.ssh_config = ssh_config(file)?;
+        }
+        let mut config = local.record.ssh_config.clone();
+        if let Some(file) = config.take_if(|file| args.ssh_config.is_none() && !is_ssh_config(file)) {
+            frontend.warn(&format!(
+                "the fleet's SSH configuration {} is gone. Name another with `--ssh-config FILE`, or pass `--ssh-config default`",
+                file.display()
+            ));
+        }
+        let mut session = Self {
+            client: Client::new(Vec::new()),
+            has_new_ssh_config: Cell::new(!args.dry_run && local.record.ssh_config != remembered),
+            local,
+            members: Err("it has no hosts".to_owned()),
+            frontend,
+            ssh: Ssh { config },
+            extra_agents,
+        };
+        if !session.local.record.hosts.is_empty() {
+            session.connect().await?;
+            session.members = cluster::members(&session.client).await;
+        }
+        session.local.record.formed |= session.members.is_ok();
+        Ok(session)
+    }
+
+    /// Builds the client from the saved fleet, as the user's next command will.
+    pub(crate) async fn connect(&mut self) -> Result<(), Failure> {
+        let saved = self.local.saved_fleet()?;
+        let agents = [self.extra_agents.clone(), saved.agents].concat();
+        self.client = self.frontend.client(&agents, &saved.tls.unwrap_or_default()).await?;
+        Ok(())
+    }
+
+    pub fn progress(&self, text: &str) {
+        self.frontend.progress(text);
+    }
+
+    pub(crate) fn warn(&self, text: &str) {
+        self.frontend.warn(text);
+    }
+
+    /// Runs the requests as root, in one connection. `action` names them in an error.
+    pub fn run(
+        &self,
+        host: &Destination,
+        action: &str,
+        requests: &[Request<'_>],
+    ) -> Result<Report, HostError> {
+        self.ssh.run(host, action, requests, self.frontend.meter("copied"))
+    }
+
+    pub fn is_member(&self, name: &HostId) -> bool {
+        self.members.iter().flatten().any(|(member, _)| member == name)
+    }
+
+    /// Fails unless the cluster answers.
+    pub fn require_cluster(&self) -> Result<(), Failure> {
+        let Err(reason) = &self.members else { return Ok(()) };
+        let text = format!("the cluster of fleet {} does not answer: {reason}", self.local.fleet);
+        Err(Failure::new(Exit::Unavailable, text, Some("find the cause: `deployinator cluster show`")))
+    }
+
+    pub fn inspect(&self, ssh: &Destination, requested_address: Option<IpAddr>) -> Result<Host, Failure> {
+        self.progress(&format!("{ssh}: connecting"));
+        let report = self.run(ssh, "log in", &[Request::Inspect])?;
+        let facts = Facts::parse(&report).map_err(|cause| {
+            Failure::new(Exit::Rejected, format!("{ssh}: {cause}"), Some("replace or delete that file"))
+        })?;
+        // Only a file that works is remembered.
+        if self.has_new_ssh_config.take() && !self.local.record.hosts.is_empty() {
+            self.local.save()?;
+        }
+        Ok(Host { ssh: ssh.clone(), requested_address, facts })
+    }
+
+    /// The hosts of earlier runs, unless they have left the cluster.
+    pub fn current_hosts(&self) -> Vec<RecordedHost> {
+        let is_current = |host: &&RecordedHost| self.members.is_err() || self.is_member(&host.name);
+        self.local.record.hosts.iter().filter(is_current).cloned().collect()
+    }
+
+    /// Inspects hosts of earlier runs. An error says how to go on without a host that is gone.
+    pub fn inspect_recorded(&self, hosts: &[RecordedHost]) -> Result<Vec<Host>, Failure> {
+        collect_all(hosts.iter().map(|RecordedHost { name, ssh, .. }| {
+            self.inspect(ssh, None).map_err(|failure| {
+                let remedy = if self.members.is_ok() {
+                    if_gone(name)
+                } else {
+                    "if the whole fleet is gone, create another: `--fleet NAME`".to_owned()
+                };
+                let next = failure.next.into_iter().chain([remedy]).collect::<Vec<_>>().join("; ");
+                Failure { next: Some(next), ..failure }
+            })
+        }))
+    }
+
+    /// Refuses a cluster with a host that this folder does not know, because a command would silently leave it out.
+    pub fn check_all_recorded(&self) -> Result<(), Failure> {
+        let is_recorded = |name: &HostId| self.local.record.hosts.iter().any(|host| host.name == *name);
+        let Some((name, _)) = self.members.iter().flatten().find(|(name, _)| !is_recorded(name)) else {
+            return Ok(());
+        };
+        let text =
+            format!("{name} is in fleet {}, but this machine does not know its SSH login", self.local.fleet);
+        Err(Failure::new(Exit::Rejected, text, Some(&format!("record it: `deployinator setup USER@{name}`"))))
+    }
+
+    /// Inspects the named hosts, or all hosts if none is named.
+    pub fn select(&self, names: &[HostId]) -> Result<Vec<Host>, Failure> {
+        let mut selected = self.current_hosts();
+        if let Some(unknown) = names.iter().find(|name| selected.iter().all(|host| host.name != **name)) {
+            let known = join(selected.iter().map(|host| &host.name));
+            let text = format!("{unknown} is not a host that setup has added to fleet {}", self.local.fleet);
+            return Err(Failure::new(Exit::Rejected, text, Some(&format!("name one of these: {known}"))));
+        }
+        if names.is_empty() {
+            self.check_all_recorded()?;
+        }
+        selected.retain(|host| names.is_empty() || names.contains(&host.name));
+        if selected.is_empty() {
+            let text = format!("fleet {} has no hosts", self.local.fleet);
+            return Err(Failure::new(Exit::Rejected, text, Some("add them: `deployinator setup HOST...`")));
+        }
+        let (hosts, ca) = (self.inspect_recorded(&selected)?, self.local.ca_certificate()?);
+        collect_all(hosts.into_iter().zip(&selected).map(|(host, RecordedHost { name, .. })| {
+            if host.is_new() || host.is_foreign(ca.as_deref()) || host.name() != *name {
+                let next = format!("if {name} is gone: `deployinator hosts remove {name} --reason WHY`");
+                return Err(host.refusal(&format!("it is no longer the host {name} of this fleet"), &next));
+            }
+            Ok(host)
+        }))
+    }
+
+    /// The addresses of a host's interfaces, and those of the name that SSH uses, which may be in front of NAT.
+    pub async fn addresses(&self, host: &Host) -> BTreeSet<IpAddr> {
+        let mut addresses = resolve(&self.ssh.hostname(&host.ssh).unwrap_or_default()).await;
+        addresses.extend(host.facts.ips());
+        addresses
+    }
+
+    /// The socket of the host's agent, unless that may have no cluster to rejoin after a restart.
+    pub(crate) fn rejoin_socket(&self, host: &Host) -> Option<String> {
+        self.is_member(&host.name()).then(|| host.socket())
+    }
+}
+
+/// The value of `--ssh-config`, as it is remembered.
+fn ssh_config(value: &Path) -> Result<Option<PathBuf>, Failure> {
+    match value.to_str() {
+        Some("default") if !value.exists() => Ok(None),
+        Some("none") => Ok(Some(value.to_owned())),
+        _ => std::path::absolute(value).map(Some).map_err(failed("find", value)),
+    }
+}
+
+/// With `none`, `ssh` reads no configuration.
+fn is_ssh_config(file: &Path) -> bool {
+    file.exists() || file == Path::new("none")
+}

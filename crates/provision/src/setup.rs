@@ -1,0 +1,217 @@
+//! `setup`: turns hosts with SSH and systemd into a fleet, adds them to one, or puts Caddy in front of a service.
+//!
+//! Before changing any host, it inspects all hosts, tests the plan, and runs the programs there.
+
+mod apply;
+mod firewalls;
+mod https;
+mod plan;
+mod readiness;
+mod summary;
+mod survey;
+
+use std::time::Duration;
+
+use api::{Exit, Failure, v1::StatusResponse};
+
+pub use self::summary::Summary;
+use self::{
+    https::SiteRequest,
+    plan::{Findings, Plan, Planner, pace::supports_pace},
+};
+use crate::{
+    Session, collect_all,
+    facts::Host,
+    options::Setup,
+    programs::{self, Programs},
+    unchanged,
+};
+
+/// The `--timeout` of [`update`].
+const UPDATE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Refuses options that contradict each other.
+pub fn check_options(args: &Setup) -> Result<(), Failure> {
+    if !args.addresses.is_empty() && args.addresses.len() != args.hosts.len() {
+        return usage("--address needs one address for each host", "list them in the order of the hosts");
+    }
+    if args.port.is_some() && args.service.len() > 1 {
+        return usage(
+            "--port is for one service",
+            "set the ports in deployinator.toml, or run setup once for each service",
+        );
+    }
+    Ok(())
+}
+
+/// `operator` is the name that the fleet's log gets.
+pub async fn run(session: &mut Session, args: &Setup, operator: &str) -> Result<Summary, Failure> {
+    let is_new = session.local.record.hosts.is_empty();
+    if is_new && args.hosts.is_empty() {
+        return usage(
+            "a new fleet needs hosts",
+            "name them: `deployinator setup root@h1 root@h2 --service web`",
+        );
+    }
+    if is_new && args.service.is_empty() {
+        return usage("a new fleet needs a service", "add `--service web --port 8080 --probe /healthz`");
+    }
+    let kind = if is_new { "new" } else { "existing" };
+    session.progress(&format!("checking the hosts for the {kind} fleet {}", session.local.fleet));
+    let mut inputs = Inputs::gather(session, args).await.map_err(unchanged)?;
+    let plan = prepare(session, args, &mut inputs).await.map_err(|failure| {
+        match inputs.findings.has_opened_ports {
+            true => {
+                Failure { text: format!("{}\n  only the rules of ufw were changed", failure.text), ..failure }
+            }
+            false => unchanged(failure),
+        }
+    })?;
+    if args.ssh.dry_run {
+        return Ok(summary::dry_run(&session.local, args, &plan));
+    }
+    let mut sites = apply::run(session, args, &plan, operator).await?;
+    readiness::check(session, args, &plan, &inputs.findings).await?;
+    sites.extend(inputs.findings.closed_ports);
+    Ok(summary::ready(&session.local, &plan, sites, args.service.first()))
+}
+
+/// Brings the hosts' inventories and Caddy's sites up to date, after another command has changed the fleet. Returns
+/// the warnings about closed ports.
+pub async fn update(session: &mut Session, operator: &str) -> Result<Vec<String>, Failure> {
+    session.progress("updating the lists of hosts");
+    let args = Setup { timeout: UPDATE_TIMEOUT, ..Setup::default() };
+    let updated = async {
+        let mut inputs = Inputs::gather(session, &args).await?;
+        let plan = prepare(session, &args, &mut inputs).await?;
+        apply::run(session, &args, &plan, operator).await?;
+        for gap in plan.without_front.iter().map(readiness::without_front) {
+            session.warn(&format!("{}; {}", gap.text, gap.next.unwrap_or_default()));
+        }
+        Ok(inputs.findings.closed_ports)
+    };
+    let next = "fix the cause; then update the lists of hosts: `deployinator setup`";
+    updated.await.map_err(|failure: Failure| Failure::new(Exit::Failed, failure.text, Some(next)))
+}
+
+fn usage<T>(text: &str, next: &str) -> Result<T, Failure> {
+    Err(Failure::new(Exit::Usage, text, Some(next)))
+}
+
+/// The facts from which a plan is made.
+struct Inputs {
+    hosts: Vec<Host>,
+    programs: Programs,
+    ca: Option<String>,
+    request: SiteRequest,
+    status: StatusResponse,
+    findings: Findings,
+}
+
+impl Inputs {
+    async fn gather(session: &Session, args: &Setup) -> Result<Self, Failure> {
+        let hosts = inspect_all(session, args)?;
+        let programs = Programs::load(session, args.programs.as_deref(), &without_programs(&hosts)).await?;
+        let ca = session.local.ca_certificate()?;
+        if ca.is_some() && hosts.iter().any(Host::is_new) {
+            // A dry run must also report a CA that cannot issue certificates.
+            session.local.authority()?;
+        }
+        let request = SiteRequest::prepare(session, args, &hosts).await?;
+        let status = match session.members {
+            Ok(_) => session.client.status(None).await?,
+            Err(_) => StatusResponse::default(),
+        };
+        Ok(Self { hosts, programs, ca, request, status, findings: Findings::default() })
+    }
+
+    fn plan(&self, session: &Session, args: &Setup) -> Result<Plan, Failure> {
+        let planner = Planner {
+            args,
+            fleet: &session.local.fleet,
+            record: &session.local.record,
+            ca: self.ca.as_deref(),
+            members: session.members.as_deref().ok(),
+            programs: &self.programs,
+            hosts: &self.hosts,
+            https: &self.request,
+            status: &self.status,
+            findings: &self.findings,
+        };
+        planner.plan()
+    }
+}
+
+fn without_programs(hosts: &[Host]) -> Vec<&Host> {
+    hosts.iter().filter(|host| host.needs_programs()).collect()
+}
+
+/// Makes and tests the plan. Except in a dry run, it then copies the programs to a temporary folder.
+async fn prepare(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result<Plan, Failure> {
+    let draft = plan_addresses(session, args, inputs).await?;
+    survey::check_jump_host(session, &draft.hosts).await?;
+    let of_hosts = draft.hosts.iter().map(|it| (&it.host, &it.warnings));
+    for (host, warnings) in of_hosts.chain(draft.fronts.iter().map(|it| (&it.host, &it.warnings))) {
+        warnings.iter().for_each(|warning| session.warn(&format!("{}: {warning}", host.name())));
+    }
+    inputs.findings.missing_files = survey::missing_files(session, args, &draft.hosts)?;
+    inputs.findings.missing_files.iter().for_each(|warning| session.warn(warning));
+    firewalls::check(session, args, &draft, &inputs.findings).await?;
+    if let Some(choice) = &draft.choice_of_services {
+        session.warn(choice);
+        if !args.ssh.dry_run {
+            session.frontend.confirm("add the hosts with these services")?;
+        }
+    }
+    survey::check_packages(session, args, &draft, &mut inputs.findings)?;
+    if !args.ssh.dry_run {
+        firewalls::open(session, args, &draft, &mut inputs.findings)?;
+    }
+    // A dry run would find the ports closed that the real one opens.
+    if !(args.ssh.dry_run && draft.hosts.iter().any(|host| firewalls::is_opened(args, host))) {
+        for front in &draft.fronts {
+            https::ports::check(session, front, &inputs.status, &mut inputs.findings)?;
+        }
+    }
+    inputs.findings.closed_ports.iter().for_each(|warning| session.warn(warning));
+    if args.ssh.dry_run {
+        return inputs.plan(session, args);
+    }
+    session.local.initialize()?;
+    let bare = without_programs(&inputs.hosts);
+    let staged = programs::stage(session, &bare, &inputs.programs, draft.fleet_level)?;
+    inputs.findings.has_old_programs =
+        !staged.iter().filter_map(|report| report.get("version")).all(supports_pace);
+    inputs.plan(session, args).inspect_err(|_| programs::discard(session, &bare))
+}
+
+/// A plan whose addresses work on this network.
+async fn plan_addresses(session: &Session, args: &Setup, inputs: &mut Inputs) -> Result<Plan, Failure> {
+    inputs.findings.needs_ipv6 = survey::needs_ipv6(session, &inputs.plan(session, args)?.hosts)?;
+    for host in inputs.plan(session, args)?.hosts {
+        inputs.findings.routes.insert(host.host.name(), survey::route(session, &host).await);
+    }
+    inputs.plan(session, args)
+}
+
+/// Inspects the named hosts, and those of earlier runs unless they have left the cluster.
+fn inspect_all(session: &Session, args: &Setup) -> Result<Vec<Host>, Failure> {
+    let named = args.hosts.iter().enumerate();
+    let mut hosts =
+        collect_all(named.map(|(index, ssh)| session.inspect(ssh, args.addresses.get(index).copied())))?;
+    let mut others = session.current_hosts();
+    others.retain(|other| hosts.iter().all(|host| host.name() != other.name));
+    let others = session.inspect_recorded(&others)?;
+    // The user may have stopped the agent on purpose, so do not start it implicitly.
+    if let Some(host) = others.iter().find(|host| !host.facts.is_running && session.is_member(&host.name())) {
+        return Err(
+            host.refusal("its agent is stopped", "start it, or name this host too and setup will start it")
+        );
+    }
+    hosts.extend(others);
+    hosts.sort_by_cached_key(|host| {
+        let (name, recorded) = (host.name(), &session.local.record.hosts);
+        (host.is_new(), recorded.iter().position(|it| it.name == name).unwrap_or(usize::MAX))
+    });
+    Ok(hosts)
+}

@@ -1,0 +1,214 @@
+//! Carries out a plan.
+
+use std::time::Duration;
+
+use api::{
+    Failure, Operation,
+    v1::{AfterCanary, GrantSecretsRequest, ServiceStatus, SetPolicyRequest},
+};
+use atomicfile::{PRIVATE, PUBLIC};
+use model::{
+    ServiceName,
+    fleet::{LEVEL_4, LEVEL_5, Operator},
+};
+
+use super::{
+    https,
+    plan::{HostPlan, Plan},
+    summary, survey,
+};
+use crate::{
+    Request, Session,
+    certificates::NewKey,
+    cluster,
+    edits::{self, Edit},
+    files::{TLS_DIR, UNIT_DIR},
+    incomplete,
+    local::RecordedHost,
+    options::Setup,
+    packages,
+};
+
+/// Returns the summary's lines about the sites.
+pub(super) async fn run(
+    session: &mut Session,
+    args: &Setup,
+    plan: &Plan,
+    operator: &str,
+) -> Result<Vec<String>, Failure> {
+    install(session, args, plan).map_err(incomplete)?;
+    session.connect().await?;
+    let settings: Vec<_> = plan.hosts.iter().map(|host| &host.settings).collect();
+    cluster::wait(session, &settings, args.timeout).await?;
+    session.local.record.formed = true;
+    session.local.save().map_err(incomplete)?;
+
+    let operator = Operator::new(operator.to_owned(), "setup");
+    grant_secrets(session, &plan.hosts, &operator).await?;
+    session
+        .local
+        .record
+        .pending_grants
+        .retain(|(name, _)| plan.hosts.iter().all(|it| it.host.name() != *name));
+    session.local.save().map_err(incomplete)?;
+    set_policies(session, args.timeout, &operator).await?;
+
+    let mut sites = Vec::new();
+    for front in &plan.fronts {
+        sites.extend(https::verify(session, front, args.timeout).await?);
+    }
+    Ok(sites)
+}
+
+/// Gives every host its files, and starts or refreshes its agent.
+fn install(session: &mut Session, args: &Setup, plan: &Plan) -> Result<(), Failure> {
+    for host in &plan.hosts {
+        session.progress(&summary::installing(host));
+        install_prerequisites(session, host)?;
+    }
+    let edits: Vec<Edit> = plan.hosts.iter().map(HostPlan::edit).collect();
+    edits::check(session, &edits)?;
+    // Caddy goes first: if it rejects a site, no host waits for its health checks.
+    for front in &plan.fronts {
+        https::apply(session, front)?;
+    }
+    // Once the hosts have their files, a resumed run could not tell that these services are new.
+    session.local.record.pending_policies.extend(plan.fast.iter().cloned());
+    record_grants(session, &plan.hosts, args)?;
+    for edit in edits.iter().filter(|edit| edit.host.is_new()) {
+        edit.write(session)?;
+    }
+    // Record the hosts before any agent starts, because a later run must know every host that may be in a cluster.
+    let hosts = plan.hosts.iter().map(|host| recorded_host(session, host)).collect();
+    session.local.save_hosts(hosts, &session.extra_agents)?;
+    for (host, edit) in plan.hosts.iter().zip(&edits) {
+        if let Some(text) = summary::activating(host) {
+            session.progress(&text);
+        }
+        if edit.is_change() && !edit.host.is_new() {
+            edit.write(session)?;
+        }
+        if !edit.host.facts.is_running {
+            session.run(&edit.host.ssh, "start the agent", &[Request::Activate])?;
+        }
+    }
+    Ok(())
+}
+
+/// Installs what the agent needs to check a configuration. None of it affects a running agent.
+fn install_prerequisites(session: &Session, plan: &HostPlan) -> Result<(), Failure> {
+    let host = &plan.host;
+    if plan.installs_runc {
+        let next = "install runc there yourself, or omit `--install` if you deploy no container images";
+        packages::install(session, host, &["runc"]).map_err(|error| error.or_next(next))?;
+    }
+    let mut requests = Vec::from_iter(host.needs_programs().then_some(Request::InstallPrograms));
+    requests.extend(plan.accounts.iter().map(|account| Request::AddAccount(account)));
+    requests.extend(plan.units.iter().map(|(name, text)| Request::Write {
+        path: format!("{UNIT_DIR}/{name}"),
+        mode: PUBLIC,
+        content: text.as_bytes(),
+    }));
+    if !requests.is_empty() {
+        session.run(&host.ssh, "install", &requests)?;
+    }
+    if host.is_new() {
+        let key = NewKey::create(session, host, TLS_DIR, plan.settings.agent.advertise.ip())?;
+        key.record(&session.local, &host.name())?;
+        let ca = session.local.authority()?;
+        let trust = Request::Write {
+            path: format!("{TLS_DIR}/ca.crt"),
+            mode: PRIVATE,
+            content: ca.certificate().as_bytes(),
+        };
+        let requests: Vec<_> = [trust].into_iter().chain(key.install()).collect();
+        session.run(&host.ssh, "install its certificate", &requests)?;
+    }
+    Ok(())
+}
+
+fn recorded_host(session: &Session, plan: &HostPlan) -> RecordedHost {
+    let name = plan.host.name();
+    let address = plan.settings.agent.advertise;
+    // The user may have widened `agent.listen` for another purpose.
+    let keeps_address = plan.host.facts.ssh_address != Some(address.ip())
+        && session.local.record.hosts.iter().any(|it| it.name == name && it.agent == address.to_string());
+    let agent = match survey::agent_hostname(session, plan) {
+        _ if keeps_address && !plan.host.is_new() => address.to_string(),
+        ipv6 if ipv6.contains(':') => format!("[{ipv6}]:{}", address.port()),
+        hostname => format!("{hostname}:{}", address.port()),
+    };
+    RecordedHost { name, ssh: plan.host.ssh.clone(), agent }
+}
+
+/// Records the services that this run adds to the named hosts. Once their files are written, a resumed run could not
+/// tell those from a service whose grant was revoked, or that a host has declared by itself.
+fn record_grants(session: &mut Session, plans: &[HostPlan], args: &Setup) -> Result<(), Failure> {
+    for HostPlan { host, settings, .. } in plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh)) {
+        let known = host.facts.files.services();
+        let is_added = |name: &&ServiceName| {
+            host.is_new() || (args.service.contains(name) && !known.contains(name.as_str()))
+        };
+        let added = settings.services.keys().filter(is_added).map(|name| (host.name(), name.clone()));
+        session.local.record.pending_grants.extend(added);
+    }
+    session.local.save()
+}
+
+/// Makes the recorded grants of these hosts.
+async fn grant_secrets(session: &Session, plans: &[HostPlan], operator: &Operator) -> Result<(), Failure> {
+    let pending = &session.local.record.pending_grants;
+    let client = &session.client;
+    if client.status(None).await?.fleet_level < LEVEL_4 {
+        return Ok(());
+    }
+    let services = client.secrets(None).await?.services;
+    for service in &services {
+        let Ok(name) = service.service.parse::<ServiceName>() else { continue };
+        let own = plans.iter().filter(|plan| pending.contains(&(plan.host.name(), name.clone())));
+        let mut hosts: Vec<String> = own.map(|plan| plan.host.name().to_string()).collect();
+        hosts.retain(|host| service.hosts.iter().any(|it| it.host == *host && !it.granted));
+        if hosts.is_empty() {
+            continue;
+        }
+        if service.in_use {
+            session.progress(&format!("{}: granting the secrets of {name}", hosts.join(", ")));
+            let by = Some(operator.clone().into());
+            let request = GrantSecretsRequest { service: name.to_string(), by, hosts, ..Default::default() };
+            client.operate(Operation::GrantSecrets(request)).await?;
+        } else if services.iter().any(|other| !other.secrets.is_empty()) {
+            session.warn(&format!(
+                "{name} has no secrets, unlike other services. If it needs some: `deployinator secrets import FILE --service {name}`"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Adds `after_canary = "together"` to the policies of the recorded services.
+async fn set_policies(session: &mut Session, timeout: Duration, operator: &Operator) -> Result<(), Failure> {
+    while let Some(service) = session.local.record.pending_policies.pop() {
+        // A new cluster raises its level just after it has formed.
+        let goal = ("the fleet is not at level 5", "upgrade all agents; then run the same command again");
+        let status = cluster::poll(session, goal, timeout, async |client| {
+            let status =
+                client.clone().verbatim().status(None).await.map_err(|error| Failure::from(error).text)?;
+            if status.fleet_level >= LEVEL_5 {
+                Ok(status)
+            } else {
+                Err(format!("it is at level {}", status.fleet_level))
+            }
+        })
+        .await?;
+        let policy = status.service(service.as_str()).map(ServiceStatus::effective_policy);
+        if let Some(mut policy) = policy.filter(|it| it.after_canary() != AfterCanary::Together) {
+            session.progress(&format!("{service}: adding after_canary = \"together\" to its policy"));
+            policy.set_after_canary(AfterCanary::Together);
+            let by = Some(operator.clone().into());
+            let request = SetPolicyRequest { service: service.to_string(), by, policy: Some(policy) };
+            session.client.operate(Operation::SetPolicy(request)).await?;
+        }
+        session.local.save()?;
+    }
+    Ok(())
+}

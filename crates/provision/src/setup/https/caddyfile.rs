@@ -1,0 +1,131 @@
+//! The Caddyfile of one site.
+
+use std::net::{IpAddr, SocketAddr};
+
+use super::{Backend, FrontSite};
+use crate::{caddy::SITES_DIR, join};
+
+/// Otherwise Caddy 2.6 closes a request's body when a host refuses the connection, and cannot try another host.
+/// Later versions too can cut off a response that arrives while they still stream the request.
+const BUFFER_SMALL_BODIES: &str =
+    "\t# Keep bodies below 100 kB in memory, so that they can go to another host.
+\t@small header_regexp Content-Length ^[0-9]{1,5}$
+\tvars @small body {http.request.body}
+";
+
+/// `is_recent` is whether Caddy is 2.9 or later.
+pub(super) fn site(site: &FrontSite, is_recent: bool) -> String {
+    let mut tls = String::new();
+    if let Some(directory) = &site.site.acme_directory {
+        let root =
+            site.acme_root.as_ref().map(|_| format!("\t\tca_root {SITES_DIR}/{}\n", site.site.root_file()));
+        tls = format!("\ttls {{\n\t\tca {directory}\n{}\t}}\n", root.unwrap_or_default());
+    }
+    format!(
+        r#"{first_line}
+# "deployinator setup" rewrites this file.
+{domains} {{
+{tls}{BUFFER_SMALL_BODIES}{proxy}
+	handle_errors {{
+		method GET
+		rewrite * /{page}
+		request_header -If-Modified-Since
+		request_header -If-None-Match
+		request_header -Range
+		header Cache-Control no-store
+		header Retry-After 30
+		header Deployinator-Maintenance 1
+		root * {SITES_DIR}
+		file_server {{
+			status 503
+		}}
+	}}
+}}
+"#,
+        first_line = site.site.first_line(),
+        domains = join(&site.site.domains),
+        proxy = proxy(&site.backends, is_recent),
+        page = site.site.page_file(),
+    )
+}
+
+fn proxy(backends: &[Backend], is_recent: bool) -> String {
+    let Some(Backend { check, .. }) = backends.first() else { return "\terror 503".to_owned() };
+    let (mut upstreams, mut names) = (Vec::new(), Vec::new());
+    for Backend { ip, ports, .. } in backends {
+        for (index, port) in ports.iter().enumerate() {
+            let spelled = spelling(*ip, index).filter(|_| !is_recent && 1 < ports.len());
+            upstreams.push(
+                spelled.as_ref().map_or(SocketAddr::new(*ip, *port).to_string(), |it| format!("{it}:{port}")),
+            );
+            names.extend(spelled.map(|it| format!("{it}={port}")));
+        }
+    }
+    let naming = if is_recent {
+        format!(
+            "\t\thealth_fails {}\n\t\thealth_passes {}\n\t\thealth_headers {{\n\t\t\tTarget {{http.reverse_proxy.active.target_upstream}}\n\t\t}}\n",
+            check.fall, check.rise
+        )
+    } else if names.is_empty() {
+        String::new()
+    } else {
+        format!(
+            "\t\t# This Caddy cannot name the port that it checks. So each port has its own spelling of the host's address.\n\
+             \t\thealth_headers {{\n\t\t\tTargets \"{}\"\n\t\t}}\n",
+            names.join(" ")
+        )
+    };
+    // Idle connections would prolong each drain. A connection that times out must leave time to try another host.
+    format!(
+        "\treverse_proxy {} {{
+		health_uri /
+		health_port {}
+		health_interval {}ms
+{naming}		lb_try_duration 3s
+		transport http {{
+			dial_timeout 1s
+			keepalive 1s
+		}}
+	}}",
+        upstreams.join(" "),
+        check.listen.port(),
+        check.interval.as_millis(),
+    )
+}
+
+/// One of many ways to write an address in a URL. All but the first are IPv6, with different numbers of leading zeros.
+fn spelling(ip: IpAddr, index: usize) -> Option<String> {
+    let (address, mut remaining) = match ip {
+        IpAddr::V4(ip) if index == 0 => return Some(ip.to_string()),
+        IpAddr::V4(ip) => (ip.to_ipv6_mapped(), index - 1),
+        IpAddr::V6(ip) => (ip, index),
+    };
+    let groups = address.segments().map(|group| {
+        let digits = format!("{group:x}");
+        let widths = 5 - digits.len();
+        let zeros = remaining % widths;
+        remaining /= widths;
+        "0".repeat(zeros) + &digits
+    });
+    (remaining == 0).then(|| format!("[{}]", groups.join(":")))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn all_spellings_differ_and_mean_the_same_address() {
+        for ip in ["10.0.0.1", "fd00::1"].map(|it| it.parse::<IpAddr>().unwrap()) {
+            let all: BTreeSet<String> = (0..200).map(|index| spelling(ip, index).unwrap()).collect();
+            assert_eq!(all.len(), 200);
+            assert!(
+                all.iter()
+                    .all(|it| it.trim_matches(['[', ']']).parse::<IpAddr>().unwrap().to_canonical() == ip)
+            );
+        }
+        assert_eq!(spelling("2001:1db8:1111:2222:3333:4444:5555:6666".parse().unwrap(), 1), None);
+    }
+}

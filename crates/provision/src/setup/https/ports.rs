@@ -1,0 +1,110 @@
+//! Tests that a front host reaches the ports that get requests. Health checks use another port, so they do not show it.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use api::{Exit, Failure, v1::StatusResponse};
+
+use super::{Backend, Front, FrontSite};
+use crate::{Report, Request, Session, facts::Host, join, setup::plan::Findings};
+
+/// Refuses a new site with a closed port, and warns of other closed ports.
+pub(in crate::setup) fn check(
+    session: &Session,
+    front: &Front,
+    status: &StatusResponse,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let from = front.host.name();
+    for site in &front.sites {
+        let service = &site.site.service;
+        let is_rolling = status.service(service.as_str()).is_some_and(|it| it.active.is_some());
+        let closed = closed_ports(session, &front.host, site, is_rolling)?;
+        let Some((first, _)) = closed.first() else { continue };
+        let hosts = join(closed.iter().map(|(backend, _)| &backend.host).collect::<BTreeSet<_>>());
+        let ports = join(closed.iter().map(|(_, port)| port).collect::<BTreeSet<_>>());
+        let text = format!("Caddy on {from} cannot reach port {ports} of {hosts}");
+        let allow = format!(
+            "allow TCP ports {}, {} from {from} on {hosts}",
+            first.check.listen.port(),
+            join(&first.ports)
+        );
+        let is_optional = |(backend, port): &(&Backend, u16)| backend.optional.contains(port);
+        if !closed.iter().all(is_optional) {
+            if site.is_new {
+                return Err(Failure::new(
+                    Exit::Failed,
+                    text,
+                    Some(&format!("{allow}; then run the same command again")),
+                ));
+            }
+            findings.closed_ports.push(format!(
+                "{text}, so requests to {service} can fail: {allow} before its next push or restart"
+            ));
+        }
+        if closed.iter().any(is_optional) {
+            findings.closed_ports.push(format!(
+                "{text}, so {service} gets no blue-green updates: each host leaves service to update. To get them, {allow}; then: \
+                 `deployinator setup --service {service} --fast`"
+            ));
+            findings.without_beside.insert(service.clone());
+        }
+    }
+    Ok(())
+}
+
+fn closed_ports<'a>(
+    session: &Session,
+    front: &Host,
+    site: &'a FrontSite,
+    is_rolling: bool,
+) -> Result<Vec<(&'a Backend, u16)>, Failure> {
+    let remote = || site.backends.iter().filter(|backend| backend.host != front.name());
+    let all: Vec<SocketAddr> = remote().flat_map(Backend::addresses).collect();
+    if all.is_empty() {
+        return Ok(Vec::new());
+    }
+    let report = connect(session, front, &all)?;
+    let known = front.facts.caddy.site(&site.site.service).map(|it| it.ports).unwrap_or_default();
+    let mut closed = Vec::new();
+    for backend in remote() {
+        // A listener must not take a port that a rollout is about to use.
+        let needs_test =
+            |port| backend.is_new || !known.contains(&port) || (site.is_requested && !is_rolling);
+        let refused: Vec<_> =
+            backend.addresses().filter(|it| report.lists("refused", it) && needs_test(it.port())).collect();
+        let blocked = backend.addresses().filter(|it| report.lists("blocked", it));
+        closed.extend(
+            blocked.chain(rejected(session, front, backend, refused)?).map(|it| (backend, it.port())),
+        );
+    }
+    Ok(closed)
+}
+
+/// A firewall can refuse a connection just as an idle port does. A temporary listener tells them apart.
+fn rejected(
+    session: &Session,
+    front: &Host,
+    backend: &Backend,
+    mut refused: Vec<SocketAddr>,
+) -> Result<Vec<SocketAddr>, Failure> {
+    if refused.is_empty() {
+        return Ok(refused);
+    }
+    session.run(&backend.ssh, "listen on the service's ports", &[Request::Listen(&refused)])?;
+    let report = connect(session, front, &refused);
+    let stopped =
+        session.run(&backend.ssh, "close the service's ports", &[Request::StopListening(&refused)])?;
+    let report = report?;
+    refused.retain(|it| stopped.lists("listened", it) && report.lists("refused", it));
+    Ok(refused)
+}
+
+fn connect(session: &Session, front: &Host, addresses: &[SocketAddr]) -> Result<Report, Failure> {
+    Ok(session.run(&front.ssh, "test the service's ports", &[Request::Connect(addresses)])?)
+}
+
+impl Backend {
+    fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
+        self.ports.iter().map(|port| SocketAddr::new(self.ip, *port))
+    }
+}

@@ -1,0 +1,311 @@
+//! Decides what to change on each host, without I/O.
+//!
+//! A new host lists the whole fleet, and its `bootstrap_expect` is the size of that list. It therefore cannot form a
+//! second cluster: it would need every existing host, and those direct it to the existing cluster.
+
+mod addresses;
+mod checks;
+mod openings;
+pub(super) mod pace;
+mod services;
+mod sites;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::SocketAddr,
+};
+
+use api::{Failure, v1::StatusResponse};
+use config::Settings;
+use model::{HostId, ServiceName};
+
+pub(super) use self::addresses::Route;
+use super::https::{self, Front};
+use crate::{
+    collect_all,
+    edits::Edit,
+    facts::Host,
+    files::{self, CONFIG_DIR, ConfigFiles, FLEET_FILE, HOST_FILE, INVENTORY_FILE, UNITS},
+    firewall::Opening,
+    join,
+    local::Record,
+    options::Setup,
+    programs::{self, Programs},
+};
+
+/// Names and agent addresses.
+pub(super) type Inventory = [(HostId, SocketAddr)];
+
+/// How a running agent picks up its changed files.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Refresh {
+    Reload,
+    Restart,
+}
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) hosts: Vec<HostPlan>,
+    pub(super) fronts: Vec<Front>,
+    /// Every service already has a release.
+    pub(super) is_deployed: bool,
+    pub(super) fleet_level: u32,
+    /// The services that get `after_canary = "together"`.
+    pub(super) fast: BTreeSet<ServiceName>,
+    /// The services whose site has lost its last front host.
+    pub(super) without_front: BTreeSet<ServiceName>,
+    /// The services that new hosts get, if the user may expect others.
+    pub(super) choice_of_services: Option<String>,
+}
+
+/// The results of testing an earlier plan on the hosts.
+#[derive(Debug, Default)]
+pub(super) struct Findings {
+    /// The sites that get no `beside`, because a front host cannot reach that port.
+    pub(super) without_beside: BTreeSet<ServiceName>,
+    /// The warnings about closed ports. The summary repeats them.
+    pub(super) closed_ports: Vec<String>,
+    /// The programs for new hosts are older than 0.5.0.
+    pub(super) has_old_programs: bool,
+    /// The hosts of a new fleet cannot reach each other by IPv4.
+    pub(super) needs_ipv6: bool,
+    pub(super) routes: BTreeMap<HostId, Route>,
+    /// The hosts whose package sources have no runc.
+    pub(super) without_runc: BTreeSet<HostId>,
+    /// One sentence for each file that a host's configuration names, and that the host lacks.
+    pub(super) missing_files: Vec<String>,
+    pub(super) has_opened_ports: bool,
+}
+
+#[derive(Debug)]
+pub(super) struct HostPlan {
+    pub(super) host: Host,
+    /// The host's configuration after the changes.
+    pub(super) after: ConfigFiles,
+    pub(super) settings: Settings,
+    pub(super) units: Vec<(&'static str, &'static str)>,
+    pub(super) accounts: BTreeSet<String>,
+    pub(super) installs_runc: bool,
+    /// The rules that its firewall lacks.
+    pub(super) openings: Vec<Opening>,
+    /// Configuration files to write, in order.
+    pub(super) files: Vec<(String, String)>,
+    pub(super) removed: Vec<String>,
+    /// The host from which the shared files are copied.
+    pub(super) copied_from: Option<HostId>,
+    pub(super) refresh: Option<Refresh>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl HostPlan {
+    pub(super) fn edit(&self) -> Edit {
+        Edit {
+            host: self.host.clone(),
+            after: self.after.clone(),
+            settings: self.settings.clone(),
+            needs_restart: self.refresh == Some(Refresh::Restart),
+        }
+    }
+}
+
+pub(super) struct Planner<'a> {
+    pub(super) args: &'a Setup,
+    pub(super) fleet: &'a HostId,
+    pub(super) record: &'a Record,
+    /// The certificate of the fleet's CA, if there is one yet.
+    pub(super) ca: Option<&'a str>,
+    /// The hosts of the cluster, if it answers.
+    pub(super) members: Option<&'a Inventory>,
+    pub(super) programs: &'a Programs,
+    /// Oldest first.
+    pub(super) hosts: &'a [Host],
+    pub(super) https: &'a https::SiteRequest,
+    /// Empty if the cluster does not answer.
+    pub(super) status: &'a StatusResponse,
+    pub(super) findings: &'a Findings,
+}
+
+/// A host's new configuration, before it is validated.
+struct Draft<'a> {
+    host: &'a Host,
+    address: SocketAddr,
+    files: ConfigFiles,
+    copied_from: Option<HostId>,
+    warnings: Vec<String>,
+}
+
+impl Planner<'_> {
+    pub(super) fn plan(&self) -> Result<Plan, Failure> {
+        let mut inventory = collect_all(self.hosts.iter().map(|host| {
+            checks::platform(host, self.programs)?;
+            checks::membership(host, self)?;
+            if let Some(version) = host.facts.version.as_deref().filter(|_| host.is_new()) {
+                programs::check_level(host, version, self.status.fleet_level)?;
+            }
+            Ok((host.name(), self.address(host)?))
+        }))?;
+        // Hosts that were added by hand stay listed.
+        for member in self.members.unwrap_or_default() {
+            if inventory.iter().all(|(name, _)| *name != member.0) {
+                inventory.push(member.clone());
+            }
+        }
+        addresses::check_inventory(&inventory)?;
+        let hosts = self.hosts.iter().zip(&inventory);
+        let mut drafts =
+            collect_all(hosts.map(|(host, (_, address))| self.draft(host, *address, &inventory)))?;
+        let sites = self.sites()?;
+        let without_front = self.add_balancers(&sites, &mut drafts)?;
+        let mut hosts = collect_all(drafts.into_iter().map(|draft| self.plan_host(draft, &inventory)))?;
+        let has_release =
+            |name: &ServiceName| self.status.service(name.as_str()).is_some_and(|it| it.completed.is_some());
+        let is_deployed = hosts.iter().flat_map(|plan| plan.settings.services.keys()).all(has_release);
+        let fronts = self.plan_fronts(&sites, &hosts)?;
+        for host in &mut hosts {
+            host.openings = self.openings(host, &inventory, &fronts);
+            host.warnings.extend(self.port_warnings(host, &fronts));
+        }
+        Ok(Plan {
+            fronts,
+            without_front,
+            choice_of_services: self.choice_of_services(&hosts),
+            fast: self.fast_services(&hosts)?,
+            hosts,
+            is_deployed,
+            fleet_level: self.status.fleet_level,
+        })
+    }
+
+    fn draft<'h>(
+        &self,
+        host: &'h Host,
+        address: SocketAddr,
+        inventory: &Inventory,
+    ) -> Result<Draft<'h>, Failure> {
+        let (mut files, mut warnings, mut copied_from) = (host.facts.files.clone(), Vec::new(), None);
+        if host.is_new() {
+            copied_from = self.add_shared_files(&mut files, &mut warnings);
+            let wildcard = self.wildcard(host, address);
+            files.0.insert(HOST_FILE.to_owned(), files::host(&host.name(), address, wildcard));
+            if wildcard.is_some() && host.requested_address.is_some() {
+                warnings.push(format!(
+                    "this machine cannot reach {}, so the agent also listens on the host's other addresses. It accepts \
+                     only the fleet's certificates. To avoid that, pass a tunnel as `--agent`",
+                    address.ip()
+                ));
+            }
+        }
+        if host.is_new() || self.args.hosts.contains(&host.ssh) {
+            self.add_services(host, &mut files, &mut warnings)?;
+        }
+        if files.0.get(INVENTORY_FILE).map_or(host.is_new(), |text| files::is_unedited(text)) {
+            let expect = self.bootstrap_expect(host, inventory.len());
+            files.0.insert(INVENTORY_FILE.to_owned(), files::inventory(inventory, expect));
+        }
+        Ok(Draft { host, address, files, copied_from, warnings })
+    }
+
+    fn plan_host(&self, draft: Draft<'_>, inventory: &Inventory) -> Result<HostPlan, Failure> {
+        let Draft { host, address, files: after, copied_from, warnings } = draft;
+        let before = &host.facts.files;
+        let settings = checks::settings(host, &after, address, inventory.len())?;
+        let accounts = checks::missing_accounts(host, &settings)?;
+        let warnings =
+            [warnings, self.ignored_options(host, &after), checks::warnings(host, &settings, inventory)]
+                .concat();
+
+        // An agent that is still forming never forgets a host.
+        let needs_restart = !self.record.formed || before.needs_restart(&after);
+        let removed: Vec<_> = before.0.keys().filter(|name| !after.0.contains_key(*name)).cloned().collect();
+        let mut files: Vec<_> =
+            after.0.clone().into_iter().filter(|(name, text)| before.0.get(name) != Some(text)).collect();
+        files.sort_by_key(|(name, _)| name == HOST_FILE);
+        let refresh = if needs_restart { Refresh::Restart } else { Refresh::Reload };
+        let refresh = (host.facts.is_running && !(files.is_empty() && removed.is_empty())).then_some(refresh);
+        let units =
+            UNITS.into_iter().filter(|(name, _)| !host.facts.units.iter().any(|unit| unit == name)).collect();
+        let takes_images =
+            matches!(settings.store, config::Store::Directory { .. }) && !settings.services.is_empty();
+        let lacks_runc = !host.facts.has_runc && !self.findings.without_runc.contains(&host.name());
+        let installs_runc = self.args.https.install && takes_images && lacks_runc;
+        let host = host.clone();
+        Ok(HostPlan {
+            host,
+            after,
+            settings,
+            openings: Vec::new(),
+            units,
+            accounts,
+            installs_runc,
+            files,
+            removed,
+            copied_from,
+            refresh,
+            warnings,
+        })
+    }
+
+    /// Copies the oldest host's files, so that a new host has the roles, balancer and signers that the user has added.
+    fn add_shared_files(&self, files: &mut ConfigFiles, warnings: &mut Vec<String>) -> Option<HostId> {
+        let mut existing = self.hosts.iter().filter(|host| !host.is_new());
+        let Some(oldest) = existing.next() else {
+            files
+                .0
+                .entry(FLEET_FILE.to_owned())
+                .or_insert_with(|| files::fleet(self.fleet, &self.record.admin));
+            return None;
+        };
+        // With `--only`, hosts are meant to differ in their services.
+        let copied = |host: &Host, services: &[ServiceName]| {
+            let all = host.facts.files.shared();
+            if self.args.only { all.with_only(services) } else { all }
+        };
+        for (name, text) in copied(oldest, &self.args.service).0 {
+            files.0.entry(name).or_insert(text);
+        }
+        if let Some(other) = existing.find(|other| copied(other, &[]).0 != copied(oldest, &[]).0) {
+            warnings.push(format!(
+                "it gets the configuration of {}, which differs from that of {}",
+                oldest.name(),
+                other.name()
+            ));
+        }
+        Some(oldest.name())
+    }
+
+    /// Says which services the new hosts get, if the existing ones run different sets.
+    fn choice_of_services(&self, plans: &[HostPlan]) -> Option<String> {
+        let (new, existing): (Vec<_>, Vec<_>) = plans.iter().partition(|plan| plan.host.is_new());
+        let services = |plan: &HostPlan| plan.host.facts.files.services();
+        let oldest = existing.first().filter(|_| !self.args.only)?;
+        let other = existing.iter().find(|plan| services(plan) != services(oldest))?;
+        let copied = join(new.first()?.settings.services.keys());
+        Some(format!(
+            "{} will get the services of {}, and run {copied}, although {} runs {}. To choose the services, add `--only`, and \
+             `--service NAME` for each",
+            join(new.iter().map(|plan| plan.host.name())),
+            oldest.host.name(),
+            other.host.name(),
+            Some(join(services(other))).filter(|names| !names.is_empty()).as_deref().unwrap_or("none")
+        ))
+    }
+
+    /// The host's `bootstrap_expect`. A member keeps its current value while that is a majority of `hosts`, because
+    /// changing it requires an agent restart.
+    fn bootstrap_expect(&self, host: &Host, hosts: usize) -> usize {
+        let is_member = self.members.map_or(self.record.formed, |_| self.is_member(host));
+        let current = configured_expect(&host.facts.files);
+        current.filter(|current| is_member && (hosts / 2 + 1..=hosts).contains(current)).unwrap_or(hosts)
+    }
+
+    fn is_member(&self, host: &Host) -> bool {
+        let name = host.name();
+        self.members.unwrap_or_default().iter().any(|(member, _)| *member == name)
+    }
+}
+
+fn configured_expect(files: &ConfigFiles) -> Option<usize> {
+    files.value(&["cluster", "bootstrap_expect"])?.as_integer()?.try_into().ok()
+}

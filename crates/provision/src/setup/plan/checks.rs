@@ -1,0 +1,162 @@
+//! Reasons to refuse a host, or to warn about it, before anything is changed.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use api::{Exit, Failure};
+use config::{Service, Settings};
+use model::ServiceName;
+
+use super::{CONFIG_DIR, ConfigFiles, HOST_FILE, Host, Inventory, Planner};
+use crate::programs::Programs;
+
+const FIRST_UNPRIVILEGED_PORT: u16 = 1024;
+
+pub(super) fn platform(host: &Host, programs: &Programs) -> Result<(), Failure> {
+    let facts = &host.facts;
+    if facts.system != "Linux" {
+        return Err(host.refusal(&format!("it runs {}", facts.system), "use a Linux host"));
+    }
+    if !facts.has_systemd {
+        let next =
+            "use a host with systemd, or install by hand and start `deployinatord run` from its init system";
+        return Err(host.refusal("it does not run systemd", next));
+    }
+    if facts.is_read_only {
+        return Err(host.refusal(
+            "/etc/systemd/system is read-only",
+            "make it writable; on NixOS, use the NixOS module",
+        ));
+    }
+    // These versions would reject the configuration that setup writes.
+    if let Some(version) = facts.version.as_ref().filter(|it| it.contains(" 0.1.") || it.contains(" 0.2.")) {
+        return Err(
+            host.refusal(&format!("it has {version}"), "install 0.3.0 or later there, or uninstall it")
+        );
+    }
+    if host.needs_programs() { programs.for_host(host).map(drop) } else { Ok(()) }
+}
+
+pub(super) fn membership(host: &Host, planner: &Planner<'_>) -> Result<(), Failure> {
+    let (facts, fleet, name) = (&host.facts, planner.fleet, host.name());
+    if host.is_foreign(planner.ca) {
+        let cause = format!("it has an agent's configuration or state, but not the CA of fleet {fleet}");
+        let next = format!(
+            "select its fleet with `--fleet NAME`. To reuse the host, first remove it from that fleet with \
+             `deployinator hosts uninstall HOST`; or stop its services and its agent, and delete {CONFIG_DIR} and \
+             /var/lib/deployinator, except for the applications' folders `data` and `homes` in it"
+        );
+        return Err(host.refusal(&cause, &next));
+    }
+    if host.is_new() && planner.is_member(host) {
+        let cause = format!("it is not set up, but fleet {fleet} already has a host named {name}");
+        let next =
+            format!("if this machine replaces it: `deployinator hosts remove {name} --reason replaced`");
+        return Err(host.refusal(&cause, &next));
+    }
+    let has_lost_state = !facts.has_state && facts.files.value(&["agent", "state_dir"]).is_none();
+    if (host.is_new() || has_lost_state) && planner.record.formed && planner.members.is_none() {
+        let cause = format!("it cannot join fleet {fleet}, whose cluster does not answer");
+        let next = "find the cause: `deployinator cluster show`; or create a separate fleet: `--fleet NAME`";
+        return Err(Failure { exit: Exit::Unavailable, ..host.refusal(&cause, next) });
+    }
+    Ok(())
+}
+
+/// Validates the planned configuration of one of `hosts` hosts.
+pub(super) fn settings(
+    host: &Host,
+    files: &ConfigFiles,
+    address: SocketAddr,
+    hosts: usize,
+) -> Result<Settings, Failure> {
+    let settings = files.settings().map_err(|problems| invalid(host, &problems))?;
+    let Settings { agent, cluster, .. } = &settings;
+    let is_overridden =
+        agent.host != host.name() || agent.advertise != address || cluster.bootstrap_expect != hosts;
+    if host.is_new() && is_overridden {
+        let cause = "one of your files would override its name, its address or cluster.bootstrap_expect";
+        let next =
+            format!("keep the name and address in {HOST_FILE}, and remove your cluster.bootstrap_expect");
+        return Err(host.refusal(cause, &next));
+    }
+    Ok(settings)
+}
+
+pub(super) fn invalid(host: &Host, problems: &str) -> Failure {
+    host.refusal(
+        &format!("invalid configuration: {problems}"),
+        &format!("correct the option, or the file in {CONFIG_DIR}"),
+    )
+}
+
+pub(super) fn added_services<'a>(
+    host: &Host,
+    settings: &'a Settings,
+) -> impl Iterator<Item = (&'a ServiceName, &'a Service)> {
+    let is_added =
+        |name: &ServiceName| host.is_new() || host.facts.files.value(&["service", name.as_str()]).is_none();
+    settings.services.iter().filter(move |(name, _)| is_added(name))
+}
+
+pub(super) fn missing_accounts(host: &Host, settings: &Settings) -> Result<BTreeSet<String>, Failure> {
+    let facts = &host.facts;
+    let users = added_services(host, settings).filter_map(|(_, service)| service.programs.user.clone());
+    let missing: BTreeSet<_> =
+        users.filter(|user| !facts.accounts.contains_key(user) && user.parse::<u32>().is_err()).collect();
+    for user in &missing {
+        let is_portable = user.len() <= 32
+            && user.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+            && user.chars().all(|c| c.is_ascii_alphanumeric() || "-_.".contains(c));
+        let cause = if !is_portable {
+            "the name is not valid for an account"
+        } else if facts.groups.contains(user) {
+            // Joining the group could grant privileges, as with `docker` or `admin`.
+            "a group of that name exists"
+        } else if !facts.has_useradd {
+            "useradd is not installed"
+        } else {
+            continue;
+        };
+        let next = "create it yourself, or choose another: `--user ACCOUNT`";
+        return Err(host.refusal(&format!("cannot create the account {user:?}: {cause}"), next));
+    }
+    Ok(missing)
+}
+
+pub(super) fn warnings(host: &Host, settings: &Settings, inventory: &Inventory) -> Vec<String> {
+    let (facts, mut warnings) = (&host.facts, Vec::new());
+    let own_version = env!("CARGO_PKG_VERSION");
+    if let Some(version) = facts.version.as_ref().filter(|text| text.split(' ').nth(1) != Some(own_version)) {
+        warnings.push(format!(
+            "it keeps {version}, while this CLI is {own_version}; to upgrade it: `deployinator hosts upgrade`"
+        ));
+    }
+    if let config::Inventory::Static { hosts } = &settings.inventory {
+        for (name, address) in inventory.iter().filter(|(name, _)| hosts.iter().all(|it| it.host != *name)) {
+            warnings.push(format!("your edited inventory is kept; add {{ host = \"{name}\", address = \"{address}\" }} to inventory.hosts"));
+        }
+    }
+    for (name, service) in added_services(host, settings) {
+        let programs = &service.programs;
+        let user = programs.user.as_deref().unwrap_or("root");
+        let uid = facts.accounts.get(user).copied().or(user.parse().ok());
+        if uid.is_some() && !facts.own_accounts.iter().any(|own| own == user) {
+            warnings.push(format!(
+                "{name} runs as the existing account {user}, so its deployers get that account's rights. For an account \
+                 of its own, add `--user NAME`"
+            ));
+        }
+        let Some(port) = service.port() else { continue };
+        if service.address.is_ipv6() {
+            warnings
+                .push(format!("{name} must listen on IPv6, because it is checked at {}", service.address));
+        }
+        if facts.ports_in_use.contains(&port) {
+            warnings.push(format!("port {port} is in use; free it before you push {name}"));
+        }
+        if (1..FIRST_UNPRIVILEGED_PORT).contains(&port) && uid != Some(0) && !programs.holds_socket {
+            warnings.push(format!("by default, {user} cannot listen on port {port}; set socket = \"held\", or lower net.ipv4.ip_unprivileged_port_start"));
+        }
+    }
+    warnings
+}

@@ -1,0 +1,82 @@
+//! Chooses the services that get the settings for fast rollouts.
+
+use std::collections::BTreeSet;
+
+use api::{Exit, Failure};
+use model::{Policy, ServiceName, fleet::LEVEL_5};
+
+use super::{HostPlan, Planner};
+use crate::facts::version_number;
+
+/// Caddy checks every port, so the interval grows by this much for every ten hosts.
+const FAST_INTERVAL_MS: usize = 200;
+
+/// Whether an agent with this `--version` knows `beside_fallback` and `after_canary`.
+pub(in crate::setup) fn supports_pace(version: &str) -> bool {
+    version_number(version).is_none_or(|number| number >= [0, 5, 0])
+}
+
+/// The keys of a site's balancer that time its checks.
+pub(super) fn check_keys(is_fast: bool, hosts: usize) -> String {
+    match is_fast {
+        true => format!(r#"interval = "{}ms", fall = 1, rise = 1"#, FAST_INTERVAL_MS * hosts.div_ceil(10)),
+        false => r#"interval = "2s", fall = 2, rise = 2"#.to_owned(),
+    }
+}
+
+impl Planner<'_> {
+    /// Whether the fleet is at level 5, or will be once it has formed.
+    pub(super) fn has_level_5(&self) -> bool {
+        let mut versions = self.hosts.iter().filter_map(|host| host.facts.version.as_deref());
+        let is_level = !self.record.formed || self.status.fleet_level >= LEVEL_5;
+        is_level && versions.all(supports_pace) && !self.findings.has_old_programs
+    }
+
+    pub(super) fn is_named_fast(&self, service: &ServiceName) -> bool {
+        self.args.fast && self.args.service.contains(service)
+    }
+
+    /// Whether no host has had the balancer of this service's site.
+    pub(super) fn is_new_site(&self, service: &ServiceName) -> bool {
+        let file = config::https_file(service.as_str());
+        self.hosts.iter().all(|host| !host.facts.files.0.contains_key(&file))
+    }
+
+    /// New sites, new workers, and the services of `--fast`.
+    pub(super) fn fast_services(&self, plans: &[HostPlan]) -> Result<BTreeSet<ServiceName>, Failure> {
+        let services = || plans.iter().flat_map(|plan| &plan.settings.services);
+        let refuse = |text: String, next| Err(Failure::new(Exit::Rejected, text, Some(next)));
+        if self.args.fast {
+            if !self.has_level_5() {
+                return refuse(
+                    "--fast needs fleet level 5".into(),
+                    "upgrade the agents: `deployinator hosts upgrade`",
+                );
+            }
+            if let Some(unknown) =
+                self.args.service.iter().find(|name| services().all(|(known, _)| known != *name))
+            {
+                return refuse(
+                    format!("no host runs {unknown}"),
+                    "list the services: `deployinator hosts list`",
+                );
+            }
+        }
+        let fast = services().filter(|(name, service)| {
+            let gets_site = self.https.front.is_some() && self.https.service.as_ref() == Some(name);
+            let has_own_policy = self
+                .status
+                .service(name.as_str())
+                .is_some_and(|it| it.effective_policy() != Policy::default().into());
+            let is_known = self.status.service(name.as_str()).is_some()
+                || self
+                    .hosts
+                    .iter()
+                    .any(|host| !host.is_new() && host.facts.files.services().contains(name.as_str()));
+            self.is_named_fast(name)
+                || (gets_site && self.is_new_site(name) && !has_own_policy)
+                || (!is_known && service.port().is_none())
+        });
+        Ok(fast.map(|(name, _)| name.clone()).filter(|_| self.has_level_5()).collect())
+    }
+}

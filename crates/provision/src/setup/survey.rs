@@ -1,0 +1,166 @@
+//! Tests a draft of the plan against the network and the hosts. The findings shape the final plan.
+
+use std::{collections::BTreeSet, net::SocketAddr};
+
+use api::{Exit, Failure};
+
+use super::{
+    https::Front,
+    plan::{Findings, HostPlan, Plan, Route},
+};
+use crate::{
+    Request, Session, collect_all,
+    network::{is_name_reachable, is_reachable},
+    options::Setup,
+    packages,
+};
+
+/// Whether a new fleet must stay on IPv6, at which SSH arrives, because its hosts cannot reach each other by IPv4.
+pub(super) fn needs_ipv6(session: &Session, plans: &[HostPlan]) -> Result<bool, Failure> {
+    let is_switched = |HostPlan { host, settings, .. }: &HostPlan| {
+        host.is_new()
+            && host.requested_address.is_none()
+            && host.facts.ssh_address != Some(settings.agent.advertise.ip())
+    };
+    let [first, others @ ..] = plans else { return Ok(false) };
+    if others.is_empty() || !plans.iter().all(is_switched) {
+        return Ok(false);
+    }
+    let targets: Vec<_> = others.iter().map(test_addresses).collect();
+    let report =
+        session.run(&first.host.ssh, "reach the other hosts", &[Request::Connect(&targets.concat())])?;
+    Ok(targets.iter().any(|addresses| addresses.iter().all(|it| report.lists("blocked", it))))
+}
+
+/// A firewall may still drop the agent's port, but rarely that of SSH.
+fn test_addresses(plan: &HostPlan) -> Vec<SocketAddr> {
+    let agent = plan.settings.agent.advertise;
+    plan.host
+        .facts
+        .ssh_port
+        .map(|port| SocketAddr::new(agent.ip(), port))
+        .into_iter()
+        .chain([agent])
+        .collect()
+}
+
+/// How this machine will reach the host's agent.
+pub(super) async fn route(session: &Session, plan: &HostPlan) -> Route {
+    let host = &plan.host;
+    let agent = plan.settings.agent.advertise;
+    let differs = host.is_new() && host.facts.ssh_address.is_some_and(|ip| ip != agent.ip());
+    if session.ssh.uses_proxy(&host.ssh) {
+        return Route::Tunnel;
+    }
+    if differs && host.requested_address.is_none() {
+        return Route::SshAddress;
+    }
+    if !session.extra_agents.is_empty() {
+        return Route::Tunnel;
+    }
+    if !differs {
+        return Route::Direct;
+    }
+    for address in test_addresses(plan) {
+        if is_reachable(address).await {
+            return Route::Direct;
+        }
+    }
+    Route::SshAddress
+}
+
+/// The name or address at which this machine reaches the agent's port.
+pub(super) fn agent_hostname(session: &Session, HostPlan { host, settings, .. }: &HostPlan) -> String {
+    let agent = &settings.agent;
+    // Behind NAT, this machine reaches the host's address only by the name that SSH uses.
+    let is_at_ssh_address =
+        agent.listen.ip().is_unspecified() || host.facts.ssh_address == Some(agent.advertise.ip());
+    let hostname = is_at_ssh_address.then(|| session.ssh.hostname(&host.ssh)).flatten();
+    hostname.unwrap_or_else(|| agent.advertise.ip().to_string())
+}
+
+/// Refuses a new fleet whose agents this machine could not reach, because only SSH gets through its jump host.
+pub(super) async fn check_jump_host(session: &Session, plans: &[HostPlan]) -> Result<(), Failure> {
+    let is_new = session.local.record.hosts.is_empty() && session.extra_agents.is_empty();
+    let Some(first) = plans.first().filter(|_| is_new) else { return Ok(()) };
+    for plan in plans {
+        let port = plan.settings.agent.advertise.port();
+        if !session.ssh.uses_proxy(&plan.host.ssh)
+            || is_name_reachable(&agent_hostname(session, plan), port).await
+        {
+            return Ok(());
+        }
+    }
+    let address = first.settings.agent.advertise;
+    let port = address.port();
+    let text =
+        format!("SSH reaches the hosts through a jump host, and this machine cannot reach their port {port}");
+    let next = format!(
+        "open that port to this machine; or keep a tunnel running, `ssh -N -L {port}:{address} {}`, and add \
+         `--agent 127.0.0.1:{port}` to this command",
+        first.host.ssh
+    );
+    Err(Failure::new(Exit::Unavailable, text, Some(&next)))
+}
+
+/// Refuses a front host that cannot get Caddy, and notes the hosts that cannot get runc.
+pub(super) fn check_packages(
+    session: &Session,
+    args: &Setup,
+    plan: &Plan,
+    findings: &mut Findings,
+) -> Result<(), Failure> {
+    let checked = plan.hosts.iter().map(|HostPlan { host, installs_runc, .. }| {
+        let front = plan.fronts.iter().find(|front| front.host.name() == host.name());
+        let mut names = front.map(Front::packages).unwrap_or_default();
+        names.extend(installs_runc.then_some("runc"));
+        if names.is_empty() {
+            return Ok(());
+        }
+        for missing in packages::missing(session, host, &names, !args.ssh.dry_run)? {
+            let warn =
+                |note| session.warn(&format!("{}: {}{note} {}", host.name(), missing.cause, missing.remedy));
+            if args.ssh.dry_run {
+                warn(", or its lists are out of date. If it stays missing,");
+            } else if missing.name == "runc" {
+                warn(". Only container images need it; for them,");
+                findings.without_runc.insert(host.name());
+            } else {
+                return Err(host.refusal(&missing.cause, &missing.remedy));
+            }
+        }
+        Ok(())
+    });
+    collect_all(checked).map(drop)
+}
+
+/// Describes the files that a named host's configuration refers to, and that only other hosts have.
+pub(super) fn missing_files(
+    session: &Session,
+    args: &Setup,
+    plans: &[HostPlan],
+) -> Result<Vec<String>, Failure> {
+    let find = |plan: &HostPlan, paths: &BTreeSet<String>| -> Result<BTreeSet<String>, Failure> {
+        if paths.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let requests: Vec<_> = paths.iter().map(|path| Request::FindFile(path)).collect();
+        Ok(session.run(&plan.host.ssh, "find files", &requests)?.all("found").map(str::to_owned).collect())
+    };
+    let mut lines = Vec::new();
+    for plan in plans.iter().filter(|plan| args.hosts.contains(&plan.host.ssh)) {
+        let mut paths = plan.after.paths();
+        paths.retain(|path| !path.starts_with(crate::files::TLS_DIR));
+        let mut absent = &paths - &find(plan, &paths)?;
+        for other in plans.iter().filter(|other| other.host.name() != plan.host.name()) {
+            for path in find(other, &(&absent & &other.host.facts.files.paths()))? {
+                let (name, owner) = (plan.host.name(), other.host.name());
+                lines.push(format!(
+                    "{name} lacks {path}, which its configuration names. Copy it from {owner} yourself"
+                ));
+                absent.remove(&path);
+            }
+        }
+    }
+    Ok(lines)
+}
