@@ -17,6 +17,10 @@ const NAME: &str = "security.capability";
 const MAX_VALUE_BYTES: usize = 64;
 
 fn of(path: &Path) -> Result<Option<Vec<u8>>, StoreError> {
+    // Only Linux has them. macOS would also report a missing attribute with another error, ENOATTR.
+    if !cfg!(target_os = "linux") {
+        return Ok(None);
+    }
     let mut value = [0; MAX_VALUE_BYTES];
     match rustix::fs::lgetxattr(path, NAME, &mut value) {
         Ok(length) => Ok(Some(value[..length].to_vec())),

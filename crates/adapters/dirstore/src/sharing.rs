@@ -92,6 +92,7 @@ fn hard_link(from: &Path, to: &Path, new: &ListingEntry) -> Result<Option<(File,
     Ok(read::open_regular(to)?.filter(|(_, found)| found.mode() & 0o7777 == new.mode() && found.uid() == 0))
 }
 
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
 fn clone(source: &File, target: &File) -> io::Result<()> {
     #[cfg(target_os = "linux")]
     return Ok(rustix::fs::ioctl_ficlone(target, source)?);

@@ -6,7 +6,7 @@
 use std::{
     collections::{HashMap, HashSet},
     fs::{self, File, Permissions},
-    io::{ErrorKind, Read, Write as _},
+    io::{self, ErrorKind, Read, Write as _},
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Component, Path, PathBuf},
 };
@@ -213,8 +213,10 @@ impl<'a> Tree<'a> {
         self.create_parents(path)?;
         self.grow(bytes)?;
         let target = self.root.join(path);
-        fs::copy(self.root.join(first), &target).map_err(StoreError::io("write", &target))?;
-        let file = File::open(&target).map_err(StoreError::io("open", &target))?;
+        // Where case is ignored, as on macOS, `target` may be an earlier link, which `fs::copy` would write through.
+        let mut file = write::create(&target, 0o600)?;
+        let copied = File::open(self.root.join(first)).and_then(|mut from| io::copy(&mut from, &mut file));
+        copied.map_err(StoreError::io("write", &target))?;
         self.finish(path, &file, mode, bytes, hash)
     }
 

@@ -105,7 +105,11 @@ impl Inner {
         // On NixOS the store is a read-only mount, but `syncfs` acts on the whole file system.
         let dir = self.options.store_dir.clone();
         blocking(move || {
+            #[cfg(target_os = "linux")]
             let flushed = File::open(&dir).and_then(|dir| Ok(rustix::fs::syncfs(dir)?));
+            // Only Linux has `syncfs`. Elsewhere only the CLI runs, which pins no systems.
+            #[cfg(not(target_os = "linux"))]
+            let flushed = File::open(&dir).and_then(|dir| dir.sync_all());
             flushed.map_err(StoreError::io("flush", dir))
         })
         .await

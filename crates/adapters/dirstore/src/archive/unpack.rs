@@ -91,6 +91,16 @@ pub(super) fn reject_invalid_name(error: StoreError) -> StoreError {
         {
             StoreError::InvalidRelease(format!("it contains a name that the file system rejects ({source})"))
         }
+        // The tree has already refused a name that appears twice.
+        StoreError::Io { source, path, .. }
+            if cfg!(target_os = "macos") && source.kind() == ErrorKind::AlreadyExists =>
+        {
+            let name = path.file_name().unwrap_or_default().display();
+            StoreError::InvalidRelease(format!(
+                "this file system cannot tell {name} from a name that differs only in case or accents; set TMPDIR to a \
+                 case-sensitive volume, or rename one of them"
+            ))
+        }
         other => other,
     }
 }

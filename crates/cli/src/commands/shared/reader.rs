@@ -11,7 +11,8 @@ pub(crate) async fn left() {
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
         let stdout = std::io::stdout();
-        let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
+        // macOS reports a hangup only if some event is requested.
+        let mut watched = [PollFd::new(&stdout, PollFlags::OUT)];
         if poll(&mut watched, Some(&Timespec::default())).is_ok()
             && watched[0].revents().intersects(PollFlags::ERR | PollFlags::HUP)
         {
