@@ -97,7 +97,11 @@ impl Project {
             Artifact::StorePath => {
                 (format!(" run `git add {file} && nix build`,"), "./result --nix-key KEY_FILE".to_owned())
             }
-            Artifact::Image => (" run `docker build -t app .`,".to_owned(), "docker-daemon:app".to_owned()),
+            // Without the platform, Docker builds for this machine, which on a Mac is seldom that of the hosts.
+            Artifact::Image => (
+                " run `docker build --platform linux/amd64 -t app .` (linux/arm64 for Arm hosts),".to_owned(),
+                "docker-daemon:app".to_owned(),
+            ),
         };
         format!("check the file,{build} then preview a push: `deployinator push {source} --dry-run`")
     }

@@ -159,6 +159,10 @@ fn the_next_step_pushes_what_the_project_builds() {
         let project = detect(files);
         assert_eq!(project.kind, kind);
         assert!(project.next_step().contains(next_step), "{}", project.next_step());
+        assert_eq!(
+            project.next_step().contains("docker build --platform linux/amd64"),
+            kind == "a Dockerfile"
+        );
         assert_eq!(project.notes.concat().contains("cp deployinator.toml $out/"), files.contains(&flake));
     }
 }
