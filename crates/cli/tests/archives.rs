@@ -19,7 +19,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tokio::process::{Child, Command};
 
-use crate::support::{Output, command, ended, run};
+use crate::support::{Output, agent, command, ended, run};
 
 /// Creates a release in a temporary directory.
 fn release() -> (TempDir, PathBuf) {
@@ -106,6 +106,30 @@ async fn pack_leaves_out_excluded_files_and_warns_of_the_others() {
     assert_eq!((partial.out, partial.err), (clean.out, clean.err));
 }
 
+#[tokio::test]
+async fn a_command_for_macos_is_refused_before_anything_is_sent() {
+    let (folder, root) = release();
+    fs::write(root.join("bin/serve"), b"\xcf\xfa\xed\xfe\x0c\0\0\x01").unwrap();
+    let archive = folder.path().join("web.tar");
+    let mut tar = Command::new("tar");
+    assert!(tar.arg("-cf").arg(&archive).arg("bin").current_dir(&root).status().await.unwrap().success());
+    let agent = agent(Vec::new()).await;
+    let [root, program, archive] =
+        [root.clone(), root.join("bin/serve"), archive].map(|it| it.display().to_string());
+    let mut outputs = vec![run_in(&folder, &["pack", "dist"]).await];
+    for source in [&root, &program, &archive] {
+        outputs.push(run(&[&agent], &["push", source, "--service", "web"]).await);
+    }
+    for output in outputs {
+        let has_way_out = output.err.contains("built for macOS") && output.err.contains("GOOS=linux");
+        assert!(output.code == Some(5) && has_way_out, "{:?} {}", output.code, output.err);
+    }
+    assert!(agent.script().pushed.is_empty());
+
+    let output = run(&[&agent], &["push", &root, "--service", "web", "--no-upload"]).await;
+    assert_eq!(output.code, Some(0), "the hosts' copy may be for Linux: {}", output.err);
+}
+
 /// Starts a push of an archive to an agent that never answers, and waits until it has unpacked the archive.
 async fn stalled_push(folder: &TempDir, agent: &TcpListener, options: &str) -> (Child, PathBuf) {
     run_in(folder, &["pack", "dist", "-o", "web.tar.zst"]).await;
@@ -129,6 +153,7 @@ async fn stalled_push(folder: &TempDir, agent: &TcpListener, options: &str) -> (
 }
 
 #[tokio::test]
+#[cfg_attr(target_os = "macos", ignore = "needs GNU env")]
 async fn a_signal_ends_a_push_and_leaves_no_unpacked_copy() {
     let agent = TcpListener::bind("127.0.0.1:0").unwrap();
     for (options, signals) in [

@@ -47,6 +47,7 @@ pub(super) async fn run(context: &mut Context, args: &Pack) -> Result<u8, Failur
         return Err(Failure::new(Exit::Usage, text, Some("choose a path outside it with --to FILE")));
     }
     let source = Folder::open(&root, &args.exclude)?;
+    source.check_commands(&format!("pack {}", args.dir.display()))?;
     source.warnings(None).iter().for_each(|warning| render::warn(warning));
     let archived = scratch::with_cleanup(async {
         // Write to a temporary name, so that a partial archive never has the final one.

@@ -26,6 +26,7 @@ use super::{
     policy::PolicyFile,
     shared::{
         confirm, fleet_level,
+        folder::macos,
         follow::{IfDown, report_and_follow},
         image_source::ImageSource,
         input, scratch, source, witness,
@@ -213,6 +214,14 @@ fn checked_source(args: &Push, typed: &Path) -> Result<String, Failure> {
             "the address has a token in its query. The token is hidden in output, but every voter stores \
              it: use store.headers on the hosts instead",
         );
+    }
+    // A directory is checked later, with its exclusions, and an archive when it is unpacked.
+    if !args.no_upload {
+        let (action, path) = (format!("push {source}"), Path::new(&source));
+        macos::check_executable(&action, path)?;
+        if source::is_store_path(path) {
+            macos::check_store_path(&action, path)?;
+        }
     }
     Ok(source)
 }

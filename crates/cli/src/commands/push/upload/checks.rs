@@ -1,4 +1,4 @@
-//! Warns of likely mistakes in a local release, before anything is sent.
+//! Checks a local release for mistakes, before anything is sent.
 
 use std::{
     path::{Path, PathBuf},
@@ -61,6 +61,10 @@ pub(super) async fn before_upload(
         let next = "omit --no-upload, or push a directory that has only the release's files";
         return Err(Failure::new(Exit::Rejected, text, Some(next)));
     }
+    // With --no-upload the hosts use their own copy, which may be another build.
+    if !args.no_upload {
+        folder.check_commands(&format!("push {source}"))?;
+    }
     warn(client, folder.clone()).await;
     Ok(Some(folder))
 }
@@ -71,7 +75,7 @@ pub(super) fn advise_image(source: &str, failure: Failure) -> Failure {
         return failure;
     }
     let next = format!(
-        "it has a Dockerfile, so push its image: `docker build -t app {source} && deployinator push docker-daemon:app`"
+        "it has a Dockerfile, so push its image: `docker build --platform linux/amd64 -t app {source} && deployinator push docker-daemon:app`; for Arm hosts, use linux/arm64"
     );
     Failure { next: Some(next), ..failure }
 }

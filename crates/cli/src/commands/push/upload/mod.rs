@@ -114,7 +114,9 @@ pub(super) async fn deliver(
         }
     };
     if let Some(root) = local.unpacked() {
-        checks::warn(client, blocking(move || Folder::unpacked(&root)).await.into()).await;
+        let unpacked = blocking(move || Folder::unpacked(&root)).await;
+        unpacked.check_commands(&format!("push {source}"))?;
+        checks::warn(client, unpacked.into()).await;
     }
     if local.id.is_image() {
         image::warn_of_lost_manifest(client, services, &local).await;

@@ -1,6 +1,7 @@
 //! A local directory from which `push` or `pack` makes a release: which entries belong to it, and which look like mistakes.
 
 mod exclusions;
+pub(crate) mod macos;
 mod secrets;
 mod shebangs;
 #[cfg(test)]
@@ -84,6 +85,15 @@ impl Folder {
         self.exclusions.includes(path, found.is_dir())
     }
 
+    /// Refuses a command that was built for macOS. `action` begins the message, as in "push ./dist".
+    pub(crate) fn check_commands(&self, action: &str) -> Result<(), Failure> {
+        // On macOS, the temporary directory is behind a link.
+        let Ok(root) = self.root.canonicalize() else { return Ok(()) };
+        let is_shipped =
+            |file: &Path| file.strip_prefix(&root).is_ok_and(|path| self.entries.contains_key(path));
+        macos::check_commands(action, &root, None, is_shipped)
+    }
+
     /// Describes the likely mistakes. `cluster` is the name of the cluster that gets the release, if known.
     pub(crate) fn warnings(&self, cluster: Option<&str>) -> Vec<String> {
         let files = [
@@ -92,6 +102,8 @@ impl Folder {
             self.secrets(),
             self.hidden_by_writable_folders(),
             shebangs::warning(&self.root, &self.entries),
+            macos::libraries_warning(&self.root, &self.entries),
+            self.macos_metadata(),
         ];
         files.into_iter().flatten().chain(manifest::likely_mistakes(&self.root, None, cluster)).collect()
     }
@@ -130,6 +142,18 @@ impl Folder {
         Some(format!(
             "these may contain credentials, and every host of the service gets a copy: {paths}. {advice}"
         ))
+    }
+
+    fn macos_metadata(&self) -> Option<String> {
+        let added = self.entries.iter().filter(|(path, found)| {
+            found.is_file() && macos::is_metadata(&self.root, path) && !self.exclusions.is_wanted(path, false)
+        });
+        let paths = listed(added.map(|(path, _)| path.as_path()))?;
+        let advice = match self.takes_rules {
+            true => format!("add the lines .DS_Store and ._* to {IGNORE_FILE}"),
+            false => "build the archive with `COPYFILE_DISABLE=1 tar --exclude .DS_Store`".to_owned(),
+        };
+        Some(format!("macOS has added these files to the release: {paths}. To leave them out, {advice}"))
     }
 
     /// Ignores hidden files, which are placeholders such as `.keep`.
