@@ -3,11 +3,14 @@
 //! Promise: both hold the same files, and the programs run with AWS, on every system whose glibc is not older than [`glibc::OLDEST`]. What this needs
 //! besides Rust it installs, and names.
 //!
+//! A Mac makes only tarballs: those for Linux, and that of the command line for macOS.
+//!
 //! Absent on purpose: signatures and a repository of packages. Both belong to whoever publishes them.
 
 mod built;
 mod contents;
 mod glibc;
+mod output;
 mod trial;
 
 use std::{
@@ -33,11 +36,13 @@ const TARGET: &str = "x86_64-unknown-linux-gnu";
 const MANIFEST: &str = "packaging/Cargo.toml";
 /// What of it hosts get: AWS, and no demo.
 const FEATURES: [&str; 3] = ["--no-default-features", "--features", "aws"];
+/// Whether this machine can run the agent, and has Debian's tools.
+const IS_ON_LINUX: bool = cfg!(target_os = "linux");
 
 /// What is packaged.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// What it is built for. Arm is untried.
+    /// What it is built for. A target for macOS has only the command line, and needs a Mac. Arm and macOS are untried.
     #[arg(long, value_name = "TRIPLE", default_value = TARGET)]
     target: String,
     /// Package what `cargo verify` builds: without AWS, not optimised, and only for systems that are not older than this one.
@@ -50,12 +55,19 @@ pub(crate) struct Options {
 
 /// Makes the packages, in `target/package`.
 pub(crate) fn package(shell: &Shell, options: &Options) -> Result<ExitCode> {
+    let is_for_macos = built::is_macos(&options.target);
+    ensure!(!(is_for_macos && IS_ON_LINUX), "a package for macOS needs Apple's SDK: run this on a Mac");
+    ensure!(
+        IS_ON_LINUX || !(options.quick || options.trial),
+        "--quick and --try run the agent, which needs Linux"
+    );
     if options.trial {
         trial::prepare()?;
     }
     let metadata = Metadata::of_workspace(shell)?;
     let built = match options.quick {
         true => built::quickly(shell, &metadata.target_directory)?,
+        false if is_for_macos => built::for_macos(shell, &metadata.target_directory, &options.target)?,
         false => built::for_all(shell, &metadata.target_directory, &options.target)?,
     };
     let Some(built) = built else { return Ok(ExitCode::FAILURE) };
@@ -102,23 +114,26 @@ struct Packages<'s> {
 }
 
 impl Packages<'_> {
-    /// Makes all of them in a folder, which loses what was in it.
+    /// Makes all of them in a folder. Of its earlier content, only this version's packages for other platforms stay.
     fn make(&self, folder: &Path) -> Result<()> {
         contents::gather(self.shell.root(), &self.built)?;
-        if folder.exists() {
-            fs::remove_dir_all(folder).with_context(|| format!("remove {}", folder.display()))?;
-        }
-        fs::create_dir_all(folder).with_context(|| format!("make {}", folder.display()))?;
         let (version, processor) = (&self.version, self.built.processor());
-        let deb = format!("deployinator_{version}_{}.deb", built::of_debian(processor));
-        let tarball = format!("deployinator-{version}-{processor}.tar.gz");
-        self.deb(&folder.join(&deb), None)?;
-        self.tarball(&folder.join(&tarball))?;
-        let mut names = vec![deb, tarball];
-        if let Some(triple) = &self.built.triple {
-            names.push(self.components(triple, folder)?);
+        output::prepare(folder, version)?;
+        // The processor must not come last: `install.sh` on Linux takes every name that ends with its own.
+        let system = if self.built.is_for_macos() { "-darwin" } else { "" };
+        let top = format!("deployinator-{version}");
+        let tarball = folder.join(format!("{top}-{processor}{system}.tar.gz"));
+        let date = self.date.parse().context("read the date of the commit")?;
+        output::tarball(&self.built.packaged(), &top, date, &tarball)?;
+        if IS_ON_LINUX {
+            self.deb(
+                &folder.join(format!("deployinator_{version}_{}.deb", built::of_debian(processor))),
+                None,
+            )?;
+            self.components(folder)?;
         }
-        sums(folder, &names)
+        print!("in {}:\n{}", folder.display(), output::write_sums(folder, version)?);
+        Ok(())
     }
 
     /// Makes the Debian package, whose revision is the date of its commit unless another one is given.
@@ -134,30 +149,24 @@ impl Packages<'_> {
         self.run(command)
     }
 
-    fn tarball(&self, file: &Path) -> Result<()> {
-        let mut tar = Command::new("tar");
-        tar.args(["--create", "--gzip", "--owner=0", "--group=0", "--numeric-owner"]);
-        tar.arg(format!("--mtime=@{}", self.date)).arg("--file").arg(file);
-        tar.arg(format!("--transform=s,^,deployinator-{}/,", self.version));
-        // Only files: unpacked over folders that are there, it leaves them as they are.
-        tar.arg("--directory").arg(self.built.packaged()).args(contents::files(&self.built.packaged())?);
-        self.run(tar)
-    }
-
-    /// Lists all crates that are in the programs, in CycloneDX's format, and says in which file.
-    fn components(&self, triple: &str, folder: &Path) -> Result<String> {
+    /// Lists all crates that are in the programs, in CycloneDX's format.
+    fn components(&self, folder: &Path) -> Result<()> {
         let name = format!("deployinator-{}-{}.cdx", self.version, self.built.processor());
+        let list = folder.join(format!("{name}.json"));
+        // The list of an earlier build would describe other programs.
+        if list.exists() {
+            fs::remove_file(&list).with_context(|| format!("remove {}", list.display()))?;
+        }
+        let Some(triple) = &self.built.triple else { return Ok(()) };
         let mut command = Command::new(CARGO_CYCLONEDX.install(self.shell)?);
         command.args(["cyclonedx", "--all", "--no-build-deps", "--format", "json", "--spec-version", "1.5"]);
         command.args(FEATURES).args(["--target", triple]);
         command.args(["--manifest-path", MANIFEST, "--override-filename", &name]);
         self.run(command)?;
         // It writes beside the manifest, and nowhere else.
-        let name = format!("{name}.json");
-        let written = self.shell.root().join("packaging").join(&name);
-        fs::copy(&written, folder.join(&name)).with_context(|| format!("copy {}", written.display()))?;
-        fs::remove_file(&written).with_context(|| format!("remove {}", written.display()))?;
-        Ok(name)
+        let written = self.shell.root().join(format!("packaging/{name}.json"));
+        fs::copy(&written, list).with_context(|| format!("copy {}", written.display()))?;
+        fs::remove_file(&written).with_context(|| format!("remove {}", written.display()))
     }
 
     fn run(&self, mut command: Command) -> Result<()> {
@@ -169,15 +178,4 @@ impl Packages<'_> {
         ensure!(ran.succeeded, "{what}\n{}", ran.unseen);
         Ok(())
     }
-}
-
-fn sums(folder: &Path, names: &[String]) -> Result<()> {
-    let mut command = Command::new("sha256sum");
-    command.args(names).current_dir(folder);
-    let output = command.output().with_context(|| format!("start {}", describe(&command)))?;
-    ensure!(output.status.success(), "{} ended with {}", describe(&command), output.status);
-    let file = folder.join("SHA256SUMS");
-    fs::write(&file, &output.stdout).with_context(|| format!("write {}", file.display()))?;
-    println!("in {}:\n{}", folder.display(), String::from_utf8_lossy(&output.stdout).trim_end());
-    Ok(())
 }

@@ -75,7 +75,7 @@ fn try_out(shell: &Shell, python: &Path) -> Result<()> {
     run(
         shell,
         Command::new(python).args(["-c", PYTHON_WORKS]),
-        "Python 3.10 or newer, with venv and pip, is needed (on Debian: python3-venv); name another one in PYTHON",
+        "Python 3.10 or newer, with venv and pip, is needed (on Debian: python3-venv; on macOS: brew install python); name another one in PYTHON",
     )
 }
 

@@ -8,14 +8,14 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::{FEATURES, MANIFEST, contents::PROGRAMS, glibc};
+use super::{FEATURES, IS_ON_LINUX, MANIFEST, contents::PROGRAMS, glibc};
 use crate::{
     build, python,
     shell::{Shell, describe},
 };
 
 /// The packages whose programs print manual pages.
-const SPEAKING: [&str; 2] = ["agent", "cli"];
+const SPEAKING: &[&str] = if IS_ON_LINUX { &["agent", "cli"] } else { &["cli"] };
 /// Zig's linker, which knows every glibc that there was, and what has cargo use it.
 const ZIG: &str = "packaging/zig/requirements.txt";
 
@@ -44,10 +44,23 @@ impl Built {
         directory.join("release/packaged")
     }
 
+    pub(super) fn is_for_macos(&self) -> bool {
+        self.triple.as_deref().is_some_and(is_macos)
+    }
+
     /// The processor that it is for.
     pub(super) fn processor(&self) -> &str {
         self.triple.as_deref().and_then(|triple| triple.split('-').next()).unwrap_or(ARCH)
     }
+}
+
+pub(super) fn is_macos(triple: &str) -> bool {
+    triple.ends_with("-apple-darwin")
+}
+
+/// Whether this machine runs programs for `triple`. The processor alone does not say so: a Mac runs no Arm build for Linux.
+fn is_native(triple: &str) -> bool {
+    triple.starts_with(ARCH) && is_macos(triple) != IS_ON_LINUX
 }
 
 /// Debian's name for a processor.
@@ -74,13 +87,12 @@ pub(super) fn quickly(shell: &Shell, target_directory: &Path) -> Result<Option<B
 
 /// Builds with the clients of AWS, for all systems with a glibc that is not too old; nothing where cargo has already said why it did not.
 pub(super) fn for_all(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<Built>> {
-    python::prepare(shell, "package")?;
-    let python = python::environment(shell, ZIG, &target_directory.join("packaging/zig"))?;
-    let for_this = triple.starts_with(ARCH);
-    if !for_this {
-        println!("package: has rustup install Rust's libraries for {triple}");
-        succeeds(Command::new("rustup").args(["target", "add", triple]))?;
+    // A Mac has no apt-get. Its `objdump` comes with the linker that Rust needs, and Python is checked below.
+    if IS_ON_LINUX {
+        python::prepare(shell, "package")?;
     }
+    let python = python::environment(shell, ZIG, &target_directory.join("packaging/zig"))?;
+    add_target(triple)?;
     eprintln!(
         "package: building with the clients of AWS; the first time takes many minutes, and 9 GB of memory"
     );
@@ -101,25 +113,59 @@ pub(super) fn for_all(shell: &Shell, target_directory: &Path, triple: &str) -> R
     if !shell.compiling(|| command.env("PATH", path).status()).context("start cargo zigbuild")?.success() {
         return Ok(None);
     }
-    let mut built = Built {
-        target_directory: target_directory.to_owned(),
-        triple: Some(triple.to_owned()),
-        speaking: PathBuf::new(),
-    };
     for program in PROGRAMS {
-        glibc::check(&built.programs().join(program))?;
+        glibc::check(&target_directory.join(triple).join(build::DIST).join(program))?;
     }
-    built.speaking = built.programs();
-    if !for_this {
-        let Some(cli) = build::executable(shell, &SPEAKING, "dev", "deployinator")? else { return Ok(None) };
-        built.speaking = cli.parent().context("find the folder of the programs for this machine")?.to_owned();
-    }
-    Ok(Some(built))
+    with_speaking(shell, target_directory, triple)
 }
 
-fn succeeds(command: &mut Command) -> Result<()> {
-    let status = command.stdin(Stdio::null()).status();
-    let status = status.with_context(|| format!("start {}", describe(command)))?;
-    ensure!(status.success(), "{} ended with {status}", describe(command));
+/// Builds the command line for macOS, with the clients of AWS; nothing where cargo has already said why it did not.
+pub(super) fn for_macos(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<Built>> {
+    add_target(triple)?;
+    // The package with all programs depends on the agent, which compiles only for Linux.
+    let mut command = shell.cargo(["build", "--locked", "--package", "cli", "--features", "aws"]);
+    command.args(["--profile", build::DIST, "--target", triple]);
+    if build::built(shell, command, "deployinator")?.is_none() {
+        return Ok(None);
+    }
+    with_speaking(shell, target_directory, triple)
+}
+
+/// Describes a finished build. If this machine cannot run it, builds the programs that print the manual pages.
+fn with_speaking(shell: &Shell, target_directory: &Path, triple: &str) -> Result<Option<Built>> {
+    let speaking = if is_native(triple) {
+        target_directory.join(triple).join(build::DIST)
+    } else {
+        let Some(cli) = build::executable(shell, SPEAKING, "dev", "deployinator")? else { return Ok(None) };
+        cli.parent().context("find the folder of the programs for this machine")?.to_owned()
+    };
+    Ok(Some(Built {
+        target_directory: target_directory.to_owned(),
+        triple: Some(triple.to_owned()),
+        speaking,
+    }))
+}
+
+fn add_target(triple: &str) -> Result<()> {
+    if is_native(triple) {
+        return Ok(());
+    }
+    println!("package: has rustup install Rust's libraries for {triple}");
+    let mut command = Command::new("rustup");
+    let status = command.args(["target", "add", triple]).stdin(Stdio::null()).status();
+    let status = status.with_context(|| format!("start {}", describe(&command)))?;
+    ensure!(status.success(), "{} ended with {status}", describe(&command));
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_build_for_this_system_and_processor_is_native() {
+        assert_eq!(is_native(&format!("{ARCH}-unknown-linux-gnu")), IS_ON_LINUX);
+        assert_eq!(is_native(&format!("{ARCH}-apple-darwin")), !IS_ON_LINUX);
+        assert!(!is_native("riscv64gc-unknown-linux-gnu"));
+    }
 }

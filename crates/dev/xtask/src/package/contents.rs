@@ -8,13 +8,13 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 
-use super::built::Built;
+use super::{IS_ON_LINUX, built::Built};
 use crate::shell::describe;
 
 /// The programs.
 pub(super) const PROGRAMS: [&str; 3] = ["deployinator", "deployinatord", "deployinatord-keeper"];
-/// Those that people call, which print their own manual pages and completions.
-const SPEAKING: [&str; 2] = ["deployinator", "deployinatord"];
+/// Those that people call, which print their own manual pages and completions. A Mac cannot run the agent.
+const SPEAKING: &[&str] = if IS_ON_LINUX { &["deployinator", "deployinatord"] } else { &["deployinator"] };
 /// Where each shell looks for the completions of a program, and what is put before and after its name there.
 const SHELLS: [(&str, &str, &str, &str); 3] = [
     ("bash", "share/bash-completion/completions", "", ""),
@@ -37,18 +37,12 @@ pub(super) fn gather(root: &Path, built: &Built) -> Result<()> {
     if packaged.exists() {
         fs::remove_dir_all(&packaged).with_context(|| format!("remove {}", packaged.display()))?;
     }
-    for program in PROGRAMS {
-        copy(&built.programs().join(program), &packaged.join("bin").join(program))?;
-    }
-    for (from, to) in FOLDERS {
-        copy_files(&root.join(from), &packaged.join(to))?;
+    if built.is_for_macos() {
+        copy(&built.programs().join("deployinator"), &packaged.join("bin/deployinator"))?;
+    } else {
+        gather_for_hosts(root, built, &packaged)?;
     }
     copy(&root.join("LICENSE"), &packaged.join("share/doc/deployinator/LICENSE"))?;
-    // The alert rules link to its runbooks.
-    copy(
-        &root.join("docs/guide/monitoring.md"),
-        &packaged.join("share/deployinator/monitoring/monitoring.md"),
-    )?;
     let pages = packaged.join("share/man/man1");
     for program in SPEAKING {
         let path = built.speaking.join(program);
@@ -59,7 +53,21 @@ pub(super) fn gather(root: &Path, built: &Built) -> Result<()> {
         }
     }
     let pages = files(&pages)?.into_iter().map(|page| pages.join(page));
-    said(Command::new("gzip").args(["--best", "--no-name"]).args(pages)).map(drop)
+    said(Command::new("gzip").args(["-9", "-n"]).args(pages)).map(drop)
+}
+
+fn gather_for_hosts(root: &Path, built: &Built, packaged: &Path) -> Result<()> {
+    for program in PROGRAMS {
+        copy(&built.programs().join(program), &packaged.join("bin").join(program))?;
+    }
+    for (from, to) in FOLDERS {
+        copy_files(&root.join(from), &packaged.join(to))?;
+    }
+    // The alert rules link to its runbooks.
+    copy(
+        &root.join("docs/guide/monitoring.md"),
+        &packaged.join("share/deployinator/monitoring/monitoring.md"),
+    )
 }
 
 /// All files below a folder, as seen from there, in the order of their names.
@@ -79,9 +87,11 @@ pub(super) fn files(folder: &Path) -> Result<Vec<PathBuf>> {
     Ok(found)
 }
 
-/// Copies the files of a folder, without those of its subfolders.
+/// Copies the files of a folder, without those of its subfolders, and without hidden ones such as Finder's `.DS_Store`.
 fn copy_files(from: &Path, to: &Path) -> Result<()> {
-    let mut names = files(from)?.into_iter().filter(|name| name.components().count() == 1);
+    let is_shipped =
+        |name: &PathBuf| name.components().count() == 1 && !name.to_string_lossy().starts_with('.');
+    let mut names = files(from)?.into_iter().filter(is_shipped);
     names.try_for_each(|name| copy(&from.join(&name), &to.join(&name)))
 }
 
