@@ -22,6 +22,7 @@ mod lab;
 mod layers;
 mod licences;
 mod lints;
+mod macos;
 mod metadata;
 mod monitoring;
 mod mutants;
@@ -83,7 +84,7 @@ enum Task {
     Released,
     /// Check the Terraform modules, or apply their example to moto, a stand-in for AWS.
     Terraform(terraform::Options),
-    /// Make a Debian package and a tarball, with the clients of AWS in them. Says what it installs for that.
+    /// Make a tarball, and on Linux a Debian package, with the clients of AWS in them. Says what it installs for that.
     Package(package::Options),
     /// Install what some tests and packages need besides Rust.
     Setup(setup::Options),

@@ -6,7 +6,7 @@ use super::{Run, Tier, report::StepResult};
 use crate::{
     aws, boot, conformance, databases, features, house, images, installed,
     lab::{self, Area},
-    layers, licences, lints, monitoring, mutants, nix, package, proxies, scripts, setup,
+    layers, licences, lints, macos, monitoring, mutants, nix, package, proxies, scripts, setup,
     shell::Shell,
     sim, site, survivors, terraform,
     testing::{self, Group},
@@ -129,6 +129,12 @@ pub(super) const STEPS: &[Step] = &[
             ],
         },
         run: |shell, run| testing::check(shell, run, Group::Stress),
+    },
+    Step {
+        name: "macos",
+        about: "a type check of the command line for macOS",
+        when: When::Slow { share: 1, minutes: 4, paths: &["macos", "Cargo.lock", "dirstore", "nixstore"] },
+        run: |shell, _| macos::check(shell),
     },
     Step {
         name: "mutants",
@@ -316,6 +322,7 @@ impl Step {
             "nix" | "scripts" => setup::ensure(self.name),
             "proxies" => proxies::prepare(shell).map(drop),
             "databases" => databases::prepare(shell).map(drop),
+            "macos" => macos::prepare(shell).map(drop),
             "images" => images::prepare(),
             "monitoring" => monitoring::prepare(shell).map(drop),
             "conformance" => conformance::prepare(shell),
