@@ -48,6 +48,15 @@ check_url() {
     esac
 }
 
+# Sets the platform, as in a tarball's name, and the program that computes checksums.
+detect_platform() {
+    case $(uname -s) in
+    Linux) platform=$(uname -m) sha256=sha256sum needs='glibc 2.34 or later' ;;
+    Darwin) platform=$(uname -m | sed s/arm64/aarch64/)-darwin sha256='shasum -a 256' needs='macOS 11 or later' ;;
+    *) fail 69 "the packages are for Linux and macOS; build the CLI from source instead" ;;
+    esac
+}
+
 download() {
     redirects='=https'
     [ -z "$pinned" ] || redirects='=https,http'
@@ -60,12 +69,12 @@ download() {
 
 fetch_tarball() {
     download SHA256SUMS
-    entry=$(tr -d '\r' < "$work/SHA256SUMS" | grep -E "^[0-9a-f]{64} [ *]deployinator-[0-9A-Za-z.+-]+-$(uname -m)\.tar\.gz$") ||
-        fail 69 "SHA256SUMS lists no tarball for $(uname -m); build from source instead"
-    [ "$(echo "$entry" | wc -l)" = 1 ] || fail 69 "SHA256SUMS lists several tarballs for $(uname -m); keep one release in each folder"
+    entry=$(tr -d '\r' < "$work/SHA256SUMS" | grep -E "^[0-9a-f]{64} [ *]deployinator-[0-9A-Za-z.+-]+-$platform\.tar\.gz$") ||
+        fail 69 "SHA256SUMS lists no tarball for $platform; build from source instead"
+    [ "$(echo "$entry" | grep -c '')" = 1 ] || fail 69 "SHA256SUMS lists several tarballs for $platform; keep one release in each folder"
     tarball=$(echo "$entry" | cut -c 67-)
     download "$tarball"
-    found=$(sha256sum < "$work/$tarball" | cut -c 1-64)
+    found=$($sha256 < "$work/$tarball" | cut -c 1-64)
     for expected in "${entry%% *}" ${pinned:+"$pinned"}; do
         [ "$found" = "$expected" ] || fail 65 "the SHA-256 of $tarball is $found, not $expected; nothing was installed. Try again, or check the source"
     done
@@ -73,13 +82,14 @@ fetch_tarball() {
 
 # Each file is renamed into place, because a running program cannot be overwritten.
 install_files() {
-    tar --extract --gzip --file "$work/$tarball" --directory "$staging" --strip-components=1 --no-same-owner ||
+    tar -xzf "$work/$tarball" -C "$staging" --strip-components=1 --no-same-owner ||
         fail 73 "cannot unpack $tarball in $prefix; nothing was installed. Check the free space"
     version=$("$staging/bin/deployinator" --version) ||
-        fail 69 "the programs do not run on this machine, which needs glibc 2.34 or later; nothing was installed. Build from source instead"
+        fail 69 "the programs do not run on this machine, which needs $needs; nothing was installed. Build from source instead"
     (cd "$staging" && find . -type f) > "$work/files"
     while IFS= read -r file; do
-        { mkdir -p "$prefix/${file%/*}" && mv -fT "$staging/$file" "$prefix/$file"; } ||
+        # The target is the folder: the mv of macOS has no -T, and would move a file into a folder of the same name.
+        { mkdir -p "$prefix/${file%/*}" && mv -f "$staging/$file" "$prefix/${file%/*}/"; } ||
             fail 73 "cannot write $prefix/${file#./}; the installation is incomplete. Fix the cause, and run this again"
     done < "$work/files"
 }
@@ -98,8 +108,8 @@ report() {
 main() {
     read_options "$@"
     check_url
-    [ "$(uname -s)" = Linux ] || fail 69 "the packages are for Linux; build the CLI from source instead"
-    for program in curl sha256sum tar gzip; do
+    detect_platform
+    for program in curl "${sha256%% *}" tar gzip; do
         command -v "$program" > /dev/null || fail 69 "$program is missing; install it first"
     done
     umask 022

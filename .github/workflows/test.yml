@@ -20,10 +20,15 @@ jobs:
       matrix:
         include:
           - name: tests
+            runner: ubuntu-24.04
             command: cargo test --locked --no-fail-fast
+          - name: macOS
+            runner: macos-15
+            command: cargo test --locked --no-fail-fast --package cli
           - name: lints
+            runner: ubuntu-24.04
             command: cargo --locked verify --keep-going --only fmt,layers,house,packaging,features,licences,clippy,doc
-    runs-on: ubuntu-24.04
+    runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
       - uses: actions/checkout@v4

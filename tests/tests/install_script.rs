@@ -45,10 +45,28 @@ impl Site {
         Ok(fs::read_to_string(dir.join("SHA256SUMS"))?[..64].to_owned())
     }
 
+    /// Makes the script see Apple silicon, and tools that refuse GNU's options or print as BSD's do.
+    fn pretend_macos(&self) -> Result<()> {
+        let (tools, path) = (self.dir.path().join("tools"), env::var("PATH")?);
+        fs::create_dir(&tools)?;
+        for (name, body) in [
+            ("uname", r#"if [ "$1" = -s ]; then echo Darwin; else echo arm64; fi"#),
+            ("sha256sum", "exit 127"),
+            ("shasum", r#"[ "$*" = '-a 256' ] && sha256sum"#),
+            ("mv", r#"[ "$1" = -f ] && mv "$@""#),
+            ("wc", r#"printf '%8s\n' "$(wc "$@")""#),
+        ] {
+            fs::write(tools.join(name), format!("#!/bin/sh\nPATH='{path}'\n{body}\n"))?;
+            fs::set_permissions(tools.join(name), fs::Permissions::from_mode(0o755))?;
+        }
+        Ok(())
+    }
+
     async fn install(&self, options: &[&str], code: i32, text: &str) -> Result<()> {
         let mut script = tokio::process::Command::new("sh");
         script.args([SCRIPT, "--url", &format!("{}/releases/", self.files.url()), "--prefix"]);
-        script.arg(self.prefix()).args(options).env_clear().env("PATH", env::var("PATH")?);
+        let path = format!("{}/tools:{}", self.dir.path().display(), env::var("PATH")?);
+        script.arg(self.prefix()).args(options).env_clear().env("PATH", path);
         script.env("HOME", self.dir.path()).env("CURL_CA_BUNDLE", self.dir.path().join("ca.pem"));
         let output = script.output().await?;
         let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
@@ -100,4 +118,22 @@ async fn plain_http_needs_a_checksum() -> Result<()> {
     site.install(&["--sha256"], 64, "needs a value").await?;
     assert_eq!(site.files.answered(), 0);
     site.install(&[&format!("--sha256={}", sum.to_uppercase())], 0, "installed first").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs curl"]
+async fn linux_and_macos_take_only_their_own_tarballs() -> Result<()> {
+    let site = Site::start(true).await?;
+    site.publish(&format!("{ARCH}-darwin"), "echo mac")?;
+    site.install(&[], 69, "lists no tarball").await?;
+
+    site.pretend_macos()?;
+    site.publish("aarch64", "echo linux")?;
+    site.install(&[], 69, "lists no tarball for aarch64-darwin").await?;
+    for version in ["first", "second"] {
+        site.publish("aarch64-darwin", &format!("echo {version}"))?;
+        site.install(&[], 0, &format!("installed {version} in")).await?;
+        assert!(site.installed()?.contains(version));
+    }
+    site.install(&["--sha256", &"0".repeat(64)], 65, "nothing was installed").await
 }
