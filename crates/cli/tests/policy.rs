@@ -22,12 +22,8 @@ async fn gated_agent_and_file(text: &str) -> (FakeAgent, NamedTempFile) {
     (agent_with_statuses(vec![gates::status(&[])]).await, file)
 }
 
-/// Runs the CLI on a terminal. `None` if util-linux's `script` is not installed.
+/// Runs the CLI on a terminal. `None` if `script` is not installed.
 async fn on_terminal(agent: &FakeAgent, arguments: &str, typed: &str) -> Option<Output> {
-    if cfg!(target_os = "macos") {
-        eprintln!("skipped: the `script` of macOS has other options");
-        return None;
-    }
     let line = format!("'{}' {arguments}", env!("CARGO_BIN_EXE_deployinator"));
     let mut script = Command::new("script");
     script

@@ -73,7 +73,6 @@ fn troubled(release: &str) -> StatusResponse {
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
-#[cfg_attr(target_os = "macos", ignore = "needs util-linux")]
 async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
     let agent = agent_with_statuses(vec![troubled(DIR.0)]).await;
     let cases: [(&[&str], &str); 6] = [
@@ -95,7 +94,6 @@ async fn at_80_columns_each_suggested_command_is_alone_on_one_line() {
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
-#[cfg_attr(target_os = "macos", ignore = "needs util-linux")]
 async fn a_command_that_is_wider_than_the_terminal_is_not_broken() {
     let screen = on_terminal(&agent_with_statuses(vec![troubled(DIR.0)]).await, &["migration", "show"]).await;
     let suggested =
@@ -105,7 +103,6 @@ async fn a_command_that_is_wider_than_the_terminal_is_not_broken() {
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
-#[cfg_attr(target_os = "macos", ignore = "needs util-linux")]
 async fn ids_are_short_in_text_and_whole_in_json() {
     for (whole, short) in [DIR, NIX] {
         let agent = agent_with_statuses(vec![troubled(whole)]).await;
@@ -185,7 +182,6 @@ async fn a_degraded_service_without_a_hold_says_what_to_type() {
 
 #[tokio::test]
 #[ignore = "needs script(1)"]
-#[cfg_attr(target_os = "macos", ignore = "needs util-linux")]
 async fn a_followed_status_that_is_taller_than_the_screen_keeps_what_needs_a_person() {
     let mut tall = troubled(DIR.0);
     let quiet = |number| ServiceStatus { service: format!("app{number}"), ..ServiceStatus::default() };
